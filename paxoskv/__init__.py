@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from . import aio, byhand, status, sync
     from .entry import Entry
     from .errors import (
+        ChangeRefused,
         Compacted,
         DirectoryError,
         LeaseLost,
@@ -37,6 +38,7 @@ if TYPE_CHECKING:
 
 __all__ = [
     "KV",
+    "ChangeRefused",
     "Compacted",
     "DirectoryError",
     "Entry",

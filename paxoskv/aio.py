@@ -201,6 +201,8 @@ class KV(ClientDoor):
     delete = _awaiting(on_trio.KV.delete)
     settle = _awaiting(on_trio.KV.settle)
     history = _awaiting(on_trio.KV.history)
+    members = _awaiting(on_trio.KV.members)
+    change_members = _awaiting(on_trio.KV.change_members)
     scan = _iterating(on_trio.KV.scan)
     watch = _iterating(on_trio.KV.watch)
     watch_prefix = _iterating(on_trio.KV.watch_prefix)

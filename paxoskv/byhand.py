@@ -13,7 +13,7 @@ R4 obliges it to, and stops when rule R9 says so.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Collection, Iterable, Iterator, Mapping
+from collections.abc import AsyncIterator, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
 from dataclasses import dataclass
 from random import Random
@@ -22,10 +22,12 @@ import trio
 
 from .arguments import check_int, check_key, check_timeout, check_version
 from .client.cluster import Cluster
+from .client.link import Link
 from .errors import Unavailable
 from .identity import Address, parse_addresses
 from .leases import bare
-from .limits import DEFAULT_TIMEOUT, MAX_BALLOT_BY_HAND
+from .limits import DEFAULT_TIMEOUT, MAX_ACCEPTORS, MAX_BALLOT_BY_HAND
+from .paxos.eras import ballots_of
 from .paxos.messages import (
     Accept,
     Ballot,
@@ -46,6 +48,8 @@ from .paxos.quorums import Quorums
 from .paxos.requests import to_array
 from .tasks import background_nursery
 from .values import decode_value, encode_value
+
+_ANY_IDS = [bytes([number]) for number in range(MAX_ACCEPTORS)]
 
 
 @dataclass(frozen=True, slots=True)
@@ -137,8 +141,8 @@ class Phases:
         self._serial = 0
         self._dropped = False  # whether any acceptor has said that it dropped the version (R9)
 
-    def begin_phase_1(self, n: int) -> Prepare:
-        """Begin phase 1 at ballot ``n``, and return the request to send.
+    def begin_phase_1(self, n: int, epoch: int = 0) -> Prepare:
+        """Begin phase 1 at ballot ``n`` of an epoch, and return the request to send.
 
         The ballot counts as used from now on, whatever comes of it.
 
@@ -147,17 +151,26 @@ class Phases:
                 ``MAX_BALLOT_BY_HAND``.
         """
         used = 0 if self.prepared is None else self.prepared.ballot.n
-        ballot = Ballot(check_int(n, "the next ballot", used + 1, MAX_BALLOT_BY_HAND), self._id)
+        era = ballots_of(epoch)
+        low, high = max(used + 1, era.start), era.start - 1 + min(len(era) // 2, MAX_BALLOT_BY_HAND)
+        # It may be counted from the start of the era, or be a whole number as results show them.
+        start = era.start - 1 if isinstance(n, int) and n < era.start else 0
+        ballot = Ballot(
+            start + check_int(n, "the next ballot", low - start, high - start), self._id
+        )
         self.prepared = Prepared(ballot, {}, None, False, {}, False, None)
         self._proposal, self._votes = None, set()
         return Prepare(self._instance, ballot)
 
-    def end_phase_1(self, replies: Mapping[int, Reply], quorums: Quorums) -> Prepared:
+    def end_phase_1(
+        self, replies: Mapping[int, Reply], quorums: Quorums, ids: Sequence[bytes] = _ANY_IDS
+    ) -> Prepared:
         """End phase 1, and return its result.
 
         Args:
             replies: the replies, by the numbers of the acceptors.
             quorums: the quorums of the cluster.
+            ids: the ids of the acceptors, in order. They matter only while the members change.
 
         Raises:
             ProtocolError: the acceptors show two proposals at one ballot, against rule R5.
@@ -166,8 +179,8 @@ class Phases:
         for number, reply in replies.items():
             self.hear(number, reply)
         promises = {k: reply.voted for k, reply in replies.items() if isinstance(reply, Promise)}
-        quorum = len(promises) >= quorums.quorum
-        votes = {bytes([number]): vote for number, vote in promises.items()}
+        votes = {ids[number]: vote for number, vote in promises.items()}
+        quorum = quorums.reached(votes)
         bound = quorums.choose(votes) if quorum else None
         phase = _phase(self.prepared.ballot, replies)
         self.prepared = Prepared(*phase, promises, quorum, bound)
@@ -213,18 +226,21 @@ class Phases:
         elif isinstance(reply, Compacted):
             self._dropped = True
 
-    def end_phase_2(self, replies: Mapping[int, Reply], quorums: Quorums) -> Accepted:
+    def end_phase_2(
+        self, replies: Mapping[int, Reply], quorums: Quorums, ids: Sequence[bytes] = _ANY_IDS
+    ) -> Accepted:
         """End phase 2, and return its result.
 
         Args:
             replies: the replies, by the numbers of the acceptors.
             quorums: the quorums of the cluster.
+            ids: the ids of the acceptors, in order. They matter only while the members change.
         """
         assert self.prepared is not None
         assert self._proposal is not None
         for number, reply in replies.items():
             self.hear(number, reply)
-        chosen = len(self._votes) >= quorums.quorum
+        chosen = quorums.reached([ids[number] for number in self._votes])
         phase = _phase(self.prepared.ballot, replies)
         return Accepted(*phase, self._proposal, frozenset(self._votes), chosen)
 
@@ -253,6 +269,7 @@ class ManualProposer:
         self.instance = instance
         self._phases = Phases(self.id, instance)
         self._cluster = cluster
+        self._links: dict[bytes, Link] = {}  # to the members at the latest phase 1
         self._timeout = timeout
         self._busy = self._closed = False
         self._waiting: set[trio.CancelScope] = set()
@@ -281,7 +298,8 @@ class ManualProposer:
         If this is cancelled, the ballot may be used up, and acceptors may have promised it.
 
         Args:
-            n: the number of the ballot, above all that this proposer used before (rule R5).
+            n: the number of the ballot, above all that this proposer used before (rule R5). Once
+                the members have changed, results show it with the start of its era added.
             acceptors: the numbers of the acceptors to ask; None: all.
 
         Raises:
@@ -293,8 +311,11 @@ class ManualProposer:
         """
         with self._alone():
             numbers = await self._numbers(acceptors)
-            replies = await self._ask(self._phases.begin_phase_1(n), numbers)
-            return self._phases.end_phase_1(replies, self._cluster.quorums)
+            quorums = self._cluster.quorums
+            request = self._phases.begin_phase_1(n, quorums.epoch)
+            self._links = self._cluster.links
+            replies = await self._ask(request, numbers)
+            return self._phases.end_phase_1(replies, quorums, [*self._links])
 
     async def accept(self, val: object, acceptors: Iterable[int] | None = None) -> Accepted:
         """Run phase 2: ask acceptors to vote at the ballot that was prepared last.
@@ -308,7 +329,8 @@ class ManualProposer:
             acceptors: the numbers of the acceptors to ask; None: all.
 
         Raises:
-            RuntimeError: phase 1 has not reached a quorum, or the version was dropped.
+            RuntimeError: phase 1 has not reached a quorum, the version was dropped, or the members
+                have changed since.
             TypeError, ValueError, TooLarge: the value cannot be stored, or there is no such
                 acceptor.
             Unavailable: no cluster was found in time.
@@ -319,8 +341,11 @@ class ManualProposer:
             self._phases.check_promised()
             encoded = encode_value(val)
             numbers = await self._numbers(acceptors)
+            if self._links is not self._cluster.links:
+                raise RuntimeError("the members have changed: prepare a higher ballot first")
+            quorums = self._cluster.quorums
             replies = await self._ask(self._phases.begin_phase_2(encoded), numbers)
-            return self._phases.end_phase_2(replies, self._cluster.quorums)
+            return self._phases.end_phase_2(replies, quorums, [*self._links])
 
     @contextmanager
     def _alone(self) -> Iterator[None]:
@@ -371,13 +396,14 @@ class ManualProposer:
     async def _ask(self, request: Request, acceptors: Collection[int]) -> dict[int, Reply]:
         """Ask acceptors, and return the replies that come in time, by the acceptors' numbers."""
         replies: dict[int, Reply] = {}
-        links = list(self._cluster.links.values())
+        links, epoch = [*self._links.values()], self._cluster.epoch.number
         array = to_array(request, self.id)
 
         async def ask(number: int) -> None:
-            reply = await self._cluster.ask(links[number], array)
-            replies[number] = reply
-            self._phases.hear(number, reply)
+            reply = await self._cluster.ask(links[number], array, epoch=epoch)
+            if reply is not None:
+                replies[number] = reply
+                self._phases.hear(number, reply)
 
         with self._in_time():
             async with trio.open_nursery() as nursery:

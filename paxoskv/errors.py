@@ -101,6 +101,10 @@ class WrongCluster(PaxosKVError):  # noqa: N818 - the contract's name
     """The acceptors that answer are not the members of one cluster."""
 
 
+class ChangeRefused(PaxosKVError):  # noqa: N818 - says what it is
+    """The members cannot be changed like this, and were not; the message says why."""
+
+
 class DirectoryError(PaxosKVError):
     """A data directory cannot be used; the message says what to do instead."""
 

@@ -1,7 +1,7 @@
 """The identities of clusters and acceptors, and the addresses of acceptors (rule R10).
 
-A cluster is a fixed set of acceptor identities. Clients count votes by identity. An address only
-says where to look for an acceptor.
+In each epoch, a cluster is a set of acceptor identities. Clients count votes by identity. An
+address only says where to look for an acceptor.
 """
 
 from __future__ import annotations
@@ -77,17 +77,17 @@ def parse_address(text: object, *, lowest_port: int = 1) -> Address:
     return Address(host, port)
 
 
-def parse_addresses(texts: Iterable[object]) -> tuple[Address, ...]:
-    """Parse one or more addresses, and drop repeated ones.
+def parse_addresses(texts: Iterable[object], *, may_be_none: bool = False) -> tuple[Address, ...]:
+    """Parse addresses, and drop repeated ones.
 
     Raises:
         TypeError: ``texts`` is no collection of ``str``.
-        ValueError: it is empty, or one of them is no address.
+        ValueError: it is empty and may not be, or one of them is no address.
     """
     if isinstance(texts, str | bytes) or not isinstance(texts, Iterable):
         raise TypeError("addresses come in a list, also when there is only one")
     addresses = tuple(dict.fromkeys(parse_address(text) for text in texts))
-    if not addresses:
+    if not addresses and not may_be_none:
         raise ValueError("at least one address of the cluster is needed")
     return addresses
 
@@ -99,15 +99,38 @@ class Member(NamedTuple):
     address: Address
 
 
-class Identity(NamedTuple):
-    """The identity of an acceptor, with which it greets each client.
+def addresses_of(members: Iterable[Member]) -> str:
+    """Return the addresses of members as ``--cluster`` takes them."""
+    return ",".join(str(member.address) for member in members)
 
-    A cluster is fixed when it is made, so the ids never change. Only addresses may.
+
+class Epoch(NamedTuple):
+    """Who the members of a cluster are for a time; see :mod:`paxoskv.paxos.eras`.
+
+    Attributes:
+        number: counts the epochs of the cluster, from 0.
+        members: the members; in a change, the old ones.
+        coming: in a change, the members after it. Otherwise there are none.
+    """
+
+    number: int
+    members: tuple[Member, ...]
+    coming: tuple[Member, ...] = ()
+
+    @property
+    def everybody(self) -> dict[bytes, Address]:
+        """The addresses of the members of both lists, by their ids."""
+        return dict(self.members + self.coming)
+
+
+class Identity(NamedTuple):
+    """The identity of an acceptor, as it was made. The ids never change. Only addresses may.
 
     Attributes:
         cluster: the id of its cluster.
         acceptor: its own id.
-        members: all acceptors of the cluster, itself included.
+        members: the acceptors that were made together, itself included: the first members of the
+            cluster, or a newcomer alone.
     """
 
     cluster: bytes
@@ -118,6 +141,11 @@ class Identity(NamedTuple):
     def address(self) -> Address:
         """The address at which clients look for this acceptor."""
         return next(member.address for member in self.members if member.id == self.acceptor)
+
+    @property
+    def first_epoch(self) -> Epoch:
+        """The epoch with which the cluster began, if this is one of its first members."""
+        return Epoch(0, self.members)
 
     def check(self) -> None:
         """Check that the members can form a cluster, and that the acceptor is one of them.

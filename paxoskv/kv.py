@@ -30,6 +30,7 @@ from .identity import Address, parse_addresses
 from .leases import alike, bare, leased
 from .limits import DEFAULT_TIMEOUT
 from .locks import Held, keep, lock
+from .members import change_members, current_epoch
 from .paxos import messages
 from .paxos.operation import Known, Latest, in_short
 from .values import PLAIN, decode_value, encode_value, to_entry
@@ -444,6 +445,40 @@ class KV:
         if limit is not None:
             check_int(limit, "a limit", 0, sys.maxsize)
         return _Scan(self._client, prefix, after, limit)
+
+    # --- the members of the cluster ------------------------------------------------------
+
+    async def members(self) -> list[str]:
+        """Return ``HOST:PORT`` of each member. During a change, these are the old and new ones."""
+        epoch = await current_epoch(self._client)
+        return [*map(str, epoch.everybody.values())]
+
+    async def change_members(
+        self, *, add: Iterable[str] = (), remove: Iterable[str] = ()
+    ) -> list[str]:
+        """Add and remove members in one step, while all clients go on.
+
+        This copies all keys to the newcomers, which may take minutes: the timeout applies to each
+        step. It logs its progress to ``paxoskv.members``, at level INFO.
+
+        If it is cancelled or fails, the cluster goes on. Any such call first finishes a change that
+        has begun, and then does only what is left to do. So it may be repeated.
+
+        Args:
+            add: ``HOST:PORT`` of running acceptors that ``paxoskv join`` has made.
+            remove: ``HOST:PORT`` of members, running or not. With an address in both, the newcomer
+                there replaces the member that had it.
+
+        Returns:
+            ``HOST:PORT`` of each member afterwards.
+
+        Raises:
+            ChangeRefused: the change has not begun. A newcomer does not answer, too few of the new
+                members do, or an address to remove is no member's.
+        """
+        lists = [parse_addresses(each, may_be_none=True) for each in (add, remove)]
+        epoch = await change_members(self._client, *lists)
+        return [*map(str, epoch.everybody.values())]
 
 
 def computing(

@@ -43,11 +43,21 @@ MAX_VERSION: Final = 2**53 - 1
 
 # --- The algorithm ---------------------------------------------------------------
 
-MAX_BALLOT: Final = 2**53 - 1
+MAX_BALLOT: Final = 2**63 - 1
 """The highest ballot number, and the highest serial of a proposal id."""
 
-MAX_BALLOT_BY_HAND: Final = MAX_BALLOT // 2
-"""The highest ballot number that may be prepared by hand, so that others can go on above it."""
+FIRST_ERA_BALLOTS: Final = 2**53
+"""How many ballot numbers there are until the members of a cluster change for the first time."""
+
+ERA_BALLOTS: Final = 2**40
+"""How many further ballot numbers come with each change of the members."""
+
+MAX_EPOCH: Final = 2 * ((MAX_BALLOT - FIRST_ERA_BALLOTS) // ERA_BALLOTS)
+"""The highest epoch that has ballots: the members may change eight million times."""
+
+MAX_BALLOT_BY_HAND: Final = (FIRST_ERA_BALLOTS - 1) // 2
+"""The highest ballot number that may be prepared by hand, so that others can go on above it. Once
+the members have changed, it is half of ``ERA_BALLOTS``."""
 
 MAX_ACCEPTORS: Final = 15
 """The most acceptors in a cluster. Each write talks to all of them; five are plenty."""
@@ -349,3 +359,24 @@ AWAY: Final = 3.0
 
 CATCH_UP_INTERVAL: Final = 600.0
 """How often an acceptor goes through all keys, even if it knows of nothing that it missed."""
+
+# --- Changing the members ----------------------------------------------------------
+
+LINGER: Final = 10.0
+"""How long a client keeps its link to a member that was removed, for the answers on their way."""
+
+MAX_TRAIL: Final = 256 * KIB
+"""The most votes whose keys an acceptor remembers while its keys are copied to new members."""
+
+MAX_TRAIL_PAGE: Final = 2 * KIB
+"""The most keys of these that it tells at a time."""
+assert MAX_TRAIL_PAGE * MAX_KEY_BYTES < MAX_FRAME_BYTES
+
+MAX_WRITTEN_KEYS: Final = 512 * KIB
+"""If so many keys are written while all are copied to new members, the change begins at once."""
+
+COPY_REST: Final = 1.5
+"""While clients write, who copies keys to new members rests so many times as long as it works."""
+
+MAX_COPY_PATIENCE: Final = 60.0
+"""The longest that an acceptor may take to answer whoever copies keys, whatever the timeout."""

@@ -85,7 +85,9 @@ async def cluster_status(
 
         async def ask(link: Link) -> None:
             began = trio.current_time()
-            state = await cluster.ask(link, (STATUS,))
+            state = None
+            while state is None and link.greeting is not None and link in cluster.members():
+                state = await cluster.ask(link, (STATUS,), epoch=link.greeting.epoch.number)
             if isinstance(state, State):
                 took = trio.current_time() - began
                 found[link] = AcceptorStatus(
@@ -115,7 +117,8 @@ async def cluster_status(
             return AcceptorStatus(str(link.addresses[0]), _identity(link), cluster.reason(link))
 
         acceptors = [status_of(link) for link in cluster.members()]
-    return ClusterStatus(acceptors, len(acceptors) // 2 + 1)
+    up = [bytes.fromhex(each.acceptor) for each in acceptors if not each.problem]
+    return ClusterStatus(acceptors, cluster.needed(up))
 
 
 def _identity(link: Link) -> str:

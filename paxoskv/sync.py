@@ -276,6 +276,8 @@ class KV(ClientDoor):
     delete = _blocking(on_trio.KV.delete)
     settle = _blocking(on_trio.KV.settle)
     history = _blocking(on_trio.KV.history)
+    members = _blocking(on_trio.KV.members)
+    change_members = _blocking(on_trio.KV.change_members)
     scan = _iterating(on_trio.KV.scan)
     watch = _iterating(on_trio.KV.watch)
     watch_prefix = _iterating(on_trio.KV.watch_prefix)

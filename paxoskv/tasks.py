@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
 from contextlib import asynccontextmanager, contextmanager
+from typing import TypeVar
 
 import trio
+
+_ItemT = TypeVar("_ItemT")
+_ResultT = TypeVar("_ResultT")
 
 
 @asynccontextmanager
@@ -72,6 +76,32 @@ async def background_nursery(
     only = failed[0] if failed else block
     if only is not None:
         raise only
+
+
+async def each_at_once(
+    function: Callable[[_ItemT], Awaitable[_ResultT]], items: Iterable[_ItemT]
+) -> list[_ResultT]:
+    """Call a function with all items at once, and return the results in their order.
+
+    The first error cancels the other calls, and is raised as it is. Several may come at once,
+    mostly for the same reason, and one is enough to tell.
+    """
+    results: dict[int, _ResultT] = {}
+    failed: list[Exception] = []
+
+    async def call(index: int, item: _ItemT) -> None:
+        try:
+            results[index] = await function(item)
+        except Exception as error:  # noqa: BLE001 - raised below
+            failed.append(error)
+            nursery.cancel_scope.cancel()
+
+    async with trio.open_nursery() as nursery:
+        for index, item in enumerate(items):
+            nursery.start_soon(call, index, item)
+    if failed:
+        raise failed[0]
+    return [results[index] for index in range(len(results))]
 
 
 @contextmanager

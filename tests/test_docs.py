@@ -28,7 +28,7 @@ FLOORS = (
     {"wire"},
     {"storage"},
     {"client"},
-    {"acceptor"},
+    {"acceptor", "members"},
     {"_watch", "locks"},
     {"byhand", "kv", "local", "status"},
     {"_portal"},

@@ -4,8 +4,8 @@ Most requests have their usual answer, and that is found by a short test. Everyt
 through the pure algorithm (`paxoskv.paxos.acceptor`), which would have said the same.
 
 What a frame changes goes to the journal as the frame itself. A *replay* after a restart answers the
-same frames again, in the same order. What was refused is refused again, for the reasons never go
-away. What was done is done again, unless the rows have it already.
+same frames again, in the same order, each in its epoch. What was refused is refused again, for
+the reasons never go away. What was done is done again, unless the rows have it already.
 """
 
 from __future__ import annotations
@@ -32,10 +32,13 @@ from ..limits import (
     MAX_VERSION,
 )
 from ..paxos.acceptor import Acceptor, Register
+from ..paxos.eras import is_change, zero_of
 from ..paxos.messages import (
     END,
     Accept,
     Commit,
+    Drop,
+    Fetch,
     Find,
     Follow,
     Forget,
@@ -47,16 +50,21 @@ from ..paxos.messages import (
     Request,
     Scan,
     Status,
+    Survey,
+    Trace,
     Turn,
     Voted,
     Watch,
 )
 from ..paxos.requests import ACCEPT, COMMIT, FIND, usual
 from ..storage.keys import Keys
+from ..storage.standing import Standing
+from ..wire.epochs import NOTICE, encode_notice, open_notice
 from ..wire.frames import encode_replies, encode_requests, open_requests
 from ..wire.messages import read_request, size_of
 from ._expiring import Expiring
 from ._lines import Lines
+from ._trail import Trail
 from ._watches import Watches
 
 _FRAME_BYTES: Final = 64  # what a frame takes in a record besides its payload, at most
@@ -64,6 +72,7 @@ _REQUEST_BYTES: Final = 256  # what a request takes in memory without its value,
 _VALUE: Final = 6  # the place of the value in an Accept
 _UNKNOWN: Final = -1  # in place of the turn in which a frame came
 _ACCEPT_TYPES: Final = [int, str, int, int, type(None), int, bytes, bool]
+_MAY_WAIT: Final = Scan, Status, Turn, Watch, Forget, Follow, Survey, Fetch, Trace
 _FIND_TYPES: Final = [int, str, int, int]
 
 
@@ -79,6 +88,7 @@ class Answer(NamedTuple):
         asked: how many requests there were.
         rests: whether a reply may rest on what is not on disk yet. That a commit has arrived, and
             what a client is told with its turn, rest on nothing here (R8).
+        epoch: the number of the epoch in which it was answered; None: it was turned away.
     """
 
     number: int
@@ -87,6 +97,7 @@ class Answer(NamedTuple):
     size: int
     asked: int
     rests: bool
+    epoch: int | None
 
 
 class Answers:
@@ -98,6 +109,7 @@ class Answers:
         lines: the clients that wait for their turn to write a key.
         watches: the clients that wait for newer versions.
         expiring: the values that expire.
+        standing: the epoch of the acceptor.
 
     Attributes:
         record: the senders and payloads of the frames that the next record must have.
@@ -107,7 +119,13 @@ class Answers:
     """
 
     def __init__(
-        self, acceptor: Acceptor, keys: Keys, lines: Lines, watches: Watches, expiring: Expiring
+        self,
+        acceptor: Acceptor,
+        keys: Keys,
+        lines: Lines,
+        watches: Watches,
+        expiring: Expiring,
+        standing: Standing,
     ) -> None:
         self.record: list[tuple[bytes, bytes]] = []
         self.size = 0
@@ -117,6 +135,9 @@ class Answers:
         self._lines = lines
         self._watches = watches
         self._expiring = expiring
+        self._standing = standing
+        self._trail: Trail | None = None  # while somebody follows it
+        acceptor.epoch = standing.epoch.number
         self._turn = 0  # counts how often the files of the journal turned
         # Frames of which it is not known yet what is chosen, by sender and number: the turn in
         # which they came, and their requests without values.
@@ -126,6 +147,19 @@ class Answers:
         # those from before the last call of `old_votes`.
         self._lately: deque[tuple[bytes | str, int]] = deque(maxlen=MAX_NOTED_VOTES)
         self._before: deque[tuple[bytes | str, int]] = deque()
+
+    def enter(self, payload: bytes) -> bool:
+        """Enter the epoch in a notice if it is a later one, and return whether it is.
+
+        Raises:
+            ProtocolError: it is no notice.
+        """
+        epoch, _ = open_notice(payload)
+        if not self._standing.enter(epoch):
+            return False
+        self._acceptor.epoch = epoch.number
+        self._note(b"", payload, 1)
+        return True
 
     def to(self, sender: bytes, payload: bytes) -> Answer:
         """Answer a frame. The answer may be sent only once the record is on disk (R1).
@@ -139,7 +173,30 @@ class Answers:
                 have had their effect, and are in the record.
             StoreError: the disk cannot be read.
         """
-        number, requests, chosen = open_requests(payload)
+        epoch, number, requests, chosen = open_requests(payload)
+        now = self._acceptor.epoch
+        if epoch == now and not self._standing.is_removed:
+            return self._answer(sender, payload, number, requests, chosen)
+        if epoch > now:
+            raise ProtocolError(f"a frame of epoch {epoch} came before a notice of that epoch")
+        # What is chosen is so in every epoch, and the client will not tell it again.
+        commits = [each for each in requests if isinstance(read_request(each, sender), Commit)]
+        if self._standing.is_member:
+            payload = encode_requests(number, commits, chosen, epoch)[4:]
+            self._answer(sender, payload, number, commits, chosen)
+        return Answer(number, [], [], 0, len(requests), rests=True, epoch=None)
+
+    def _answer(
+        self,
+        sender: bytes,
+        payload: bytes,
+        number: int,
+        requests: list[Any],
+        chosen: list[list[int]],
+    ) -> Answer:
+        """Answer a frame that is open, in the epoch of the acceptor."""
+        epoch = self._acceptor.epoch
+        zero, is_stable = zero_of(epoch), not is_change(epoch)
         keys, lines = self._keys, self._lines
         keys.make_room(len(payload))
         replies: list[tuple[int, Reply]] = []
@@ -159,23 +216,25 @@ class Answers:
                     if (
                         kind == ACCEPT
                         and n == 0
+                        and is_stable
                         and 0 < len(name) <= MAX_KEY_BYTES // 4
                         and ver <= MAX_VERSION
                         and 0 < serial <= MAX_BALLOT
                         and len(value) <= MAX_ENCODED_VALUE_BYTES
                         and (not lines or name not in lines)
-                        and (key := near[name]).vote(ver, (sender, serial, value, append))
+                        and (key := near[name]).vote(ver, (sender, serial, value, append, zero))
                     ):
                         changed[name] = key
                         continue
                 elif types == _FIND_TYPES and request[0] == FIND:
                     rests = True
                     _, name, below, known = request
-                    if below == END and near[name].top <= known:
+                    key = near[name]
+                    if below == END and (key.top <= known or key.top_from(zero) <= known):
                         continue
                 message = read_request(request, sender)
                 votes = votes or isinstance(message, Accept)
-                changes = changes or isinstance(message, Prepare | Commit)
+                changes = changes or isinstance(message, Prepare | Commit | Drop)
                 rests = rests or not isinstance(
                     message, Commit | Pass | Turn | Watch | Forget | Follow
                 )
@@ -200,14 +259,30 @@ class Answers:
                 self._note(sender, payload, len(requests))
             if votes:
                 self._hear(sender, number, requests)
-        return Answer(number, replies, later, size, len(requests), rests)
+                if self._trail is not None and is_stable:  # in a change, newcomers vote themselves
+                    self._trail.note([each[1] for each in requests if each[0] == ACCEPT])
+        return Answer(number, replies, later, size, len(requests), rests, epoch)
 
     def pieces(self, answer: Answer, sender: bytes) -> Iterator[bytes]:
         """Yield the frames of an answer. Others may be served in between.
 
+        If its epoch is over, a notice takes the place of the rest (R13).
+
         Raises:
             StoreError: the disk cannot be read.
         """
+        pieces = self._pieces(answer, sender)
+        while answer.epoch == self._acceptor.epoch:
+            part, more = next(pieces)
+            yield encode_replies(answer.number, part, more=more)
+            if not more:
+                return
+        yield encode_notice(self._standing.epoch, answer.number)
+
+    def _pieces(
+        self, answer: Answer, sender: bytes
+    ) -> Iterator[tuple[list[tuple[int, Reply]], bool]]:
+        """Yield the parts of an answer, each with whether another one follows."""
         part: list[tuple[int, Reply]] = []
         size = searches = 0
         for index, item in chain(answer.replies, answer.later):
@@ -217,10 +292,15 @@ class Answers:
             part.append((index, item))
             size += size_of(item)
             if size >= MAX_BATCH_BYTES or searches >= MAX_SEARCHES:
-                yield encode_replies(answer.number, part, more=True)
+                yield part, True
                 part = []
                 size = searches = 0
-        yield encode_replies(answer.number, part, more=False)
+        yield part, False
+
+    def sweep(self) -> None:
+        """End the trail if nobody follows it any more."""
+        if self._trail is not None and self._trail.over:
+            self._trail = None
 
     # --- the journal -------------------------------------------------------------------
 
@@ -258,8 +338,12 @@ class Answers:
         acceptor.keep, record = cbor2.loads(body)
         for sender, payload in record:
             with suppress(ProtocolError):  # it was refused then, too
-                self.to(sender, payload)
-        acceptor.keep = now
+                if payload.startswith(NOTICE):
+                    self.enter(payload)
+                else:
+                    acceptor.epoch, number, requests, chosen = open_requests(payload)
+                    self._answer(sender, payload, number, requests, chosen)
+        acceptor.keep, acceptor.epoch = now, self._standing.epoch.number
         self.drop_record()
 
     # --- requests ----------------------------------------------------------------------
@@ -283,6 +367,13 @@ class Answers:
         """Answer a request by the pure algorithm."""
         if isinstance(message, Follow):
             return self._watches.changes(message, self._keys)
+        if isinstance(message, Trace):
+            self._trail = self._trail or Trail()
+            return self._trail.since(message)
+        if isinstance(message, Fetch):
+            self._keys.bring(
+                {name: None for name, _ in message.instances if name not in self._keys.near}
+            )
         reply = self._acceptor.handle(message)
         if isinstance(message, Commit):
             name = message.instance.key
@@ -385,6 +476,4 @@ class Answers:
 
 def _may_wait(message: Request) -> bool:
     """Return whether a request searches the store, or concerns a wait. It changes nothing."""
-    return isinstance(message, Scan | Status | Turn | Watch | Forget | Follow) or (
-        isinstance(message, Find) and message.below < END
-    )
+    return isinstance(message, _MAY_WAIT) or (isinstance(message, Find) and message.below < END)

@@ -169,6 +169,13 @@ class Lines:
         """Return for how many keys there are lines."""
         return len(self._lines)
 
+    def clear(self) -> None:
+        """End all lines, and all waiting in them."""
+        for line in self._lines.values():
+            for who in [*line.waiting]:
+                line.leave(who)
+        self._lines.clear()
+
     def sweep(self) -> None:
         """Remove the lines in which no client waits or has the turn any more."""
         now = trio.current_time()

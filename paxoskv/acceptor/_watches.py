@@ -13,7 +13,7 @@ from typing import TypeAlias
 import trio
 
 from ..limits import MAX_PAGE_BYTES, MAX_PAGE_KEYS, MAX_WATCHES
-from ..paxos.messages import Changes, Follow, Proposal, Watch
+from ..paxos.messages import MEMBERS, Changes, Follow, Proposal, Watch
 from ..storage.keys import Keys
 from ._feed import Feed
 
@@ -60,7 +60,7 @@ class Watches(dict[str, dict[_Place, int]]):
         for (news, number), known in [*self.get(key, {}).items()]:
             if latest > known:
                 news.end(number)
-        if self.feed is not None and self.feed.note(key, latest):
+        if self.feed is not None and key != MEMBERS and self.feed.note(key, latest):
             before = self.feed.place - 1  # they have seen all that concerns them up to here
             for end in range(len(key) + 1):
                 for news, number in [*self._followers.get(key[:end], ())]:

@@ -15,6 +15,7 @@ from __future__ import annotations
 import logging
 import math
 from collections.abc import Mapping
+from contextlib import suppress
 from random import Random
 from time import time
 from typing import Final
@@ -22,7 +23,7 @@ from typing import Final
 import trio
 
 from ..client.client import Client, open_client
-from ..errors import PaxosKVError, ProtocolError, StoreDamaged
+from ..errors import PaxosKVError, ProtocolError, StoreDamaged, StoreError
 from ..limits import (
     AWAY,
     CATCH_UP_BATCH,
@@ -38,6 +39,8 @@ from ..limits import (
 )
 from ..paxos.messages import Commit, Instance
 from ..paxos.operation import Latest
+from ..tasks import each_at_once
+from ..wire.epochs import encode_notice
 from ..wire.tls import Connect
 from .host import Host
 
@@ -53,32 +56,45 @@ async def catch_up(
 ) -> None:
     """Learn what this acceptor missed, again and again until cancelled.
 
-    If the acceptor cannot reach the others, it tries again later. If it is the only one of its
-    cluster, this returns at once.
+    If the acceptor cannot reach the others, it tries again later. It also learns of the epochs that
+    it missed. That is all while it is alone or no member, and in a change, which has its own way.
 
     Args:
         host: the acceptor.
         rng: the source of jitter; a test may seed it.
         encrypt: encrypts connections to the others; None: they are not encrypted.
     """
-    members = host.identity.members
-    if len(members) == 1:
-        return
-    addresses = tuple(member.address for member in members)
+    while len(host.addresses) == 1:  # noqa: ASYNC110
+        await trio.sleep(CATCH_UP_PAUSE)
     rng = rng or Random()  # noqa: S311 - jitter
-    async with open_client(addresses, DEFAULT_TIMEOUT, rng, encrypt=encrypt) as client:
+    async with open_client(host.addresses, DEFAULT_TIMEOUT, rng, encrypt=encrypt) as client:
         learner = Learner(host, client)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(learner.notice)
+            nursery.start_soon(_share_epochs, host, client)
             while True:
                 for step in (learner.learn_missed, learner.learn_all):
                     try:
-                        await step()
+                        if learner.is_needed:
+                            await step()
                     except StoreDamaged:
                         raise
                     except PaxosKVError as error:
                         logger.debug("cannot catch up now: %s", error)
                 await trio.sleep(CATCH_UP_PAUSE)
+
+
+async def _share_epochs(host: Host, client: Client) -> None:
+    """Tell the acceptor of the epochs that its client hears of, and the other way round."""
+    cluster = client.cluster
+    while True:
+        cluster.enter(host.identity.cluster, host.standing.epoch)
+        epoch = cluster.epoch_of(host.identity.cluster)
+        if epoch is not None and epoch.number > host.standing.epoch.number:
+            with suppress(StoreError):  # then later
+                await host.room()
+                host.enter(encode_notice(epoch)[4:])
+        await trio.sleep(CATCH_UP_PAUSE)
 
 
 class Learner:
@@ -102,6 +118,12 @@ class Learner:
         self._read_by = -math.inf  # when all that was read is read at the speed allowed
         self._commits: list[Commit] = []  # learned, but not given to the acceptor yet
         self._size = 0  # of these commits, in bytes
+
+    @property
+    def is_needed(self) -> bool:
+        """Whether the acceptor is one of several members of a stable epoch."""
+        standing = self._host.standing
+        return standing.is_member and len(standing.epoch.members) > 1 and not standing.epoch.coming
 
     async def notice(self) -> None:
         """Watch whether the acceptor was stopped or cut off from the others, until cancelled.
@@ -137,6 +159,8 @@ class Learner:
             self.due = self._began + CATCH_UP_INTERVAL
             self._after, self._learned = "", 0
         while self._after is not None:
+            if self._host.standing.epoch.coming or self._host.standing.is_removed:
+                return  # a change comes first
             page, after = await self._client.page("", self._after)
             await self._learn_page(page)
             await self._hand_over()
@@ -149,25 +173,16 @@ class Learner:
     async def _learn_page(self, page: Mapping[str, Latest | ProtocolError]) -> None:
         """Learn the latest versions of some keys, ``CATCH_UP_KEYS`` at a time."""
         items = iter(page.items())
-        failed: list[PaxosKVError] = []
 
-        async def learn_some() -> None:
-            try:
-                for key, latest in items:
-                    if isinstance(latest, ProtocolError):
-                        logger.debug("cannot catch up on %r: %s", key, latest)
-                        continue
-                    await self._pace(_OVERHEAD + _size(key, latest))
-                    await self._learn(key, latest)
-            except PaxosKVError as error:  # several may come at once, and one is enough to tell
-                failed.append(error)
-                nursery.cancel_scope.cancel()
+        async def learn_some(_: int) -> None:
+            for key, latest in items:
+                if isinstance(latest, ProtocolError):
+                    logger.debug("cannot catch up on %r: %s", key, latest)
+                    continue
+                await self._pace(_OVERHEAD + _size(key, latest))
+                await self._learn(key, latest)
 
-        async with trio.open_nursery() as nursery:
-            for _ in range(CATCH_UP_KEYS):
-                nursery.start_soon(learn_some)
-        if failed:
-            raise failed[0]
+        await each_at_once(learn_some, range(CATCH_UP_KEYS))
 
     async def _pace(self, size: int) -> None:
         """Wait until what was read by now, and these bytes, are no more than the speed allows."""

@@ -34,16 +34,19 @@ async def expire(
         rng: draws the pauses, so that the acceptors do not all propose at once.
         encrypt: encrypts connections to the members; None: they are not encrypted.
     """
-    addresses = tuple(member.address for member in host.identity.members)
     rng = rng or Random()  # noqa: S311 - jitter
     while True:
         await trio.sleep(EXPIRY_PAUSE * rng.uniform(0.5, 1.5))
+        if not host.standing.is_member:
+            continue
         try:
             await _look(host)
             names = [*host.expiring.expired()]
             if names:
                 rng.shuffle(names)
-                async with open_client(addresses, DEFAULT_TIMEOUT, rng, encrypt=encrypt) as client:
+                async with open_client(
+                    host.addresses, DEFAULT_TIMEOUT, rng, encrypt=encrypt
+                ) as client:
                     await _delete_all(host, client, names)
         except StoreDamaged:
             raise

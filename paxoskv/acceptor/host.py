@@ -20,7 +20,7 @@ import trio
 
 from .._version import __version__
 from ..errors import StoreDamaged, StoreError
-from ..identity import Identity
+from ..identity import Address, Identity
 from ..leases import lease_of
 from ..limits import (
     DEFAULT_KEEP,
@@ -36,6 +36,7 @@ from ..paxos.messages import Commit, Follow, Reply, Watch
 from ..paxos.requests import to_array
 from ..storage.journal import Journal
 from ..storage.keys import Keys
+from ..storage.standing import Standing
 from ..wire.frames import encode_requests
 from ._answers import Answer, Answers
 from ._expiring import Expiring
@@ -93,6 +94,8 @@ class Host:
         lines: the clients that wait for their turn to write a key.
         watches: the clients that wait for newer versions.
         expiring: the values that expire.
+        standing: its epoch.
+        on_enter: what to call when it has entered an epoch.
 
     Raises:
         StoreDamaged, StoreError: as :meth:`Storage.open`.
@@ -102,6 +105,7 @@ class Host:
         self.identity = identity
         self.lines = Lines()
         self.watches = Watches()
+        self.on_enter: dict[Callable[[], object], None] = {}
         self._storage = storage
         self._keep = keep
         # One for the journal and one for the rows. Look-ups of names may use up trio's own.
@@ -119,7 +123,8 @@ class Host:
         keys, journal = self._storage.open()
         acceptor = Acceptor(keys, self._keep, __version__)
         expiring = Expiring(keys)
-        answers = Answers(acceptor, keys, self.lines, self.watches, expiring)
+        standing = Standing(self.identity, keys)
+        answers = Answers(acceptor, keys, self.lines, self.watches, expiring, standing)
         self._durable = 0  # the number of the last record on disk
         if journal is not None:
             for body in journal.replay(keys.recorded):
@@ -134,9 +139,30 @@ class Host:
             self._durable = journal.number
         self.acceptor = acceptor
         self.expiring = expiring
+        self.standing = standing
         self._keys, self._journal, self._answers = keys, journal, answers
         self._saving = trio.Event()  # set while keys are to be saved
         self._life = _Life()  # last, for this may run in a thread
+
+    # --- its epoch ---------------------------------------------------------------------
+
+    @property
+    def addresses(self) -> tuple[Address, ...]:
+        """Where to look for its cluster: the addresses of the members, and its own."""
+        return (*dict.fromkeys([*self.standing.epoch.everybody.values(), self.identity.address]),)
+
+    def enter(self, notice: bytes) -> None:
+        """Enter the epoch in the payload of a notice if it is a later one, unless the host is full.
+
+        Raises:
+            ProtocolError: it is no notice.
+            StoreError: the disk has failed.
+        """
+        self._life.check()
+        if self._answers.enter(notice):
+            self.lines.clear()  # others keep them now
+            for tell in self.on_enter:
+                tell()
 
     # --- answering ---------------------------------------------------------------------
 
@@ -226,7 +252,8 @@ class Host:
         """
         await self.room()
         me = self.identity.acceptor
-        self.answer(me, encode_requests(0, [to_array(each, me) for each in commits])[4:])
+        requests = [to_array(each, me) for each in commits]
+        self.answer(me, encode_requests(0, requests, epoch=self.acceptor.epoch)[4:])
         await self.durable(me)
 
     @property
@@ -416,5 +443,6 @@ class Host:
             await trio.sleep(HINT_FLUSH_INTERVAL)
             self.lines.sweep()
             self.watches.sweep()
+            self._answers.sweep()
             with suppress(StoreError):  # then the storage is opened anew
                 await self.durable()

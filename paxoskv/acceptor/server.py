@@ -14,6 +14,7 @@ import logging
 import math
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Final, NoReturn
 
 import trio
@@ -38,6 +39,7 @@ from ..limits import (
 )
 from ..paxos.messages import Follow, Forget, Turn, Watch
 from ..tasks import leaves
+from ..wire.epochs import NOTICE, encode_notice
 from ..wire.frames import FrameBuffer, encode_farewell, encode_replies
 from ..wire.greeting import decode_hello, encode_greeting
 from ..wire.stream import Stream
@@ -91,7 +93,6 @@ class Server:
     ) -> None:
         self.host = host
         self.encrypt = encrypt
-        self.greeting = encode_greeting(host.identity)
         self._most = connections
         self._connections: dict[Connection, None] = {}  # without those that were given up
         self._held = 0  # bytes that all connections hold in memory
@@ -195,6 +196,7 @@ class Connection:
         self._sender = _Sender(stream)
         self._buffer = FrameBuffer(MAX_GREETING_BYTES)
         self._client = b""  # the id of the client, once it has greeted
+        self._epoch = self._host.standing.epoch  # the last that the client was told of
         self._news: News | None = None  # of what it watches, once it does
         self._began = trio.current_time()  # when the unfinished frame began, if there is one
 
@@ -236,12 +238,24 @@ class Connection:
             with trio.fail_at(self._began + GREETING_TIMEOUT):
                 self._stream = await self._server.encrypt(self._stream)
             self._sender = _Sender(self._stream)
-        await self._sender.send(self._server.greeting)
+        await self._sender.send(encode_greeting(self._host.identity, self._epoch))
         async with trio.open_nursery() as nursery:
-            # There is no variable for the data: it would stay in memory while the client is idle.
-            while await self._take(await self._receive(), nursery):
-                pass
+            notify = partial(self._notify, nursery)
+            self._host.on_enter[notify] = None
+            try:
+                # No variable has the data: it would stay in memory while the client is idle.
+                while await self._take(await self._receive(), nursery):
+                    pass
+            finally:
+                del self._host.on_enter[notify]
             nursery.cancel_scope.cancel()
+
+    def _notify(self, nursery: trio.Nursery) -> None:
+        """Tell the client of a new epoch. So one that is idle follows all changes, too."""
+        epoch = self._host.standing.epoch
+        if self._client and epoch.number > self._epoch.number:
+            self._epoch = epoch
+            nursery.start_soon(self._sender.send, encode_notice(epoch))
 
     async def _receive(self) -> bytes:
         """Return the next data, or b"" at the end of the connection.
@@ -290,17 +304,22 @@ class Connection:
             if not self._client:
                 self._client = decode_hello(payload)
                 self._buffer.limit = MAX_FRAME_BYTES
+                self._notify(nursery)
                 continue
             if host.full:
                 if answers:  # they must leave first, or they would miss a failure of the disk
                     await self._send(answers, rests)
                 answers, rests = bytearray(), False
                 await host.room()
+            if payload.startswith(NOTICE):
+                host.enter(payload)
+                continue
             answer = host.answer(self._client, payload)
             rests = rests or answer.rests
             asked += 1 + answer.asked
             size = len(answers) + answer.size
-            if not answer.later and size < MAX_BATCH_BYTES and asked < MAX_FRAME_REQUESTS:
+            is_ready = answer.epoch is not None and not answer.later
+            if is_ready and size < MAX_BATCH_BYTES and asked < MAX_FRAME_REQUESTS:
                 answers += encode_replies(answer.number, answer.replies, more=False)
                 continue
             if len(answer.later) == answer.asked == 1 and self._waits(answer, nursery):

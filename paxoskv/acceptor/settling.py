@@ -40,16 +40,17 @@ async def settle(
         rng: draws the pauses, so that the acceptors do not all begin at once.
         encrypt: encrypts connections to the members; None: they are not encrypted.
     """
-    addresses = tuple(member.address for member in host.identity.members)
     rng = rng or Random()  # noqa: S311 - jitter
     unsettled: dict[str, int] = {}  # keys, each with the version to settle
     while True:
         await trio.sleep(SETTLE_PAUSE * rng.uniform(0.5, 1.0))
+        if not host.standing.is_member:
+            continue
         try:
             await _look(host, unsettled)
             if unsettled:
                 async with (
-                    open_client(addresses, DEFAULT_TIMEOUT, rng, encrypt=encrypt) as client,
+                    open_client(host.addresses, DEFAULT_TIMEOUT, rng, encrypt=encrypt) as client,
                     trio.open_nursery() as nursery,
                 ):
                     for key in unsettled:

@@ -31,6 +31,7 @@ from ._exits import (
     EXIT_UNAVAILABLE,
 )
 from ._lock import lock
+from ._members import join, members
 from ._output import drop, heard_or_not
 
 
@@ -71,6 +72,8 @@ for _command in (
     watch,
     lock,
     status,
+    join,
+    members,
     demo,
 ):
     cli.add_command(_command)

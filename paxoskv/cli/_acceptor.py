@@ -25,7 +25,7 @@ from ..acceptor.listening import closed_at_the_end, listen
 from ..acceptor.server import Server
 from ..acceptor.settling import settle
 from ..errors import DirectoryError, StoreError
-from ..identity import Address, Identity, parse_address
+from ..identity import Address, Epoch, Identity, addresses_of, parse_address
 from ..limits import (
     DEFAULT_KEEP,
     MAX_CONNECTIONS,
@@ -59,7 +59,7 @@ def init(directory: Path, addresses: tuple[Address, ...]) -> None:
 
     It makes DIRECTORY/1, DIRECTORY/2, and so on, one data directory for each acceptor.
     Copy each to the machine of its acceptor and run `paxoskv serve` on it there. Clients
-    will look for the acceptors at these addresses. No acceptor can be added later. Three
+    will look for the acceptors at these addresses. `paxoskv join` makes further ones. Three
     acceptors go on working when one fails, five when two fail.
     """
     try:
@@ -68,7 +68,7 @@ def init(directory: Path, addresses: tuple[Address, ...]) -> None:
         pass  # as it should be
     else:
         raise click.UsageError(f"the directory comes first, and {directory} is an address")
-    _check_address_space()
+    check_address_space()
     try:
         paths = init_cluster(directory, addresses)
     except ValueError as error:
@@ -110,7 +110,7 @@ def serve(
     cert_file: Path | None,
     key_file: Path | None,
 ) -> None:
-    """Run the acceptor of DIRECTORY, which `paxoskv init` made, until SIGTERM or SIGINT.
+    """Run the acceptor of DIRECTORY, which `init` or `join` made, until SIGTERM or SIGINT.
 
     What it promised and voted for is on disk before anybody hears of it. When it is ready,
     a line on standard error says `listening on HOST:PORT`.
@@ -123,13 +123,13 @@ def serve(
     # The acceptor keeps many small objects without cycles, so the collector rarely needs to run.
     gc.set_threshold(10_000, 10, 10)
     connections = _make_room_for_connections()
-    _check_address_space()
+    check_address_space()
     with hold_directory(directory) as held, unwrapped():
         address = listen_on or held.identity.address
         trio.run(_serve, held, address, memory, keep, connections, proof)
 
 
-def _check_address_space() -> None:
+def check_address_space() -> None:
     """Check that RocksDB can start. This takes no memory.
 
     Raises:
@@ -200,6 +200,7 @@ async def _serve(
                 encrypt = proof.connect if proof else None
                 for task in (catch_up, settle, expire):
                     nursery.start_soon(partial(task, host, encrypt=encrypt))
+                nursery.start_soon(_report_epochs, host)
                 click.echo(f"listening on {bound}", err=True)
                 async for number in signals:
                     if number != signal.SIGHUP or proof is None:
@@ -208,6 +209,51 @@ async def _serve(
                 with suppress(StoreError):  # only hints are left (rule R8)
                     await host.durable()
                 nursery.cancel_scope.cancel()
+
+
+async def _report_epochs(host: Host) -> None:
+    """Log the epochs that the acceptor enters, until cancelled.
+
+    One that is removed in a change that it has seen stays, to show clients the way.
+
+    Raises:
+        DirectoryError: it was removed while it was away.
+    """
+    was_there = False
+    gone = trio.Event()
+
+    def report() -> None:
+        nonlocal was_there
+        standing = host.standing
+        if not standing.is_removed:
+            was_there = True
+            logger.info("the members %s", _describe(standing.epoch))
+        elif was_there:
+            logger.warning("%s", _removed(standing.epoch))
+        else:
+            gone.set()
+
+    host.on_enter[report] = None
+    if not host.standing.is_removed:
+        await gone.wait()
+    with suppress(StoreError):  # then it hears of it again
+        await host.durable()
+    raise DirectoryError(_removed(host.standing.epoch))
+
+
+def _describe(epoch: Epoch) -> str:
+    return (
+        f"change to {addresses_of(epoch.coming)}"
+        if epoch.coming
+        else f"are {addresses_of(epoch.members)}"
+    )
+
+
+def _removed(epoch: Epoch) -> str:
+    return (
+        f"this acceptor was removed from its cluster, whose members {_describe(epoch)}; it serves "
+        "nobody, and its directory can be deleted"
+    )
 
 
 def _read_again(proof: Certificates) -> None:
@@ -221,25 +267,28 @@ def _read_again(proof: Certificates) -> None:
 
 def _storage(directory: Directory, memory: bool) -> Disk | Memory:
     """Return where the acceptor keeps what it remembers."""
-    if memory:
-        directory.mark_memory()
-        return Memory()
-    return directory.disk()
+    return directory.mark_memory() if memory else directory.disk()
 
 
 def _open(identity: Identity, storage: Disk | Memory, keep: int, memory: bool) -> Host:
     """Open the acceptor, and print what it remembers."""
     began = trio.current_time()
     host = Host(identity, storage, keep)
-    number = [member.id for member in identity.members].index(identity.acceptor) + 1
+    standing = host.standing
+    if standing.is_removed:
+        raise DirectoryError(_removed(standing.epoch))
+    who = "a newcomer, not yet a member"
+    if standing.is_member:
+        ids = [*standing.epoch.everybody]
+        who = f"acceptor {ids.index(identity.acceptor) + 1} of {len(ids)}"
     found = "in memory only"
     if not memory:
         keys, size = host.acceptor.keys.statistics()
         took = trio.current_time() - began
         found = f"recovered {count(keys, 'key')}, {count(size, 'byte')}, in {took:.2f} s"
     click.echo(
-        f"paxoskv {__version__}, process {os.getpid()}: acceptor {number} of "
-        f"{len(identity.members)} of cluster {identity.cluster.hex()}{', ' if memory else ': '}"
+        f"paxoskv {__version__}, process {os.getpid()}: {who} "
+        f"of cluster {identity.cluster.hex()}{', ' if memory else ': '}"
         f"{found}",
         err=True,
     )

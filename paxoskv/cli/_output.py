@@ -22,6 +22,7 @@ from typing import Any, Final, TextIO
 import click
 
 from ..entry import Entry
+from ..identity import Epoch
 from ..status import ClusterStatus
 
 SIGNS: Final = frozenset({"$bytes", "$datetime", "$float", "$int", "$map"})
@@ -88,6 +89,22 @@ def show_status(status: ClusterStatus, as_json: bool) -> None:
         counted = f"{answering} of {n} acceptors answered, and {quorum} are needed"
         with heard_or_not():
             click.echo(counted if answering else "no acceptor answered", err=True)
+
+
+def show_members(epoch: Epoch, as_json: bool) -> None:
+    """Print the members of an epoch, one per line."""
+    old, new = dict(epoch.members), dict(epoch.coming or epoch.members)
+    width = max(len(str(address)) for address in epoch.everybody.values())
+    for id_, address in epoch.everybody.items():
+        state = "joining" if id_ not in old else "leaving" if id_ not in new else "member"
+        if as_json or not sys.stdout.isatty():
+            click.echo(_dump({"address": str(address), "acceptor": id_.hex(), "state": state}))
+        else:
+            click.echo(
+                f"{click.style(f'{address!s:{width}}', bold=True)}  {state:7}  id {id_.hex()}"
+            )
+    if epoch.coming:
+        warn("the members are changing; if the command for that has ended, run it again")
 
 
 def count(number: int, what: str) -> str:

@@ -35,7 +35,7 @@ from ..limits import (
 )
 from ..paxos import round as pure
 from ..paxos.appender import Appender
-from ..paxos.messages import NO_TOP
+from ..paxos.messages import MEMBERS, NO_TOP, AcceptorId
 from ..paxos.operation import Done, Known, Operation, Pause
 from ..paxos.proposer import Ballots, Proposer
 from ..paxos.quorums import Quorums
@@ -43,10 +43,13 @@ from ..paxos.requests import ACCEPT, PREPARE, READ, Array, to_array
 from ..paxos.round import Round, Steps, operation_of
 from ..values import to_entry
 from .cluster import Cluster
-from .link import Asked, Frame, Link
+from .link import Asked, Frame
 
 _FIRST_ROUND_TRIP: Final = 0.001
 """Seconds that a quorum is expected to take until it has been measured."""
+
+_LAST_WORDS: Final = 3
+"""How many times as patient as usual a client is with the last answers of an epoch."""
 
 UNFINISHED: Final = Done(None)
 """What a look-up returns if it must finish a version, and may not write."""
@@ -92,6 +95,8 @@ class Call(pure.Call):
     def what(self) -> str:
         """What error messages call it."""
         kind, key, *rest = self.first
+        if key == MEMBERS and kind == READ:
+            return "members"
         one_version = kind == READ or (kind == ACCEPT and not rest[-1])
         return f"{self.name} {key!r}" + (f" version {rest[0]}" if one_version else "")
 
@@ -105,6 +110,9 @@ class _Sent(Round):
     """A round that is being sent now.
 
     Attributes:
+        links: the links to the members of its epoch.
+        asked: its frame, for each of them that it still waits for.
+        missed: those that have turned it away at first sight.
         began: when, on trio's clock.
         due: when its calls have waited long enough for acceptors that are late.
         late: whether calls wait for them all the same, and another task runs the next rounds.
@@ -112,12 +120,15 @@ class _Sent(Round):
         writes: whether it may have proposals that are chosen.
     """
 
-    __slots__ = ("began", "due", "late", "scope", "writes")
+    __slots__ = ("asked", "began", "due", "late", "links", "missed", "scope", "writes")
 
+    asked: dict[AcceptorId, Asked]
     scope: trio.CancelScope
 
     def __init__(self, calls: list[Call], cluster: Cluster, ballots: Ballots) -> None:
         super().__init__(calls, cluster.me, cluster.quorums, ballots)
+        self.links = cluster.links
+        self.missed: list[AcceptorId] = []
         self.began = trio.current_time()
         self.due = math.inf
         self.late = False
@@ -323,17 +334,20 @@ class Rounds:
             request = call.request
             if request is None:
                 continue
+            begins = call.operation is None
             if call.operation is None:
                 if call.begin is not None:
                     call.operation = call.begin(quorums, self._ballots)
                 elif not self._prompt and request[0] == ACCEPT:
                     call.operation = operation_of(request, me, quorums, self._ballots, fast=False)
-                if call.operation is not None:
-                    try:
-                        call.request = request = to_array(call.operation.ask(), me)
-                    except ProtocolError as error:
-                        self._end(call, Error(error))
-                        continue
+            elif begins := call.operation.quorums is not quorums:
+                call.operation.enter(quorums)
+            if begins and call.operation is not None:
+                try:
+                    call.request = request = to_array(call.operation.ask(), me)
+                except ProtocolError as error:
+                    self._end(call, Error(error))
+                    continue
             if request[0] == ACCEPT:
                 size += len(request[6] or b"")
                 self.attempts += request[3] == 0  # otherwise the Prepare has counted
@@ -352,17 +366,16 @@ class Rounds:
         """
         round_ = _Sent(calls, self._cluster, self._ballots)
         self.count += 1
-        frame, asked = self._send(round_.requests)
-        links = self._cluster.links.values()
+        frame, round_.asked = self._send(round_.requests)
         self._open[round_] = None
         try:
             async with trio.open_nursery() as nursery:
                 round_.scope = nursery.cancel_scope
-                for link, question in zip(links, asked, strict=True):
-                    nursery.start_soon(self._hear, round_, link, question)
+                for acceptor, asked in round_.asked.items():
+                    nursery.start_soon(self._hear, round_, acceptor, asked)
         finally:
             del self._open[round_]
-            for link in links:
+            for link in round_.links.values():
                 link.forget(frame)
         return round_.late
 
@@ -372,7 +385,7 @@ class Rounds:
             if not round_.waiting:
                 round_.scope.cancel()
 
-    def _send(self, requests: list[Array]) -> tuple[Frame, list[Asked]]:
+    def _send(self, requests: list[Array]) -> tuple[Frame, dict[AcceptorId, Asked]]:
         """Send requests to all acceptors, and tell them what is chosen."""
         most = MAX_FRAME_REQUESTS - len(requests)
         frame = self._cluster.frame([*requests, *self._commits[:most]], self._chosen)
@@ -381,35 +394,59 @@ class Rounds:
         self._tell_by = math.inf
         if self._commits:
             self._tell_soon()
-        return frame, [link.ask(frame) for link in self._cluster.links.values()]
+        return frame, {who: link.ask(frame) for who, link in self._cluster.links.items()}
 
     @trio.lowlevel.enable_ki_protection
-    async def _hear(self, round_: _Sent, link: Link, asked: Asked) -> None:
-        """Take the answer of an acceptor: the replies that are not the usual ones, by index."""
+    async def _hear(self, round_: _Sent, acceptor: AcceptorId, asked: Asked) -> None:
+        """Wait for the answer of an acceptor, and end the round if no call needs another."""
         await asked.answered.wait()
-        assert link.acceptor is not None
+        del round_.asked[acceptor]
+        if not asked.turned_away:
+            self._count(round_, acceptor, asked)
+        elif asked.missed:
+            round_.missed.append(acceptor)
+        if round_.links is not self._cluster.links:
+            self._leave(round_)
+        if not round_.waiting:
+            round_.scope.cancel()
+
+    def _count(self, round_: _Sent, acceptor: AcceptorId, asked: Asked) -> None:
+        """Take the answer of an acceptor: the replies that are not the usual ones, by index."""
         count = len(round_.requests)  # what comes after them are Commits
         replies = {index: reply for index, reply in asked.replies.items() if index < count}
         for index, reply in replies.items():
             call = round_.calls[index]
             assert isinstance(call, Call)
             call.top = max(call.top, getattr(reply, "top", NO_TOP))
-        self._go_on(round_.hear(link.acceptor, replies, asked.again))
-        quorums = self._cluster.quorums
-        heard = len(round_.heard)
-        if heard == quorums.fast_quorum and round_.writes:
+        quorums = round_.quorums
+        had_quorum = quorums.reached(round_.heard)
+        self._go_on(round_.hear(acceptor, replies, asked.again))
+        if len(round_.heard) == quorums.fast_quorum and round_.writes:
             self._chosen.append((asked.frame.number, *round_.parted))
             self._tell_soon()
-        if heard == quorums.quorum:
+        if not had_quorum and quorums.reached(round_.heard):
             now = trio.current_time()
             took = min(now - round_.began, 8 * self._round_trip)  # one hitch says little
             self._round_trip += (took - self._round_trip) / 8
             round_.due = now + self.patience()
             self._wake_by(round_.due)
-        if heard >= quorums.quorum and not self._prompt:
+        if not self._prompt:
             self._wait_no_longer(round_)
-        if not round_.waiting:
-            round_.scope.cancel()
+
+    def _leave(self, round_: _Sent) -> None:
+        """Let the calls of a round whose epoch is over begin again in the present one.
+
+        First they hear the answers that are on their way. Only these can tell a put that nobody has
+        voted for its proposal (rules R7 and R13).
+        """
+        if any(round_.links[acceptor].prompt for acceptor in round_.asked):
+            round_.due = min(round_.due, trio.current_time() + _LAST_WORDS * self.patience())
+            self._wake_by(round_.due)
+            return
+        for acceptor, asked in round_.asked.items():
+            round_.links[acceptor].forget(asked.frame)
+        missed = [acceptor for acceptor, asked in round_.asked.items() if asked.missed]
+        self._go_on(round_.leave(self._cluster.quorums, round_.missed + missed))
 
     # --- what is chosen ------------------------------------------------------------------
 
@@ -430,8 +467,8 @@ class Rounds:
             while self._commits or self._chosen:
                 _, asked = self._send([])
                 async with trio.open_nursery() as nursery:
-                    for link, each in zip(self._cluster.links.values(), asked, strict=True):
-                        if link.prompt:
+                    for acceptor, each in asked.items():
+                        if self._cluster.links[acceptor].prompt:
                             nursery.start_soon(each.answered.wait)
 
     # --- what takes too long -------------------------------------------------------------
@@ -455,10 +492,9 @@ class Rounds:
                 self._end_pause(call)
             for round_ in [each for each in self._open if each.due <= now]:
                 round_.due = math.inf
-                for acceptor, link in self._cluster.links.items():
-                    if acceptor not in round_.heard:
-                        link.expect_no_more(self.patience)  # which tells `links_changed`
-                if round_.waiting:  # for replies that may take long: so other rounds can begin
+                for acceptor in round_.asked:
+                    round_.links[acceptor].expect_no_more(self.patience)  # tells `links_changed`
+                if round_.waiting and not round_.late:  # that may last: so let other rounds begin
                     round_.late = True
                     self._nursery.start_soon(self._run_rounds)
             self._end_rounds()
@@ -499,10 +535,12 @@ class Rounds:
         if links:
             prompt = sum([link.prompt for link in links])
             self._prompt = self._fast and prompt >= self._cluster.quorums.fast_quorum
-            if not self._prompt:
-                for round_ in [*self._open]:
+            for round_ in self._open:
+                if not self._prompt:
                     self._wait_no_longer(round_)
-                self._end_rounds()
+                if round_.links is not self._cluster.links:
+                    self._leave(round_)
+            self._end_rounds()
 
     def too_late(self, what: str, awaited: str) -> Unavailable:
         """Return the error for a call whose time is up before it has asked anything.
@@ -525,7 +563,7 @@ class Rounds:
             round_.part(call)
         operation = call.operation
         replied = () if operation is None else operation.replied
-        if len(replied) < cluster.quorums.quorum:
+        if not cluster.quorums.reached(replied):
             text += cluster.explain(replied)
         else:
             text += "other proposers kept overtaking it"

@@ -131,19 +131,20 @@ class Turns:
             return since
         before = self._remembered.known(key)
         with trio.move_on_at(min(deadline, now + LINE_PATIENCE)):
-            await self._wait(key)
+            while (keeper := self._keeper(key)) and await self._wait(key, keeper):
+                pass
         if self._remembered.known(key) != before:
             self.note(key)
         return trio.current_time()
 
-    async def _wait(self, key: str) -> None:
+    async def _wait(self, key: str, keeper: Link) -> bool:
         """Wait until the keeper of the line gives the turn, or seems to be gone.
 
         The line may be long, so a keeper may be silent. But it answers at once whether it is there.
+
+        Returns:
+            Whether to ask again, because the line has ended with its epoch.
         """
-        keeper = self._keeper(key)
-        if keeper is None:
-            return
         turn = self._cluster.frame([(TURN, key)])
         asked = keeper.ask(turn, waits=True)
         wait = patience = self._patience()
@@ -151,10 +152,10 @@ class Turns:
             while keeper.prompt:
                 with trio.move_on_after(wait):
                     await asked.answered.wait()
-                    told = asked.replies[0]
+                    told = asked.replies.get(0)
                     if isinstance(told, Told) and told.proposal is not None:
                         self._remembered.keep(key, in_short(told.ver, told.proposal))
-                    return
+                    return asked.turned_away
                 ping = self._cluster.frame([])
                 with trio.move_on_after(patience) as waiting:
                     await keeper.ask(ping).answered.wait()
@@ -164,6 +165,7 @@ class Turns:
                 wait *= 2
         finally:
             keeper.forget(turn)
+        return False
 
     def end(self, key: str, turn: float | None, written: Known | None) -> None:
         """Keep the turn of a call for the next call of this client, or pass it on.

@@ -9,7 +9,7 @@ also finds what no acceptor was told of, because the writer was lost.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from itertools import islice
 from typing import Final
 
@@ -19,10 +19,10 @@ from ..errors import PaxosKVError, Unavailable
 from ..limits import MAX_ROUND_CALLS, MAX_VERSION, WATCH_PAUSE
 from ..paxos.messages import END, AcceptorId, Changes, Proposal, Reply, Told
 from ..paxos.operation import Known, in_short
-from ..paxos.requests import FIND, FOLLOW, FORGET, WATCH
+from ..paxos.requests import FIND, FOLLOW, FORGET, WATCH, Array
 from ._rounds import UNFINISHED, Call, Rounds
 from .cluster import Cluster
-from .link import Asked, Frame
+from .link import Asked, Link
 
 _GATHER: Final = 0.002
 """So many seconds after one acceptor, the others mostly have told of the same changes."""
@@ -50,13 +50,13 @@ class Watching:
         self._patience = timeout - self._pause  # how long a look may take
         self._nursery = nursery
         self._waits: dict[_Wait, None] = {}  # the one that was looked after last comes last
+        self._links = cluster.links  # to those that were asked
         self._looking = False  # whether the task runs
 
     async def newer(self, key: str, ver: int) -> Known:
         """Wait until a version above ``ver`` is chosen, and return the highest that is told."""
         while True:
-            frame = self._cluster.frame([(WATCH, key, ver)])
-            wait = _Wait(self._cluster, dict.fromkeys(self._cluster.links, frame), key, ver)
+            wait = _Wait(self._cluster, lambda _: (WATCH, key, ver), key, ver)
             await self._wait(f"watch {key!r}", wait)
             news = wait.found
             for reply in wait.replies.values():
@@ -65,7 +65,8 @@ class Watching:
                         news = in_short(latest, proposal)
             if news is not None:
                 return news
-            await trio.sleep(self._pause)  # an acceptor has no room for the watch
+            if not wait.turned_away:
+                await trio.sleep(self._pause)  # an acceptor has no room for the watch
 
     async def changes(
         self, prefix: str, places: Mapping[AcceptorId, tuple[bytes, int]]
@@ -79,13 +80,13 @@ class Watching:
         Returns:
             What some acceptors have told.
         """
+
+        def question(acceptor: AcceptorId) -> Array:
+            return FOLLOW, prefix, *places.get(acceptor, (b"", 0))
+
         while True:
-            frames = {
-                acceptor: self._cluster.frame([(FOLLOW, prefix, *places.get(acceptor, (b"", 0)))])
-                for acceptor in self._cluster.links
-            }
             # Nothing is newer than the highest version, so a look only shows whether all is well.
-            wait = _Wait(self._cluster, frames, prefix or "any", MAX_VERSION)
+            wait = _Wait(self._cluster, question, prefix or "any", MAX_VERSION)
             await self._wait(f"watch_prefix {prefix!r}", wait, _GATHER)
             replies = wait.replies.items()
             news = {
@@ -93,7 +94,8 @@ class Watching:
             }
             if news:
                 return news
-            await trio.sleep(self._pause)  # an acceptor has no room for the watch
+            if not wait.turned_away:
+                await trio.sleep(self._pause)  # an acceptor has no room for the watch
 
     async def _wait(self, what: str, wait: _Wait, longer: float = 0.0) -> None:
         """Wait until an acceptor has answered, or a look has found something.
@@ -114,9 +116,16 @@ class Watching:
         finally:
             del self._waits[wait]
             wait.end()
-        if wait.found is None and not wait.replies:
+        if wait.found is None and not wait.replies and not wait.turned_away:
             self._rounds.check_open()
             raise self._rounds.too_late(what, "a quorum")
+
+    def links_changed(self) -> None:
+        """Ask new members, too. The others may still answer: what is chosen is so in any epoch."""
+        if self._links is not self._cluster.links:
+            self._links = self._cluster.links
+            for wait in self._waits:
+                wait.ask()
 
     def end(self) -> None:
         """End all calls, for they wait in vain."""
@@ -166,7 +175,7 @@ class _Wait:
 
     Args:
         cluster: the acceptors.
-        frames: the question for each.
+        question: returns the question for each.
         key: the key to look at meanwhile.
         ver: its version that is known.
 
@@ -178,10 +187,20 @@ class _Wait:
         failed: whether there is nothing more to wait for.
     """
 
-    __slots__ = ("_asked", "_cluster", "failed", "found", "key", "told", "unfinished", "ver")
+    __slots__ = (
+        "_asked",
+        "_cluster",
+        "_question",
+        "failed",
+        "found",
+        "key",
+        "told",
+        "unfinished",
+        "ver",
+    )
 
     def __init__(
-        self, cluster: Cluster, frames: Mapping[AcceptorId, Frame], key: str, ver: int
+        self, cluster: Cluster, question: Callable[[AcceptorId], Array], key: str, ver: int
     ) -> None:
         self.key = key
         self.ver = ver
@@ -189,15 +208,27 @@ class _Wait:
         self.found: Known | None = None
         self.unfinished = self.failed = False
         self._cluster = cluster
-        self._asked: dict[AcceptorId, Asked] = {}
-        for acceptor, frame in frames.items():
-            asked = self._asked[acceptor] = cluster.links[acceptor].ask(frame, waits=True)
-            asked.answered = self.told
+        self._question = question
+        self._asked: dict[AcceptorId, tuple[Link, Asked]] = {}
+        self.ask()
+
+    def ask(self) -> None:
+        """Ask the members that were not asked yet."""
+        for acceptor, link in self._cluster.links.items():
+            if acceptor not in self._asked:
+                asked = link.ask(self._cluster.frame([self._question(acceptor)]), waits=True)
+                asked.answered = self.told
+                self._asked[acceptor] = link, asked
+
+    @property
+    def turned_away(self) -> bool:
+        """Whether a question came to an acceptor after the end of its epoch."""
+        return any(asked.turned_away for _, asked in self._asked.values())
 
     @property
     def replies(self) -> dict[AcceptorId, Reply]:
         """What acceptors have replied so far."""
-        return {who: asked.replies[0] for who, asked in self._asked.items() if asked.replies}
+        return {who: asked.replies[0] for who, (_, asked) in self._asked.items() if asked.replies}
 
     def fail(self) -> None:
         """End the wait without news."""
@@ -211,8 +242,7 @@ class _Wait:
         that nobody waits.
         """
         gone = not self.replies
-        for acceptor, asked in self._asked.items():
-            link = self._cluster.links[acceptor]
+        for link, asked in self._asked.values():
             link.forget(asked.frame)
             if gone:
                 forget = self._cluster.frame([(FORGET, asked.frame.number)])

@@ -16,16 +16,25 @@ from typing import Any, Final, Literal, TypeAlias
 
 import trio
 
-from ..errors import PaxosKVError, ProtocolError, TooLarge, Unavailable
+from ..errors import ProtocolError, TooLarge, Unavailable
 from ..identity import Address
 from ..limits import MAX_VERSION
 from ..paxos.appender import Appender
-from ..paxos.messages import END, NO_TOP, AcceptorId, Changes, Compacted, Instance, Proposal
+from ..paxos.messages import (
+    END,
+    NO_TOP,
+    AcceptorId,
+    Changes,
+    Compacted,
+    Instance,
+    Proposal,
+    ProposalId,
+)
 from ..paxos.operation import Done, Doubtful, Known, Latest, in_short, to_latest
 from ..paxos.proposer import Ballots, Proposer
 from ..paxos.requests import ACCEPT, FIND, READ, SCAN
 from ..paxos.scanner import Merged, Scanner
-from ..tasks import background_nursery
+from ..tasks import background_nursery, each_at_once
 from ..values import to_entry
 from ..wire.tls import Connect
 from ._remembered import Remembered
@@ -96,6 +105,7 @@ class Client:
     Attributes:
         cluster: the acceptors, and the links to them.
         rounds: carries the calls.
+        timeout: the argument.
     """
 
     def __init__(
@@ -109,13 +119,11 @@ class Client:
         courtesy: bool = True,
         encrypt: Connect | None = None,
     ) -> None:
-        self.cluster = Cluster(
-            addresses, nursery, rng, lambda: self.rounds.links_changed(), encrypt
-        )
+        self.cluster = Cluster(addresses, nursery, rng, self._links_changed, encrypt)
         self._ballots = Ballots(self.cluster.me)
         self.rounds = Rounds(self.cluster, self._ballots, rng, timeout, nursery, fast=fast)
         self._watching = Watching(self.cluster, self.rounds, timeout, nursery)
-        self._timeout = timeout
+        self.timeout = timeout
         self._thread = get_ident()  # a thread has one `trio.run`, and closes the client in it
         self._clock = trio.lowlevel.current_clock()  # kept, for each call asks it
         self._remembered = Remembered()
@@ -131,6 +139,10 @@ class Client:
         # Whether the last key that the client knew nothing of was new. Then a put to another such
         # key bets that this one is new, too.
         self._creating = False
+
+    def _links_changed(self) -> None:
+        self.rounds.links_changed()
+        self._watching.links_changed()
 
     def close(self) -> None:
         """End the calls that still wait. No new one can begin."""
@@ -150,7 +162,7 @@ class Client:
             )
         if self.rounds.refusal is not None:
             self.rounds.check_open()
-        return self._clock.current_time() + self._timeout
+        return self._clock.current_time() + self.timeout
 
     # --- turns -------------------------------------------------------------------------
 
@@ -270,6 +282,10 @@ class Client:
             return decision
         finally:
             self._own_turns.end(key)
+
+    def proposal(self, value: bytes) -> Proposal:
+        """Return a new proposal of this client, for :meth:`settle`."""
+        return Proposal(ProposalId(self.cluster.me, self._ballots.serial()), value)
 
     async def read(self, key: str, ver: int) -> Proposal | Compacted | None:
         """Read one version (rule R6).
@@ -520,7 +536,6 @@ class Client:
         assert done is not None, "a scan has no usual answer"
         merged: Merged = done.result
         found: dict[str, Latest | ProtocolError | None] = {**merged.settled}
-        failed: list[Exception] = []
 
         async def find(key: str) -> None:
             try:
@@ -528,14 +543,7 @@ class Client:
                 found[key] = None if known is None else to_latest(known)
             except ProtocolError as error:
                 found[key] = error
-            except (PaxosKVError, trio.ClosedResourceError) as error:
-                failed.append(error)  # several may come at once, and one is enough to tell
-                nursery.cancel_scope.cancel()
 
-        async with trio.open_nursery() as nursery:
-            for key in merged.open:
-                nursery.start_soon(find, key)
-        if failed:
-            raise failed[0]
+        await each_at_once(find, merged.open)
         page = {key: latest for key, latest in sorted(found.items()) if latest is not None}
         return page, merged.after

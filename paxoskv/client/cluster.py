@@ -6,37 +6,47 @@ names in its greeting is a *candidate*, and the client opens links to its member
 given) and most of the given addresses belong to it. So a client that was given addresses of two
 clusters by mistake never writes to the wrong one. From then on each link is bound to one acceptor
 identity: another acceptor that answers there is a stranger, and counts as no answer.
+
+Rule R13. Whichever acceptor of the cluster tells of a later epoch, the client enters it, and tells
+the others. It keeps listening at given addresses that are no member's: they may show it the way.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from itertools import count
 from random import Random
 
 import trio
 
 from ..errors import PaxosKVError, WrongCluster
-from ..identity import Address, Identity, new_id
+from ..identity import Address, Epoch, new_id
+from ..limits import LINGER
 from ..paxos.messages import AcceptorId, Reply
-from ..paxos.quorums import Quorums
-from ..paxos.requests import Array, usual
+from ..paxos.quorums import Joint, Quorums
+from ..paxos.requests import Array
+from ..wire.greeting import Greeting
 from ..wire.tls import Connect
-from .link import Frame, Link
+from .link import Asked, Frame, Link, Welcome
 
 
 class _Candidate:
     """A cluster that may be the one that is meant: its members, and a link to each."""
 
-    def __init__(self, identity: Identity) -> None:
-        self.id = identity.cluster
-        self.members = {member.id: member.address for member in identity.members}
+    def __init__(self, greeting: Greeting) -> None:
+        self.id = greeting.cluster
         self.links: dict[AcceptorId, Link] = {}
         self.greeted: set[AcceptorId] = set()
+        self.enter(greeting.epoch)
 
-    @property
-    def quorums(self) -> Quorums:
-        return Quorums(len(self.members))
+    def enter(self, epoch: Epoch) -> None:
+        self.epoch = epoch
+        self.members = epoch.everybody
+        self.greeted &= self.members.keys()
+        self.quorums = Quorums(len(self.members), epoch.number)
+        if epoch.coming:
+            self.quorums = Joint(dict(epoch.members), dict(epoch.coming), epoch.number)
 
 
 class Cluster:
@@ -46,7 +56,7 @@ class Cluster:
         addresses: where to look for acceptors.
         nursery: where the links run; they end when it is cancelled.
         rng: for the jitter of reconnects.
-        changed: is called when a link has changed: see :class:`.Link`.
+        changed: is called when the epoch or a link has changed: see :class:`.Link`.
         encrypt: encrypts each new connection; None: they are not encrypted.
 
     Attributes:
@@ -70,39 +80,109 @@ class Cluster:
         self._candidates: dict[bytes, _Candidate] = {}
         self._adopted = trio.Event()
         self._links: dict[AcceptorId, Link] = {}  # of the members, in their order
-        self._quorums: Quorums | None = None
+        self._ours: _Candidate | None = None  # once it is adopted
         # The links to the given addresses, each with the id of the cluster that it has led to.
         self._given = {self._link(address): b"" for address in addresses}
 
     def frame(self, requests: Sequence[Array], chosen: Sequence[Sequence[int]] = ()) -> Frame:
         """Make the next frame of the client. The arguments are those of :class:`.Frame`."""
-        return Frame(next(self._numbers), requests, chosen)
+        return Frame(next(self._numbers), requests, chosen, self.quorums.epoch)
 
-    async def ask(self, link: Link, request: Array) -> Reply:
-        """Ask one acceptor something, and wait for its reply, however long that takes.
-
-        If the connection is lost meanwhile, the request is sent again.
-        """
-        frame = self.frame([request])
-        asked = link.ask(frame)
+    @contextmanager
+    def asking(self, link: Link, requests: Sequence[Array], epoch: int) -> Iterator[Asked]:
+        """Ask one acceptor in an epoch. During the block, a lost connection loses no question."""
+        if self._ours is not None:
+            link.tell(self.id, self.epoch)
+        frame = Frame(next(self._numbers), requests, (), epoch)
         try:
-            await asked.answered.wait()
+            yield link.ask(frame)
         finally:
             link.forget(frame)
-        reply = asked.replies.get(0) or usual(request)
-        assert reply is not None, "the link has checked that"
-        return reply
+
+    async def ask(self, link: Link, request: Array, epoch: int) -> Reply | None:
+        """Ask one acceptor, and wait for its reply, however long. None: the epoch is over there."""
+        with self.asking(link, [request], epoch) as asked:
+            await asked.answered.wait()
+        return asked.last_reply
+
+    @contextmanager
+    def visit(self, address: Address, acceptor: AcceptorId | None = None) -> Iterator[Link]:
+        """Have a link to an acceptor of this cluster, which need not be a member.
+
+        Args:
+            address: where it is.
+            acceptor: its id; None: whoever answers first.
+        """
+
+        def welcome(link: Link, greeting: Greeting) -> bool:
+            if greeting.cluster != self.id:
+                raise _belongs_to(greeting.cluster)
+            link.acceptor = link.acceptor or greeting.acceptor
+            if link.acceptor != greeting.acceptor:
+                raise _another(link.acceptor, greeting.acceptor)
+            return True
+
+        link = self._link(address, acceptor, welcome)
+        try:
+            yield link
+        finally:
+            link.close()
 
     @property
     def links(self) -> dict[AcceptorId, Link]:
-        """The link to each member, by its id. It is empty until the members are known."""
+        """The link to each member, by its id; none until they are known. Each epoch has its own."""
         return self._links
 
     @property
+    def id(self) -> bytes:
+        """The id of the cluster. The members must be known already."""
+        assert self._ours is not None
+        return self._ours.id
+
+    @property
+    def epoch(self) -> Epoch:
+        """The latest epoch that the client has heard of. The members must be known already."""
+        assert self._ours is not None
+        return self._ours.epoch
+
+    @property
     def quorums(self) -> Quorums:
-        """The quorums of the cluster. The members must be known already."""
-        assert self._quorums is not None
-        return self._quorums
+        """The quorums of that epoch. The members must be known already."""
+        assert self._ours is not None
+        return self._ours.quorums
+
+    def epoch_of(self, cluster: bytes) -> Epoch | None:
+        """Return the latest epoch that was heard of a cluster, adopted or not, or None."""
+        return self._candidates[cluster].epoch if cluster in self._candidates else None
+
+    def enter(self, cluster: bytes, epoch: Epoch) -> None:
+        """Enter an epoch of a cluster, if it is a later one."""
+        candidate = self._candidates.get(cluster)
+        if candidate is None or epoch.number <= candidate.epoch.number:
+            return
+        candidate.enter(epoch)
+        for acceptor in [each for each in candidate.links if each not in candidate.members]:
+            self._dismiss(candidate.links.pop(acceptor))
+        self._find_members(candidate)
+        if candidate is self._ours:
+            self._take_members(candidate)
+        self._changed()
+
+    def _dismiss(self, link: Link) -> None:
+        """Let the link to a former member end. Once it was used, it never leads to anybody else."""
+        if self._ours is None and link in self._given:
+            link.acceptor = None
+            return
+        link.close(after=LINGER)
+        if link in self._given:
+            self._given[self._link(link.addresses[0])] = self._given.pop(link)
+
+    def _take_members(self, ours: _Candidate) -> None:
+        """Ask the members of the epoch from now on. They hear of it, and so do those before."""
+        before, self._links = self._links, {each: ours.links[each] for each in ours.members}
+        for acceptor, link in (before | self._links).items():
+            link.acceptor = acceptor
+            link.tell(ours.id, ours.epoch)
 
     @property
     def sure(self) -> bool:
@@ -121,10 +201,11 @@ class Cluster:
         An acceptor that does not answer may come back. One that belongs to another cluster, or
         speaks another version of the protocol, is of no use.
         """
-        if self._links:
-            return self._hopeless(self._links.values(), self.quorums.quorum)
+        if self._ours is not None:
+            return self._hopeless(self._ours)
         if not self._candidates:
-            return self._hopeless(self._given, 1)
+            refused = {link: link.refused for link in self._given if link.refused}
+            return _together(refused) if len(refused) == len(self._given) else None
         if dispute := self.dispute():
             return dispute
         bound = {link for each in self._candidates.values() for link in each.links.values()}
@@ -134,28 +215,17 @@ class Cluster:
             if link not in bound
         ):
             return None  # it may lead to a member that has moved there
-        refusals = [
-            self._hopeless(each.links.values(), each.quorums.quorum, each)
-            for each in self._candidates.values()
-        ]
+        refusals = [self._hopeless(each) for each in self._candidates.values()]
         # While one candidate may still reach its quorum, there is something to wait for.
         return refusals[0] if all(refusals) else None
 
-    def _hopeless(
-        self, links: Collection[Link], needed: int, candidate: _Candidate | None = None
-    ) -> PaxosKVError | None:
-        """Return an error if fewer than ``needed`` of these links may lead to the right acceptors.
-
-        Args:
-            links: the links.
-            needed: how many of them must do so.
-            candidate: the cluster that they must lead to; None: the adopted one, or any.
-        """
-        refused = {link: error for link in links if (error := self._refused(link, candidate))}
-        if len(links) - len(refused) >= needed:
-            return None
-        kind = type(next(iter(refused.values())))
-        return kind("; ".join(f"{link.reached}: {error}" for link, error in refused.items()))
+    def _hopeless(self, candidate: _Candidate) -> PaxosKVError | None:
+        """Return an error if wrong acceptors answer on so many links that no quorum is left."""
+        links = {each: candidate.links[each] for each in candidate.members}
+        meant = None if candidate is self._ours else candidate
+        refused = {link: error for link in links.values() if (error := self._refused(link, meant))}
+        left = [acceptor for acceptor, link in links.items() if link not in refused]
+        return None if candidate.quorums.reached(left) else _together(refused)
 
     def _refused(self, link: Link, candidate: _Candidate | None) -> PaxosKVError | None:
         """Return why a link leads to a wrong acceptor, or None if that is not known."""
@@ -193,6 +263,12 @@ class Cluster:
             return list(self._given)
         return [candidate.links[acceptor] for acceptor in candidate.members]
 
+    def needed(self, answered: Collection[AcceptorId]) -> int:
+        """Return how many of :meth:`members` must answer, if these have."""
+        candidate = self._likeliest()
+        quorums = Quorums(len(self._given)) if candidate is None else candidate.quorums
+        return quorums.needed(answered)
+
     def _likeliest(self) -> _Candidate | None:
         """Return the candidate of which the most members have greeted, if there is any."""
         return max(self._candidates.values(), key=lambda each: len(each.greeted), default=None)
@@ -208,7 +284,7 @@ class Cluster:
             candidate = self._likeliest()
             if candidate is None:
                 return f"no acceptor was reached: {self._reasons(self._given)}"
-            if len(candidate.greeted) >= candidate.quorums.quorum:
+            if candidate.quorums.reached(candidate.greeted):
                 unknown = [
                     link
                     for link, leads_to in self._given.items()
@@ -216,11 +292,10 @@ class Cluster:
                 ]
                 return f"it is not known yet to which cluster belongs {self._reasons(unknown)}"
             links, answered = candidate.links, candidate.greeted
-        quorums = Quorums(len(links))
         missing = [link for acceptor, link in links.items() if acceptor not in answered]
         return (
-            f"{len(answered)} of {quorums.n} acceptors answered, and {quorums.quorum} are "
-            f"needed: {self._reasons(missing)}"
+            f"{len(answered)} of {len(links)} acceptors answered, and {self.needed(answered)} "
+            f"are needed: {self._reasons(missing)}"
         )
 
     def absent(self, answered: Collection[AcceptorId]) -> str:
@@ -238,8 +313,11 @@ class Cluster:
     def _reasons(self, links: Iterable[Link]) -> str:
         return "; ".join(f"{link.reached}: {self.reason(link)}" for link in links)
 
-    def _link(self, address: Address, acceptor: AcceptorId | None = None) -> Link:
-        link = Link(self.me, address, self._welcome, self._changed, self._rng, self._encrypt)
+    def _link(
+        self, address: Address, acceptor: AcceptorId | None = None, welcome: Welcome | None = None
+    ) -> Link:
+        welcome = welcome or self._welcome
+        link = Link(self.me, address, welcome, self.enter, self._changed, self._rng, self._encrypt)
         link.acceptor = acceptor
         self._nursery.start_soon(link.run)
         return link
@@ -248,7 +326,7 @@ class Cluster:
         self._adopt()  # a given address that cannot be reached no longer prevents it
         self._on_change()
 
-    def _welcome(self, link: Link, identity: Identity) -> bool:
+    def _welcome(self, link: Link, greeting: Greeting) -> bool:
         """Check the acceptor that a link has reached, and bind the link to it.
 
         Returns:
@@ -257,22 +335,32 @@ class Cluster:
         Raises:
             WrongCluster: the link should not lead to this acceptor.
         """
-        candidate = self._candidates.get(identity.cluster)
+        cluster, acceptor, epoch = greeting
+        self.enter(cluster, epoch)
+        if link.closed:
+            return False
+        candidate = self._candidates.get(cluster)
         if link not in self._given and not self._is_of(link, candidate):
-            raise _belongs_to(identity.cluster)
+            raise _belongs_to(cluster)
         if candidate is None:
             if self._adopted.is_set():
-                raise _belongs_to(identity.cluster)
-            candidate = _Candidate(identity)
-        elif {member.id for member in identity.members} != candidate.members.keys():
+                raise _belongs_to(cluster)
+            candidate = _Candidate(greeting)
+        is_current = epoch.number == candidate.epoch.number
+        if is_current and epoch.everybody.keys() != candidate.members.keys():
             raise WrongCluster("it has other members for the same cluster")
         if link in self._given and self._given[link] != candidate.id:
             self._leads_to(link, candidate)
-        needed = self._bind(candidate, link, identity.acceptor)
-        candidate.greeted.add(identity.acceptor)
+        needed = True
+        if acceptor in candidate.members:
+            needed = self._bind(candidate, link, acceptor)
+            candidate.greeted.add(acceptor)
         self._find_members(candidate)
-        for member in identity.members:  # one of them may have moved since another has greeted
-            candidate.links[member.id].may_be_at(member.address)
+        for member, own in candidate.links.items():
+            if own is link and member != acceptor:  # a newcomer, at the address of a lost member
+                raise _another(member, acceptor)
+            if is_current:  # one of them may have moved since another has greeted
+                own.may_be_at(epoch.everybody[member])
         self._adopt()
         return needed
 
@@ -308,10 +396,7 @@ class Cluster:
                 candidate.links[acceptor] = self._link(link.reached, acceptor)
             elif link.reached not in bound.addresses:
                 bound.addresses.insert(0, link.reached)
-            raise WrongCluster(
-                f"it is the address of acceptor {expected.hex()}, "
-                f"but {acceptor.hex()} answers there"
-            )
+            raise _another(expected, acceptor)
         if bound is None:
             candidate.links[acceptor] = link
             link.acceptor = acceptor
@@ -326,10 +411,14 @@ class Cluster:
     def _find_members(self, candidate: _Candidate) -> None:
         """Give each member a link: that to its address if this was given, else a new one."""
         bound = list(candidate.links.values())
-        unbound = {link.addresses[0]: link for link in self._given if link not in bound}
+        unbound = {
+            link.addresses[0]: link
+            for link in self._given
+            if self._ours is None and not (link in bound or link.up or link.closed)
+        }
         for acceptor, address in candidate.members.items():
             if acceptor not in candidate.links:
-                given = unbound.get(address)
+                given = unbound.pop(address, None)
                 if given is not None and self._given[given] in {b"", candidate.id}:
                     candidate.links[acceptor] = given
                 else:
@@ -345,7 +434,7 @@ class Cluster:
         if self._adopted.is_set():
             return
         for candidate in self._candidates.values():
-            enough = len(candidate.greeted) >= candidate.quorums.quorum
+            enough = candidate.quorums.reached(candidate.greeted)
             if (enough or len(self._given) == 1) and self._is_meant(candidate):
                 break
         else:
@@ -353,10 +442,8 @@ class Cluster:
         for other in self._candidates.values():
             if other is not candidate:
                 self._drop(other)
-        for acceptor in candidate.members:
-            self._links[acceptor] = candidate.links[acceptor]
-            self._links[acceptor].acceptor = acceptor
-        self._quorums = candidate.quorums
+        self._ours = candidate
+        self._take_members(candidate)
         self._candidates = {candidate.id: candidate}
         self._adopted.set()
 
@@ -395,3 +482,15 @@ class Cluster:
 
 def _belongs_to(cluster: bytes) -> WrongCluster:
     return WrongCluster(f"it belongs to cluster {cluster.hex()}")
+
+
+def _another(expected: AcceptorId, found: AcceptorId) -> WrongCluster:
+    return WrongCluster(
+        f"it is the address of acceptor {expected.hex()}, but {found.hex()} answers there"
+    )
+
+
+def _together(refused: dict[Link, PaxosKVError]) -> PaxosKVError:
+    """Return one error that says why these links are of no use."""
+    kind = type(next(iter(refused.values())))
+    return kind("; ".join(f"{link.reached}: {error}" for link, error in refused.items()))

@@ -89,7 +89,11 @@ class Following:
                 latest = Latest(ver, proposal)
                 if self._is_new(key, latest):
                     news.append((key, latest))
-        if len(self._complete) < self._client.cluster.quorums.quorum <= len(self._places):
+        cluster = self._client.cluster
+        for former in self._places.keys() - cluster.links:
+            del self._places[former]
+            self._complete.discard(former)
+        if cluster.quorums.reached(self._places) and not cluster.quorums.reached(self._complete):
             self._complete = {*self._places}
             self._after = ""
         return news

@@ -18,7 +18,7 @@ from typing import Final, TypeAlias
 import trio
 
 from ..errors import PaxosKVError, ProtocolError, StoreError
-from ..identity import Address, Identity
+from ..identity import Address, Epoch
 from ..limits import (
     CONNECT_TIMEOUT,
     MAX_GREETING_BYTES,
@@ -31,19 +31,32 @@ from ..limits import (
     SLOWEST_LINK,
 )
 from ..paxos.messages import AcceptorId, Reply, answers
-from ..paxos.requests import FOLLOW, SCAN, STATUS, TURN, WATCH, Array, to_request
+from ..paxos.requests import (
+    FETCH,
+    FOLLOW,
+    SCAN,
+    STATUS,
+    SURVEY,
+    TRACE,
+    TURN,
+    WATCH,
+    Array,
+    to_request,
+    usual,
+)
+from ..wire.epochs import NOTICE, encode_notice, open_notice
 from ..wire.frames import FrameBuffer, encode_requests, open_replies
-from ..wire.greeting import decode_greeting, encode_hello
+from ..wire.greeting import Greeting, decode_greeting, encode_hello
 from ..wire.stream import Stream
 from ..wire.tls import Connect, refusal
 from ._dial import dial, why
 
-Welcome: TypeAlias = Callable[["Link", Identity], bool]
+Welcome: TypeAlias = Callable[["Link", Greeting], bool]
 """Checks the acceptor that a link has reached, and returns whether the link is needed. It raises a
 :class:`PaxosKVError` if the link should not lead to this acceptor."""
 
 
-_UNUSUAL: Final = frozenset({FOLLOW, SCAN, STATUS, TURN, WATCH})
+_UNUSUAL: Final = frozenset({FETCH, FOLLOW, SCAN, STATUS, SURVEY, TRACE, TURN, WATCH})
 """The kinds of requests that have no usual answer. Each must be replied to."""
 
 
@@ -54,21 +67,27 @@ class Frame:
         number: its number. No other frame of the client has it.
         requests: what it asks.
         chosen: what it tells; see :func:`.encode_requests`.
+        epoch: the number of its epoch.
 
     Attributes:
-        number, requests: the arguments.
+        number, requests, epoch: the arguments.
         data: the frame as it travels.
         unusual: the indexes of the requests that have no usual answer.
     """
 
-    __slots__ = ("data", "number", "requests", "unusual")
+    __slots__ = ("data", "epoch", "number", "requests", "unusual")
 
     def __init__(
-        self, number: int, requests: Sequence[Array], chosen: Sequence[Sequence[int]] = ()
+        self,
+        number: int,
+        requests: Sequence[Array],
+        chosen: Sequence[Sequence[int]] = (),
+        epoch: int = 0,
     ) -> None:
         self.number = number
         self.requests = requests
-        self.data = encode_requests(number, requests, chosen)
+        self.epoch = epoch
+        self.data = encode_requests(number, requests, chosen, epoch)
         self.unusual = {index for index, request in enumerate(requests) if request[0] in _UNUSUAL}
 
 
@@ -82,10 +101,12 @@ class Asked:
         waits: whether the answer may take as long as it likes: it comes with a turn or a new
             version.
         replies: the answer: the replies that are not the usual ones, by index.
-        answered: set when the whole answer is there.
+        answered: set when the whole answer is there, or the frame was turned away.
+        turned_away: whether its epoch is over at the acceptor. Then there are no replies, not even
+            the usual ones.
     """
 
-    __slots__ = ("again", "answered", "frame", "replies", "sent", "waits")
+    __slots__ = ("again", "answered", "frame", "replies", "sent", "turned_away", "waits")
 
     def __init__(self, frame: Frame, *, waits: bool) -> None:
         self.frame = frame
@@ -94,6 +115,20 @@ class Asked:
         self.waits = waits
         self.replies: dict[int, Reply] = {}
         self.answered = trio.Event()
+        self.turned_away = False
+
+    @property
+    def last_reply(self) -> Reply | None:
+        """The reply to the last request, usual or not; None: there is no answer, or not yet."""
+        if self.turned_away or not self.answered.is_set():
+            return None
+        requests = self.frame.requests
+        return self.replies.get(len(requests) - 1, usual(requests[-1]))
+
+    @property
+    def missed(self) -> bool:
+        """Whether it is certain that the acceptor has not taken the frame so far."""
+        return self.sent == -math.inf or (self.turned_away and not self.again)
 
 
 class Link:
@@ -103,6 +138,7 @@ class Link:
         client: the id of the client.
         address: where to look for the acceptor.
         welcome: checks the acceptor that answers, on each new connection.
+        moved: called with the id of its cluster and an epoch, when the acceptor tells of one.
         changed: called when the link has come up, has gone down, or could not connect, and when
             it turns out whether the acceptor is :attr:`prompt`.
         rng: draws the lengths of the pauses before it connects again.
@@ -112,6 +148,8 @@ class Link:
         addresses: where to look for the acceptor, the likeliest address first.
         reached: the address that was tried last.
         acceptor: the id of the acceptor that this link is for; None: only its address is known.
+        greeting: that of the last acceptor that was welcome, with the latest epoch that it knows.
+        closed: whether it has ended, or is about to.
     """
 
     def __init__(
@@ -119,6 +157,7 @@ class Link:
         client: bytes,
         address: Address,
         welcome: Welcome,
+        moved: Callable[[bytes, Epoch], None],
         changed: Callable[[], None],
         rng: Random,
         encrypt: Connect | None = None,
@@ -126,7 +165,11 @@ class Link:
         self.addresses = [address]
         self.reached = address
         self.acceptor: AcceptorId | None = None
+        self.greeting: Greeting | None = None
+        self.closed = False
         self._client = client
+        self._moved = moved
+        self._ours: tuple[bytes, Epoch] | None = None  # see `tell`
         self._tried: dict[Address, PaxosKVError | None] = {}  # why what answers there was refused
         self._welcome = welcome
         self._changed = changed
@@ -134,7 +177,7 @@ class Link:
         self._encrypt = encrypt
         self._failures = 0  # attempts in a row without a single answer
         self._attempt = trio.CancelScope()  # around one connection
-        self._closed = False
+        self._life = trio.CancelScope()  # around all of them
         self._down: str | None = "not reached yet"  # why the link is down; None: it is up
         self._lost = ""  # why the last connection was lost
         self._last_heard = 0.0
@@ -210,6 +253,16 @@ class Link:
             self._send(asked)
         return asked
 
+    def tell(self, cluster: bytes, epoch: Epoch) -> None:
+        """See to it that an acceptor of this cluster hears of an epoch before any further frame."""
+        self._ours = cluster, epoch
+        theirs = self.greeting
+        if self._stream is None or theirs is None or theirs.cluster != cluster:
+            return
+        if theirs.epoch.number < epoch.number:
+            self.greeting = theirs._replace(epoch=epoch)
+            self._transmit(encode_notice(epoch))
+
     def forget(self, frame: Frame) -> None:
         """Take note that nobody waits for the answer to a frame. It is never sent again."""
         self._asked.pop(frame.number, None)
@@ -251,6 +304,11 @@ class Link:
     @trio.lowlevel.enable_ki_protection
     async def run(self) -> None:
         """Keep the link up until cancelled, or until it turns out not to be needed."""
+        with self._life:
+            await self._keep_up()
+        self.closed = True
+
+    async def _keep_up(self) -> None:
         while True:
             refused = None
             reason: str | None = "is reached anew"
@@ -261,7 +319,7 @@ class Link:
                     refused, reason = error, str(error)
                 except OSError as error:
                     reason = why(error)
-            if reason is None or self._closed:
+            if reason is None:
                 return
             self._failures += 1
             self._lost = reason
@@ -274,10 +332,10 @@ class Link:
         """Give up the connection, and open a new one, on which the acceptor is checked again."""
         self._attempt.cancel()
 
-    def close(self) -> None:
-        """End :meth:`run`: the link is not needed any more."""
-        self._closed = True
-        self._attempt.cancel()
+    def close(self, after: float = 0.0) -> None:
+        """End :meth:`run`, after so many seconds: the link is not needed any more."""
+        self.closed = True
+        self._life.deadline = trio.current_time() + after
 
     async def _connect_and_serve(self) -> str | None:
         """Open a connection, and use it until it is lost.
@@ -295,14 +353,15 @@ class Link:
         self.reached = address
         with await dial(address) as stream:
             self._down = "accepted a connection, but did not greet yet"
-            with trio.move_on_after(CONNECT_TIMEOUT) as greeting:
+            with trio.move_on_after(CONNECT_TIMEOUT) as waiting:
                 if self._encrypt is not None:
                     stream = await self._encrypt(stream, address.host)
-                identity = await _receive_greeting(stream)
-            if greeting.cancelled_caught:
+                greeting = await _receive_greeting(stream)
+            if waiting.cancelled_caught:
                 return f"accepted a connection, but did not greet within {CONNECT_TIMEOUT} s"
-            if not self._welcome(self, identity):
+            if not self._welcome(self, greeting):
                 return None
+            self.greeting = greeting
             return await self._serve(stream)
 
     async def _serve(self, stream: Stream) -> str:
@@ -314,6 +373,8 @@ class Link:
         self._patience = None
         self._stream = stream
         self._transmit(encode_hello(self._client))
+        if self._ours is not None:
+            self.tell(*self._ours)
         self._send_more()
         self._changed()
         reason = "the connection broke"
@@ -369,11 +430,35 @@ class Link:
             self._last_heard = trio.current_time()
             try:
                 for payload in buffer.feed(data):
-                    self._take(*open_replies(payload))
+                    if payload.startswith(NOTICE):
+                        self._take_notice(*open_notice(payload))
+                    else:
+                        self._take(*open_replies(payload))
             except StoreError as error:
                 return f"cannot serve now: {error}"
             except ProtocolError as error:
                 return f"broke the protocol: {error}"
+
+    def _take_notice(self, epoch: Epoch, number: int | None) -> None:
+        """Take a notice of an epoch, which may turn a frame away.
+
+        Raises:
+            ProtocolError: there is no such frame, or no reason to turn it away.
+        """
+        assert self.greeting is not None
+        if epoch.number > self.greeting.epoch.number:
+            self.greeting = self.greeting._replace(epoch=epoch)
+        self._moved(self.greeting.cluster, epoch)
+        if number is None:
+            return
+        asked = self._sent.get(number)
+        is_member = self.greeting.acceptor in epoch.everybody
+        if asked is None or (is_member and epoch.number <= asked.frame.epoch):
+            raise ProtocolError("it turned away what was not asked, or belongs to its epoch")
+        asked.again |= bool(asked.replies)  # it had begun to answer
+        asked.replies.clear()
+        asked.turned_away = True
+        self._answered(asked)
 
     def _take(self, number: int, replies: dict[int, Reply], more: bool) -> None:
         """Take a part of an answer.
@@ -395,7 +480,11 @@ class Link:
             return
         if not asked.replies.keys() >= asked.frame.unusual:
             raise ProtocolError("it left out a reply that nobody can guess")
-        behind = self._behind
+        self._answered(asked)
+
+    def _answered(self, asked: Asked) -> None:
+        """Take note that the acceptor owes nothing more to a frame."""
+        number, behind = asked.frame.number, self._behind
         del self._sent[number]
         if not asked.waits:
             self._owed -= 1
@@ -430,7 +519,7 @@ class Link:
                 await trio.lowlevel.checkpoint()
 
 
-async def _receive_greeting(stream: Stream) -> Identity:
+async def _receive_greeting(stream: Stream) -> Greeting:
     """Receive the greeting, which is all that an acceptor sends before it is asked.
 
     Raises:
@@ -452,7 +541,7 @@ async def _receive_greeting(stream: Stream) -> Identity:
         except ProtocolError:  # it does not begin with the length of a greeting
             raise ProtocolError("it does not greet as a paxoskv acceptor") from None
         for payload in payloads:
-            identity = decode_greeting(payload)
+            greeting = decode_greeting(payload)
             if buffer:
                 raise ProtocolError("an acceptor spoke before it was asked")
-            return identity
+            return greeting

@@ -12,6 +12,7 @@ Read the modules in this order:
 - :mod:`.scanner`: reads a page of keys
 - :mod:`.requests`: requests as they travel, and their usual answers
 - :mod:`.round`: what many calls ask at once; only a call with an unusual answer needs an operation
+- :mod:`.eras`, :mod:`.handover`: how the members change (R13)
 
 The server, the client, the tests and the model checker all run this code.
 """

@@ -9,12 +9,16 @@ an acceptor remembers of a key: a register for each version, its top and its flo
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import chain
 from typing import Final, NamedTuple, Protocol, TypeAlias, assert_never
 
 from ..errors import ProtocolError
+from ..identity import ID_BYTES
 from ..limits import DEFAULT_KEEP, MAX_MISSED_KEYS, MAX_PAGE_BYTES, MAX_PAGE_KEYS
+from .eras import ballots_of, is_change, zero_of
 from .messages import (
     FAST,
+    MEMBERS,
     NO_TOP,
     Accept,
     Ballot,
@@ -22,10 +26,16 @@ from .messages import (
     Chosen,
     Commit,
     Compacted,
+    Copy,
+    Drop,
+    Fetch,
+    Fetched,
     Find,
     Follow,
     Forget,
     Found,
+    Has,
+    Instance,
     Noted,
     Page,
     Pass,
@@ -42,7 +52,11 @@ from .messages import (
     Sight,
     State,
     Status,
+    Stock,
+    Survey,
     Told,
+    Trace,
+    Traced,
     Turn,
     Vote,
     Voted,
@@ -67,6 +81,20 @@ class Register(NamedTuple):
     def sight(self) -> Sight | None:
         """What the acceptor shows of the instance in reply to a Find or a Scan."""
         return self.chosen or self.voted
+
+    def seen_from(self, zero: int) -> Register:
+        """Return the register as it counts where ballot 0 has this number; see :func:`.zero_of`."""
+        promised, voted, chosen = self
+        if voted is not None and voted.ballot.n <= zero:
+            voted = voted._replace(ballot=FAST) if voted.ballot.n == zero else None
+        return Register(FAST if promised.n <= zero else promised, voted, chosen)
+
+    def numbered(self, zero: int) -> Register:
+        """Return the register as it is kept: a vote at ballot 0 has the number of that ballot."""
+        if not zero or self.voted is None or self.voted.ballot != FAST:
+            return self
+        ballot = Ballot(zero, bytes(ID_BYTES))
+        return Register(max(self.promised, ballot), self.voted._replace(ballot=ballot))
 
 
 BLANK: Final = Register()
@@ -114,8 +142,9 @@ def _taken(voted: Vote | None, vote: Vote) -> bool:
     return voted is not None and voted.ballot == vote.ballot and voted != vote
 
 
-First: TypeAlias = tuple[bytes, int, bytes | None, bool]
-"""A vote at ballot 0 as a flat tuple: proposer, serial, value, and whether it was for an append.
+First: TypeAlias = tuple[bytes, int, bytes | None, bool, int]
+"""A vote at ballot 0 as a flat tuple: proposer, serial, value, whether it was for an append, and
+the number of that ballot.
 
 If the version is known to be chosen, it stands for the chosen proposal. The garbage collector does
 not track such tuples, and an acceptor keeps very many."""
@@ -141,6 +170,8 @@ class Registers(dict[int, Register | First]):
 class Key:
     """What an acceptor remembers of a key. It is changed in place.
 
+    Methods that take ``zero`` overlook the votes that are void: see :func:`.zero_of`.
+
     Attributes:
         top: the highest version that it voted for or knows to be chosen, or ``NO_TOP``.
         reach: the highest version that has a register, or ``NO_TOP``. It may be above the top,
@@ -163,18 +194,32 @@ class Key:
         """The latest version that it knows to be chosen, or ``NO_TOP``."""
         return self.chosen[-1] if self.chosen else NO_TOP
 
-    def register(self, ver: int) -> Register:
+    def top_from(self, zero: int) -> int:
+        """Return the top, without the votes that are void."""
+        top = self.top
+        if not zero or top == self.latest or self.register(top, zero).sight:
+            return top
+        return self._highest(top, zero)
+
+    def _highest(self, below: int, zero: int) -> int:
+        """Return the highest version below ``below`` that has something to show, or ``NO_TOP``."""
+        versions = (each for each in self.registers.below(below) if each >= self.floor)
+        return next((each for each in versions if self.register(each, zero).sight), NO_TOP)
+
+    def register(self, ver: int, zero: int = 0) -> Register:
         """Return what is remembered of a version."""
+        if zero:
+            return self.register(ver).seen_from(zero)
         kept = self.registers[ver] if ver <= self.reach else BLANK
         if isinstance(kept, Register):
             if kept.chosen is None and kept.voted is not None and ver in self.chosen:
                 return Register(chosen=kept.voted.proposal)
             return kept
-        proposer, serial, value, append = kept
+        proposer, serial, value, append, n = kept
         proposal = Proposal(ProposalId(proposer, serial), value)
         if ver in self.chosen:
             return Register(chosen=proposal)
-        return Register(FAST, Vote(FAST, proposal, append))
+        return Register(FAST, Vote(FAST, proposal, append)).numbered(n)
 
     def vote(self, ver: int, first: First) -> bool:
         """Cast the usual vote: for the first proposal at ballot 0 for a version above all others.
@@ -188,16 +233,16 @@ class Key:
         self.top = self.reach = ver
         return True
 
-    def answer(self, request: Read | Prepare | Accept) -> Reply:
+    def answer(self, request: Read | Prepare | Accept, zero: int = 0) -> Reply:
         """Answer a request about a version (rules R2, R3 and R9)."""
         ver = request.instance.ver
         if ver < self.floor:
-            return self._compacted()
-        before = self.register(ver)
-        after, reply = answer(before, self.top, request)
+            return self._compacted(zero)
+        before = self.register(ver, zero)
+        after, reply = answer(before, self.top_from(zero), request)
         if after != before:
             assert after.promised >= before.promised, "a promise is never taken back"
-            self.registers[ver] = after
+            self.registers[ver] = after.numbered(zero)
             self.reach = max(self.reach, ver)
             if after.voted is not None:
                 self.top = max(self.top, ver)
@@ -230,7 +275,7 @@ class Key:
             if voted is None or voted.proposal.id != id_:
                 return False
             proposal = voted.proposal
-        self.learn(ver, (*id_, proposal.value, False), keep)
+        self.learn(ver, (*id_, proposal.value, False, 0), keep)
         return True
 
     def learn(self, ver: int, proposal: First, keep: int) -> None:
@@ -252,6 +297,12 @@ class Key:
             self._drop(chosen[0])
         self.chosen = chosen
 
+    def drop_below(self, ver: int) -> None:
+        """Make a version the floor, as another acceptor has, if it is known to be chosen (R9)."""
+        if ver in self.chosen:
+            self.chosen = self.chosen[self.chosen.index(ver) :]
+            self._drop(ver)
+
     def _drop(self, floor: int) -> None:
         """Raise the floor, and forget the registers below it."""
         assert floor >= self.floor, "the floor never sinks"
@@ -264,25 +315,43 @@ class Key:
                 del registers[ver]
         self.floor = floor
 
-    def find(self, below: int) -> Found | Compacted:
+    def find(self, below: int, zero: int = 0) -> Found | Compacted:
         """Find the highest version below ``below`` with a vote, or known to be chosen."""
-        ver = self.top  # above it there are only promises, perhaps many: no search there
+        ver = top = self.top_from(zero)  # above it are only promises, perhaps many: no search there
         if below <= ver:
             if below <= self.floor:
-                return self._compacted()
-            versions = (each for each in self.registers.below(below) if each >= self.floor)
-            ver = next((each for each in versions if self.register(each).sight), NO_TOP)
-        return Found(ver, None if ver == NO_TOP else self.register(ver).sight, self.top)
+                return self._compacted(zero)
+            ver = self._highest(below, zero)
+        return Found(ver, None if ver == NO_TOP else self.register(ver, zero).sight, top)
+
+    def stock(self, start: int, zero: int) -> Iterator[tuple[int, Has | None]]:
+        """Yield the versions from ``start`` on that have a register, each with what is in it."""
+        versions = chosen = {*self.chosen}
+        if len(chosen) <= self.top - self.floor:  # there may be others between them
+            versions = {*self.registers.below(self.top + 1)}
+        for ver in sorted(versions):
+            if ver < start or ver < self.floor:
+                continue
+            if ver in chosen:
+                yield ver, Has.FLOOR if 0 < ver == self.floor else Has.CHOSEN
+            else:
+                yield ver, Has.VOTE if self.register(ver, zero).voted else None
+
+    def copy(self, ver: int) -> Copy | None:
+        """Return what is known to be chosen for a version; if it was dropped, for the floor."""
+        ver = max(ver, self.floor)
+        chosen = self.register(ver).chosen
+        return None if chosen is None else Copy(ver, chosen, 0 < ver == self.floor)
 
     def told(self) -> Told:
         """Return the latest version that is known to be chosen, and what is chosen there."""
         latest = self.latest
         return Told(latest, None if latest == NO_TOP else self.register(latest).chosen)
 
-    def _compacted(self) -> Compacted:
+    def _compacted(self, zero: int) -> Compacted:
         latest, proposal = self.told()
         assert proposal is not None, "what is dropped is older than something known"
-        return Compacted(latest, proposal, self.top)
+        return Compacted(latest, proposal, self.top_from(zero))
 
 
 class Keys(Protocol):
@@ -315,18 +384,20 @@ class Acceptor:
 
     Attributes:
         keys, keep: the arguments.
+        epoch: the number of its epoch. It must be given requests of that epoch alone (R13).
         missed: keys of commits that the acceptor could not use, because it had not voted for
             the proposal; the oldest first. Catching up looks them up and removes them.
         missed_unnamed: whether it also missed commits of keys that it does not know: there were
             more than ``MAX_MISSED_KEYS``, or they were told in short.
     """
 
-    __slots__ = ("_release", "keep", "keys", "missed", "missed_unnamed")
+    __slots__ = ("_release", "epoch", "keep", "keys", "missed", "missed_unnamed")
 
     def __init__(self, keys: Keys, keep: int = DEFAULT_KEEP, release: str = "") -> None:
         assert keep >= 1, "the latest version is always kept"
         self.keys = keys
         self.keep = keep
+        self.epoch = 0
         self._release = release
         self.missed: dict[str, None] = {}
         self.missed_unnamed = False
@@ -335,18 +406,21 @@ class Acceptor:
         """Answer a request.
 
         Raises:
-            ProtocolError: two proposals are said to be chosen for a version.
+            ProtocolError: two proposals are said to be chosen for a version, or a ballot is not
+                one of this epoch.
         """
+        zero = zero_of(self.epoch)
         match request:
             case Accept() | Prepare():
+                self._check(request.ballot)
                 name = request.instance.key
                 key = self.keys.get(name)
                 self.keys.note(name, key)
-                return key.answer(request)
+                return key.answer(request, zero)
             case Read(instance):
-                return self.keys.get(instance.key).answer(request)
+                return self.keys.get(instance.key).answer(request, zero)
             case Find(name, below):
-                return self.keys.get(name).find(below)
+                return self.keys.get(name).find(below, zero)
             case Commit((name, ver), id_, proposal):
                 key = self.keys.get(name)
                 self.keys.note(name, key)
@@ -354,7 +428,7 @@ class Acceptor:
                     self.miss(name)
                 return Noted()
             case Scan(prefix, after):
-                return self._scan(prefix, after)
+                return self._scan(prefix, after, zero)
             case Turn(name):
                 return self.keys.get(name).told()
             case Watch(name, known):
@@ -365,9 +439,26 @@ class Acceptor:
             case Pass() | Forget():
                 return Noted()  # whoever keeps the lines, and the watches, has done it
             case Status():
-                return State(self._release, *self.keys.statistics())
+                count, size = self.keys.statistics()
+                return State(self._release, count - (self.keys.get(MEMBERS).top != NO_TOP), size)
+            case Survey(start, names):
+                return self._survey(start, names, zero)
+            case Fetch(instances):
+                return self._fetch(instances)
+            case Drop((name, ver)):
+                key = self.keys.get(name)
+                self.keys.note(name, key)
+                key.drop_below(ver)
+                return Noted()
+            case Trace():
+                return Traced(b"", 0, None)  # whoever keeps a trail answers otherwise
             case _:
                 assert_never(request)
+
+    def _check(self, ballot: Ballot) -> None:
+        """Raise :class:`ProtocolError` unless a ballot may be used in this epoch."""
+        if is_change(self.epoch) if ballot == FAST else ballot.n not in ballots_of(self.epoch):
+            raise ProtocolError(f"there is no ballot {ballot.n} in epoch {self.epoch}")
 
     def miss(self, name: str) -> None:
         """Take note of a key for which something was chosen that is not known here."""
@@ -376,7 +467,7 @@ class Acceptor:
         else:
             self.missed_unnamed = True
 
-    def _scan(self, prefix: str, after: str) -> Page:
+    def _scan(self, prefix: str, after: str, zero: int) -> Page:
         """Return one page of keys: as many as its limits allow."""
         items: list[tuple[str, int, Sight]] = []
         size = 0
@@ -384,11 +475,42 @@ class Acceptor:
             if count == MAX_PAGE_KEYS or size >= MAX_PAGE_BYTES:
                 return Page(tuple(items), after)
             after = name
-            if key.top == NO_TOP:
+            top = key.top_from(zero)
+            if top == NO_TOP:
                 continue  # it has only promises
-            sight = key.register(key.top).sight
+            sight = key.register(top, zero).sight
             assert sight is not None, "the top has a vote, or is known as chosen"
-            items.append((name, key.top, sight))
+            items.append((name, top, sight))
             proposal = sight if isinstance(sight, Proposal) else sight.proposal
             size += len(proposal.value or b"") + 4 * len(name)
         return Page(tuple(items), None)
+
+    def _survey(self, start: Instance, names: tuple[str, ...], zero: int) -> Stock:
+        """Return one page of instances, of these keys or else of all."""
+        keys: Iterator[tuple[str, Key]]
+        keys = ((name, self.keys.get(name)) for name in names or [start.key] if name >= start.key)
+        if not names:
+            keys = chain(keys, self.keys.after("", start.key))
+        items: list[tuple[str, int, Has]] = []
+        looked = 0
+        for name, key in keys:
+            first = start.ver if name == start.key else 0
+            for ver, has in [(first, None)] if key.top == NO_TOP else key.stock(first, zero):
+                if looked == MAX_PAGE_KEYS:
+                    return Stock(tuple(items), Instance(name, ver))
+                looked += 1
+                if has is not None:
+                    items.append((name, ver, has))
+        return Stock(tuple(items), None)
+
+    def _fetch(self, instances: tuple[Instance, ...]) -> Fetched:
+        """Return what is chosen for the first instances: as many as a page may hold."""
+        items: list[Copy | None] = []
+        size = 0
+        for name, ver in instances:
+            copy = self.keys.get(name).copy(ver)
+            items.append(copy)
+            size += 0 if copy is None else len(copy.proposal.value or b"")
+            if size >= MAX_PAGE_BYTES:
+                break
+        return Fetched(tuple(items))

@@ -6,6 +6,7 @@ the version, or a later version that was there first. The caller goes on from th
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from collections.abc import Set as AbstractSet
 
 from .messages import (
@@ -51,7 +52,7 @@ class Appender:
         fast: bool = False,
     ) -> None:
         self._own = own
-        self._quorums = quorums
+        self.quorums = quorums
         self._ballots = ballots
         self._tops = Tops(quorums)
         self._proposer = Proposer(instance, own, quorums, ballots, self._tops, fast=fast)
@@ -91,6 +92,21 @@ class Appender:
         """What to tell the acceptors if they may not know what is chosen, or None."""
         return self._active.commit
 
+    def missed(self, acceptors: Iterable[AcceptorId]) -> None:
+        """Take note that these acceptors have not taken the current request, and never will."""
+        if self._finder is None:
+            self._proposer.missed(acceptors)
+
+    def enter(self, quorums: Quorums) -> None:
+        """Begin again in a later epoch. A proposal that was given up is never sent there (R13)."""
+        self.quorums = quorums
+        self._tops.enter(quorums)
+        self._finder = None
+        if self._proposer.given_up:
+            self._look_up()
+        else:
+            self._proposer.enter(quorums)
+
     def ask(self) -> Request:
         """Return the next request: the proposer's, or once that was overtaken, the look-up's."""
         if self._finder is None and self._proposer.overtaken:
@@ -100,7 +116,7 @@ class Appender:
     def _look_up(self) -> Request:
         """Begin to look for later versions."""
         key = self.instance.key
-        self._finder = Finder(key, self._quorums, self._ballots, tops=self._tops)
+        self._finder = Finder(key, self.quorums, self._ballots, tops=self._tops)
         return self._finder.ask()
 
     def receive(

@@ -7,19 +7,23 @@ ballot 0, of his *Fast Paxos* (2006).
 
 from __future__ import annotations
 
+from enum import IntEnum
 from itertools import pairwise
 from typing import Final, NamedTuple, TypeAlias
 
 from ..limits import MAX_VERSION
 
 AcceptorId: TypeAlias = bytes
-"""The identity of one acceptor: 16 random bytes, drawn when the cluster is made (rule R10)."""
+"""The identity of one acceptor: 16 random bytes, drawn when it is made (rule R10)."""
 
 NO_TOP: Final = -1
 """The ``top`` of a key of which an acceptor has no vote, and knows no chosen version."""
 
 END: Final = MAX_VERSION + 1
 """A number above every version: a :class:`Find` below it finds the highest version of all."""
+
+MEMBERS: Final = ""
+"""The key that no user can name. Version E of it has the members that follow those of epoch E."""
 
 
 class Instance(NamedTuple):
@@ -173,8 +177,52 @@ class Status(NamedTuple):
     """Ask an acceptor for its release, its number of keys, and its size on disk."""
 
 
+class Survey(NamedTuple):
+    """Ask which instances from ``start`` on have a vote, or are known to be chosen.
+
+    ``keys``: only those of these keys, which are in order; none: of all keys.
+    """
+
+    start: Instance
+    keys: tuple[str, ...]
+
+
+class Fetch(NamedTuple):
+    """Ask what is chosen for these instances."""
+
+    instances: tuple[Instance, ...]
+
+
+class Drop(NamedTuple):
+    """Tell an acceptor to drop all versions below this one, if it knows what is chosen for it."""
+
+    instance: Instance
+
+
+class Trace(NamedTuple):
+    """Ask for which keys votes were asked since a place. Lives and places are as for a Follow."""
+
+    life: bytes
+    place: int
+
+
 Request: TypeAlias = (
-    Read | Prepare | Accept | Commit | Find | Scan | Status | Turn | Pass | Watch | Forget | Follow
+    Read
+    | Prepare
+    | Accept
+    | Commit
+    | Find
+    | Scan
+    | Status
+    | Turn
+    | Pass
+    | Watch
+    | Forget
+    | Follow
+    | Survey
+    | Fetch
+    | Drop
+    | Trace
 )
 
 # --- Replies. Most replies about one key carry the acceptor's ``top`` of that key -----
@@ -236,7 +284,7 @@ class Compacted(NamedTuple):
 
 
 class Noted(NamedTuple):
-    """The answer to what only has to arrive: a :class:`Commit`, a :class:`Pass`, a :class:`Forget`.
+    """The answer to what only has to arrive: a Commit, a Pass, a Forget, a Drop.
 
     A commit may still be forgotten (rule R8).
     """
@@ -300,20 +348,52 @@ class State(NamedTuple):
     size: int
 
 
-Reply: TypeAlias = (
-    Report
-    | Promise
-    | Voted
-    | Refusal
-    | Chosen
-    | Compacted
-    | Noted
-    | Found
-    | Told
-    | Changes
-    | Page
-    | State
-)
+class Has(IntEnum):
+    """What an acceptor has of an instance. Each is more than the one before."""
+
+    VOTE = 0
+    CHOSEN = 1
+    FLOOR = 2  # it knows what is chosen, and has dropped all versions below
+
+
+class Stock(NamedTuple):
+    """The answer to a :class:`Survey`: keys and versions in order, each with what it has of it.
+
+    ``end``: the first instance that the acceptor has not looked at; None: there are no more.
+    """
+
+    items: tuple[tuple[str, int, Has], ...]
+    end: Instance | None
+
+
+class Copy(NamedTuple):
+    """A version and what is chosen there. ``is_floor``: all versions below it were dropped."""
+
+    ver: int
+    proposal: Proposal
+    is_floor: bool
+
+
+class Fetched(NamedTuple):
+    """The answer to a :class:`Fetch`: an item for each of its first instances, one at least.
+
+    For a version that was dropped, the item is the floor. None: the acceptor does not know.
+    """
+
+    items: tuple[Copy | None, ...]
+
+
+class Traced(NamedTuple):
+    """The answer to a :class:`Trace`: the keys up to this place; None: the acceptor cannot tell."""
+
+    life: bytes
+    place: int
+    keys: tuple[str, ...] | None
+
+
+WithTop: TypeAlias = Report | Promise | Voted | Refusal | Chosen | Compacted | Found
+
+Reply: TypeAlias = WithTop | Noted | Told | Changes | Page | State | Stock | Fetched | Traced
 
 
 def answers(reply: Reply, request: Request) -> bool:
@@ -344,7 +424,7 @@ def answers(reply: Reply, request: Request) -> bool:
                     return True
                 case Compacted(latest):
                     return latest > instance.ver
-        case Commit() | Pass() | Forget():
+        case Commit() | Pass() | Forget() | Drop():
             return isinstance(reply, Noted)
         case Turn():
             match reply:
@@ -373,4 +453,10 @@ def answers(reply: Reply, request: Request) -> bool:
                     )
         case Status():
             return isinstance(reply, State)
+        case Survey(start):
+            return isinstance(reply, Stock) and (reply.end is None or reply.end > start)
+        case Fetch(instances):
+            return isinstance(reply, Fetched) and 0 < len(reply.items) <= len(instances)
+        case Trace():
+            return isinstance(reply, Traced)
     return False

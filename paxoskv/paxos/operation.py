@@ -12,6 +12,7 @@ from collections.abc import Set as AbstractSet
 from typing import Generic, NamedTuple, Protocol, TypeAlias, TypeVar
 
 from .messages import AcceptorId, Commit, Proposal, ProposalId, Reply, Request
+from .quorums import Quorums
 
 ResultT = TypeVar("ResultT")
 
@@ -78,6 +79,15 @@ class Operation(Protocol[ResultT]):
     ``ask`` and ``receive`` raise :class:`~paxoskv.errors.ProtocolError` if the acceptors say what
     they never would if they kept the rules. That ends this operation, and no other.
     """
+
+    @property
+    def quorums(self) -> Quorums:
+        """The quorums of its epoch. It must get replies of that epoch alone."""
+        ...
+
+    def enter(self, quorums: Quorums) -> None:
+        """Begin again in a later epoch (rule R13). The driver calls :meth:`ask` next."""
+        ...
 
     @property
     def replied(self) -> AbstractSet[AcceptorId]:

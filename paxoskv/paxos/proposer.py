@@ -13,33 +13,32 @@ with two additions:
 from __future__ import annotations
 
 import math
+from collections.abc import Iterable
 from collections.abc import Set as AbstractSet
 from typing import Final, TypeAlias
 
 from ..errors import ProtocolError
-from ..limits import MAX_BALLOT, MAX_PAUSE_ROUND_TRIPS
+from ..limits import MAX_PAUSE_ROUND_TRIPS
+from .eras import ballots_of, is_last
 from .messages import (
+    END,
     FAST,
     Accept,
     AcceptorId,
     Ballot,
-    Changes,
     Chosen,
     Commit,
     Compacted,
     Instance,
-    Noted,
-    Page,
     Prepare,
     Promise,
     Proposal,
     Refusal,
     Reply,
     Request,
-    State,
-    Told,
     Vote,
     Voted,
+    WithTop,
 )
 from .operation import Done, Outcome, Pause
 from .quorums import Quorums
@@ -49,7 +48,7 @@ Decision: TypeAlias = Proposal | Compacted | None
 
 
 _MAX_COUNTED: Final = 2**40
-"""Nobody gets to ballots above this one by counting: they were chosen by hand, or by mistake."""
+"""Nobody gets to ballots above this one by counting: they are chosen by hand, or of a later era."""
 
 
 class Ballots:
@@ -85,7 +84,7 @@ class Ballots:
             self._n = n
         else:
             n = max(self._far, seen.n) + 1
-            if n > MAX_BALLOT:
+            if is_last(n - 1):
                 raise ProtocolError(f"no ballot is left above {n - 1}, which the acceptors report")
             self._far = n
         return Ballot(n, self._proposer)
@@ -103,11 +102,18 @@ class Tops:
     Tops only rise, so the lowest one that an acceptor reported is its earliest, and counts.
     """
 
-    __slots__ = ("_quorum", "_told")
+    __slots__ = ("_allowed", "_quorums", "_told")
 
     def __init__(self, quorums: Quorums) -> None:
-        self._quorum = quorums.quorum
+        self._quorums = quorums
         self._told: dict[AcceptorId, int] = {}
+        self._allowed = END  # the lowest version that a quorum of an earlier epoch has allowed
+
+    def enter(self, quorums: Quorums) -> None:
+        """Count anew in a later epoch. What a whole quorum has shown before stays true."""
+        self._allowed = min([self._allowed, *filter(self.allow, self._told.values())])
+        self._quorums = quorums
+        self._told = {}
 
     def hear(self, acceptor: AcceptorId, top: int) -> None:
         """Take note of the top that an acceptor reported."""
@@ -117,8 +123,8 @@ class Tops:
 
     def allow(self, ver: int) -> bool:
         """Return whether a quorum reported a top of at most ``ver``: a put may return it then."""
-        told = self._told.values()
-        return len(told) >= self._quorum and len([0 for top in told if top <= ver]) >= self._quorum
+        low = [acceptor for acceptor, top in self._told.items() if top <= ver]
+        return ver >= self._allowed or self._quorums.reached(low)
 
 
 _FOR_ALL: Final = Pause(math.inf, math.inf)
@@ -143,6 +149,7 @@ class Proposer:
     Attributes:
         instance: the instance to decide.
         own: what to propose if the choice is free, or None.
+        quorums: the quorums of its epoch.
         overtaken: whether it cannot go on, because the tops do not allow its version, or because
             the version was dropped.
         lost: how many of its attempts were refused.
@@ -162,17 +169,22 @@ class Proposer:
     ) -> None:
         self.instance = instance
         self.own = own
-        self.overtaken = False
         self.lost = 0
         self.crowded = False
         self.commit: Commit | None = None
-        self._quorums = quorums
         self._ballots = ballots
         self._tops = tops
+        self._begin(quorums, fast=fast)
+
+    def _begin(self, quorums: Quorums, *, fast: bool) -> None:
+        """Begin in an epoch, knowing nothing."""
+        self.quorums = quorums
+        self.overtaken = False
         self._fast = fast  # until it has begun
         self._is_preparing = False  # whether it is in phase 1, and not in phase 2
         self._ballot = FAST  # of the current attempt
-        self._highest = FAST  # the highest that an acceptor said it had promised
+        # The highest that an acceptor said it had promised, or else the one below all of this era.
+        self._highest = Ballot(ballots_of(quorums.epoch).start - 1, b"")
         self._vote: Vote | None = None  # what phase 2 asks for
         self._promises: dict[AcceptorId, Vote | None] = {}
         self._replied: set[AcceptorId] = set()
@@ -183,9 +195,28 @@ class Proposer:
         # many votes at ballot 0 make others propose it; and which acceptors have shown that they
         # have not voted for it there, and never will.
         self._sent_fast = self._sent_classic = False
-        self._enough = 1 if tops is None else quorums.obliging
+        self._enough = 1 if self._tops is None else quorums.obliging
         self._never: set[AcceptorId] = set()
         self._is_dropped = False  # whether an acceptor has dropped the instance
+
+    def enter(self, quorums: Quorums) -> None:
+        """Begin again in a later epoch, with phase 1.
+
+        If the own proposal may be chosen, no reply of that epoch can rule it out (rule R13).
+        """
+        is_open = self.maybe is not None
+        self._begin(quorums, fast=False)
+        self._sent_classic = is_open
+
+    def missed(self, acceptors: Iterable[AcceptorId]) -> None:
+        """Take note that these acceptors have not taken the current request, and never will."""
+        if self._ballot == FAST:
+            self._never.update(acceptors)
+
+    @property
+    def given_up(self) -> bool:
+        """Whether its own proposal was sent, and can no longer be chosen."""
+        return self._sent_fast and self.maybe is None
 
     @property
     def replied(self) -> AbstractSet[AcceptorId]:
@@ -204,7 +235,7 @@ class Proposer:
         Others propose an append only if enough votes oblige them to (R4). Any other proposal may
         be proposed by a client that looks up the latest version and sees a single vote for it.
         """
-        return self._quorums.n - len(self._never) < self._enough
+        return self.quorums.n - len(self._never) < self._enough
 
     def ask(self) -> Request:
         """Begin phase 2 at ballot 0, or else phase 1 at a new, higher ballot."""
@@ -212,7 +243,7 @@ class Proposer:
             assert self.own is not None, "who has nothing to propose begins with phase 1"
             self._fast = False
             return self._begin_phase_2(self.own)
-        self._enter(is_preparing=True)
+        self._begin_phase(is_preparing=True)
         self._promises = {}
         self._ballot = self._ballots.above(self._highest)
         return Prepare(self.instance, self._ballot)
@@ -221,7 +252,7 @@ class Proposer:
         self, acceptor: AcceptorId, reply: Reply, again: bool = False
     ) -> Outcome[Decision] | None:
         """Take a reply, and return what to do next; see :meth:`.Operation.receive`."""
-        assert not isinstance(reply, (Noted, Told, Changes, Page, State)), "these show no top"
+        assert isinstance(reply, WithTop)
         if self._tops is not None:
             top = reply.top
             if isinstance(reply, Voted) and self._ballot == FAST:
@@ -250,18 +281,18 @@ class Proposer:
                 return self._dropped(acceptor, reply, again)
             case _:
                 raise AssertionError(f"a proposer never asks for a {type(reply).__name__}")
-        quorum = self._quorums.quorum
-        if len(self._replied) < quorum and len(self._votes) < quorum:
+        reached = self.quorums.reached
+        if not reached(self._replied) and not reached(self._votes):
             return None
-        chosen = self._quorums.chosen(self._votes.values())
+        chosen = self.quorums.chosen(self._votes)
         if chosen is not None:
             self.commit = Commit(self.instance, chosen.id, None)
             return Done(chosen)
         if self._is_dropped:
             return self._look_later(first=False)
-        if self._is_preparing and len(self._promises) >= quorum:
+        if self._is_preparing and reached(self._promises):
             return self._choose()
-        if len(self._replied) < quorum:
+        if not reached(self._replied):
             return None
         return self._pause_at_ballot_0() if self._ballot == FAST else self._pause()
 
@@ -283,7 +314,7 @@ class Proposer:
         if voted is None or (voted.ballot == FAST and voted.proposal != self.own):
             self._never.add(acceptor)
 
-    def _enter(self, *, is_preparing: bool) -> None:
+    def _begin_phase(self, *, is_preparing: bool) -> None:
         self._is_preparing = is_preparing
         self._replied = set()
         self._refused = False
@@ -291,7 +322,7 @@ class Proposer:
 
     def _choose(self) -> Outcome[Decision] | None:
         """Propose what a quorum of promises obliges to, or else the own proposal."""
-        bound = self._quorums.choose(self._promises)
+        bound = self.quorums.choose(self._promises)
         if bound is not None:
             return self._begin_phase_2(bound)
         if self.own is None:
@@ -302,7 +333,7 @@ class Proposer:
 
     @property
     def _all_replied(self) -> bool:
-        return len(self._replied) == self._quorums.n
+        return len(self._replied) == self.quorums.n
 
     @property
     def _allowed(self) -> bool:
@@ -360,7 +391,7 @@ class Proposer:
         self._sent_fast |= is_own and self._ballot == FAST
         self._sent_classic |= is_own and self._ballot != FAST
         self.overtaken = False
-        self._enter(is_preparing=False)
+        self._begin_phase(is_preparing=False)
         append = self._ballot == FAST and self._tops is not None
         self._vote = Vote(self._ballot, proposal)
         return Accept(self.instance, self._ballot, proposal, append)
@@ -381,7 +412,7 @@ class Proposer:
             return Pause(0.0, 0.0)
         self.lost = 1
         own = sum(vote.proposal == self.own for vote in self._votes.values())
-        return Pause(0.0, 0.0) if own >= self._quorums.quorum else Pause(1.0, 2.0)
+        return Pause(0.0, 0.0) if own >= self.quorums.quorum else Pause(1.0, 2.0)
 
     def _pause(self) -> Pause | None:
         """Pause for a random time, longer after each loss, so that another proposer can finish."""

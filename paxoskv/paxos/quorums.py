@@ -8,35 +8,46 @@ proposer *must propose* so that nothing decided is ever undone (rule R4).
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 
 from ..errors import ProtocolError
+from .eras import ballots_of, is_change
 from .messages import FAST, AcceptorId, Ballot, Proposal, Sight, Vote
 
 
 class Quorums:
-    """The quorums of a cluster of ``n`` acceptors.
+    """The quorums of a cluster of ``n`` acceptors, in a stable epoch.
 
     Attributes:
         n: how many acceptors the cluster has.
+        epoch: the number of the epoch. Replies of different epochs never count together (R13).
         quorum: how many acceptors are a quorum: a majority. Two quorums always share an acceptor.
         fast_quorum: how many are a fast quorum: ⌈3n/4⌉. Two fast quorums and a quorum always share
             an acceptor (Lamport, *Fast Paxos*, section 2.2, the Fast Quorum Requirement).
         obliging: the fewest votes at ballot 0 that can oblige a proposer; see :meth:`choose`.
     """
 
-    __slots__ = ("fast_quorum", "n", "obliging", "quorum")
+    __slots__ = ("epoch", "fast_quorum", "n", "obliging", "quorum")
 
-    def __init__(self, n: int) -> None:
+    def __init__(self, n: int, epoch: int = 0) -> None:
         assert n >= 1, "a cluster has at least one acceptor"
         self.n = n
+        self.epoch = epoch
         self.quorum = n // 2 + 1
         self.fast_quorum = (3 * n + 3) // 4
         self.obliging = self.quorum + self.fast_quorum - n
         assert 2 * self.quorum > n
         assert 2 * self.fast_quorum + self.quorum > 2 * n
 
-    def chosen(self, sights: Iterable[Sight]) -> Proposal | None:
+    def reached(self, acceptors: Collection[AcceptorId]) -> bool:
+        """Return whether these members are a quorum."""
+        return len(acceptors) >= self.quorum
+
+    def needed(self, acceptors: Collection[AcceptorId]) -> int:
+        """Return how many members a quorum takes, if it begins with these."""
+        return self.quorum
+
+    def chosen(self, sights: Mapping[AcceptorId, Sight]) -> Proposal | None:
         """Return the proposal that these sights show to be chosen, or None if they show none.
 
         A proposal is chosen if an acceptor knows that it is, or if it has the votes of a quorum at
@@ -44,17 +55,17 @@ class Quorums:
         times: a vote that was cast stays cast.
 
         Args:
-            sights: what acceptors show of one instance; at most one sight of each acceptor.
+            sights: what acceptors show of one instance.
 
         Raises:
             ProtocolError: two acceptors know different proposals to be chosen.
         """
-        seen = [*sights]
+        seen = [*sights.values()]
         if seen and seen.count(first := seen[0]) == len(seen):
             # Mostly all sights are equal, and then votes only have to be counted.
             if isinstance(first, Proposal):
                 return first
-            return first.proposal if len(seen) >= self._needed(first.ballot) else None
+            return first.proposal if len(seen) >= self._votes_needed(first.ballot) else None
         votes = [sight for sight in seen if isinstance(sight, Vote)]
         if len(votes) < len(seen):
             return _only([sight for sight in seen if isinstance(sight, Proposal)])
@@ -62,11 +73,11 @@ class Quorums:
         for vote in votes[: len(votes) - self.quorum + 1]:
             ballot, id_ = vote.ballot, vote.proposal.id
             same = [v.proposal for v in votes if v.ballot == ballot and v.proposal.id == id_]
-            if len(same) >= self._needed(ballot):
+            if len(same) >= self._votes_needed(ballot):
                 return _only(same)
         return None
 
-    def _needed(self, ballot: Ballot) -> int:
+    def _votes_needed(self, ballot: Ballot) -> int:
         """Return how many votes at this ballot make a proposal chosen."""
         return self.fast_quorum if ballot == FAST else self.quorum
 
@@ -93,6 +104,54 @@ class Quorums:
             tally = Counter([proposal.id for proposal in candidates])
             candidates = [each for each in candidates if tally[each.id] >= needed]
         return _only(candidates)
+
+
+class Joint(Quorums):
+    """The quorums of a change: a majority of the old members, and one of the new (rule R13).
+
+    There is no fast quorum. Votes from before the change count as they did, among the old members.
+    """
+
+    __slots__ = ("_before", "_new", "_old")
+
+    def __init__(self, old: Iterable[AcceptorId], new: Iterable[AcceptorId], epoch: int) -> None:
+        assert is_change(epoch)
+        self._old, self._new = frozenset(old), frozenset(new)
+        self._before = Quorums(len(self._old), epoch - 1)
+        super().__init__(len(self._old | self._new), epoch)
+        self.fast_quorum = self.n + 1
+
+    def reached(self, acceptors: Collection[AcceptorId]) -> bool:
+        """Return whether these members are a majority of each list."""
+        return len(acceptors) >= self.needed(acceptors)
+
+    def needed(self, acceptors: Collection[AcceptorId]) -> int:
+        """Return how many members a quorum takes at least, if it begins with these."""
+        lists = self._old, self._new
+        missing = [len(each) // 2 + 1 - len(each.intersection(acceptors)) for each in lists]
+        return len(acceptors) + max(missing)
+
+    def chosen(self, sights: Mapping[AcceptorId, Sight]) -> Proposal | None:
+        """Return what is chosen, before the change or in it; see :meth:`Quorums.chosen`."""
+        before: dict[AcceptorId, Sight] = {}
+        since: dict[Ballot, dict[AcceptorId, Proposal]] = {}
+        for who, sight in sights.items():
+            if isinstance(sight, Vote) and sight.ballot.n in ballots_of(self.epoch):
+                since.setdefault(sight.ballot, {})[who] = sight.proposal
+            else:
+                before[who] = sight
+        for votes in since.values():
+            if self.reached(votes):
+                return _only(votes.values())
+        return self._before.chosen(before)
+
+    def choose(self, promises: Mapping[AcceptorId, Vote | None]) -> Proposal | None:
+        """Return what a quorum of promises obliges to; see :meth:`Quorums.choose`."""
+        assert self.reached(promises), "choosing without a quorum of promises"
+        # That a newcomer has no vote says nothing about ballot 0, for it was never asked there.
+        return self._before.choose(
+            {who: vote for who, vote in promises.items() if vote or who in self._old}
+        )
 
 
 def _only(proposals: Iterable[Proposal]) -> Proposal | None:

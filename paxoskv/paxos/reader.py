@@ -14,23 +14,19 @@ from .messages import (
     END,
     NO_TOP,
     AcceptorId,
-    Changes,
     Chosen,
     Commit,
     Compacted,
     Find,
     Found,
     Instance,
-    Noted,
-    Page,
     Proposal,
     Read,
     Reply,
     Report,
     Request,
-    State,
-    Told,
     Vote,
+    WithTop,
 )
 from .operation import Done, Latest, Outcome, Pause
 from .proposer import Ballots, Decision, Proposer, Tops
@@ -43,7 +39,7 @@ class _Looking(Generic[_SeenT]):
     """What both readers share: the replies so far, and a proposer that finishes an instance."""
 
     def __init__(self, quorums: Quorums, ballots: Ballots) -> None:
-        self._quorums = quorums
+        self.quorums = quorums
         self._ballots = ballots
         self._seen: dict[AcceptorId, _SeenT] = {}
         self._hesitating = False
@@ -59,9 +55,19 @@ class _Looking(Generic[_SeenT]):
         """What to tell the acceptors if it had to finish an instance, or None."""
         return None if self._finisher is None else self._finisher.commit
 
+    def enter(self, quorums: Quorums) -> None:
+        """Begin again in a later epoch."""
+        self.quorums = quorums
+        self._forget()
+
+    def _forget(self) -> None:
+        self._seen = {}
+        self._finisher = None
+        self._hesitating = False
+
     def _hesitate(self) -> Pause | None:
         """Pause before finishing an instance: one more reply may show what is chosen."""
-        waiting = len(self._seen) < self._quorums.n
+        waiting = len(self._seen) < self.quorums.n
         if self._hesitating and waiting:
             return None
         self._hesitating = True
@@ -69,7 +75,7 @@ class _Looking(Generic[_SeenT]):
 
     def _finish(self, instance: Instance, own: Proposal | None = None) -> Request:
         self._hesitating = False
-        self._finisher = Proposer(instance, own, self._quorums, self._ballots)
+        self._finisher = Proposer(instance, own, self.quorums, self._ballots)
         return self._finisher.ask()
 
 
@@ -101,11 +107,11 @@ class Reader(_Looking["Vote | None"]):
                 return Done(reply)
             case _:
                 raise AssertionError(f"a reader never asks for a {type(reply).__name__}")
-        if len(self._seen) < self._quorums.quorum:
+        if not self.quorums.reached(self._seen):
             return None
-        votes = [vote for vote in self._seen.values() if vote is not None]
-        chosen = self._quorums.chosen(votes)
-        if chosen is not None or len(self._seen) - len(votes) >= self._quorums.quorum:
+        votes = {who: vote for who, vote in self._seen.items() if vote is not None}
+        chosen = self.quorums.chosen(votes)
+        if chosen is not None or self.quorums.reached(self._seen.keys() - votes):
             return Done(chosen)
         return self._hesitate()
 
@@ -142,6 +148,11 @@ class Finder(_Looking[Found]):
         self._highest = NO_TOP  # the highest version shown, once a quorum has replied
         self._leftover: Proposal | None = None  # what to propose there if the choice is free
 
+    def enter(self, quorums: Quorums) -> None:
+        """Begin again in a later epoch."""
+        super().enter(quorums)
+        self._below = self._start
+
     def ask(self) -> Request:
         """Return the Find, or after a pause the next request that finishes the highest version."""
         if self._finisher is not None:
@@ -154,7 +165,7 @@ class Finder(_Looking[Found]):
         self, acceptor: AcceptorId, reply: Reply, again: bool = False
     ) -> Outcome[Latest | Compacted | None] | None:
         """Take a reply, and return what to do next; see :meth:`.Operation.receive`."""
-        assert not isinstance(reply, (Noted, Told, Changes, Page, State)), "these show no top"
+        assert isinstance(reply, WithTop)
         if self._tops is not None:
             self._tops.hear(acceptor, reply.top)
         if self._finisher is not None:
@@ -164,7 +175,7 @@ class Finder(_Looking[Found]):
             return self._compacted(reply)
         assert isinstance(reply, Found)
         self._seen[acceptor] = reply
-        return self._judge() if len(self._seen) >= self._quorums.quorum else None
+        return self._judge() if self.quorums.reached(self._seen) else None
 
     def _judge(self) -> Outcome[Latest | Compacted | None] | None:
         """Judge the replies of a quorum: only the highest version that they show counts."""
@@ -173,14 +184,16 @@ class Finder(_Looking[Found]):
         self._leftover = None  # of another version, if a repeated reply shows a higher one
         if highest == NO_TOP:
             return Done(None)
-        sights = [sight for ver, sight, _ in seen if ver == highest and sight is not None]
-        chosen = self._quorums.chosen(sights)
+        sights = {
+            who: sight for who, (ver, sight, _) in self._seen.items() if ver == highest and sight
+        }
+        chosen = self.quorums.chosen(sights)
         if chosen is not None:
             return Done(Latest(highest, chosen))
-        votes = [sight for sight in sights if isinstance(sight, Vote) and not sight.append]
+        votes = [sight for sight in sights.values() if isinstance(sight, Vote) and not sight.append]
         if self._tops is not None and votes:
             self._leftover = max(votes, key=lambda vote: vote.ballot).proposal
-        elif len(self._seen) - len(sights) >= self._quorums.quorum:
+        elif self.quorums.reached(self._seen.keys() - sights):
             return self._look(below=highest)
         return self._hesitate()
 
@@ -199,8 +212,6 @@ class Finder(_Looking[Found]):
 
     def _look(self, below: int) -> Outcome[Latest | Compacted | None]:
         """Ask a quorum afresh for the highest version below ``below``."""
-        self._seen = {}
-        self._finisher = None
-        self._hesitating = False
+        self._forget()
         self._below = below
         return self.ask() if below > 0 else Done(None)

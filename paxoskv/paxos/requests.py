@@ -17,6 +17,8 @@ from .messages import (
     Accept,
     Ballot,
     Commit,
+    Drop,
+    Fetch,
     Find,
     Follow,
     Forget,
@@ -34,6 +36,8 @@ from .messages import (
     Request,
     Scan,
     Status,
+    Survey,
+    Trace,
     Turn,
     Voted,
     Watch,
@@ -54,6 +58,10 @@ PASS: Final = 8  # key
 WATCH: Final = 9  # key, the version that the sender knows
 FORGET: Final = 10  # number of a frame
 FOLLOW: Final = 11  # prefix, life, place
+SURVEY: Final = 12  # key, version, keys
+FETCH: Final = 13  # pairs of a key and a version
+DROP: Final = 14  # key, version
+TRACE: Final = 15  # life, place
 
 
 def to_array(request: Request, sender: bytes) -> Array:
@@ -87,6 +95,14 @@ def to_array(request: Request, sender: bytes) -> Array:
             return FORGET, number
         case Follow():
             return FOLLOW, *request
+        case Survey(start, keys):
+            return SURVEY, *start, keys
+        case Fetch(instances):
+            return FETCH, instances
+        case Drop(instance):
+            return DROP, *instance
+        case Trace():
+            return TRACE, *request
         case _:
             assert_never(request)
 
@@ -120,6 +136,14 @@ def to_request(array: Array, sender: bytes) -> Request:
             return Forget(number)
         case 11, prefix, life, place:
             return Follow(prefix, life, place)
+        case 12, key, ver, keys:
+            return Survey(Instance(key, ver), keys)
+        case 13, instances:
+            return Fetch(instances)
+        case 14, key, ver:
+            return Drop(Instance(key, ver))
+        case 15, life, place:
+            return Trace(life, place)
     raise AssertionError(f"{array!r:.100} is no request")
 
 
@@ -131,7 +155,7 @@ def usual(array: Array) -> Reply | None:
     - Find: it has nothing above the version that the sender knows to be chosen. This comes out as
       "there is no version". Only the highest version that anybody shows counts, and if any other
       answer shows one, that is above the known one.
-    - Commit, Pass, Forget: it has arrived.
+    - Commit, Pass, Forget, Drop: it has arrived.
     """
     kind = array[0]
     if kind == ACCEPT:
@@ -142,4 +166,4 @@ def usual(array: Array) -> Reply | None:
         return Promise(None, array[2] - 1)
     if kind == READ:
         return Report(None, array[2] - 1)
-    return Noted() if kind in {COMMIT, PASS, FORGET} else None
+    return Noted() if kind in {COMMIT, PASS, FORGET, DROP} else None

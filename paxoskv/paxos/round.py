@@ -9,7 +9,7 @@ the same. It hears the answers so far, and goes on alone.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Any, TypeAlias
 
 from ..errors import ProtocolError
@@ -86,13 +86,13 @@ class Round:
         ballots: makes the ballots of the client.
 
     Attributes:
-        calls: the argument.
+        calls, quorums: the arguments.
         requests: the requests of the calls, in their order.
         heard: the acceptors that have answered, each with whether it may have been asked before.
         parted: the indexes of the calls that became operations.
     """
 
-    __slots__ = ("_ballots", "_me", "_quorums", "calls", "heard", "parted", "requests")
+    __slots__ = ("_ballots", "_me", "calls", "heard", "parted", "quorums", "requests")
 
     def __init__(
         self, calls: Sequence[Call], me: bytes, quorums: Quorums, ballots: Ballots
@@ -102,7 +102,7 @@ class Round:
         self.heard: dict[AcceptorId, bool] = {}
         self.parted = {index for index, call in enumerate(calls) if call.operation is not None}
         self._me = me
-        self._quorums = quorums
+        self.quorums = quorums
         self._ballots = ballots
 
     @property
@@ -127,9 +127,9 @@ class Round:
         for index in self.parted:
             self._tell(index, acceptor, replies.get(index), again, steps)
         self.heard[acceptor] = again
-        if len(self.heard) == self._quorums.fast_quorum:
+        if len(self.heard) == self.quorums.fast_quorum:
             steps.update(dict.fromkeys([self.calls[index] for index in self._usual()]))
-        elif len(self.heard) == self._quorums.quorum:  # enough for all but votes at ballot 0
+        elif self.quorums.reached(self.heard):  # enough for all but votes at ballot 0
             for index in self._usual():
                 if self.requests[index][0] != ACCEPT:
                     steps[self.calls[index]] = None
@@ -138,9 +138,30 @@ class Round:
     def wait_no_longer(self) -> Steps:
         """Make operations of the calls that only wait for acceptors which are late."""
         steps: Steps = {}
-        if len(self.heard) >= self._quorums.quorum:
+        if self.quorums.reached(self.heard):
             for index in self._usual():
                 self._part(index, steps)
+        return steps
+
+    def leave(self, quorums: Quorums, missed: Collection[AcceptorId]) -> Steps:
+        """Let the calls that still wait here begin again in a later epoch (rule R13).
+
+        Args:
+            quorums: the quorums of that epoch.
+            missed: the acceptors that have not taken the frame, and never will.
+        """
+        steps: Steps = {}
+        for index, call in enumerate(self.calls):
+            if call.request is self.requests[index]:
+                self._part(index, {})
+                assert call.operation is not None
+                if isinstance(call.operation, Proposer | Appender):
+                    call.operation.missed(missed)
+                call.operation.enter(quorums)
+                try:
+                    steps[call] = call.operation.ask()
+                except ProtocolError as error:
+                    steps[call] = error
         return steps
 
     def part(self, call: Call) -> None:
@@ -165,7 +186,7 @@ class Round:
         self.parted.add(index)  # also if it has ended: its proposal may not be chosen
         call, request = self.calls[index], self.requests[index]
         if call.request is request:
-            call.operation = operation_of(request, self._me, self._quorums, self._ballots)
+            call.operation = operation_of(request, self._me, self.quorums, self._ballots)
             call.operation.ask()  # what it has asked already
             for acceptor, again in self.heard.items():
                 self._tell(index, acceptor, None, again, steps)

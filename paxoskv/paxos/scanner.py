@@ -39,7 +39,7 @@ class Scanner:
 
     def __init__(self, prefix: str, after: str, quorums: Quorums, ballots: Ballots) -> None:
         self._scan = Scan(prefix, after)
-        self._quorums = quorums
+        self.quorums = quorums
         self._ballots = ballots
         self._pages: dict[AcceptorId, Page] = {}
 
@@ -47,6 +47,11 @@ class Scanner:
     def replied(self) -> AbstractSet[AcceptorId]:
         """The acceptors that have replied."""
         return self._pages.keys()
+
+    def enter(self, quorums: Quorums) -> None:
+        """Begin again in a later epoch."""
+        self.quorums = quorums
+        self._pages = {}
 
     def ask(self) -> Request:
         """Return the request for a page."""
@@ -58,7 +63,7 @@ class Scanner:
         """Take an acceptor's page, and return the merged page once a quorum has replied."""
         assert isinstance(reply, Page)
         self._pages[acceptor] = reply
-        return Done(self._merge()) if len(self._pages) >= self._quorums.quorum else None
+        return Done(self._merge()) if self.quorums.reached(self._pages) else None
 
     def _merge(self) -> Merged:
         ends = [page.after for page in self._pages.values() if page.after is not None]
@@ -80,7 +85,7 @@ class Scanner:
 
     def _judge(self, key: str, shown: dict[AcceptorId, Found]) -> Latest | None:
         """Return the latest version of a key, if a Finder sees it from these replies alone."""
-        finder = Finder(key, self._quorums, self._ballots)
+        finder = Finder(key, self.quorums, self._ballots)
         finder.ask()
         for acceptor in self._pages:
             found = shown.get(acceptor, Found(NO_TOP, None, NO_TOP))

@@ -122,7 +122,7 @@ def _votes(database: Database, bundle: bytes) -> Iterator[tuple[bytes, bytes]]:
             yield register_name(prefix, reach), only
         if ver <= reach:
             raise ValueError(f"it is for version {ver}, and there is version {reach}")
-        yield register_name(prefix, ver), dump_register((proposer, serial, value, True), False)
+        yield register_name(prefix, ver), dump_register((proposer, serial, value, True, 0), False)
         yield summary_name(key), dump_summary(ver, ver, floor, chosen)
         count += top == NO_TOP
     yield _COUNT, cbor2.dumps(count)

@@ -1,4 +1,4 @@
-"""The data directory of an acceptor: made once by ``init``, held by one ``serve`` at a time.
+"""The data directory of an acceptor: made by ``init`` or ``join``, held by one ``serve`` at a time.
 
 Rule R10. The directory is the acceptor's identity. It says which acceptor of which
 cluster this is, and holds its store. ``serve --memory`` marks it, and then it can never be
@@ -18,15 +18,18 @@ from pathlib import Path
 from typing import Any, Final
 
 from ..errors import DirectoryError, StoreError
-from ..identity import ID_BYTES, Address, Identity, Member, new_cluster, parse_address
+from ..identity import ID_BYTES, Address, Epoch, Identity, Member, new_cluster, parse_address
 from .disk import Disk
 from .files import is_there, sync_directory
+from .keys import Memory
 
 FORMAT: Final = 1
 """The version of the layout of a data directory."""
 
 IDENTITY_FILE: Final = "acceptor.toml"
 MEMORY_MARK: Final = "served-from-memory"
+
+_PRIVATE: Final = 0o700  # for others, the values in a directory may be secrets
 
 _SETTINGS: Final = {"format", "cluster", "acceptor", "acceptors", "members"}
 _MEMBER: Final = {"id", "address"}
@@ -54,8 +57,8 @@ class Directory:
         """Return what the acceptor has on disk, which is not open yet. The caller must close it."""
         return Disk(self.path, self.identity)
 
-    def mark_memory(self) -> None:
-        """Mark the directory, before the acceptor makes its first promise in memory.
+    def mark_memory(self) -> Memory:
+        """Mark the directory, and return where the acceptor may then make promises in memory.
 
         Raises:
             DirectoryError: the acceptor has made promises on disk, which it would forget.
@@ -68,6 +71,7 @@ class Directory:
                     f"{self.path} has a store, and with --memory its acceptor would forget what "
                     "it promised; serve it without --memory"
                 )
+            keys, _ = disk.open()
         mark = self.path / MEMORY_MARK
         try:
             _write_file(mark, _MEMORY_TEXT)
@@ -75,6 +79,7 @@ class Directory:
         except BaseException:
             mark.unlink(missing_ok=True)  # the acceptor has promised nothing yet
             raise
+        return Memory(keys.standing)
 
 
 @contextmanager
@@ -114,7 +119,8 @@ def hold_directory(path: Path) -> Iterator[Directory]:
         if is_there(path / MEMORY_MARK):
             raise DirectoryError(
                 f"{path} was served with --memory before, and its acceptor has forgotten what "
-                "it promised then; make a new cluster with `paxoskv init`"
+                "it promised then; make a new cluster with `paxoskv init`, or replace it with "
+                "`paxoskv join`"
             )
         yield Directory(path, identity)
 
@@ -139,14 +145,57 @@ def init_cluster(base: Path, addresses: Sequence[Address]) -> list[Path]:
     """
     identities = new_cluster(addresses)
     base = Path(os.path.abspath(base))  # noqa: PTH100 - keeps a symbolic link as it is
-    made = [base / str(number) for number, _ in enumerate(identities, 1)]
+    with _making(base, "init") as aside:
+        for number, identity in enumerate(identities, 1):
+            (aside / str(number)).mkdir()
+            _fill(aside / str(number), identity, f"Acceptor {number} of {len(identities)}")
+    return [base / str(number) for number, _ in enumerate(identities, 1)]
+
+
+def init_newcomer(path: Path, address: Address, cluster: bytes, epoch: Epoch) -> None:
+    """Make the data directory of an acceptor that is to become a member of a cluster.
+
+    Args:
+        path: where to make it, as for :func:`init_cluster`.
+        address: where clients will find the acceptor.
+        cluster: the id of the cluster.
+        epoch: an epoch of the cluster.
+
+    Raises:
+        ValueError: clients could not find an acceptor at this address.
+        DirectoryError: the directory cannot be made.
+    """
+    (alone,) = new_cluster([address])
+    path = Path(os.path.abspath(path))  # noqa: PTH100 - keeps a symbolic link as it is
+    with _making(path, "join") as aside:
+        _fill(aside, alone._replace(cluster=cluster), "A further acceptor", epoch)
+        if path.exists():
+            path.chmod(_PRIVATE)
+
+
+def _fill(directory: Path, identity: Identity, title: str, joins: Epoch | None = None) -> None:
+    """Make a data directory of an empty one."""
+    directory.chmod(_PRIVATE)
+    command = "init" if joins is None else "join"
+    _write_file(directory / IDENTITY_FILE, _identity_text(title, command, identity))
+    Disk.create(directory, identity, joins)
+    sync_directory(directory)
+
+
+@contextmanager
+def _making(base: Path, command: str) -> Iterator[Path]:
+    """Yield an empty directory. If the block ends well, what it has made there is in ``base``.
+
+    Raises:
+        DirectoryError: ``base`` is not empty, or the disk fails.
+    """
     try:
         # A new file system is empty but for lost+found.
         there = {each.name for each in base.iterdir()} - {"lost+found"} if base.is_dir() else set()
         into = base.is_dir() and not there
         if there and all(name.startswith(_aside(base)) for name in there):
             raise DirectoryError(
-                f"{base} has what an interrupted `paxoskv init` left behind: remove "
+                f"{base} has what an interrupted `paxoskv {command}` left behind: remove "
                 + ", ".join(sorted(there))
             )
         if base.exists() and not into:
@@ -160,15 +209,10 @@ def init_cluster(base: Path, addresses: Sequence[Address]) -> list[Path]:
         aside = where / f"{_aside(base)}{secrets.token_hex(8)}"
         aside.mkdir()
         try:
-            for number, identity in enumerate(identities, 1):
-                directory = aside / str(number)
-                directory.mkdir(mode=0o700)  # for others, its values may be secrets
-                _write_file(directory / IDENTITY_FILE, _identity_text(number, identity))
-                Disk.create(directory, identity)
-                sync_directory(directory)
+            yield aside
             sync_directory(aside)
             if into:
-                _move_into(aside, made)
+                _move_into(aside, base)
             else:
                 aside.rename(base)
         except BaseException:
@@ -179,7 +223,6 @@ def init_cluster(base: Path, addresses: Sequence[Address]) -> list[Path]:
         raise DirectoryError(f"cannot make {base}: {os.strerror(error.errno or 0)}") from None
     except StoreError as error:
         raise DirectoryError(f"cannot make {base}: {error}") from None
-    return made
 
 
 def _aside(base: Path) -> str:
@@ -187,13 +230,13 @@ def _aside(base: Path) -> str:
     return f".{base.name}.init-"
 
 
-def _move_into(aside: Path, made: Sequence[Path]) -> None:
-    """Move the new directories into place. If one cannot be moved, remove those that were."""
+def _move_into(aside: Path, base: Path) -> None:
+    """Move what was made into place, directories first. If that fails, remove those that were."""
     moved: list[Path] = []
     try:
-        for directory in made:
-            (aside / directory.name).rename(directory)
-            moved.append(directory)
+        for made in sorted(aside.iterdir(), key=lambda each: (each.is_file(), each)):
+            made.rename(base / made.name)
+            moved.append(base / made.name)
         aside.rmdir()
     except BaseException:
         for directory in moved:
@@ -201,13 +244,13 @@ def _move_into(aside: Path, made: Sequence[Path]) -> None:
         raise
 
 
-def _identity_text(number: int, identity: Identity) -> str:
+def _identity_text(title: str, command: str, identity: Identity) -> str:
     members = "".join(
         f'\n[[members]]\nid = "{member.id.hex()}"\naddress = "{member.address}"\n'
         for member in identity.members
     )
     return f"""\
-# Acceptor {number} of {len(identity.members)} of a paxoskv cluster, made by `paxoskv init`.
+# {title} of a paxoskv cluster, made by `paxoskv {command}`.
 #
 # Copy this directory to the machine of {identity.address}, and run `paxoskv serve` on it
 # there. There must never be two copies in use: an acceptor is this directory, and an old
@@ -219,8 +262,8 @@ cluster = "{identity.cluster.hex()}"
 acceptor = "{identity.acceptor.hex()}"
 acceptors = {len(identity.members)}
 
-# All acceptors of the cluster. The ids are fixed for ever; votes are counted by them.
-# The addresses are where clients look for each.
+# The acceptors that were made together; `paxoskv members` shows who the members are now.
+# Votes are counted by the ids. The addresses are where clients look for each.
 {members}"""
 
 

@@ -12,12 +12,13 @@ from typing import Final
 import cbor2
 
 from ..errors import DirectoryError, StoreDamaged, StoreError
-from ..identity import Identity, new_id
+from ..identity import Epoch, Identity, new_id
 from ._rocks import Database
 from ._upgrade import upgrade
 from .journal import Journal
-from .keys import COUNT, JOURNAL, Keys
+from .keys import COUNT, JOURNAL, STANDING, Keys
 from .records import REGISTER
+from .standing import standing_row
 
 FORMAT: Final = 5
 """The version of the layout on disk."""
@@ -44,15 +45,18 @@ class Disk:
         self._journal: Journal | None = None
 
     @classmethod
-    def create(cls, directory: Path, identity: Identity) -> None:
+    def create(cls, directory: Path, identity: Identity, joins: Epoch | None = None) -> None:
         """Make the store of a new acceptor, durably, in an empty data directory.
 
-        The journal takes more room, so it is made on the first start.
+        The journal takes more room, so it is made on the first start. A newcomer ``joins`` a
+        cluster that is in this epoch.
 
         Raises:
             StoreError: it cannot be made. The caller may remove what there is of it.
         """
         rows = [(_IDENTITY, _owner(identity)), (COUNT, cbor2.dumps(0))]
+        if joins is not None:
+            rows.append((STANDING, standing_row(joins, has_served=False)))
         Database.create(directory / STORE, rows)
 
     def open(self) -> tuple[Keys, Journal]:

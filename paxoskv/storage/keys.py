@@ -44,6 +44,9 @@ COUNT: Final = b"keys"
 JOURNAL: Final = b"journal"
 """The name of the row with the number of the last record of the journal that the rows contain."""
 
+STANDING: Final = b"members"
+"""The name of the row with the epoch. The first members of a cluster have none in epoch 0."""
+
 _KEY_BYTES: Final = 512  # what a key takes in memory besides its name and its values, roughly
 _FORGOTTEN: Final = 512  # so many keys are forgotten at a time: all at once would take too long
 _FEW: Final = 64  # up to so many versions are deleted without a search for those that exist
@@ -119,6 +122,8 @@ class Keys:
         expiring: the keys of which it is new since then that their latest value expires (True), or
             that it no longer does (False).
         recorded: the number of the last record of the journal that the rows contained at first.
+        standing: the row with the epoch, or None. It is saved along with any keys, so that none of
+            them is ever found with a vote of a later epoch.
 
     Raises:
         StoreDamaged: what is on disk is not what was written there.
@@ -137,8 +142,9 @@ class Keys:
         self._unsaved: Iterator[tuple[str, Key]] = iter(())  # those of them that are not saved yet
         self._saving_expiring: SortedDict[str, bool] = SortedDict()
         self._count = self.recorded = 0  # of the keys on disk that have more than promises
+        self.standing: bytes | None = None
         if rows is not None:
-            count, recorded = rows.get([COUNT, JOURNAL])
+            count, recorded, self.standing = rows.get([COUNT, JOURNAL, STANDING])
             if count is None or recorded is None:
                 raise _damaged(COUNT if count is None else JOURNAL)
             self._count = cbor2.loads(count)
@@ -286,7 +292,7 @@ class Keys:
         rows: list[tuple[bytes, bytes | None]] = []
         kept = [self._dump(name, key, rows) for name, key in keys]
         count = self._count + sum([key.top != NO_TOP and not _is_counted(key) for _, key in keys])
-        rows.append((COUNT, cbor2.dumps(count)))
+        rows += [(COUNT, cbor2.dumps(count)), (STANDING, self.standing)]
         self._rows.write(rows)
         self._count = count
         for (_, key), registers in zip(keys, kept, strict=True):
@@ -304,7 +310,7 @@ class Keys:
         expiring = iter(self._saving_expiring.items())
         while some := [*islice(expiring, SAVED_KEYS)]:
             self._rows.write([(expiring_name(name), b"" if new else None) for name, new in some])
-        self._rows.write([(JOURNAL, number.to_bytes(8, "big"))])
+        self._rows.write([(JOURNAL, number.to_bytes(8, "big")), (STANDING, self.standing)])
         self._rows.flush()
 
     def saved(self) -> None:
@@ -379,8 +385,9 @@ def _damaged(name: bytes) -> StoreDamaged:
 class Memory:
     """Where an acceptor without a disk keeps what it remembers, from one start to the next."""
 
-    def __init__(self) -> None:
+    def __init__(self, standing: bytes | None = None) -> None:
         self._keys = Keys()
+        self._keys.standing = standing
 
     def open(self) -> tuple[Keys, None]:
         """Return the keys. There is no journal."""

@@ -120,23 +120,24 @@ def dump_register(register: Register | First, known: bool) -> bytes:
         known: whether the proposal in it is known to be chosen.
     """
     if not isinstance(register, Register):
-        proposer, serial, value, append = register
+        proposer, serial, value, append, zero = register
         assert len(proposer) == ID_BYTES, "what is shorter would come back longer"
-        if known or append:
+        if known or (append and not zero):
             there = b"\0" if value is None else b"\1" + value
             return (b"c" if known else b"f") + proposer + serial.to_bytes(8, "big") + there
-        register = Register(FAST, Vote(FAST, Proposal(ProposalId(proposer, serial), value)))
+        proposal = Proposal(ProposalId(proposer, serial), value)
+        register = Register(FAST, Vote(FAST, proposal, append)).numbered(zero)
     (n, owner), vote, chosen = register
     assert len(owner) == ID_BYTES or not n, "what is shorter would come back longer"
     if chosen is not None:
-        return dump_register((*chosen.id, chosen.value, False), known=True)
+        return dump_register((*chosen.id, chosen.value, False, 0), known=True)
     if vote is None:
         return _PROMISE.pack(b"p", n, owner)
     (m, voter), ((proposer, serial), value), append = vote
     assert len(proposer) == ID_BYTES
     assert len(voter) == ID_BYTES or not m
     if append and not n:
-        return dump_register((proposer, serial, value, append), known=False)
+        return dump_register((proposer, serial, value, append, 0), known=False)
     head = _VOTE.pack(b"v", n, owner, m, voter, append, proposer, serial, value is not None)
     return head + (value or b"")
 

@@ -19,6 +19,7 @@ import cbor2
 from ..errors import ProtocolError, StoreError
 from ..limits import (
     MAX_ENVELOPE_DEPTH,
+    MAX_EPOCH,
     MAX_FRAME_BYTES,
     MAX_FRAME_REQUESTS,
     MAX_NUMBER,
@@ -30,7 +31,6 @@ from ..strictcbor import NO_TAGS, decode_one
 from .messages import integer, read_reply, reply_array, shown, text
 
 _HEADER_BYTES: Final = 4
-_EPOCH: Final = 0  # the only one, as long as the members of a cluster never change
 
 
 def frame(payload: bytes) -> bytes:
@@ -102,7 +102,7 @@ class FrameBuffer:
 
 
 def encode_requests(
-    number: int, requests: Sequence[Array], chosen: Sequence[Sequence[int]] = ()
+    number: int, requests: Sequence[Array], chosen: Sequence[Sequence[int]] = (), epoch: int = 0
 ) -> bytes:
     """Return a frame of requests.
 
@@ -111,29 +111,31 @@ def encode_requests(
         requests: the requests.
         chosen: the numbers of earlier frames whose Accepts are all for chosen proposals, each with
             the indexes of the exceptions.
+        epoch: the number of the epoch that the requests belong to.
     """
-    return frame(cbor2.dumps((_EPOCH, number, requests, chosen)))
+    return frame(cbor2.dumps((epoch, number, requests, chosen)))
 
 
-def open_requests(payload: bytes) -> tuple[int, list[Any], list[list[int]]]:
+def open_requests(payload: bytes) -> tuple[int, int, list[Any], list[list[int]]]:
     """Open a frame of requests. The requests themselves are not checked.
 
     Returns:
-        The number of the frame, the requests, and the earlier frames whose proposals are chosen.
+        Its epoch, its number, the requests, and the earlier frames whose proposals are chosen.
 
     Raises:
         ProtocolError: it is no such frame.
     """
     match decode_one(payload, NO_TAGS, MAX_ENVELOPE_DEPTH):
-        case [epoch, number, list(requests), list(chosen)] if epoch == _EPOCH:
+        case [epoch, number, list(requests), list(chosen)]:
+            integer(epoch, 0, MAX_EPOCH)
             integer(number, 0, MAX_NUMBER)
             if len(requests) > MAX_FRAME_REQUESTS or len(chosen) > MAX_FRAME_REQUESTS:
                 raise ProtocolError(f"a frame has at most {MAX_FRAME_REQUESTS} requests")
             for item in chosen:
                 if type(item) is not list or not item or {*map(type, item)} != {int}:
                     raise ProtocolError(f"expected the number of a frame, not {shown(item)}")
-            return number, requests, chosen
-    raise ProtocolError("a frame is [0, number, requests, chosen]")
+            return epoch, number, requests, chosen
+    raise ProtocolError("a frame is [epoch, number, requests, chosen]")
 
 
 # --- From an acceptor to a client ----------------------------------------------------

@@ -8,51 +8,52 @@ those are ignored.
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import cbor2
 
 from ..errors import ProtocolError
-from ..identity import Identity, Member, parse_address
+from ..identity import Epoch, Identity
 from ..limits import MAX_ENVELOPE_DEPTH, MAX_REASON_LENGTH
 from ..strictcbor import NO_TAGS, decode_one
+from .epochs import epoch_array, read_epoch
 from .frames import frame
-from .messages import identifier, integer, shown, text
+from .messages import identifier, shown, text
 
 PROTOCOL: Final = "paxoskv"
 LOWEST: Final = 6
 HIGHEST: Final = 6
 """The versions of the protocol that this release speaks."""
 
-_EPOCH: Final = 0
+
+class Greeting(NamedTuple):
+    """The ids of a cluster and of an acceptor, and its epoch. It need not be a member there."""
+
+    cluster: bytes
+    acceptor: bytes
+    epoch: Epoch
 
 
-def encode_greeting(identity: Identity) -> bytes:
-    """Return the frame that an acceptor sends first on each connection."""
-    members = [[member.id, str(member.address)] for member in identity.members]
-    items = [PROTOCOL, [LOWEST, HIGHEST], identity.cluster, identity.acceptor, members, _EPOCH]
-    return frame(cbor2.dumps(items))
+def encode_greeting(identity: Identity, epoch: Epoch | None = None) -> bytes:
+    """Return the frame that an acceptor sends first on each connection; by default, in epoch 0."""
+    items = [PROTOCOL, [LOWEST, HIGHEST], identity.cluster, identity.acceptor]
+    return frame(cbor2.dumps([*items, *epoch_array(epoch or identity.first_epoch)]))
 
 
-def decode_greeting(payload: bytes) -> Identity:
-    """Decode the greeting of an acceptor, and return its identity.
+def decode_greeting(payload: bytes) -> Greeting:
+    """Decode the greeting of an acceptor.
 
     Raises:
         ProtocolError: it is no greeting of this protocol, or there is no common version; or it is a
             farewell, and the message is what the acceptor says.
     """
     match _open(payload, "acceptor"):
-        case [cluster, acceptor, list(members), epoch, *_]:
-            integer(epoch, _EPOCH, _EPOCH)
-            identity = Identity(
-                identifier(cluster), identifier(acceptor), (*map(_member, members),)
-            )
-            try:
-                identity.check()
-            except ValueError as error:
-                raise ProtocolError(f"bad greeting: {error}") from None
-            return identity
-    raise ProtocolError("a greeting is [protocol, versions, cluster, acceptor, members, epoch]")
+        case [cluster, acceptor, members, number, coming, *_]:
+            epoch = read_epoch([members, number, coming])
+            return Greeting(identifier(cluster), identifier(acceptor), epoch)
+    raise ProtocolError(
+        "a greeting is [protocol, versions, cluster, acceptor, members, epoch, coming]"
+    )
 
 
 def encode_hello(client: bytes) -> bytes:
@@ -90,13 +91,3 @@ def _open(payload: bytes, who: str) -> list[Any]:
         case [farewell] if who == "acceptor":
             raise ProtocolError(text(farewell, MAX_REASON_LENGTH))
     raise ProtocolError(f"it does not greet as a paxoskv {who}")
-
-
-def _member(item: Any) -> Member:
-    if type(item) is not list or len(item) != 2:
-        raise ProtocolError(f"expected a member, not {shown(item)}")
-    try:
-        address = parse_address(item[1])
-    except (TypeError, ValueError) as error:
-        raise ProtocolError(f"bad greeting: {error}") from None
-    return Member(identifier(item[0]), address)

@@ -16,12 +16,14 @@ from ..errors import ProtocolError
 from ..identity import ID_BYTES
 from ..limits import (
     MAX_BALLOT,
+    MAX_BATCH_BYTES,
     MAX_ENCODED_VALUE_BYTES,
     MAX_KEY_BYTES,
     MAX_NUMBER,
     MAX_PAGE_KEYS,
     MAX_REASON_LENGTH,
     MAX_STORE_BYTES,
+    MAX_TRAIL_PAGE,
     MAX_VERSION,
 )
 from ..paxos.messages import (
@@ -34,10 +36,15 @@ from ..paxos.messages import (
     Chosen,
     Commit,
     Compacted,
+    Copy,
+    Drop,
+    Fetch,
+    Fetched,
     Find,
     Follow,
     Forget,
     Found,
+    Has,
     Instance,
     Noted,
     Page,
@@ -55,7 +62,11 @@ from ..paxos.messages import (
     Sight,
     State,
     Status,
+    Stock,
+    Survey,
     Told,
+    Trace,
+    Traced,
     Turn,
     Vote,
     Voted,
@@ -117,11 +128,11 @@ def _commit(sender: bytes, key: Any, ver: Any, owner: Any, serial: Any, *value: 
 
 def _find(_: bytes, key: Any, below: Any, known: Any) -> Find:
     integer(known, NO_TOP, MAX_VERSION)
-    return Find(_key(key), integer(below, 1, END))
+    return Find(_name(key), integer(below, 1, END))
 
 
 def _scan(_: bytes, prefix: Any, after: Any) -> Scan:
-    return Scan(_prefix(prefix), _prefix(after))
+    return Scan(_name(prefix), _name(after))
 
 
 def _status(_: bytes) -> Status:
@@ -145,7 +156,24 @@ def _forget(_: bytes, number: Any) -> Forget:
 
 
 def _follow(_: bytes, prefix: Any, life: Any, place: Any) -> Follow:
-    return Follow(_prefix(prefix), _life(life), integer(place, 0, MAX_NUMBER))
+    return Follow(_name(prefix), _life(life), integer(place, 0, MAX_NUMBER))
+
+
+def _survey(_: bytes, key: Any, ver: Any, keys: Any) -> Survey:
+    return Survey(_instance(key, ver), (*map(_name, array_of(keys, 0, MAX_PAGE_KEYS)),))
+
+
+def _fetch(_: bytes, instances: Any) -> Fetch:
+    pairs = array_of(instances, 1, MAX_PAGE_KEYS)
+    return Fetch(tuple(_instance(*array_of(pair, 2, 2)) for pair in pairs))
+
+
+def _drop(_: bytes, key: Any, ver: Any) -> Drop:
+    return Drop(_instance(key, ver))
+
+
+def _trace(_: bytes, life: Any, place: Any) -> Trace:
+    return Trace(_life(life), integer(place, 0, MAX_NUMBER))
 
 
 # --- Replies -----------------------------------------------------------------------
@@ -182,8 +210,19 @@ def reply_array(reply: Reply) -> tuple[object, ...]:
                 None if items is None else [(*each[:2], _sight_array(each[2])) for each in items]
             )
             return (11, life, place, shown)
+        case Stock(stock, end):
+            return (12, [(key, ver, int(has)) for key, ver, has in stock], end)
+        case Fetched(copies):
+            return (13, [None if copy is None else _copy_array(copy) for copy in copies])
+        case Traced():
+            return (14, *reply)
         case _:
             assert_never(reply)
+
+
+def _copy_array(copy: Copy) -> tuple[object, ...]:
+    ver, ((owner, serial), value), is_floor = copy
+    return ver, owner, serial, value, is_floor
 
 
 def _sight_array(sight: Sight | None) -> tuple[object, ...] | None:
@@ -277,6 +316,35 @@ def _changes(life: Any, place: Any, items: Any) -> Changes:
     return Changes(_life(life), integer(place, 0, MAX_NUMBER), changed)  # type: ignore[arg-type]
 
 
+def _stock(items: Any, end: Any) -> Stock:
+    stock = (*map(_stock_item, array_of(items, 0, MAX_PAGE_KEYS)),)
+    return Stock(stock, None if end is None else _instance(*array_of(end, 2, 2)))
+
+
+_HAS: Final = tuple(Has)
+
+
+def _stock_item(item: Any) -> tuple[str, int, Has]:
+    key, ver, has = array_of(item, 3, 3)
+    return _name(key), integer(ver, 0, MAX_VERSION), _HAS[integer(has, 0, len(_HAS) - 1)]
+
+
+def _fetched(items: Any) -> Fetched:
+    return Fetched((*map(_copy, array_of(items, 1, MAX_PAGE_KEYS)),))
+
+
+def _copy(item: Any) -> Copy | None:
+    if item is None:
+        return None
+    ver, owner, serial, value, is_floor = array_of(item, 5, 5)
+    return Copy(integer(ver, 0, MAX_VERSION), _proposal(owner, serial, value), _bool(is_floor))
+
+
+def _traced(life: Any, place: Any, keys: Any) -> Traced:
+    names = None if keys is None else (*map(_name, array_of(keys, 0, MAX_TRAIL_PAGE)),)
+    return Traced(_life(life), integer(place, 0, MAX_NUMBER), names)
+
+
 def _by_kind(*functions: Callable[..., _MessageT], given: int = 0) -> _Kinds[_MessageT]:
     """Return these functions, each with the lengths that an array for it may have.
 
@@ -307,6 +375,10 @@ _REQUESTS: Final[_Kinds[Request]] = _by_kind(
     _watch,
     _forget,
     _follow,
+    _survey,
+    _fetch,
+    _drop,
+    _trace,
     given=1,
 )
 _REPLIES: Final[_Kinds[Reply]] = _by_kind(
@@ -322,6 +394,9 @@ _REPLIES: Final[_Kinds[Reply]] = _by_kind(
     _state,
     _told,
     _changes,
+    _stock,
+    _fetched,
+    _traced,
 )
 
 # --- Fields ------------------------------------------------------------------------
@@ -332,6 +407,13 @@ def integer(item: Any, low: int, high: int) -> int:
     if type(item) is int and low <= item <= high:
         return item
     raise ProtocolError(f"expected an integer from {low} to {high}, not {shown(item)}")
+
+
+def array_of(item: Any, least: int, most: int) -> list[Any]:
+    """Return an array, or raise :class:`ProtocolError` if it is none with so many items."""
+    if type(item) is list and least <= len(item) <= most:
+        return item
+    raise ProtocolError(f"expected an array of {least} to {most} items, not {shown(item)}")
 
 
 def identifier(item: Any) -> bytes:
@@ -363,7 +445,8 @@ def _top(item: Any) -> int:
     return integer(item, NO_TOP, MAX_VERSION)
 
 
-def _prefix(item: Any) -> str:
+def _name(item: Any) -> str:
+    """Return a key or "", which is the shortest prefix, and the key of the members."""
     if type(item) is not str or _is_long(item):
         raise ProtocolError(f"expected at most {MAX_KEY_BYTES} bytes, not {shown(item)}")
     return item
@@ -382,7 +465,7 @@ def _key(item: Any) -> str:
 
 
 def _instance(key: Any, ver: Any) -> Instance:
-    return Instance(_key(key), integer(ver, 0, MAX_VERSION))
+    return Instance(_name(key), integer(ver, 0, MAX_VERSION))
 
 
 def _ballot(n: Any, proposer: Any) -> Ballot:
@@ -447,6 +530,8 @@ def size_of(reply: Reply) -> int:
             return _size_of_sight(sight)
         case Page(items) | Changes(_, _, tuple(items)):
             return sum([4 * len(key) + _size_of_sight(sight) for key, _, sight in items])
+        case Stock() | Fetched() | Traced():
+            return MAX_BATCH_BYTES  # so each ends its frame
         case _:
             return _FIXED_BYTES
 

@@ -208,7 +208,7 @@ class Serving:
     async def connect(self, me: bytes = ME, **how: bool) -> Peer:
         """Connect to it as the client with this id. The other arguments are those of `open`."""
         peer = Peer(self.open(**how), me)
-        assert decode_greeting(await peer.receive()) == self.host.identity
+        assert decode_greeting(await peer.receive()).acceptor == self.host.identity.acceptor
         await peer.stream.send_all(encode_hello(me))
         return peer
 

@@ -25,6 +25,7 @@ from paxoskv.paxos.messages import Chosen, Instance, Read, Reply, Request
 from paxoskv.paxos.requests import to_array, usual
 from paxoskv.storage.keys import Memory
 from paxoskv.tasks import unwrapped
+from paxoskv.wire.epochs import NOTICE
 from paxoskv.wire.frames import FrameBuffer, encode_requests, open_replies, open_requests
 from paxoskv.wire.greeting import decode_hello, encode_hello
 from paxoskv.wire.stream import Stream
@@ -40,6 +41,7 @@ class Frame(NamedTuple):
     """A frame that a client has sent."""
 
     client: bytes
+    epoch: int
     number: int
     requests: list[Any]
     chosen: list[list[int]]
@@ -119,7 +121,9 @@ class Member:
         arrays = [to_array(request, client) for request in requests]
         with await self.connect() as stream:
             await stream.receive()  # its greeting
-            await stream.send_all(encode_hello(client) + encode_requests(0, arrays))
+            await stream.send_all(
+                encode_hello(client) + encode_requests(0, arrays, epoch=self.host.acceptor.epoch)
+            )
             (payload,) = FrameBuffer().feed(await stream.receive())
         _, replies, _ = open_replies(payload)
         return [replies.get(index) or usual(array) for index, array in enumerate(arrays)]
@@ -200,6 +204,8 @@ class Member:
 
         def note(data: bytes) -> None:
             for payload in buffer.feed(data):
+                if payload.startswith(NOTICE):
+                    continue
                 if client:
                     self.frames.append(Frame(client[0], *open_requests(payload)))
                 else:

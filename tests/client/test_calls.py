@@ -16,7 +16,7 @@ import paxoskv
 from paxoskv import Entry, open_kv, open_local_cluster
 from paxoskv.limits import (
     DEFAULT_KEEP,
-    MAX_BALLOT,
+    FIRST_ERA_BALLOTS,
     MAX_KEY_BYTES,
     MAX_PAGE_KEYS,
     MAX_VALUE_BYTES,
@@ -512,7 +512,7 @@ async def test_r12_keys_that_nobody_can_decide_hide_no_others(autojump_clock: Mo
             for member in members:
                 if member is not members[2]:  # so whether it is chosen is open
                     await member.ask(Accept(Instance(key, 0), FAST, proposal(1, 1)))
-                await member.ask(Prepare(Instance(key, 0), Ballot(MAX_BALLOT, STRANGER)))
+                await member.ask(Prepare(Instance(key, 0), Ballot(FIRST_ERA_BALLOTS - 1, STRANGER)))
         await kv.put("a", 1)
         await kv.put("z", 2)
         scan = kv.scan()

@@ -80,7 +80,7 @@ def answers_with(answer: Callable[[int], bytes]) -> Behaviour:
         while data := bytes(await stream.receive_some()):
             for payload in buffer.feed(data):
                 if greeted:
-                    await stream.send_all(answer(open_requests(payload)[0]))
+                    await stream.send_all(answer(open_requests(payload)[1]))
                 greeted = True
 
     return behave

@@ -61,7 +61,7 @@ class Member:
         """Answer a request; None: with its usual answer."""
         if request[0] == ACCEPT:
             _, _, ver, n, _, *first = request
-            if n == 0 and self.key.vote(ver, (sender, *first)):
+            if n == 0 and self.key.vote(ver, (sender, *first, 0)):
                 self._remember(ver)
                 return None
         elif request[0] == FIND and request[2] == END and self.key.top <= request[3]:

@@ -71,7 +71,7 @@ def test_the_usual_vote_is_what_the_algorithm_would_have_cast(keep: int) -> None
     for key, ver, value, append in product(known.values(), VERSIONS, [b"v", None], [False, True]):
         accept = Accept(Instance("foo", ver), FAST, proposal_of(ME, value, 9), append)
         short, long = deepcopy(key), deepcopy(key)
-        if short.vote(ver, (ME, 9, value, append)):
+        if short.vote(ver, (ME, 9, value, append, 0)):
             cast += 1
             assert long.answer(accept) == usual(to_array(accept, ME))
             assert view(short) == view(long)

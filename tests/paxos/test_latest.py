@@ -307,10 +307,16 @@ def test_two_proposals_at_one_ballot_end_only_the_operation_that_meets_them() ->
         THREE.choose({A: vote(ME), B: vote(OTHER)})
     known = [vote(ME).proposal, vote(OTHER).proposal]
     with pytest.raises(ProtocolError, match="two proposals"):
-        THREE.chosen(known)
+        THREE.chosen(dict(enumerate(known)))
     with pytest.raises(ProtocolError, match="two proposals"):
         # The same id with two values.
-        THREE.chosen([vote(ME), vote(ME)._replace(proposal=Proposal(vote(ME).proposal.id, b"y"))])
+        THREE.chosen(
+            dict(
+                enumerate(
+                    [vote(ME), vote(ME)._replace(proposal=Proposal(vote(ME).proposal.id, b"y"))]
+                )
+            )
+        )
 
 
 def test_an_acceptor_that_contradicts_itself_ends_only_the_operation() -> None:

@@ -124,7 +124,9 @@ def payload_of(data: bytes) -> bytes:
 @given(st.integers(0, 2**40), st.lists(requests, max_size=5))
 def test_requests_survive_the_way(number: int, messages: list[Request]) -> None:
     arrays = [to_array(each, ME) for each in messages]
-    opened, received, chosen = open_requests(payload_of(encode_requests(number, arrays, [(3, 1)])))
+    _, opened, received, chosen = open_requests(
+        payload_of(encode_requests(number, arrays, [(3, 1)]))
+    )
     assert (opened, chosen) == (number, [[3, 1]])
     assert [read_request(each, ME) for each in received] == messages
 

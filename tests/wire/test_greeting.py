@@ -20,6 +20,7 @@ from paxoskv.wire.greeting import (
 )
 
 IDENTITY = new_cluster([Address("127.0.0.1", 1), Address("::1", 2)])[1]
+GREETING = IDENTITY.cluster, IDENTITY.acceptor, IDENTITY.first_epoch
 CLIENT = b"c" * 16
 
 
@@ -30,7 +31,7 @@ def items_of(data: bytes) -> list[Any]:
 
 
 def test_both_sides_introduce_themselves() -> None:
-    assert decode_greeting(cbor2.dumps(items_of(encode_greeting(IDENTITY)))) == IDENTITY
+    assert decode_greeting(cbor2.dumps(items_of(encode_greeting(IDENTITY)))) == GREETING
     assert decode_hello(cbor2.dumps(items_of(encode_hello(CLIENT)))) == CLIENT
 
 
@@ -38,7 +39,7 @@ def test_both_sides_introduce_themselves() -> None:
 def test_a_later_release_may_speak_more_and_say_more(versions: list[int]) -> None:
     greeting, hello = items_of(encode_greeting(IDENTITY)), items_of(encode_hello(CLIENT))
     greeting[1] = hello[1] = versions
-    assert decode_greeting(cbor2.dumps([*greeting, "more"])) == IDENTITY
+    assert decode_greeting(cbor2.dumps([*greeting, "more"])) == GREETING
     assert decode_hello(cbor2.dumps([*hello, {"more": 1}])) == CLIENT
 
 
@@ -54,7 +55,7 @@ def test_without_a_common_version_both_sides_say_so(versions: Any, spoken: str) 
             decode(cbor2.dumps(items))
 
 
-@pytest.mark.parametrize("at", range(6))
+@pytest.mark.parametrize("at", range(7))
 def test_a_greeting_with_a_bad_item_is_refused(at: int) -> None:
     greeting = items_of(encode_greeting(IDENTITY))
     greeting[at] = [["x"]]
@@ -62,11 +63,15 @@ def test_a_greeting_with_a_bad_item_is_refused(at: int) -> None:
         decode_greeting(cbor2.dumps(greeting))
 
 
-def test_an_acceptor_must_be_among_its_members() -> None:
-    greeting = items_of(encode_greeting(IDENTITY))
-    greeting[3] = b"x" * 16
-    with pytest.raises(ProtocolError, match="not among the members"):
-        decode_greeting(cbor2.dumps(greeting))
+def test_an_epoch_has_one_list_of_different_members_and_a_change_two() -> None:
+    *head, members, _, _ = items_of(encode_greeting(IDENTITY))
+    assert (
+        decode_greeting(cbor2.dumps([*head, members[:1], 1, members])).epoch.coming
+        == IDENTITY.members
+    )
+    for epoch in ([[], 0, []], [members, 1, []], [members, 2, members], [members * 2, 0, []]):
+        with pytest.raises(ProtocolError):
+            decode_greeting(cbor2.dumps([*head, *epoch]))
 
 
 def test_what_speaks_another_protocol_is_no_acceptor() -> None:

@@ -1,0 +1,58 @@
+"""The handover: what the new members of a cluster must learn before a change is over (rule R13).
+
+Whatever was chosen before a change has left its mark on each majority of the old members: a vote,
+the proposal known as chosen, or a floor above it. So their stock shows all that there is to learn.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from typing import NamedTuple
+
+from .messages import AcceptorId, Has, Instance, Stock
+
+
+class Lack(NamedTuple):
+    """An instance of which some new members know too little.
+
+    Attributes:
+        instance: the instance.
+        source: an acceptor that knows most about it. None: there are only votes, so it has to be
+            settled first.
+        pupils: those who must learn what is chosen there, if anything is.
+    """
+
+    instance: Instance
+    source: AcceptorId | None
+    pupils: list[AcceptorId]
+
+
+def compare(
+    stocks: Mapping[AcceptorId, Stock], pupils: Collection[AcceptorId]
+) -> tuple[list[Lack], Instance | None]:
+    """Compare the answers to one Survey, as far as all of them reach.
+
+    Args:
+        stocks: the answers of a majority of the old members, and of the pupils.
+        pupils: the new members that shall know all.
+
+    Returns:
+        What they lack, in order; and where the next Survey starts, or None if this was the last.
+    """
+    end = min((stock.end for stock in stocks.values() if stock.end is not None), default=None)
+    shown: dict[tuple[str, int], dict[AcceptorId, Has]] = {}
+    floors: dict[str, int] = {}
+    for acceptor, stock in stocks.items():
+        for key, ver, has in stock.items:
+            if end is None or (key, ver) < end:
+                shown.setdefault((key, ver), {})[acceptor] = has
+                if has is Has.FLOOR:
+                    floors[key] = max(floors.get(key, 0), ver)
+    lacks = []
+    for (key, ver), who in sorted(shown.items()):
+        source = max(who, key=who.__getitem__)
+        enough = max(who[source], Has.CHOSEN)
+        behind = [each for each in pupils if who.get(each, Has.VOTE) < enough]
+        if behind and ver >= floors.get(key, 0):
+            lacks.append(Lack(Instance(key, ver), source if who[source] else None, behind))
+    return lacks, end

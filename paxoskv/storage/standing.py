@@ -1,0 +1,57 @@
+"""Where an acceptor stands: its epoch, and whether it is a member there, was one, or is new."""
+
+from __future__ import annotations
+
+import cbor2
+
+from ..identity import Epoch, Identity, Member
+from ..wire.epochs import epoch_array, read_epoch
+from .keys import Keys
+
+
+def standing_row(epoch: Epoch, *, has_served: bool) -> bytes:
+    """Return the row of an acceptor in an epoch. ``has_served``: whether it ever was a member."""
+    return cbor2.dumps([epoch_array(epoch), has_served])
+
+
+class Standing:
+    """The epoch of an acceptor. It only goes forward (rule R13).
+
+    Args:
+        identity: the identity of the acceptor. The addresses in it may have been edited, so they
+            count more than those in an epoch.
+        keys: what the acceptor remembers.
+
+    Attributes:
+        epoch: the epoch.
+        is_member: whether the acceptor is in one of its lists.
+        is_removed: whether it is not, and was before.
+    """
+
+    def __init__(self, identity: Identity, keys: Keys) -> None:
+        self._identity = identity
+        self._keys = keys
+        if keys.standing is None:
+            self._take(identity.first_epoch, has_served=True)
+        else:
+            array, has_served = cbor2.loads(keys.standing)
+            self._take(read_epoch(array), has_served=has_served)
+
+    def enter(self, epoch: Epoch) -> bool:
+        """Enter an epoch if it is a later one, and return whether it is."""
+        if epoch.number <= self.epoch.number:
+            return False
+        has_served = self.is_member or self.is_removed
+        self._take(epoch, has_served=has_served)
+        self._keys.standing = standing_row(epoch, has_served=has_served)
+        return True
+
+    def _take(self, epoch: Epoch, *, has_served: bool) -> None:
+        known = dict(self._identity.members)
+        members, coming = (
+            tuple(Member(id_, known.get(id_, address)) for id_, address in each)
+            for each in (epoch.members, epoch.coming)
+        )
+        self.epoch = Epoch(epoch.number, members, coming)
+        self.is_member = self._identity.acceptor in epoch.everybody
+        self.is_removed = has_served and not self.is_member

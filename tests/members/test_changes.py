@@ -1,0 +1,359 @@
+"""Rule R13: the members change, and nobody notices. On a network in memory, and a mock clock."""
+
+from __future__ import annotations
+
+import logging
+from itertools import count, pairwise
+
+import pytest
+import trio
+
+import paxoskv
+from paxoskv import ChangeRefused, Entry, byhand, open_kv
+from paxoskv.identity import Address, new_cluster
+from paxoskv.limits import LINGER, MAX_PAGE_KEYS, MAX_VALUE_BYTES
+from paxoskv.paxos.messages import FAST, Accept, Instance, Proposal, ProposalId
+from paxoskv.paxos.requests import SURVEY
+from paxoskv.status import cluster_status
+from paxoskv.tasks import each_at_once
+from paxoskv.values import encode_value
+
+from ..client.network import ROUND_TRIP, STRANGER
+from .world import at, world_of
+
+
+async def vote(world, letters, key, ver, val):
+    """Let acceptors vote at ballot 0 for a writer that is never heard of again."""
+    proposal = Proposal(ProposalId(STRANGER, 1 + ver), encode_value(val))
+    for letter in letters:
+        await world[letter].ask(Accept(Instance(key, ver), FAST, proposal))
+
+
+async def until(condition):
+    with trio.fail_after(60):
+        while not condition():  # noqa: ASYNC110
+            await trio.sleep(ROUND_TRIP / 4)
+
+
+async def fill(kv, pages):
+    await each_at_once(lambda n: kv.set(f"key {n:04}", 0, n), range(pages * MAX_PAGE_KEYS))
+
+
+def surveys(member, epoch):
+    frames = [frame for frame in member.frames if frame.epoch == epoch]
+    return sum(request[0] == SURVEY for frame in frames for request in frame.requests)
+
+
+async def leave_in_a_change(world, old, new):
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(world.change, old, new)
+        await until(lambda: world.epoch(old[0]) == 1)
+        nursery.cancel_scope.cancel()
+
+
+# --- nobody notices ------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("lists", "dead"),
+    [("abc abd", "c"), ("abc abcde cde", ""), ("a abc c d", ""), ("abc def ghi", "")],
+)
+async def test_r13_writers_and_watchers_go_on(autojump_clock, lists, dead):
+    lists = lists.split()
+    times, seen, seen_all = [], [], []
+    done = trio.Event()
+
+    async def write(_):
+        async with open_kv(at(lists[0])) as kv:
+            while not done.is_set():
+                await kv.update("n", lambda old: (old or 0) + 1)
+                times.append(trio.current_time())
+
+    async def watch(entries, into):
+        async for entry in entries:
+            into.append((entry.key, entry.val, trio.current_time()))
+
+    async with (
+        world_of(lists[0]) as world,
+        open_kv(at(lists[0])) as kv,
+        trio.open_nursery() as watchers,
+    ):
+        world.stop(dead)
+        watchers.start_soon(watch, kv.watch("n"), seen)
+        watchers.start_soon(watch, kv.watch_prefix(""), seen_all)
+        async with kv.lock("lock") as held, trio.open_nursery() as writers:
+            writers.start_soon(each_at_once, write, range(3))
+            for old, new in pairwise(lists):
+                await trio.sleep(0.03)
+                await world.change(old, new)
+                world.stop({*old} - {*new})
+            await trio.sleep(0.03)
+            done.set()
+        await trio.sleep(0.05)
+        watchers.cancel_scope.cancel()
+        assert await kv.get("n") == Entry("n", len(times) - 1, len(times))
+        assert max(after - before for before, after in pairwise(times)) < 0.04
+        assert {key for key, _, _ in seen_all} == {"n", "lock"}
+        for entries in (seen, seen_all):
+            assert [val for key, val, _ in entries if key == "n"][-1] == len(times)
+        async with kv.lock("lock", wait=0) as later:
+            assert later.token > held.token
+        assert await kv.members() == at(lists[-1])
+
+
+async def test_a_watch_that_waits_through_a_change_is_told_at_once(autojump_clock):
+    async with world_of() as world, open_kv(at("abc")) as kv, trio.open_nursery() as nursery:
+        nursery.start_soon(anext, kv.watch("foo"))
+        await world.change("abc", "def")
+        async with open_kv(at("d")) as writer:
+            await writer.put("foo", 1)
+        await trio.sleep(0.05)
+        assert not nursery.child_tasks
+
+
+async def test_a_write_takes_one_round_again_after_a_change(autojump_clock):
+    async with world_of() as world, open_kv(at("abc")) as kv:
+        await world.change("abc", "abd")
+        await trio.sleep(1)
+        await kv.set("foo", 0, 1)
+        assert (kv.rounds, kv.attempts) == (1, 1)
+
+
+async def test_an_idle_client_follows_and_keeps_no_links_to_all_who_ever_were_members(
+    autojump_clock,
+):
+    async with world_of("a") as world, open_kv(at("a")) as kv:
+        await kv.put("foo", 0)
+        tasks = []
+        for old, new in pairwise("abcdefghijklmnopqrst"):
+            await world.change(old, new)
+            world.stop(old)
+            await trio.sleep(LINGER + 1)
+            tasks.append(trio.lowlevel.current_statistics().tasks_living)
+        assert await kv.put("foo", 1) == Entry("foo", 1, 1)
+        assert tasks[-1] == tasks[0]
+
+
+async def test_r13_a_client_that_slept_knows_that_nobody_has_taken_its_put(autojump_clock):
+    """It writes a version that is dropped by now. Only being turned away tells it what happened."""
+    async with world_of() as world, open_kv(at("abc")) as sleeper:
+        await sleeper.put("foo", 0)
+        await trio.sleep(1)
+        async with open_kv(at("abc")) as kv, trio.open_nursery() as nursery:
+            for number in range(1, 40):
+                await kv.put("foo", number)
+            nursery.start_soon(world.change, "abc", "def")
+            await until(lambda: world.epoch("a") == 1)  # the notice is still on its way
+            assert await sleeper.put("foo", 40) == Entry("foo", 40, 40)
+
+
+@pytest.mark.parametrize("given", ["a", "abc", "az", "z"])
+async def test_a_removed_member_or_a_newcomer_shows_the_way(autojump_clock, given):
+    async with world_of() as world:
+        await world.change("abc", "def")
+        await world.change("def", "dgh")
+        world.stop("bcef")
+        world.join("z")
+        async with open_kv(at(given)) as kv:
+            assert await kv.put("foo", 1) == Entry("foo", 0, 1)
+        status = await cluster_status(at(given), 5)
+        assert [(each.address, each.keys) for each in status.acceptors] == [
+            (each, 1) for each in at("dgh")
+        ]
+        assert world["a"].host.known("foo") < 0
+
+
+async def test_a_newcomer_takes_the_address_of_a_lost_member(autojump_clock):
+    async with world_of() as world, open_kv(at("abc")) as kv:
+        await kv.put("foo", 1)
+        world.stop("c")
+        world.join("c")
+        with pytest.raises(ChangeRefused, match="remove this address as well"):
+            await kv.change_members(add=at("c"))
+        for _ in range(2):
+            async with open_kv(at("c")) as other:
+                assert await other.change_members(add=at("c"), remove=at("c")) == at("abc")
+        assert world.epoch("c") == 2
+        assert await world["c"].knows("foo", 0)
+        world.stop("a")
+        assert await kv.put("foo", 2) == Entry("foo", 1, 2)
+
+
+# --- what newcomers learn ------------------------------------------------------------------
+
+
+async def test_r13_newcomers_learn_versions_gaps_floors_tombstones_and_what_expires(autojump_clock):
+    async with world_of(keep=6) as world, open_kv(at("abc")) as kv:
+        await fill(kv, 2)
+        for ver in range(10):
+            await kv.put("many", ver)
+            await kv.set("gaps", 10 * ver, ver)
+        for ver in range(5):
+            await kv.put("large", bytes([ver]) * MAX_VALUE_BYTES)
+        await kv.delete("key 0000")
+        await kv.put("expires", 1, ttl=1000)
+        await vote(world, "abc", "gaps", 85, "chosen, and nobody knows")
+        await trio.sleep(1)
+        keys = ["many", "large", "key 0000", "expires"]
+        before = [await kv.history(key) for key in keys], [each async for each in kv.scan()]
+        await world.change("abc", "def")
+        world.stop("abc")
+        async with open_kv(at("d")) as new:
+            after = [await new.history(key) for key in keys], [each async for each in new.scan()]
+            assert after == before
+            assert (await new.get("gaps", 85)).val == "chosen, and nobody knows"
+            assert await new.get("gaps", 86) is None
+            for key, ver in (("many", 3), ("gaps", 35)):
+                with pytest.raises(paxoskv.Compacted):
+                    await new.set(key, ver, "again")
+        assert "expires" in world["d"].host.expiring
+
+
+@pytest.mark.parametrize("restarts", ["", "abc"])
+async def test_r13_what_is_chosen_behind_the_copy_is_learned_too(autojump_clock, restarts):
+    async with world_of() as world, open_kv(at("abc")) as kv:
+        await fill(kv, 6)
+        await trio.sleep(1)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(world.change, "abc", "d")
+            await until(lambda: surveys(world["a"], 0) == 2)
+            await vote(world, "abc", "early", 0, 1)
+            for letter in restarts:
+                world.restart(letter)
+        assert await world["d"].knows("early", 0)
+        assert surveys(world["d"], 1) == 1, "the change itself is short"
+
+
+async def test_r13_a_vote_that_chose_nothing_is_void_after_a_change(autojump_clock):
+    async with world_of() as world, open_kv(at("abc")) as kv:
+        await kv.put("foo", 0)
+        await vote(world, "a", "foo", 7, "lost")
+        await vote(world, "a", "bar", 0, "lost")
+        await world.change("abc", "a")
+        assert await kv.get("foo", 7) is None
+        assert [each async for each in kv.scan()] == [Entry("foo", 0, 0)]
+        assert await kv.put("foo", 1) == Entry("foo", 1, 1)
+        assert await kv.set("bar", 0, 1) == Entry("bar", 0, 1)
+
+
+async def test_r13_a_void_vote_does_not_make_an_old_version_look_like_the_latest(autojump_clock):
+    async with world_of() as world, open_kv(at("abc")) as kv:
+        await kv.put("foo", 0)
+        await vote(world, "a", "foo", 7, "lost")
+        await world.change("abc", "abd")
+        world.stop("a")
+        await kv.put("foo", 1)
+        await trio.sleep(1)
+        world["a"].start()
+        world.stop("b")
+        assert await kv.get("foo") == Entry("foo", 1, 1)
+
+
+async def test_a_long_copy_shows_its_progress(autojump_clock, caplog):
+    caplog.set_level(logging.INFO, "paxoskv.members")
+    async with world_of() as world, open_kv(at("abc")) as kv:
+        await fill(kv, 4)
+        world["a"].delay = 0.4
+        await world.change("abc", "abd")
+    assert f"of {4 * MAX_PAGE_KEYS} keys (" in caplog.text
+
+
+# --- what goes wrong -----------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("dies", ["", "a", "d", "abcd"])
+async def test_r13_a_change_that_is_cut_off_at_any_moment_is_finished_by_the_same_call(
+    autojump_clock, dies
+):
+    epochs = set()
+    for steps in count():
+        async with world_of() as world, open_kv(at("abc")) as kv:
+            await kv.put("foo", 0)
+            with trio.move_on_after((steps + 0.5) * ROUND_TRIP) as scope:
+                await world.change("abc", "abd")
+            epochs.add(world.epoch("a"))
+            world.stop(dies)
+            if len(dies) < 2:
+                await kv.put("bar", 0)
+            for letter in dies:
+                world.restart(letter)
+            await world.change("abc", "abd")
+            assert world.epoch("d") == 2
+            assert await world["d"].knows("foo", 0)
+        if not scope.cancelled_caught:
+            break
+    assert epochs == {0, 1, 2}
+
+
+async def test_r13_two_changes_at_once_are_made_one_after_the_other(autojump_clock):
+    async with world_of() as world, open_kv(at("a")) as one, open_kv(at("b")) as two:
+        world.join("de")
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(lambda: one.change_members(add=at("d")))
+            nursery.start_soon(lambda: two.change_members(add=at("e")))
+        assert sorted(await one.members()) == at("abcde")
+        assert world.epoch("a") == 4
+
+
+async def test_a_change_that_cannot_be_finished_says_who_is_missing(autojump_clock):
+    async with world_of() as world, open_kv(at("abc")) as kv:
+        await leave_in_a_change(world, "abc", "ade")
+        assert await kv.members() == at("abcde")
+        world.stop("de")
+        assert not (await cluster_status(at("a"), 5)).available
+        with pytest.raises(paxoskv.Unavailable, match="4 are needed: d:1: connection refused"):
+            await world.change("abc", "ade")
+        world["d"].start()
+        await world.change("abc", "ade")
+
+
+@pytest.mark.parametrize(
+    ("add", "remove", "reason"),
+    [
+        ("", "abc", "0 members would be left"),
+        ("", "a", "quorum .* c:1: connection refused"),
+        ("x", "", "newcomer must answer .* x:1: connection refused"),
+        ("s", "", "belongs to cluster"),
+        ("r", "", "was removed, and cannot come back"),
+        ("d", "x", "x:1 is no member; the members are a:1,b:1,c:1"),
+    ],
+)
+async def test_a_change_is_refused_before_it_begins(autojump_clock, add, remove, reason):
+    async with world_of("abcr") as world, open_kv(at("abc")) as kv:
+        await world.change("abcr", "abc")
+        world.net.run(*new_cluster([Address("s", 1)]))
+        world.join("d")
+        world.stop("c")
+        with pytest.raises(ChangeRefused, match=reason):
+            await kv.change_members(add=at(add), remove=at(remove))
+        assert await kv.change_members() == at("abc")
+        assert world.epoch("a") == 2
+
+
+async def test_a_newcomer_that_dies_while_it_learns_is_not_added(autojump_clock):
+    async with world_of() as world, open_kv(at("abc")) as kv, trio.open_nursery() as nursery:
+        await fill(kv, 2)
+        world.join("d")
+
+        @nursery.start_soon
+        async def kill():
+            await until(lambda: surveys(world["d"], 0))
+            world.stop("d")
+
+        with pytest.raises(ChangeRefused, match="a newcomer does not answer: d:1"):
+            await kv.change_members(add=at("d"), remove=at("c"))
+        assert await kv.members() == at("abc")
+
+
+async def test_r13_phases_by_hand_belong_to_one_epoch(autojump_clock):
+    async with world_of() as world, byhand.open_proposer(at("abc"), "foo", 0) as x:
+        assert (await x.prepare(5)).quorum
+        await leave_in_a_change(world, "abc", "ade")
+        await trio.sleep(1)
+        with pytest.raises(RuntimeError, match="members have changed"):
+            await x.accept(1)
+        assert not (await x.prepare(1, [0, 1, 2])).quorum
+        await world.change("abc", "ade")
+        prepared = await x.prepare(x.prepared.ballot.n + 1)
+        assert prepared.ballot.n == 2**53 + 2**40 + 2
+        assert (await x.accept(1)).chosen

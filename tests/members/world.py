@@ -1,0 +1,65 @@
+"""A cluster on a network in memory, whose acceptors are named by letters."""
+
+from __future__ import annotations
+
+from contextlib import asynccontextmanager
+
+from paxoskv import open_kv
+from paxoskv.identity import Address, new_cluster
+from paxoskv.storage.keys import Memory
+from paxoskv.storage.standing import standing_row
+
+from ..client.network import in_memory
+
+
+def at(letters):
+    """Return the addresses of acceptors."""
+    return [f"{letter}:1" for letter in letters]
+
+
+class World(dict):
+    """The acceptors, by their letters."""
+
+    def __init__(self, net, letters, keep):
+        identities = new_cluster([Address(letter, 1) for letter in letters])
+        super().__init__({each.address.host: net.run(each, keep=keep) for each in identities})
+        self.net = net
+        self._first = identities[0]
+
+    def join(self, letters):
+        """Run newcomers."""
+        for letter in letters:
+            (alone,) = new_cluster([Address(letter, 1)])
+            storage = Memory(standing_row(self._first.first_epoch, has_served=False))
+            self[letter] = self.net.run(
+                alone._replace(cluster=self._first.cluster), storage=storage
+            )
+
+    def stop(self, letters):
+        for letter in letters:
+            self[letter].stop()
+
+    def restart(self, letter):
+        """Let an acceptor forget all that it would not have on disk."""
+        old = self[letter]
+        old.stop()
+        self[letter] = self.net.run(old.identity, storage=old.storage)
+
+    def epoch(self, letter):
+        return self[letter].host.standing.epoch.number
+
+    async def change(self, old, new):
+        """Change the members with a client of its own, and run the newcomers that it takes."""
+        self.join([letter for letter in new if letter not in self])
+        async with open_kv(at(old)) as kv:
+            members = await kv.change_members(
+                add=at(each for each in new if each not in old),
+                remove=at(each for each in old if each not in new),
+            )
+        assert sorted(members) == at(new)
+
+
+@asynccontextmanager
+async def world_of(letters="abc", keep=16):
+    async with in_memory() as net:
+        yield World(net, letters, keep)
