@@ -62,7 +62,8 @@ class Guard:
     """The guard, for the process that holds the lock. It must not have other threads yet.
 
     Attributes:
-        socket: is readable when the command has ended: then it has the exit code, as one byte.
+        socket: is readable when the command has ended: then it has two bytes, the exit code and
+            whether the guard has ended the command because the lock was not renewed.
         order: the latest order; None: the command has not begun.
     """
 
@@ -123,7 +124,8 @@ def _serve(holder: socket.socket, command: tuple[str, ...]) -> None:
     signal.set_wakeup_fd(wake, warn_on_full_buffer=False)
     child = 0
     order = Order(0, float("inf"), float("inf"))
-    asked = False  # whether the command was asked to end
+    asked = False  # whether the command was asked to end, and the lock was not renewed since
+    late = signalled = False  # whether it was ever asked to end; whether it was passed a signal
     while True:
         due = (order.kill_at if asked else order.end_at) - leases.now()
         sources: list[Any] = [holder, ended]
@@ -131,7 +133,9 @@ def _serve(holder: socket.socket, command: tuple[str, ...]) -> None:
         if ended in ready:
             os.read(ended, 4096)
             if (code := _reap(child)) is not None:
-                holder.send(bytes([code]))
+                if late or signalled or code < 0:  # a shell ends without those who do its work
+                    _kill_all()
+                holder.send(bytes([code if code >= 0 else 128 - code, late]))  # as a shell tells it
                 return
         if holder in ready:
             data = holder.recv(_ORDER.size * 64)
@@ -142,13 +146,25 @@ def _serve(holder: socket.socket, command: tuple[str, ...]) -> None:
                 child = child or _start(command, order.token, ignored)
                 asked = asked and leases.now() >= order.end_at
                 if order.signal:
-                    _send(child, order.signal)
+                    signalled = True
+                    if order.signal != signal.SIGINT or not _in_foreground():
+                        _send(child, order.signal)
         if not asked and leases.now() >= order.end_at:
-            asked = True
+            asked = late = True
             _send(child, signal.SIGTERM)
         if leases.now() >= order.kill_at:
             break
     _kill_all()
+    holder.send(bytes([128 + signal.SIGKILL, True]))
+
+
+def _in_foreground() -> bool:
+    """Return whether Ctrl-C in a terminal reaches the command by itself."""
+    try:
+        with Path(os.ctermid()).open("rb", buffering=0) as terminal:
+            return os.tcgetpgrp(terminal.fileno()) == os.getpgrp()
+    except OSError:  # there is none
+        return False
 
 
 def _start(command: tuple[str, ...], token: int, ignored: list[signal.Signals]) -> int:
@@ -176,13 +192,12 @@ def _start(command: tuple[str, ...], token: int, ignored: list[signal.Signals]) 
 
 
 def _reap(child: int) -> int | None:
-    """Take note of processes that have ended. Return the exit code of the child if it has."""
+    """Take note of processes that have ended. If the child has, return its code or -signal."""
     found = None
     with suppress(ChildProcessError):
         while (ended := os.waitpid(-1, os.WNOHANG))[0]:
             if ended[0] == child:
-                code = os.waitstatus_to_exitcode(ended[1])
-                found = code if code >= 0 else 128 - code  # as a shell tells it
+                found = os.waitstatus_to_exitcode(ended[1])
     return found
 
 
@@ -208,10 +223,11 @@ def _processes() -> Iterator[tuple[int, str, int]]:
     """Yield the ids of all processes, each with its state and the id of its parent."""
     if sys.platform != "linux":
         command = ["/bin/ps", "-A", "-o", "pid=,state=,ppid="]
-        listed = subprocess.run(command, capture_output=True, text=True, check=True)  # noqa: S603
-        for line in listed.stdout.splitlines():
+        ps = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)  # noqa: S603
+        for line in ps.communicate()[0].splitlines():
             process, state, parent = line.split()
-            yield int(process), state, int(parent)
+            if int(process) != ps.pid:  # or there would always be one more to kill
+                yield int(process), state, int(parent)
         return
     for file in Path("/proc").glob("[0-9]*/stat"):
         with suppress(OSError):  # it has just ended

@@ -14,7 +14,9 @@ from ..errors import PaxosKVError
 from ..locks import Held
 from ..tasks import unwrapped
 from ._client import Client, with_client
+from ._exits import EXIT_OURS
 from ._guard import Guard, Order
+from ._output import warn
 from ._params import KEY, TTL, WAIT
 
 _END: Final = 0.2  # for this part of the ttl, a command that is asked to end may go on
@@ -89,12 +91,11 @@ async def _pass_on(signals: AsyncIterator[int], guard: Guard) -> None:
     async for number in signals:
         if not guard.order:
             raise _Ended(number)
-        if number != signal.SIGINT:  # which a terminal sends to the command as well
-            guard.tell(guard.order._replace(signal=number))
+        guard.tell(guard.order._replace(signal=number))
 
 
 async def _wait(guard: Guard, held: Held, ttl: float) -> int:
-    """Wait for the end of the command, and return its exit code.
+    """Wait for the end of the command, and return its exit code: never 0 if it was cut short.
 
     Raises:
         PaxosKVError: the guard was killed, and so is the command.
@@ -105,7 +106,10 @@ async def _wait(guard: Guard, held: Held, ttl: float) -> int:
             guard.tell(order)
         with trio.move_on_after(_LOOK * ttl):
             await trio.lowlevel.wait_readable(guard.socket)
-            code = guard.socket.recv(1)
-            if not code:
+            told = guard.socket.recv(2)
+            if not told:
                 raise PaxosKVError("the process that guards the command was killed")
-            return code[0]
+            code, late = told
+            if late:
+                warn(f"{held} was lost, for it was not renewed in time; the command was ended")
+            return code or (EXIT_OURS if late else 0)

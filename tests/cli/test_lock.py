@@ -36,6 +36,7 @@ def lock(paxoskv_cluster: sync.LocalCluster, tmp_path: Path) -> Iterator[Lock]:
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             text=True,
+            start_new_session=True,  # without the terminal, if the tests have one
         )
         started.append(process)
         return process
@@ -121,6 +122,8 @@ def test_the_command_is_dead_before_another_has_the_lock(
             assert not any(map(alive, (guard, command, child)))
     if fault == "guard killed":
         assert holder.wait(20) == 6
+    elif fault == "cut off":
+        assert "the lock 'foo' was lost" in holder.communicate(timeout=20)[0]
 
 
 @pytest.mark.usefixtures("ctrl_c")
@@ -146,3 +149,26 @@ def test_what_the_command_leaves_behind_goes_on(lock: Lock, tmp_path: Path) -> N
     *_, left = family(tmp_path)
     assert alive(left)
     os.kill(left, signal.SIGKILL)
+
+
+@pytest.mark.usefixtures("ctrl_c")
+@pytest.mark.parametrize("fault", ["SIGTERM", "SIGINT", "SIGSTOP", "command killed", "cut off"])
+def test_a_script_that_is_ended_leaves_no_worker_behind(
+    paxoskv_cluster: sync.LocalCluster, lock: Lock, tmp_path: Path, fault: str
+) -> None:
+    script = 'trap "exit 0" TERM INT; sleep 60 >&- 2>&- & echo $PPID $$ $! > pids; wait'
+    holder = lock("--", "sh", "-c", script)
+    guard, command, worker = family(tmp_path)
+    if fault == "cut off":
+        paxoskv_cluster.stop(0)
+        paxoskv_cluster.stop(1)
+    elif fault == "command killed":
+        os.kill(command, signal.SIGKILL)
+    else:
+        holder.send_signal(signal.Signals[fault])
+    until(lambda: not alive(guard))
+    assert not alive(worker)
+    holder.send_signal(signal.SIGCONT)
+    if fault in {"SIGSTOP", "cut off"}:
+        assert "the lock 'foo' was lost" in holder.communicate(timeout=20)[0]
+        assert holder.returncode == 6
