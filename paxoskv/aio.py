@@ -47,12 +47,27 @@ class _Call(Call[T]):
 
     def __init__(self, portal: Portal) -> None:
         super().__init__(portal)
+        self._block: asyncio.Timeout | None = None  # what it cancels if it ends
         self._loop = asyncio.get_running_loop()
         self._told: asyncio.Queue[Any] = asyncio.Queue()
 
     def tell(self, message: object) -> None:
         with suppress(RuntimeError):  # the loop is closed, so nobody waits
-            self._loop.call_soon_threadsafe(self._told.put_nowait, message)
+            self._loop.call_soon_threadsafe(self._arrive, message)
+
+    def _arrive(self, message: object) -> None:
+        self._told.put_nowait(message)
+        self.guard(self._block)
+
+    def guard(self, block: asyncio.Timeout | None) -> None:
+        """Cancel a block as soon as the call has ended.
+
+        No task waits for that: whoever cancels all tasks would end the call before the block.
+        """
+        self._block = block
+        if block is not None and not self._told.empty():
+            with suppress(RuntimeError):  # the block has ended
+                block.reschedule(0)
 
     async def hear(self) -> Any:
         """Wait for what the call asks, or for its outcome. A cancellation ends the call as well."""
@@ -80,18 +95,17 @@ async def _held(portal: Portal, manager: AbstractAsyncContextManager[T]) -> Asyn
     opened = await call.hear()
     if isinstance(opened, Error):
         opened.unwrap()
-    ended = asyncio.create_task(call.hear())
 
     async def end(answer: Outcome[None]) -> Outcome[None]:
         if portal.out_of_reach():  # for example, in a forked process
             return Value(None)
         call.answer(answer)
-        outcome: Outcome[None] = await ended
+        outcome: Outcome[None] = await call.hear()
         return outcome
 
     try:
         async with asyncio.timeout(None) as limit:
-            ended.add_done_callback(lambda _: _expire(limit))
+            call.guard(limit)
             yield opened
     except BaseException as error:
         outcome = await end(Error(BlockFailed()))
@@ -101,12 +115,6 @@ async def _held(portal: Portal, manager: AbstractAsyncContextManager[T]) -> Asyn
             error.add_note(f"Besides: {outcome.error!r}")
         raise
     (await end(Value(None))).unwrap()
-
-
-def _expire(limit: asyncio.Timeout) -> None:
-    """Let the time of a block be up, unless the block has ended."""
-    with suppress(RuntimeError):
-        limit.reschedule(0)
 
 
 async def _call(

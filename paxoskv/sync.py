@@ -10,6 +10,7 @@ its own.
 
 from __future__ import annotations
 
+import os
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, contextmanager
@@ -142,6 +143,7 @@ class _Here(threading.local):
 
 
 _here: Final = _Here()
+os.register_at_fork(after_in_child=lambda: setattr(_here, "holds", []))  # a child holds nothing
 
 
 @contextmanager
@@ -149,11 +151,12 @@ def _hold(portal: Portal, manager: AbstractAsyncContextManager[Held]) -> Iterato
     """Hold a lock or a value while a ``with`` block runs."""
     hold = _Hold(portal)
     with _held(portal, manager, hold) as hold.held:
-        _here.holds.append(hold)
+        holds = _here.holds  # another thread may end the block
+        holds.append(hold)
         try:
             yield hold.held
         finally:
-            _here.holds.remove(hold)
+            holds.remove(hold)
 
 
 def _in_blocks(call: _Call[Any], action: Callable[[], T]) -> T:

@@ -349,7 +349,11 @@ class _Hold(Call[None]):
         self._opened: Future[Held] = Future()
         self._ended: Future[bool] = Future()
         self.begin(partial(super().hold, manager))
-        self.held = self._opened.result()
+        try:
+            self.held = self._opened.result()
+        except BaseException:  # after Ctrl-C, it would take the lock for nobody, and keep it
+            self.cancel()
+            raise
 
     def tell(self, message: object) -> None:
         if isinstance(message, Value):

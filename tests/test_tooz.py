@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import signal
+import threading
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from typing import Any
 
 import pytest
 
-from paxoskv.sync import LocalCluster
+from paxoskv.sync import LocalCluster, open_kv
 
 coordination = pytest.importorskip("tooz.coordination")
 
@@ -68,3 +70,22 @@ def test_a_lock_has_one_holder(start: Start) -> None:
     assert two.acquire(timeout=5)
     assert one.break_()
     assert not two.release()
+
+
+@pytest.mark.usefixtures("ctrl_c")
+def test_who_is_interrupted_waits_no_more(start: Start, paxoskv_cluster: LocalCluster) -> None:
+    one, two = start(b"one").get_lock(b"lock"), start(b"two").get_lock(b"lock")
+    waiting = threading.get_ident()
+
+    def interrupt() -> None:
+        with open_kv(paxoskv_cluster.addresses) as kv:
+            next(line for line in kv.watch("tooz/locks/lock") if len(line.val) == 2)
+        signal.pthread_kill(waiting, signal.SIGINT)
+
+    thread = threading.Thread(target=interrupt)
+    with one:
+        thread.start()
+        with pytest.raises(KeyboardInterrupt):
+            two.acquire()
+        thread.join()
+    assert one.acquire(timeout=5)

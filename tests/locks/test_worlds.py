@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import subprocess
+import sys
 import threading
 import time
 from collections.abc import Callable
@@ -114,6 +116,38 @@ def test_an_error_of_the_block_of_a_thread_is_never_hidden(
         assert "LeaseLost" in raised.value.__notes__[0]
 
 
+def test_another_thread_may_end_the_block(paxoskv_cluster: sync.LocalCluster) -> None:
+    """Web frameworks do that, with their pools of threads."""
+    with sync.open_kv(paxoskv_cluster.addresses) as kv, ThreadPoolExecutor(1) as pool:
+        lock = kv.lock("foo")
+        pool.submit(lock.__enter__).result()
+        lock.__exit__(None, None, None)
+        assert pool.submit(kv.get, "foo").result() is None
+
+
+FORK = """
+import os, sys, time
+from paxoskv import sync
+
+with sync.open_kv(sys.argv[1:]) as kv, kv.lock("foo", ttl=1) as held:
+    if not os.fork():
+        while not held.lost:  # nobody renews this copy
+            time.sleep(0.01)
+        with sync.open_kv(sys.argv[1:]) as own:
+            print(own.put("bar", 5).val)
+        sys.exit()
+    os.wait()
+"""
+
+
+def test_a_process_that_is_forked_in_a_block_may_have_a_client_of_its_own(
+    paxoskv_cluster: sync.LocalCluster,
+) -> None:
+    command = [sys.executable, "-c", FORK, *paxoskv_cluster.addresses]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=30, check=False)
+    assert done.stdout == "5\n", done.stderr
+
+
 # --- asyncio -----------------------------------------------------------------------------
 
 
@@ -131,3 +165,28 @@ def test_in_asyncio_a_lost_lock_cancels_its_block(paxoskv_cluster: sync.LocalClu
 
     with pytest.raises(LeaseLost, match="the lock 'bar'"):
         asyncio.run(main())
+
+
+def test_if_all_tasks_are_cancelled_a_block_has_its_lock_to_its_end(
+    paxoskv_cluster: sync.LocalCluster,
+) -> None:
+    """``asyncio.run`` does that at its end, and so do many programs on SIGTERM."""
+
+    async def work(inside: asyncio.Event) -> None:
+        async with aio.open_kv(paxoskv_cluster.addresses) as kv, kv.lock("foo") as held:
+            try:
+                inside.set()
+                await asyncio.sleep(60)
+            finally:
+                await asyncio.sleep(0.05)
+                await kv.put("cleaned up", not held.lost)
+
+    async def main() -> asyncio.Task[None]:
+        inside = asyncio.Event()
+        task = asyncio.create_task(work(inside))
+        await inside.wait()
+        return task
+
+    assert asyncio.run(main()).cancelled()
+    with sync.open_kv(paxoskv_cluster.addresses) as kv:
+        assert {entry.key: entry.val for entry in kv.scan()} == {"cleaned up": True}
