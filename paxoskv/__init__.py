@@ -62,7 +62,10 @@ __all__ = [
 
 # Everything is loaded when it is first used. So the command begins at once, and a test run that has
 # the pytest plugin installed, but does not use it, does not load trio.
-_MODULES = "aio", "byhand", "status", "sync"
+_MODULES = (
+    *("aio", "byhand", "status", "sync"),
+    *("entry", "errors", "kv", "leases", "limits", "local", "locks", "values"),
+)
 _HOMES = {
     "Entry": "entry",
     "KV": "kv",

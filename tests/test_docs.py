@@ -130,6 +130,26 @@ def test_an_example_runs(name: str) -> None:
     assert done.returncode == 0, done.stderr
 
 
+def test_one_import_is_enough() -> None:
+    names = "limits.MAX_VALUE_BYTES", "errors.Unavailable", "leases.now", "locks.Held", "kv.KV"
+    code = "import paxoskv; " + ", ".join(f"paxoskv.{name}" for name in names)
+    subprocess.run([sys.executable, "-c", code], timeout=60, check=True)
+
+
+def test_links_lead_somewhere() -> None:
+    for file in (*ROOT.glob("*.md"), *(ROOT / "docs").glob("*.md")):
+        text = file.read_text(encoding="utf-8")
+        for path, anchor in re.findall(r"\]\((?!https:)([^)#]*)#?([^)]*)\)", text):
+            target = file.parent / path if path else file
+            assert target.exists(), file
+            if anchor:
+                titles = re.findall("^#+ (.*)", target.read_text(encoding="utf-8"), re.MULTILINE)
+                anchors = [
+                    re.sub(r"[^\w -]", "", each).lower().replace(" ", "-") for each in titles
+                ]
+                assert anchor in anchors, file
+
+
 def test_there_are_examples() -> None:
     assert {"README.md-0", "library.md-0"} <= EXAMPLES.keys()
 
@@ -214,6 +234,8 @@ async def test_a_cluster_is_copied_with_its_versions() -> None:
     ):
         for ver in range(3):
             await old.put("foo", ver)
+        await old.put("alive", True, ttl=60)
         await copy(old, new)
+        assert (await new.get("alive")).ttl == 60
         assert await new.get("foo") == paxoskv.Entry("foo", 2, 2)
         assert await new.put("foo", "next") == paxoskv.Entry("foo", 3, "next")

@@ -32,6 +32,9 @@ _MAX_DIGITS: Final = 200_000
 _OPTION: Final = re.compile(r"--?[A-Za-z][\w-]*(=.*)?", re.DOTALL)
 """What an option looks like, also if it is mistyped."""
 
+_DIGEST: Final = re.compile(r"(?=\w{7})[0-9]+e[0-9]+")
+"""A number that may as well be a hash: git shortens those of commits to seven digits."""
+
 _PYTHON: Final = {"True": "true", "False": "false", "None": "null"}
 """What Python writes otherwise than JSON."""
 
@@ -163,6 +166,8 @@ def _read(text: str, is_text: bool, doubts: list[str]) -> Any:
 
 
 def _read_json(text: str, doubts: list[str]) -> Any:
+    if _DIGEST.fullmatch(text.strip()) and isinf(float(text.strip())):  # no float holds it
+        return text
     inside: list[str] = []  # doubts about parts of it, of which one is enough to tell
 
     def to_float(digits: str) -> float:
