@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, fields
+from itertools import zip_longest
 from typing import Any
 
 
@@ -28,6 +29,11 @@ class Entry:
     deleted: bool = False
     ttl: float | None = None
     until: float | None = field(default=None, compare=False)
+
+    def __setstate__(self, state: list[Any]) -> None:
+        """Unpickle an entry. Those of release 0.1.0 lack ``ttl`` and ``until``."""
+        for each, value in zip_longest(fields(self), state):
+            object.__setattr__(self, each.name, value)
 
     def __repr__(self) -> str:
         """Leave out what only entries have that expire."""

@@ -93,7 +93,7 @@ class PaxosKVDriver(coordination.CoordinationDriverCachedRunWatchers):
         self._executor = ThreadPoolExecutor(1, "paxoskv-tooz")
 
     def _context(self) -> Any:
-        files = [self._options.get(name) for name in ("ca", "cert", "key")]
+        files = [self._options.get(name, "") for name in ("ca", "cert", "key")]
         if not any(files):
             return None
         if not all(files):

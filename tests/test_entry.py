@@ -51,3 +51,8 @@ def test_an_entry_can_be_copied_inspected_and_subclassed() -> None:
     assert Mine("foo", 0, 1).val == 1
     with pytest.raises(AttributeError):
         ENTRY.val = 5  # type: ignore[misc]
+
+
+def test_an_entry_that_release_0_1_has_pickled() -> None:
+    old = b"\x80\x02cpaxoskv.entry\nEntry\n)\x81](X\x03\x00\x00\x00fooK\x03K\x05\x89eb."
+    assert pickle.loads(old) == Entry("foo", 3, 5)

@@ -56,6 +56,8 @@ def lock(name: str, command: tuple[str, ...], wait: float, ttl: float, client: C
             code = trio.run(_run, guard, name, wait, ttl, client)
     except _Ended as ended:
         code = 128 + ended.signal
+    except TypeError as error:  # the key holds something else
+        raise PaxosKVError(str(error)) from None
     finally:
         guard.end()
     return code

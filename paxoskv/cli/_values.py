@@ -29,9 +29,6 @@ escapes."""
 _MAX_DIGITS: Final = 200_000
 """The longest integer that is read. Python takes a second for it, and four for twice as many."""
 
-_OPTION: Final = re.compile(r"--?[A-Za-z][\w-]*(=.*)?", re.DOTALL)
-"""What an option looks like, also if it is mistyped."""
-
 _DIGEST: Final = re.compile(r"(?=\w{7})[0-9]+e[0-9]+")
 """A number that may as well be a hash: git shortens those of commits to seven digits."""
 
@@ -118,11 +115,8 @@ def _from_argument(ctx: click.Context, parameter: click.Parameter, text: str | N
     if file is not None:
         raise click.UsageError("give VALUE or --file, not both", ctx)
     doubts = ctx.meta[_DOUBTS] = []
-    if may_be_option(ctx, "value", text):
-        if text == "-":
-            doubts.append("the value is a minus sign; for standard input, write --file - instead")
-        elif _OPTION.fullmatch(text):
-            doubts.append(f"{text} is the value, and no option; if you mean that, put -- before it")
+    if text == "-" and may_be_option(ctx, "value", text):
+        doubts.append("the value is a minus sign; for standard input, write --file - instead")
     try:
         return _read(text, bool(ctx.params.get("string")), doubts)
     except ValueError as error:

@@ -172,3 +172,12 @@ def test_a_script_that_is_ended_leaves_no_worker_behind(
     if fault in {"SIGSTOP", "cut off"}:
         assert "the lock 'foo' was lost" in holder.communicate(timeout=20)[0]
         assert holder.returncode == 6
+
+
+def test_a_key_that_is_no_lock(paxoskv_cluster: sync.LocalCluster, lock: Lock) -> None:
+    with sync.open_kv(paxoskv_cluster.addresses) as kv:
+        kv.put("foo", 5)
+    process = lock("--", "echo", "it ran")
+    told, _ = process.communicate(timeout=20)
+    assert told == "paxoskv: 'foo' is no lock: it holds something else\n"
+    assert process.returncode == 6

@@ -79,19 +79,18 @@ def test_a_warning_if_it_is_rarely_meant_so(
     ("text", "warning"),
     [
         ("-", "for standard input, write --file - instead"),
-        ("--flag", "--flag is the value, and no option"),
-        ("--fil=foo", "put -- before it"),
-        ("-h", "put -- before it"),
+        ("--flag", ""),
+        ("-h", ""),
     ],
 )
-def test_a_warning_if_it_is_probably_a_mistyped_option(
+def test_a_value_may_look_like_an_option(
     paxoskv_cluster: LocalCluster, text: str, warning: str
 ) -> None:
     cluster = paxoskv_cluster.addresses
     for ver, args in enumerate((["put", "foo"], ["set", "foo", "1"], ["propose", "foo", "2"])):
         done = command(*args, text, cluster=cluster, given=b"never read")
         assert done.code == 0
-        assert warning in done.error
+        assert warning in done.error if warning else not done.error
         assert latest(paxoskv_cluster) == (ver, text)
     assert command("put", "foo", "--", text, cluster=cluster).error == ""
     assert latest(paxoskv_cluster) == (3, text)
