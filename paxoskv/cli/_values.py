@@ -166,6 +166,8 @@ def _read_json(text: str, doubts: list[str]) -> Any:
 
     def to_float(digits: str) -> float:
         number = float(digits)
+        if isinf(number) and re.fullmatch("-?1e[0-9]+", text):  # JSON has no other way to say it
+            return number
         shown = json.dumps(number)
         if isinf(number) or digits == text.strip() != shown:
             inside.append(f"{digits} is a number, and becomes {shown}; for the text, add --string")

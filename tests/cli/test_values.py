@@ -25,6 +25,7 @@ def test_json_if_it_is_json(paxoskv_cluster: LocalCluster) -> None:
         "[draft] a title": "[draft] a title",
         "5 apples": "5 apples",
         "NaN": "NaN",
+        "1e400": float("inf"),
         "123e456": "123e456",
         "1e23456789\n": "1e23456789\n",
         "": "",
@@ -43,7 +44,7 @@ def test_json_if_it_is_json(paxoskv_cluster: LocalCluster) -> None:
     ("text", "value", "warning"),
     [
         ("1.10", 1.1, "1.10 is a number, and becomes 1.1; for the text, add --string"),
-        ("1e400", float("inf"), "becomes Infinity"),
+        ("12e400", float("inf"), "becomes Infinity"),
         ("1234e56", 1234e56, "becomes 1.234e+59"),
         ("[1e999]", [float("inf")], "1e999 is a number, and becomes Infinity"),
         ('[1e999, {"$int": "0x1"}]', [float("inf"), {"$int": "0x1"}], "1e999 is a number"),
