@@ -25,6 +25,9 @@ def test_json_if_it_is_json(paxoskv_cluster: LocalCluster) -> None:
         "[draft] a title": "[draft] a title",
         "5 apples": "5 apples",
         "NaN": "NaN",
+        "1e400": float("inf"),
+        "123e456": "123e456",
+        "1e23456789\n": "1e23456789\n",
         "": "",
         "值 😀": "值 😀",
         "x" * (2**17 - 10): "x" * (2**17 - 10),
@@ -41,7 +44,8 @@ def test_json_if_it_is_json(paxoskv_cluster: LocalCluster) -> None:
     ("text", "value", "warning"),
     [
         ("1.10", 1.1, "1.10 is a number, and becomes 1.1; for the text, add --string"),
-        ("123e456", float("inf"), "becomes Infinity"),
+        ("12e400", float("inf"), "becomes Infinity"),
+        ("1234e56", 1234e56, "becomes 1.234e+59"),
         ("[1e999]", [float("inf")], "1e999 is a number, and becomes Infinity"),
         ('[1e999, {"$int": "0x1"}]', [float("inf"), {"$int": "0x1"}], "1e999 is a number"),
         ("[1e999,]", None, "this is text, and no JSON"),
@@ -76,19 +80,18 @@ def test_a_warning_if_it_is_rarely_meant_so(
     ("text", "warning"),
     [
         ("-", "for standard input, write --file - instead"),
-        ("--flag", "--flag is the value, and no option"),
-        ("--fil=foo", "put -- before it"),
-        ("-h", "put -- before it"),
+        ("--flag", ""),
+        ("-h", ""),
     ],
 )
-def test_a_warning_if_it_is_probably_a_mistyped_option(
+def test_a_value_may_look_like_an_option(
     paxoskv_cluster: LocalCluster, text: str, warning: str
 ) -> None:
     cluster = paxoskv_cluster.addresses
     for ver, args in enumerate((["put", "foo"], ["set", "foo", "1"], ["propose", "foo", "2"])):
         done = command(*args, text, cluster=cluster, given=b"never read")
         assert done.code == 0
-        assert warning in done.error
+        assert warning in done.error if warning else not done.error
         assert latest(paxoskv_cluster) == (ver, text)
     assert command("put", "foo", "--", text, cluster=cluster).error == ""
     assert latest(paxoskv_cluster) == (3, text)
