@@ -13,7 +13,7 @@ class PaxosKVError(Exception):
     """The base class of all errors that paxoskv defines."""
 
 
-class VersionTaken(PaxosKVError):  # noqa: N818 - the contract's name
+class VersionTaken(PaxosKVError):  # noqa: N818 - says what it is
     """The version holds another value, and always will.
 
     Attributes:
@@ -31,7 +31,7 @@ class VersionTaken(PaxosKVError):  # noqa: N818 - the contract's name
         return f"version {self.entry.ver} of {self.entry.key!r} {held} already"
 
 
-class Compacted(PaxosKVError):  # noqa: N818 - the contract's name
+class Compacted(PaxosKVError):  # noqa: N818 - says what it is
     """The version was dropped; only newer ones are kept (rule R9).
 
     Attributes:
@@ -47,7 +47,7 @@ class Compacted(PaxosKVError):  # noqa: N818 - the contract's name
         return f"that version was dropped; {latest}"
 
 
-class Unavailable(PaxosKVError):  # noqa: N818 - the contract's name
+class Unavailable(PaxosKVError):  # noqa: N818 - says what it is
     """The call did not end within its timeout, or it cannot tell how it ended.
 
     The message names the acceptors that did not answer, and why, or says what else the call waited
@@ -75,21 +75,21 @@ class Unavailable(PaxosKVError):  # noqa: N818 - the contract's name
         return f"{self.args[0]}; it may have been written all the same: settle(error) tells"
 
 
-class LeaseLost(PaxosKVError):  # noqa: N818 - the contract's name
+class LeaseLost(PaxosKVError):  # noqa: N818 - says what it is
     """A lock, or a value that was kept, could not be renewed in time, or somebody else has it."""
 
     def __str__(self) -> str:
         return f"{self.args[0]} was lost before the end of its block"
 
 
-class LockTimeout(PaxosKVError):  # noqa: N818 - the contract's name
+class LockTimeout(PaxosKVError):  # noqa: N818 - says what it is
     """Others had a lock for as long as the call was to wait for it."""
 
     def __str__(self) -> str:
         return f"others had the lock {self.args[0]!r} for {self.args[1]:g} s"
 
 
-class TooLarge(PaxosKVError):  # noqa: N818 - the contract's name
+class TooLarge(PaxosKVError):  # noqa: N818 - says what it is
     """A key or a value is over its limit, or no version is left; the message says which."""
 
 
@@ -97,7 +97,7 @@ class ProtocolError(PaxosKVError):
     """An acceptor or a client sent something that breaks the rules of the protocol."""
 
 
-class WrongCluster(PaxosKVError):  # noqa: N818 - the contract's name
+class WrongCluster(PaxosKVError):  # noqa: N818 - says what it is
     """The acceptors that answer are not the members of one cluster."""
 
 

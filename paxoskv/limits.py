@@ -184,6 +184,9 @@ MAX_LINK_ADDRESSES: Final = 8
 RECONNECT_FIRST: Final = 0.02
 """The first pause before a link is opened again; it doubles with each failure."""
 
+RECONNECT_URGENT: Final = 0.04
+"""The longest pause before a link is opened again while a watch waits, and no member is reached."""
+
 RECONNECT_MAX: Final = 1.0
 """The longest pause before a link is opened again."""
 

@@ -50,10 +50,12 @@ class ClusterStatus:
         acceptors: the status of each member, in their order. If the members are not known, there
             is one for each address that was given.
         quorum: how many acceptors must answer for calls to succeed.
+        cluster: its identity in hexadecimal; "" if that is not known.
     """
 
     acceptors: Sequence[AcceptorStatus]
     quorum: int
+    cluster: str = ""
 
     @property
     def available(self) -> bool:
@@ -118,7 +120,7 @@ async def cluster_status(
 
         acceptors = [status_of(link) for link in cluster.members()]
     up = [bytes.fromhex(each.acceptor) for each in acceptors if not each.problem]
-    return ClusterStatus(acceptors, cluster.needed(up))
+    return ClusterStatus(acceptors, cluster.needed(up), cluster.id.hex() if cluster.links else "")
 
 
 def _identity(link: Link) -> str:

@@ -63,6 +63,7 @@ async def test_calls_fail_without_a_quorum_and_work_again_once_it_is_back() -> N
             assert await kv.get("foo", 0) == Entry("foo", 0, 5)
 
 
+@pytest.mark.usefixtures("ctrl_c")
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 async def test_serve_says_where_it_listens_and_stops_cleanly(number: signal.Signals) -> None:
     async with acceptor_processes(1, "--memory") as (acceptor,):

@@ -401,7 +401,9 @@ class Answers:
         self._heard_size += _REQUEST_BYTES * len(requests)
         self._lately.append((sender, number))
         while self._heard_size > MAX_HEARD_BYTES:
-            self._forget(*next(iter(self._heard)))
+            _, oldest = self._forget(*next(iter(self._heard)))
+            # Its votes may still have to be settled.
+            self._lately += [(each[1], each[2]) for each in oldest if each[0] == ACCEPT]
 
     def _forget(self, sender: bytes, number: int) -> tuple[int, list[Any]]:
         """Forget a frame. Return the turn in which it came, and its requests."""

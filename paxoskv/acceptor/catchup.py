@@ -56,16 +56,15 @@ async def catch_up(
 ) -> None:
     """Learn what this acceptor missed, again and again until cancelled.
 
-    If the acceptor cannot reach the others, it tries again later. It also learns of the epochs that
-    it missed. That is all while it is alone or no member, and in a change, which has its own way.
+    If the acceptor cannot reach the others, it tries again later. The only one of a cluster asks
+    itself: it may have lost a commit in a crash, and then that value would never expire. It also
+    learns of the epochs that it missed.
 
     Args:
         host: the acceptor.
         rng: the source of jitter; a test may seed it.
         encrypt: encrypts connections to the others; None: they are not encrypted.
     """
-    while len(host.addresses) == 1:  # noqa: ASYNC110
-        await trio.sleep(CATCH_UP_PAUSE)
     rng = rng or Random()  # noqa: S311 - jitter
     async with open_client(host.addresses, DEFAULT_TIMEOUT, rng, encrypt=encrypt) as client:
         learner = Learner(host, client)
@@ -121,9 +120,9 @@ class Learner:
 
     @property
     def is_needed(self) -> bool:
-        """Whether the acceptor is one of several members of a stable epoch."""
+        """Whether the acceptor is a member of a stable epoch. A change has its own way to learn."""
         standing = self._host.standing
-        return standing.is_member and len(standing.epoch.members) > 1 and not standing.epoch.coming
+        return standing.is_member and not standing.epoch.coming
 
     async def notice(self) -> None:
         """Watch whether the acceptor was stopped or cut off from the others, until cancelled.
@@ -159,8 +158,8 @@ class Learner:
             self.due = self._began + CATCH_UP_INTERVAL
             self._after, self._learned = "", 0
         while self._after is not None:
-            if self._host.standing.epoch.coming or self._host.standing.is_removed:
-                return  # a change comes first
+            if not self.is_needed:
+                return
             page, after = await self._client.page("", self._after)
             await self._learn_page(page)
             await self._hand_over()

@@ -14,7 +14,7 @@ from typing import Final, NoReturn
 import trio
 
 from ..client.client import Client, open_client
-from ..errors import PaxosKVError, StoreDamaged
+from ..errors import PaxosKVError, StoreDamaged, StoreError
 from ..limits import DEFAULT_TIMEOUT, EXPIRY_PAUSE, MAX_EXPIRING, MAX_ROUND_CALLS
 from ..paxos.messages import Commit, Compacted, Instance
 from ..paxos.operation import to_latest
@@ -61,9 +61,13 @@ async def _look(host: Host) -> None:
         return
     expiring.complete = True  # unless there are too many again
     after: str | None = ""
-    while after is not None:
-        after = expiring.look(after)
-        await trio.lowlevel.checkpoint()  # others are served in between
+    try:
+        while after is not None and expiring is host.expiring:  # else the disk was opened anew
+            after = expiring.look(after)
+            await trio.lowlevel.checkpoint()  # others are served in between
+    except StoreError:
+        expiring.complete = False
+        raise
 
 
 async def _delete_all(host: Host, client: Client, names: list[str]) -> None:
@@ -82,8 +86,8 @@ async def _delete_all(host: Host, client: Client, names: list[str]) -> None:
 
 async def _delete(host: Host, client: Client, name: str) -> None:
     """Delete the value of a key, and learn what is chosen for the next version."""
-    ver = host.known(name) + 1
     try:
+        ver = host.known(name) + 1
         chosen = await client.decide("delete", name, ver, None)
         if isinstance(chosen, Compacted):
             ver, proposal = chosen.latest, chosen.proposal

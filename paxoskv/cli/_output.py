@@ -83,6 +83,9 @@ def show_status(status: ClusterStatus, as_json: bool) -> None:
                 f"{address}  {click.style('up', fg='green')}    {each.round_trip * 1e3:.1f} ms  "
                 f"{count(each.keys, 'key')}  {where}  paxoskv {each.release}  id {each.acceptor}"
             )
+    if status.cluster:
+        with heard_or_not():
+            click.echo(f"cluster {status.cluster}", err=True)
     if not status.available:
         answering = sum(not each.problem for each in status.acceptors)
         n, quorum = len(status.acceptors), status.quorum

@@ -10,10 +10,12 @@ from __future__ import annotations
 import math
 import os
 import socket
+import threading
 from contextlib import suppress
 from typing import Any, Final, TypeAlias
 
 import idna
+import outcome
 import trio
 
 from ..identity import Address
@@ -129,6 +131,23 @@ def _addresses(name: bytes, flags: int = 0) -> _Found:
     return [(family, where) for family, _, _, _, where in found]
 
 
+async def _in_thread(name: bytes) -> _Found:
+    """Look up a name in a thread that then ends. One of trio's would outlast the client."""
+    token, ended = trio.lowlevel.current_trio_token(), trio.Event()
+    found: list[outcome.Outcome[_Found]] = []
+
+    def run() -> None:
+        found.append(outcome.capture(_addresses, name))
+        with suppress(trio.RunFinishedError):
+            token.run_sync_soon(ended.set)
+
+    thread = threading.Thread(target=run, name="paxoskv look-up", daemon=True)
+    thread.start()
+    await ended.wait()
+    thread.join()  # it has nothing left to do
+    return found[0].unwrap()
+
+
 class _Result:
     """What a look-up brings, once it has ``ended``: addresses, or a ``problem``."""
 
@@ -161,9 +180,8 @@ class _Names:
 
     async def _run(self, name: bytes, result: _Result) -> None:
         try:
-            result.found = await trio.to_thread.run_sync(
-                _addresses, name, abandon_on_cancel=True, limiter=self._threads
-            )
+            async with self._threads:
+                result.found = await _in_thread(name)
         except OSError as error:
             result.problem = f"the look-up of its name failed: {why(error)}"
         except RuntimeError as error:  # the system allows no more threads

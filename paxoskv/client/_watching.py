@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from itertools import islice
 from typing import Final
+from weakref import WeakValueDictionary
 
 import trio
 
@@ -51,12 +52,17 @@ class Watching:
         self._nursery = nursery
         self._waits: dict[_Wait, None] = {}  # the one that was looked after last comes last
         self._links = cluster.links  # to those that were asked
+        # Calls that wait for the same news share a question, as all do that wait for one lock.
+        self._shared: WeakValueDictionary[tuple[str, int], _Wait] = WeakValueDictionary()
         self._looking = False  # whether the task runs
 
     async def newer(self, key: str, ver: int) -> Known:
         """Wait until a version above ``ver`` is chosen, and return the highest that is told."""
         while True:
-            wait = _Wait(self._cluster, lambda _: (WATCH, key, ver), key, ver)
+            wait = self._shared.get((key, ver))
+            if wait is None or wait.told.is_set() or not wait.calls:
+                wait = _Wait(self._cluster, lambda _: (WATCH, key, ver), key, ver)
+                self._shared[key, ver] = wait
             await self._wait(f"watch {key!r}", wait)
             news = wait.found
             for reply in wait.replies.values():
@@ -106,6 +112,7 @@ class Watching:
             longer: for how many seconds to wait for further answers.
         """
         self._waits[wait] = None
+        wait.calls += 1
         if not self._looking:
             self._looking = True
             self._nursery.start_soon(self._look_after)
@@ -114,8 +121,10 @@ class Watching:
             if longer and not wait.failed:
                 await trio.sleep(longer)
         finally:
-            del self._waits[wait]
-            wait.end()
+            wait.calls -= 1
+            if not wait.calls:
+                del self._waits[wait]
+                wait.end()
         if wait.found is None and not wait.replies and not wait.turned_away:
             self._rounds.check_open()
             raise self._rounds.too_late(what, "a quorum")
@@ -181,6 +190,7 @@ class _Wait:
 
     Attributes:
         key, ver: the arguments.
+        calls: how many calls wait for this.
         told: is set once one of them has answered, or the wait has ended otherwise.
         found: a newer version that a look has found.
         unfinished: whether the last look has found a version that is not decided.
@@ -188,9 +198,11 @@ class _Wait:
     """
 
     __slots__ = (
+        "__weakref__",
         "_asked",
         "_cluster",
         "_question",
+        "calls",
         "failed",
         "found",
         "key",
@@ -204,6 +216,7 @@ class _Wait:
     ) -> None:
         self.key = key
         self.ver = ver
+        self.calls = 0
         self.told = trio.Event()
         self.found: Known | None = None
         self.unfinished = self.failed = False

@@ -319,6 +319,7 @@ class Cluster:
         welcome = welcome or self._welcome
         link = Link(self.me, address, welcome, self.enter, self._changed, self._rng, self._encrypt)
         link.acceptor = acceptor
+        link.alone = lambda: not any(each.up for each in self._links.values())
         self._nursery.start_soon(link.run)
         return link
 

@@ -27,6 +27,7 @@ from ..limits import (
     MAX_UNANSWERED_FRAMES,
     RECONNECT_FIRST,
     RECONNECT_MAX,
+    RECONNECT_URGENT,
     SILENCE_TIMEOUT,
     SLOWEST_LINK,
 )
@@ -148,6 +149,7 @@ class Link:
         addresses: where to look for the acceptor, the likeliest address first.
         reached: the address that was tried last.
         acceptor: the id of the acceptor that this link is for; None: only its address is known.
+        alone: returns whether no other link of the client is up.
         greeting: that of the last acceptor that was welcome, with the latest epoch that it knows.
         closed: whether it has ended, or is about to.
     """
@@ -167,6 +169,7 @@ class Link:
         self.acceptor: AcceptorId | None = None
         self.greeting: Greeting | None = None
         self.closed = False
+        self.alone: Callable[[], bool] = lambda: False
         self._client = client
         self._moved = moved
         self._ours: tuple[bytes, Epoch] | None = None  # see `tell`
@@ -310,7 +313,7 @@ class Link:
 
     async def _keep_up(self) -> None:
         while True:
-            refused = None
+            refused, absent = None, False
             reason: str | None = "is reached anew"
             with trio.CancelScope() as self._attempt:
                 try:
@@ -318,7 +321,7 @@ class Link:
                 except PaxosKVError as error:
                     refused, reason = error, str(error)
                 except OSError as error:
-                    reason = why(error)
+                    reason, absent = why(error), True
             if reason is None:
                 return
             self._failures += 1
@@ -326,6 +329,8 @@ class Link:
             self._down, self._tried[self.reached] = reason, refused
             self._changed()
             pause = min(RECONNECT_FIRST * 2.0 ** min(self._failures - 1, 16), RECONNECT_MAX)
+            if absent and self.alone() and any(each.waits for each in self._asked.values()):
+                pause = min(pause, RECONNECT_URGENT)
             await trio.sleep(pause * self._rng.uniform(0.5, 1.0))
 
     def reopen(self) -> None:

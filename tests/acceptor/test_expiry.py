@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 from random import Random
+from typing import Any
 
 import cbor2
 import pytest
@@ -11,11 +12,14 @@ import trio
 from trio.testing import MockClock
 
 from paxoskv import KV, Entry, VersionTaken, leases, open_kv
-from paxoskv.acceptor import _expiring
+from paxoskv.acceptor import _answers, _expiring
+from paxoskv.acceptor.catchup import catch_up
 from paxoskv.acceptor.host import Host
+from paxoskv.acceptor.settling import settle
+from paxoskv.errors import StoreError
 from paxoskv.identity import Address, new_cluster
 from paxoskv.limits import EXPIRY_PAUSE
-from paxoskv.paxos.messages import Commit, Instance, Proposal, ProposalId
+from paxoskv.paxos.messages import FAST, Accept, Commit, Instance, Proposal, ProposalId
 from paxoskv.storage.journal import Journal
 from paxoskv.storage.keys import COUNT, JOURNAL, Keys
 from paxoskv.values import encode_value
@@ -208,3 +212,34 @@ async def test_if_there_are_too_many_the_last_ones_wait_for_room(
     look_at_all(host)
     await trio.sleep(20)
     assert [*host.expiring.expired()] == [f"key {number}" for number in range(10, 15)]
+
+
+@pytest.mark.parametrize(("owner", "name"), [(Host, "known"), (Keys, "may_expire")])
+async def test_expiry_goes_on_after_the_disk_has_failed(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, owner: type, name: str
+) -> None:
+    def fail(*_: object) -> None:
+        raise StoreError("input/output error")
+
+    async with expiring(1) as ((member,), kv):
+        await member.host.learn([commit("foo", 0, 1)])
+        member.host.expiring = _expiring.Expiring(member.host.acceptor.keys)  # as after a start
+        with monkeypatch.context() as patch:
+            patch.setattr(owner, name, fail)
+            await trio.sleep(3)
+        await trio.sleep(3)
+        assert await kv.get("foo") is None
+
+
+@pytest.mark.parametrize("task", [settle, catch_up])
+async def test_a_value_expires_though_its_frame_is_forgotten_and_no_commit_comes(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, task: Any
+) -> None:
+    monkeypatch.setattr(_answers, "MAX_HEARD_BYTES", 0)
+    async with expiring(1) as ((member,), kv), trio.open_nursery() as nursery:
+        instance, _, proposal = commit("foo", 0, 1)
+        await member.ask(Accept(instance, FAST, proposal))
+        nursery.start_soon(task, member.host, Random(1))
+        await trio.sleep(5)
+        assert await kv.get("foo") is None
+        nursery.cancel_scope.cancel()

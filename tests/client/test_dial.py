@@ -11,7 +11,7 @@ from typing import Any, Final
 
 import pytest
 import trio
-from trio.testing import MockClock, wait_all_tasks_blocked, wait_all_threads_completed
+from trio.testing import MockClock, wait_all_tasks_blocked
 
 from paxoskv.client._dial import dial, why
 from paxoskv.identity import Address
@@ -41,6 +41,7 @@ class Names:
             return self._read(host, port, **options)
         name = host.decode()
         self.asked.append(name)
+        self.thread = threading.current_thread()
         assert self.answering.wait(30)
         found = self.known[name]
         if isinstance(found, Exception):
@@ -74,7 +75,9 @@ async def reason(address: Address) -> str:
 async def looked_up() -> None:
     """Wait until all look-ups have ended, and what waits for them has gone on."""
     await wait_all_tasks_blocked()
-    await wait_all_threads_completed()
+    for thread in threading.enumerate():
+        if thread.name == "paxoskv look-up":
+            thread.join()
     await wait_all_tasks_blocked()
 
 
@@ -187,7 +190,7 @@ async def test_why_nothing_answers(names: Names, monkeypatch: pytest.MonkeyPatch
     failed = "the look-up of its name failed: name not known"
     assert await reason(free._replace(host="nobody")) == failed
     assert "not valid" in await reason(free._replace(host="ü" * 64))
-    monkeypatch.setattr(trio.to_thread, "run_sync", no_thread)
+    monkeypatch.setattr(threading.Thread, "start", no_thread)
     assert "can't start new thread" in await reason(free._replace(host="somebody"))
 
 
@@ -206,3 +209,9 @@ async def test_a_connection_to_itself_is_none(port: int, monkeypatch: pytest.Mon
 )
 def test_errors_in_words(error: OSError, text: str) -> None:
     assert why(error) == text
+
+
+async def test_a_look_up_leaves_no_thread_behind(names: Names, port: int) -> None:
+    names.known["somebody"] = [LOCAL]
+    with await dial(Address("somebody", port)):
+        assert not names.thread.is_alive()

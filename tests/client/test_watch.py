@@ -308,3 +308,36 @@ async def test_wrong_arguments_are_refused_at_the_call(autojump_clock: MockClock
         ]:
             with pytest.raises(error):
                 kv.watch(key, after)  # type: ignore[arg-type]
+
+
+async def test_watches_of_one_key_share_their_question(autojump_clock: MockClock) -> None:
+    seen: list[int] = []
+
+    async def wait(seconds: float) -> None:
+        with trio.move_on_after(seconds):
+            seen.append((await anext(kv.watch("foo", 0))).ver)
+
+    async with watched() as (members, kv, other), trio.open_nursery() as nursery:
+        for seconds in (0.4, 1, 1):  # the one that has asked gives up
+            nursery.start_soon(wait, seconds)
+            await trio.sleep(0.15)
+        await other.put("foo", 1)
+        await trio.sleep(SOON)
+        assert seen == [1, 1]
+        assert len(requests_of(members[0], WATCH)) == 1
+
+
+async def test_entries_come_at_once_after_all_members_were_down(autojump_clock: MockClock) -> None:
+    async def restart() -> None:
+        for member in members:
+            member.stop()
+        await trio.sleep(3)
+        for member in members:
+            member.start()
+        async with open_kv([member.address for member in members]) as new:
+            await new.put("foo", 1)
+
+    async with watched() as (members, kv, _):
+        for ver in range(8):  # the pauses are random
+            _, took = await during(kv.watch("foo", ver), restart)
+            assert took < 3.05

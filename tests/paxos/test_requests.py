@@ -13,6 +13,8 @@ from paxoskv.paxos.messages import (
     Accept,
     Ballot,
     Commit,
+    Drop,
+    Fetch,
     Find,
     Follow,
     Forget,
@@ -25,6 +27,8 @@ from paxoskv.paxos.messages import (
     Request,
     Scan,
     Status,
+    Survey,
+    Trace,
     Turn,
     Watch,
     answers,
@@ -50,6 +54,10 @@ REQUESTS: list[Request] = [
     Watch("foo", 7),
     Forget(3),
     Follow("f", b"l" * 16, 4),
+    Survey(FOO, ("foo",)),
+    Fetch((FOO,)),
+    Drop(FOO),
+    Trace(b"", 0),
 ]
 
 
@@ -68,7 +76,7 @@ def test_a_request_comes_back_equal(request_: Request) -> None:
 @pytest.mark.parametrize("request_", REQUESTS, ids=str)
 def test_a_usual_answer_is_an_answer(request_: Request) -> None:
     answer = usual(to_array(request_, ME))
-    has_none = isinstance(request_, Scan | Status | Turn | Watch | Follow)
+    has_none = isinstance(request_, Scan | Status | Turn | Watch | Follow | Survey | Fetch | Trace)
     assert has_none if answer is None else answers(answer, request_)
 
 

@@ -31,8 +31,13 @@ from paxoskv.paxos.messages import (
     Chosen,
     Commit,
     Compacted,
+    Copy,
+    Drop,
+    Fetch,
+    Fetched,
     Find,
     Found,
+    Has,
     Instance,
     Noted,
     Page,
@@ -49,7 +54,11 @@ from paxoskv.paxos.messages import (
     Scan,
     State,
     Status,
+    Stock,
+    Survey,
     Told,
+    Trace,
+    Traced,
     Turn,
     Vote,
     Voted,
@@ -99,6 +108,10 @@ requests: st.SearchStrategy[Request] = (
     | st.builds(Turn, keys)
     | st.builds(Pass, keys)
     | st.just(Status())
+    | st.builds(Survey, instances, st.tuples(prefixes))
+    | st.builds(Fetch, st.tuples(instances))
+    | st.builds(Drop, instances)
+    | st.builds(Trace, ids, versions)
 )
 items = st.tuples(keys, versions, votes | proposals)
 replies: st.SearchStrategy[Reply] = (
@@ -113,6 +126,11 @@ replies: st.SearchStrategy[Reply] = (
     | st.builds(Told, tops, st.none() | proposals)
     | st.builds(Page, st.lists(items, max_size=3).map(tuple), st.none() | keys)
     | st.builds(State, st.text("abc.-", max_size=20), sizes, sizes)
+    | st.builds(
+        Stock, st.tuples(st.tuples(keys, versions, st.sampled_from(Has))), st.none() | instances
+    )
+    | st.builds(Fetched, st.tuples(st.none() | st.builds(Copy, versions, proposals, st.booleans())))
+    | st.builds(Traced, ids, versions, st.none() | st.tuples(keys))
 )
 
 
@@ -205,7 +223,11 @@ def one_request(array: list[Any]) -> None:
         [99],
         [True, "k", 0],
         [0, "k"],
-        [0, "", 0],
+        [7, ""],
+        [12, "k", 0, [1]],
+        [13, []],
+        [13, [["k"]]],
+        [15, b"short", 0],
         [0, "k" * (MAX_KEY_BYTES + 1), 0],
         [0, "k", -1],
         [0, "k", MAX_VERSION + 1],
@@ -231,7 +253,7 @@ def test_a_request_with_a_bad_field_is_refused(array: Any) -> None:
 @pytest.mark.parametrize(
     "items",
     [
-        [1, 0, [], []],
+        [-1, 0, [], []],
         [0, -1, [], []],
         [0, 0, [], [[]]],
         [0, 0, [], [["1"]]],
