@@ -11,7 +11,7 @@ import trio
 
 from .. import leases
 from ..entry import Entry
-from ..errors import LeaseLost, PaxosKVError
+from ..errors import LeaseLost, PaxosKVError, Unavailable
 from ..tasks import background_nursery
 
 RENEWED: Final = 1 / 3
@@ -20,6 +20,9 @@ RENEWED: Final = 1 / 3
 FREE_PATIENCE: Final = 2.0
 """How many seconds a block may take to free what it held. After that, it frees itself in time."""
 
+TRIES: Final = 5
+"""How many leases may be over before they are known to be written, until a block gives up."""
+
 _SLICE: Final = 1.0  # for so many seconds it sleeps at most: a suspended machine stops trio's clock
 
 _AGAIN: Final = 0.05  # pause after a renewal that failed
@@ -27,6 +30,16 @@ _AGAIN: Final = 0.05  # pause after a renewal that failed
 
 class Lost(Exception):  # noqa: N818 - no error of its own
     """Somebody else has what was held."""
+
+
+def is_reliable(entry: Entry) -> bool:
+    """Return whether this process may rely on an entry now."""
+    return entry.until is not None and leases.now() < entry.until
+
+
+def too_short(what: str, ttl: float) -> Unavailable:
+    """Return the error of a block that cannot begin within ``TRIES``."""
+    return Unavailable(f"cannot hold {what}: a write takes too long for a ttl of {ttl:g} s")
 
 
 class Held:
@@ -72,13 +85,18 @@ class Held:
     def _watch_clock(self) -> None:
         self._scope.deadline = trio.current_time() + self._until - leases.now()
 
+    async def _watch_always(self) -> None:
+        """Cancel the block soon after a suspend, also while a renewal waits for its answer."""
+        while True:
+            await trio.sleep(_SLICE)
+            self._watch_clock()
+
     async def _renew_always(self, renew: Callable[[], Awaitable[Entry]]) -> None:
         """Renew it in time, again and again until it is lost."""
         while not self.lost:
             left = self._renew_at - leases.now()
             if left > 0:
                 await trio.sleep(min(left, _SLICE))
-                self._watch_clock()
                 continue
             async with self._renewing:
                 await self._renew_once(renew)
@@ -96,6 +114,18 @@ class Held:
         else:
             if not self.lost:  # what was lost once stays lost
                 self._rely(entry)
+
+    async def _end(self, free: Callable[[], Awaitable[bool]]) -> bool:
+        """Free what is held, unless it is lost. Return whether it was lost before the call."""
+        lost = self.lost or self._scope.cancelled_caught
+        until, self._until = self._until, -math.inf
+        if not lost:
+            # A renewal that is under way ends first, so that it is known what there is to free.
+            with trio.move_on_after(FREE_PATIENCE, shield=True), suppress(PaxosKVError):
+                async with self._renewing:
+                    # If it has expired while it was being freed, the block has lost nothing.
+                    lost = not await free() and leases.now() < until
+        return lost
 
 
 @asynccontextmanager
@@ -118,18 +148,16 @@ async def holding(
             cancelled. An error of the block itself is raised instead.
     """
     held = Held(what, entry)
-    async with background_nursery() as nursery:
-        nursery.start_soon(held._renew_always, renew)
-        try:
-            with held._scope:
-                yield held
-        finally:
-            lost = held.lost or held._scope.cancelled_caught
-            if not lost:
-                # A renewal that is under way ends first, so that it is known what there is to free.
-                with trio.move_on_after(FREE_PATIENCE, shield=True), suppress(PaxosKVError):
-                    async with held._renewing:
-                        held._until = -math.inf
-                        lost = not await free()
+    try:
+        async with background_nursery() as nursery:
+            nursery.start_soon(held._renew_always, renew)
+            nursery.start_soon(held._watch_always)
+            try:
+                with held._scope:
+                    yield held
+            finally:
+                lost = await held._end(free)
+    finally:
+        await held._end(free)  # if it was cancelled before the block began
     if lost:
         raise LeaseLost(what)

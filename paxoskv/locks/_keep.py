@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any
 
-from .. import leases
 from ..entry import Entry
 from ..errors import Compacted, VersionTaken
-from ._held import Held, Lost, holding
+from ._held import TRIES, Held, Lost, holding, is_reliable, too_short
 
 if TYPE_CHECKING:
     from ..kv import KV
@@ -18,25 +17,35 @@ if TYPE_CHECKING:
 @asynccontextmanager
 async def keep(kv: KV, key: str, val: Any, ttl: float) -> AsyncIterator[Held]:
     """Keep a value for the time of a block; see :meth:`.KV.keep`."""
-    entry = await kv.put(key, val, ttl=ttl)
+    what = f"the value of {key!r}"
+    for _ in range(TRIES):
+        entry = await kv.put(key, val, ttl=ttl)
+        if is_reliable(entry):
+            break
+    else:
+        raise too_short(what, ttl)
+    unsure = False  # whether a renewal may have written the next version
 
     async def renew() -> Entry:
         """Write the next version. If the outcome is unknown, the same call again finds it out."""
-        nonlocal entry
+        nonlocal entry, unsure
         while True:
+            unsure = True
             try:
-                entry = await kv.set(key, entry.ver + 1, val, ttl=ttl)
+                entry = await kv.set(key, entry.ver + 1, entry.val, ttl=ttl)
             except (VersionTaken, Compacted):
                 raise Lost from None
-            if entry.until is not None and leases.now() < entry.until:
+            unsure = False
+            if is_reliable(entry):
                 return entry  # else somebody else has written the same value, or it took too long
 
     async def free() -> bool:
-        with suppress(VersionTaken, Compacted):
+        try:
+            if unsure:
+                await renew()
             return await kv.delete(key, entry.ver + 1) is not None
-        return False
+        except (Lost, VersionTaken, Compacted):
+            return False
 
-    if entry.until is None or leases.now() >= entry.until:
-        await renew()
-    async with holding(f"the value of {key!r}", entry, renew, free) as held:
+    async with holding(what, entry, renew, free) as held:
         yield held

@@ -14,11 +14,10 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 
 import trio
 
-from .. import leases
 from ..entry import Entry
 from ..errors import Compacted, LockTimeout, PaxosKVError, Unavailable, VersionTaken
 from ..identity import new_id
-from ._held import FREE_PATIENCE, Held, Lost, holding
+from ._held import FREE_PATIENCE, TRIES, Held, Lost, holding, is_reliable, too_short
 
 if TYPE_CHECKING:
     from ..kv import KV
@@ -50,35 +49,47 @@ class _Place:
         self._me = new_id()
         self._joined = False  # whether it may be in the line
         self._entry: Entry | None = None  # the latest that it has seen
+        self._written: Entry | None = None  # the latest that it knows to have written
 
     async def wait(self) -> Entry:
         """Wait for the lock, and return the entry by which it is held.
 
         Raises:
             LockTimeout: the time is up.
+            Unavailable: as for any call; or the ttl is too short.
         """
-        deadline = trio.current_time() + self._wait
         try:
-            while True:
-                entry, line = self._entry, self._line
-                if entry is None or self._me not in line:
-                    await self._write(self._join, renew=False)
-                elif line[0] != self._me:
-                    await self._watch(entry, deadline)
-                elif entry.until is None or leases.now() >= entry.until:
-                    await self._write(self._take)
-                else:
-                    return entry
+            return await self._get(trio.current_time() + self._wait)
         except BaseException:
             if self._joined:
                 with trio.move_on_after(FREE_PATIENCE, shield=True), suppress(PaxosKVError):
                     await self.leave()
             raise
 
+    async def _get(self, deadline: float) -> Entry:
+        """Join, wait and take, as the newest line demands."""
+        late = 0  # how many leases were over too soon
+        while late < TRIES:
+            entry, line = self._entry, self._line
+            if entry is None or self._me not in line:
+                await self._write(self._join, renew=False)
+            elif line[0] != self._me:
+                await self._watch(entry, deadline)
+            elif entry is not self._written:
+                # Even if this process made the lease: it has the ttl of the holder before.
+                await self._write(self._take)
+            elif is_reliable(entry):
+                return entry
+            else:
+                late, self._written = late + 1, None
+        raise too_short(f"the lock {self._name!r}", self._ttl)
+
     async def _watch(self, entry: Entry, deadline: float) -> None:
-        """Wait for a newer line."""
+        """Wait until it is first in line, or no longer in it."""
+        lines = self._kv.watch(self._name, entry.ver)
         with trio.move_on_at(deadline):
-            self._entry = await anext(self._kv.watch(self._name, entry.ver))
+            while self._me in self._line[1:]:
+                self._entry = await anext(lines)
             return
         raise LockTimeout(self._name, self._wait)
 
@@ -102,14 +113,19 @@ class _Place:
 
     async def leave(self) -> bool:
         """Free the lock, or give up the place. Return False if somebody else has done that."""
+        written = False  # a write of unknown outcome may arrive during a later one
         while True:
-            written = False
             if self._entry is None or self._line != [self._me]:
-                written = await self._write(self._without, renew=False)
+                written |= await self._write(self._without, renew=False)
             else:
-                with suppress(VersionTaken, Compacted):
-                    return await self._kv.delete(self._name, self._entry.ver + 1) is not None
-                self._entry = await self._kv.latest(self._name)
+                try:
+                    deleted = await self._kv.delete(self._name, self._entry.ver + 1)
+                except VersionTaken as taken:
+                    self._entry = taken.entry
+                except Compacted as dropped:
+                    self._entry = dropped.latest
+                else:
+                    return deleted is not None
             if self._me not in self._line:
                 return written
 
@@ -128,6 +144,7 @@ class _Place:
                 raise
             written = True
         else:
+            self._written = self._entry
             return True
         self._entry = await self._kv.latest(self._name)
         return written
@@ -139,7 +156,7 @@ class _Place:
         if val is not None and line != val:
             raise TypeError(f"{self._name!r} is no lock: it holds something else")
         if self._me in line:
-            return line
+            raise _Changed
         if line and not self._wait:
             raise LockTimeout(self._name, self._wait)
         self._joined = True
