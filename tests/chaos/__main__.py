@@ -58,7 +58,11 @@ def main(
     finally:
         if keep_history is not None:
             keep_history.mkdir(parents=True, exist_ok=True)
-            for path in [*scratch.glob("*.jsonl"), *scratch.glob("*.log")]:
+            for path in [
+                *scratch.glob("*.jsonl"),
+                *scratch.glob("*.holds"),
+                *scratch.glob("*.log"),
+            ]:
                 shutil.copy(path, keep_history)
         if keep_scratch:
             click.echo(f"histories, logs and disks are in {scratch}")

@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 import trio
 
-from paxoskv import PaxosKVError, open_kv
+from paxoskv import KV, PaxosKVError, open_kv
 from paxoskv.identity import Address
 from paxoskv.storage.directory import init_cluster
 from tests.linearizability.history import (
@@ -23,8 +23,10 @@ from tests.linearizability.history import (
     operations,
     read_events,
 )
+from tests.linearizability.holds import Hold, check_holds, holds
 from tests.linearizability.versions import check
 
+from .holder import LOCK
 from .machines import Acceptor, Client
 from .nemesis import Nemesis
 from .proxy import open_proxy
@@ -47,6 +49,7 @@ class Result:
     Attributes:
         problems: what is wrong; empty if nothing is.
         history: the calls of the clients and of the last reader.
+        holds: the blocks that held a lock, or kept a value.
         faults: how often there was each fault.
         recovery: seconds from the healing to the last client's last write.
         interrupted: whether a signal ended it early.
@@ -54,6 +57,7 @@ class Result:
 
     problems: list[str]
     history: list[Operation]
+    holds: list[Hold]
     faults: Mapping[str, int]
     recovery: float
     interrupted: bool
@@ -111,9 +115,11 @@ async def run(
             if not acceptor.runs:
                 problems.append(f"an acceptor ended by itself: {acceptor.log.stem}")
     history = operations(read_events(sorted(scratch.glob("*.jsonl"))))
+    held = holds(read_events(sorted(scratch.glob("*.holds"))))
     if not interrupted.is_set():
         problems += check(history)
-    return Result(problems, history, faults, recovery, interrupted.is_set())
+        problems += check_holds(held)
+    return Result(problems, history, held, faults, recovery, interrupted.is_set())
 
 
 @asynccontextmanager
@@ -142,9 +148,19 @@ async def _last_reader(scratch: Path, addresses: list[str]) -> list[str]:
         try:
             async with open_kv(addresses, timeout=READ_TIMEOUT) as kv:
                 await read_all(kv, recorder, history)
+                problems += await _left_behind(kv)
         except* PaxosKVError as errors:
             problems += [f"the last reader: {error}" for error in errors.exceptions]
     return problems
+
+
+async def _left_behind(kv: KV) -> list[str]:
+    """Wait until all that clients held has expired, or return that as a problem."""
+    with trio.move_on_after(LAST_CALLS):
+        while [entry async for entry in kv.scan(LOCK)]:  # noqa: ASYNC110
+            await trio.sleep(0.1)
+        return []
+    return [f"it never expires: {entry}" async for entry in kv.scan(LOCK)]
 
 
 async def _progress(faults: Mapping[str, int], seconds: float, say: Callable[[str], None]) -> None:

@@ -13,5 +13,6 @@ async def test_what_clients_saw_is_linearizable(tmp_path: Path) -> None:
     result = await run(tmp_path, acceptors=3, clients=2, seconds=4, seed=1, say=said.append)
     assert not result.problems, "\n".join([*result.problems, *summary(result)])
     assert len(result.history) > 100
+    assert len({hold.who for hold in result.holds}) > 1
     assert sum(result.faults.values()) > 3
     assert said[-1] == "all is healed"

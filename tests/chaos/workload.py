@@ -16,6 +16,8 @@ import trio
 from paxoskv import KV, Compacted, Entry, Unavailable, VersionTaken
 from tests.linearizability.history import Outcome, Recorder
 
+from .holder import LOCK
+
 HOT = ["hot", "warm", "gaps", "gone"]
 """The keys that are used all the time. ``gaps`` also gets sets beyond its next version."""
 
@@ -129,7 +131,9 @@ class Workload:
         prefix, limit = self._rng.choice(["", "e", "g", HOT[0]]), self._rng.choice([None, 3])
 
         async def scan() -> list[Entry]:
-            return [entry async for entry in self.kv.scan(prefix, limit=limit)]
+            # What holders write is in no history. It comes last, so it takes no place of another.
+            entries = self.kv.scan(prefix, limit=limit)
+            return [entry async for entry in entries if not entry.key.startswith(LOCK)]
 
         await self._call("scan", prefix, scan, limit=limit)
 

@@ -8,6 +8,7 @@ import click
 
 from .configs import LARGE, SMALL
 from .explore import explore
+from .locks import SCENES, explore_locks
 
 
 @click.command()
@@ -19,7 +20,14 @@ from .explore import explore
     show_default=True,
     help="How many states of a world to look at.",
 )
-def main(only: str | None, states: int) -> None:
+@click.option(
+    "--faults",
+    type=click.IntRange(0),
+    default=2,
+    show_default=True,
+    help="How many faults a history of a lock may have.",
+)
+def main(only: str | None, states: int, faults: int) -> None:
     """Explore all worlds of the model checker; exit with 1 if something is wrong."""
     wrong = False
     for name, config in {**SMALL, **LARGE}.items():
@@ -38,6 +46,13 @@ def main(only: str | None, states: int) -> None:
         if found.violation is not None:
             wrong = True
             click.echo(found.violation)
+    for name, scene in SCENES.items():
+        if only is None or only in name:
+            count, violation = explore_locks(scene, faults)
+            click.echo(f"{name}: {count} histories with at most {faults} faults")
+            if violation is not None:
+                wrong = True
+                click.echo(violation)
     sys.exit(wrong)
 
 

@@ -6,6 +6,7 @@ Each break replaces one function of `paxoskv.paxos`.
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Final, NamedTuple
 
 import pytest
@@ -49,13 +50,18 @@ BREAKS: Final[dict[str, Break]] = {}
 """All breaks, by names that begin with the rule."""
 
 
-def _replaces(owner: Any, name: str) -> Callable[[Callable[[Any], Any]], None]:
+def replaces(
+    breaks: dict[str, Break], owner: Any, name: str
+) -> Callable[[Callable[[Any], Any]], None]:
     """Decorate a function that makes the wrong function from the right one."""
 
     def register(make: Callable[[Any], Any]) -> None:
-        BREAKS[make.__name__.strip("_").replace("_", " ")] = Break(owner, name, make)
+        breaks[make.__name__.strip("_").replace("_", " ")] = Break(owner, name, make)
 
     return register
+
+
+_replaces = partial(replaces, BREAKS)
 
 
 # --- R2 and R3: acceptors ------------------------------------------------------------------

@@ -31,7 +31,8 @@ from paxoskv.storage import keys
 from paxoskv.storage.journal import Journal
 from paxoskv.storage.keys import Keys
 
-from .seams import HERE, replaced
+from .processes import HERE
+from .seams import replaced
 
 
 class Break(NamedTuple):
@@ -315,3 +316,20 @@ def r11_a_settle_goes_by_the_value(right: Any) -> object:
         return found is not None and found.val == error.maybe.val
 
     return broken
+
+
+# --- R12, bounded ---------------------------------------------------------------------
+
+
+@_breaks(Answers, "_forget")
+def r12_frames_are_remembered_without_end(right: Any) -> object:
+    def broken(self: Answers, sender: bytes, number: int) -> object:
+        self._heard_size = 0
+        return self._heard.get((sender, number)) or right(self, sender, number)
+
+    return broken
+
+
+@_breaks(Key, "_drop")
+def r12_no_version_is_ever_dropped(right: Any) -> object:
+    return lambda self, floor: None

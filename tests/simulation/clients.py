@@ -15,7 +15,7 @@ from tests.chaos.workload import CALLS, HOT, Workload
 from tests.linearizability.history import Event, Recorder
 
 from .network import Network
-from .seams import HERE
+from .processes import HERE
 
 PATIENCE = 20.0
 """How many seconds a call may take when nothing fails any more."""

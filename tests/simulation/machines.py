@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
 from random import Random
 
 import trio
 
+from paxoskv.acceptor import _answers
 from paxoskv.acceptor.catchup import catch_up
 from paxoskv.acceptor.expiry import expire
 from paxoskv.acceptor.host import Host
@@ -17,7 +18,8 @@ from paxoskv.identity import Identity
 
 from .disk import Disk, Killed
 from .network import Network
-from .seams import DISK, HERE
+from .processes import HERE
+from .seams import DISK
 
 RESTART = 1.0
 """Seconds after which an acceptor that could not open its disk is started again."""
@@ -103,6 +105,15 @@ class Machine:
             pass
         finally:
             self._ended.set()
+
+    def check_limits(self, keys: Iterable[str]) -> Iterator[str]:
+        """Yield what the acceptor has too much of (rule R12)."""
+        heard = sum(len(requests) for _, requests in self.host._answers._heard.values())
+        if heard * _answers._REQUEST_BYTES > _answers.MAX_HEARD_BYTES:
+            yield f"{self.name} remembers {heard} requests"
+        for key in keys:
+            if (kept := len(self.host.acceptor.keys.get(key).chosen)) > max(self._keep):
+                yield f"{self.name} keeps {kept} versions of {key!r}"
 
     def open(self) -> bool:
         """Open the acceptor, and return whether its disk allowed that."""

@@ -15,10 +15,10 @@ from paxoskv.paxos.requests import PREPARE
 from paxoskv.wire.frames import encode_requests
 from paxoskv.wire.greeting import encode_hello
 
-from .clients import Clients
 from .clock import Clock
 from .machines import Machine
 from .network import Network
+from .processes import Processes
 
 Mend = Callable[[], None]
 
@@ -29,6 +29,7 @@ STRANGER = "another client.."
 FAULTS = (
     "kill", "kill", "power cut", "power cut", "partition", "one way", "freeze", "lost connections",
     "stall", "slow disk", "full disk", "failing disk", "bad weather", "clock jump", "nonsense",
+    "stop",
 )  # fmt: skip
 """What may happen. What is named twice is twice as likely."""
 
@@ -44,7 +45,8 @@ class Nemesis:
         rng: draws everything.
         network: the network, whose paths, connections and latencies fail.
         machines: the machines, which crash, and whose disks fail.
-        clients: the clients, which may be cut off as well.
+        clients: the hosts of the clients, which may be cut off as well. The list may change.
+        processes: stops acceptors and clients.
         nursery: where acceptors run that are started again.
         faults: which of the ``FAULTS`` there are; None: the seed decides.
     """
@@ -55,7 +57,8 @@ class Nemesis:
         rng: Random,
         network: Network,
         machines: list[Machine],
-        clients: Clients,
+        clients: list[str],
+        processes: Processes,
         nursery: trio.Nursery,
         faults: Sequence[str] | None = None,
     ) -> None:
@@ -64,6 +67,7 @@ class Nemesis:
         self._network = network
         self._machines = machines
         self._clients = clients
+        self._processes = processes
         self._nursery = nursery
         kinds = [each for each in FAULTS if rng.random() < 0.6] if faults is None else faults
         self._kinds = [getattr(self, "_" + kind.replace(" ", "_")) for kind in kinds]
@@ -150,7 +154,7 @@ class Nemesis:
         return mend
 
     def _hosts(self) -> list[str]:
-        return [machine.name for machine in self._machines] + self._clients.hosts
+        return [machine.name for machine in self._machines] + self._clients
 
     def _partition(self) -> Mend:
         hosts = self._hosts()
@@ -176,6 +180,13 @@ class Nemesis:
         machine = self._rng.choice(self._machines).name
         others = [host for host in self._hosts() if host != machine]
         return self._block([(machine, each) for each in others] + [(e, machine) for e in others])
+
+    def _stop(self) -> Mend:
+        """Stop a process. Its clock goes on, and what is sent to it waits."""
+        host = self._rng.choice(self._hosts())
+        self._network.trace.note(host, "is stopped")
+        self._processes.stop(host)
+        return partial(self._processes.go_on, host)
 
     def _lost_connections(self) -> None:
         self._break(self._rng.choice(["", *self._hosts()]))

@@ -58,11 +58,13 @@ class Decided(NamedTuple):
 
     Attributes:
         order: since when, as a number from the counter for all events of the run.
+        time: since when, in seconds.
     """
 
     instance: Instance
     proposal: Proposal
     order: int
+    time: float
 
 
 class _Word(NamedTuple):
@@ -194,7 +196,9 @@ class Observer:
             return
         chosen = self.chosen.get(instance)
         if chosen is None:
-            self.chosen[instance] = Decided(instance, vote.proposal, next(self.order))
+            self.chosen[instance] = Decided(
+                instance, vote.proposal, next(self.order), trio.current_time()
+            )
             self._note("observer", "sees chosen", f"{instance} {vote}")
         elif chosen.proposal != vote.proposal:
             self._violated(f"{vote} is chosen as well", instance)

@@ -15,18 +15,22 @@ import trio
 
 from paxoskv.identity import Address, new_cluster
 from paxoskv.tasks import unwrapped
+from tests.chaos.holder import Skew
 from tests.chaos.workload import HOT
 from tests.linearizability.history import Event, operations
+from tests.linearizability.holds import holds
 from tests.linearizability.versions import check
 
 from .checks import check_calls
 from .clients import CONTENDED, PATIENCE, Clients
 from .clock import Clock
 from .disk import Disk
+from .holders import Holders
 from .machines import Machine
 from .nemesis import STRANGER, Nemesis
 from .network import Network, Weather
 from .observer import Observer
+from .processes import FAST, SLOW, Processes
 from .seams import simulated
 from .trace import Trace
 from .watchers import SETTLED, Watcher
@@ -40,6 +44,9 @@ CALM = 2.0
 UNFAIR = 10
 """How many times as often one client may write a key as another one that writes it as well."""
 
+WORKS = "calls", "locks"
+"""What the clients of a run do: they call and watch; or they hold locks and keep values."""
+
 PORT = 3331
 
 
@@ -50,7 +57,7 @@ class Report:
     Attributes:
         seed: the seed.
         violations: for people, what is wrong; empty if nothing is.
-        outcomes: how many calls ended in which way.
+        outcomes: how many calls ended in which way; and how many blocks held something.
         seconds: how much simulated time passed.
         trace: all that happened.
     """
@@ -62,20 +69,23 @@ class Report:
     trace: Trace
 
 
-def simulate(seed: int, seconds: float = SECONDS, faults: Sequence[str] | None = None) -> Report:
+def simulate(
+    seed: int, seconds: float = SECONDS, faults: Sequence[str] | None = None, work: str = "calls"
+) -> Report:
     """Run one seed, and check everything.
 
     Args:
         seed: decides all that happens.
         seconds: for how many simulated seconds things fail.
         faults: which of the ``FAULTS`` there are; None: the seed decides.
+        work: which of the ``WORKS`` the clients do.
     """
     clock = Clock()
     world = _World(str(seed), clock, seconds, faults)
-    with simulated(world.network, str(seed)), _logged(world), _uncollected():
+    with simulated(world.network, world.processes, str(seed)), _logged(world), _uncollected():
         try:
             with unwrapped():
-                trio.run(world.run, clock=clock)
+                trio.run(world.run, work, clock=clock)
         except Exception as error:  # noqa: BLE001 - whatever it is, it is a finding
             world.violations.append("".join(traceback.format_exception(error)))
     return world.report(seed)
@@ -101,6 +111,8 @@ class _World:
             crumbs=rng.choice((0.0, 0.1)),
         )
         self.network = Network(clock, Random(f"{seed} network"), weather, self.trace)
+        self.processes = Processes(clock, self._skew)
+        self._held: Counter[str] = Counter()
         self._seconds = seconds
         self._faults = faults
         self._n = rng.choice((1, 2, 3, 3, 3, 4, 5))
@@ -109,6 +121,13 @@ class _World:
         self._events: list[Event] = []
         self._machines: dict[str, Machine] = {}
         self._observer = Observer(self._n, self._machines, self.trace.note)
+
+    def _skew(self, host: str) -> Skew:
+        rng = Random(f"{self.seed} clock of {host}")
+        return Skew(rng.uniform(1000, 2000), rng.choice((SLOW, 1.0, FAST)))
+
+    def _addresses(self) -> list[str]:
+        return [f"{name}:{PORT}" for name in self._machines]
 
     def _make_machines(self) -> None:
         addresses = [Address(f"a{number}", PORT) for number in range(1, self._n + 1)]
@@ -122,9 +141,8 @@ class _World:
 
     def _make_watchers(self) -> list[Watcher]:
         rng = Random(f"{self.seed} watchers")
-        addresses = [f"{name}:{PORT}" for name in self._machines]
         return [
-            Watcher(f"w{number}", keys, rng, addresses, self.network, self._observer)
+            Watcher(f"w{number}", keys, rng, self._addresses(), self.network, self._observer)
             for number, keys in enumerate([[rng.choice(HOT)], HOT], start=1)
         ]
 
@@ -132,62 +150,79 @@ class _World:
         self._events.append(event)
         self.trace.note(event["client"], event["event"], event)
 
-    async def run(self) -> None:
+    async def run(self, work: str) -> None:
         """Run the cluster, its clients and the nemesis, and check how that ends."""
         self._make_machines()
-        observer, machines = self._observer, [*self._machines.values()]
-        self.network.watch = observer.hear
+        self.network.watch = self._observer.hear
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._end_early, nursery.cancel_scope)
+            nursery.start_soon(self.processes.run)
+            for machine in self._machines.values():
+                await machine.start(nursery)
+            await {"calls": self._call, "locks": self._lock}[work](nursery)
+            nursery.cancel_scope.cancel()
+        if self._observer.violations:
+            return
+        for machine in self._machines.values():
+            machine.disk.crash(power=True)
+            machine.open()
+
+    async def _fail(self, clients: list[str], nursery: trio.Nursery) -> None:
+        """Let things fail for a while, and mend them."""
+        rng, machines = Random(f"{self.seed} nemesis"), [*self._machines.values()]
+        nemesis = Nemesis(
+            self.clock, rng, self.network, machines, clients, self.processes, nursery, self._faults
+        )
+        await nemesis.run(until=self._seconds)
+
+    async def _call(self, nursery: trio.Nursery) -> None:
+        """Let clients call and watch, while things fail and afterwards."""
         clients = Clients(
             Random(f"{self.seed} clients"),
-            [f"{name}:{PORT}" for name in self._machines],
+            self._addresses(),
             self.network,
-            observer.order.__next__,
+            self._observer.order.__next__,
             self._write,
             self._seconds,
         )
         watchers = self._make_watchers()
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._end_early, nursery.cancel_scope)
-            for machine in machines:
-                await machine.start(nursery)
-            for watcher in watchers:
-                nursery.start_soon(watcher.run)
-            nemesis = Nemesis(
-                self.clock,
-                Random(f"{self.seed} nemesis"),
-                self.network,
-                machines,
-                clients,
-                nursery,
-                self._faults,
-            )
-            async with trio.open_nursery() as calling:
-                calling.start_soon(clients.run)
-                await nemesis.run(until=self._seconds)
-                await trio.sleep(CALM)
-                clients.stop()
-                calling.cancel_scope.deadline = trio.current_time() + 3 * PATIENCE
-            if calling.cancel_scope.cancelled_caught:
-                self.violations.append("calls did not end")
-            for watcher in watchers:
-                watcher.calm()
-            await trio.sleep(SETTLED)
-            for watcher in watchers:
-                self.violations += watcher.check()
-            with trio.move_on_after(10 * PATIENCE) as finishing:
-                await clients.finish()
-            if finishing.cancelled_caught:
-                self.violations.append("calls did not end in the end")
-            if max(clients.written.values()) > UNFAIR * CONTENDED:
-                self.violations.append(f"some starved: {clients.written}")
-            for machine in machines:
-                observer.check_spread(machine)
-            nursery.cancel_scope.cancel()
-        if observer.violations:
-            return
-        for machine in machines:
-            machine.disk.crash(power=True)
-            machine.open()
+        for watcher in watchers:
+            nursery.start_soon(watcher.run)
+        async with trio.open_nursery() as calling:
+            calling.start_soon(clients.run)
+            await self._fail(clients.hosts, nursery)
+            await trio.sleep(CALM)
+            clients.stop()
+            calling.cancel_scope.deadline = trio.current_time() + 3 * PATIENCE
+        if calling.cancel_scope.cancelled_caught:
+            self.violations.append("calls did not end")
+        for watcher in watchers:
+            watcher.calm()
+        await trio.sleep(SETTLED)
+        for watcher in watchers:
+            self.violations += watcher.check()
+        with trio.move_on_after(10 * PATIENCE) as finishing:
+            await clients.finish()
+        if finishing.cancelled_caught:
+            self.violations.append("calls did not end in the end")
+        if max(clients.written.values()) > UNFAIR * CONTENDED:
+            self.violations.append(f"some starved: {clients.written}")
+        for machine in self._machines.values():
+            self._observer.check_spread(machine)
+            self.violations += machine.check_limits(HOT)
+
+    async def _lock(self, nursery: trio.Nursery) -> None:
+        """Let clients hold locks while things fail. Then all die, and what they held must go."""
+        rng = Random(f"{self.seed} holders")
+        holders = Holders(rng, self._addresses(), self.network, self.processes)
+        nursery.start_soon(holders.run, nursery, self._seconds)
+        await self._fail(holders.hosts, nursery)
+        await trio.sleep(CALM)
+        with trio.move_on_after(PATIENCE):
+            while holders.check(self._observer):  # noqa: ASYNC110 - some have not expired yet
+                await trio.sleep(1)
+        self.violations += holders.check(self._observer)
+        self._held["held"] = len(holds(holders.events))
 
     async def _end_early(self, run: trio.CancelScope) -> None:
         """End the run at the first violation: the next ones would only be its effects."""
@@ -200,7 +235,7 @@ class _World:
         self.violations += self._observer.violations
         self.violations += check_calls(calls, self._observer)
         self.violations += check(calls)
-        outcomes = Counter(str(call.outcome) for call in calls)
+        outcomes = Counter(str(call.outcome) for call in calls) + self._held
         return Report(seed, self.violations, outcomes, self.clock.now, self.trace)
 
 

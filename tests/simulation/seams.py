@@ -1,9 +1,9 @@
 """Where the real code meets the simulated world: the only place that replaces anything.
 
-The real code asks for four things from outside: TCP connections, a thread to wait for the disk in,
-random ids, and the order in which trio runs its tasks. Each is replaced for the time of a run,
-under the name by which the code finds it. So are some limits, that the code reaches them. If there
-is no such name any more, the run fails.
+The real code asks for five things from outside: TCP connections, a thread to wait for the disk in,
+random ids, the clock and the seal of leases, and the order in which trio runs its tasks. Each is
+replaced for the time of a run, under the name by which the code finds it. So are some limits, that
+the code reaches them. If there is no such name any more, the run fails.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from typing import Any
 import trio
 
 import paxoskv.identity
+from paxoskv import leases
 from paxoskv.acceptor import _answers, host
 from paxoskv.client import link
 from paxoskv.identity import Address
@@ -26,16 +27,14 @@ from paxoskv.wire import stream
 
 from .disk import MAX_RECORD_BYTES, Disk
 from .network import Network, Stream
-
-HERE: ContextVar[str] = ContextVar("HERE")
-"""The host on which a task runs. Its child tasks run there as well."""
+from .processes import HERE, Processes
 
 DISK: ContextVar[Disk] = ContextVar("DISK")
-"""The disk of that host."""
+"""The disk of the host on which a task runs."""
 
 
 @contextmanager
-def simulated(network: Network, seed: str) -> Iterator[None]:
+def simulated(network: Network, processes: Processes, seed: str) -> Iterator[None]:
     """Let the real code, and trio's scheduler, run in the simulated world of a seed."""
 
     async def dial(address: Address) -> Stream:
@@ -67,7 +66,18 @@ def simulated(network: Network, seed: str) -> Iterator[None]:
             (journal, "MAX_RECORD_BYTES", MAX_RECORD_BYTES),
         ):
             stack.enter_context(replaced(owner, name, double))
-        stack.enter_context(_scheduled(f"{seed} scheduler"))
+        stack.enter_context(as_processes(processes, seed))
+        yield
+
+
+@contextmanager
+def as_processes(processes: Processes, seed: str) -> Iterator[None]:
+    """Let each host have leases of its own, and the seed decide in which order tasks run."""
+    with (
+        replaced(leases, "now", processes.now),
+        replaced(leases, "_seal", processes.seal),
+        _scheduled(f"{seed} scheduler"),
+    ):
         yield
 
 

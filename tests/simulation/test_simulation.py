@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
+from collections import Counter
 
 import pytest
 
@@ -31,6 +32,7 @@ def test_the_same_seed_is_the_same_run_byte_for_byte() -> None:
 def test_the_same_seed_is_the_same_run_in_other_processes() -> None:
     """Even if sets of strings have another order there."""
     command = [sys.executable, "-m", "tests.simulation", "--seed", "11", "--seconds", "10"]
+    command += ["--work", "calls"]
     environments = [os.environ | {"PYTHONHASHSEED": each} for each in ("1", "2")]
     told = [
         subprocess.run(command, env=each, capture_output=True, text=True, check=True).stdout
@@ -38,6 +40,11 @@ def test_the_same_seed_is_the_same_run_in_other_processes() -> None:
     ]
     assert told[0] == told[1]
     assert simulate(11, seconds=10.0).trace.digest() in told[0]
+
+
+def test_each_rule_has_two_breaks_at_least() -> None:
+    rules = Counter(name.partition("_")[0] for name in BREAKS)
+    assert [number for number in range(1, 13) if rules[f"r{number}"] < 2] == []
 
 
 @pytest.mark.parametrize("name", BREAKS)

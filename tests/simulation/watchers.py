@@ -14,7 +14,7 @@ from paxoskv.values import to_entry
 
 from .network import Network
 from .observer import Observer
-from .seams import HERE
+from .processes import HERE
 
 SETTLED = 12.0
 """How many seconds after the last fault and the last call all watchers must have seen the newest

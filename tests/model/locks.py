@@ -1,0 +1,254 @@
+"""Explores locks and expiry: every history of a small scene that has at most so many faults.
+
+The other worlds show that each version is decided once. So here the cluster is a list of versions,
+and all above it is the real code: `KV`, `paxoskv.locks`, the leases, and an acceptor that counts
+the time. Tasks cannot be copied, so each history runs from the start.
+
+The clocks are as bad as they may be: those of the holders are slow; that of the acceptor is fast,
+and it deletes a value at the very moment when the time is up.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import deque
+from collections.abc import Callable, Iterator, Sequence
+from contextvars import Context
+from types import SimpleNamespace
+from typing import Any, Final, NamedTuple, TypeAlias
+
+import trio
+
+from paxoskv import KV, Unavailable, leases
+from paxoskv.acceptor import expiry
+from paxoskv.acceptor.host import Host
+from paxoskv.identity import ID_BYTES, Address, new_cluster
+from paxoskv.paxos.messages import Commit, Instance
+from paxoskv.paxos.operation import Known, to_latest
+from paxoskv.storage.keys import Memory
+from paxoskv.values import to_entry
+from tests.chaos.holder import LOCK, Holder, Skew
+from tests.linearizability.history import Event
+from tests.linearizability.holds import Version, check_holds, check_versions, freed, holds
+from tests.simulation.clock import Clock
+from tests.simulation.processes import FAST, HERE, SLOW, Processes
+from tests.simulation.seams import as_processes
+
+TRIP: Final = 0.001  # seconds from a client to the cluster, or back
+SHORT: Final = 0.3  # a delay that a lease of a second survives
+LONG: Final = 1.5  # one that it does not
+END: Final = 60.0  # by then, all is over
+
+OF_MESSAGES: Final = "is lost", "is slow", "is very slow"
+OF_PROCESSES: Final = "its client is stopped", "its client dies"
+LATE: Final = "arrives after its call has failed"
+
+Faults: TypeAlias = dict[int, str]
+"""What happens to which messages of a history, by their numbers."""
+
+
+class Block(NamedTuple):
+    """Which process wants the lock (or keeps a value), from when on, and for how many seconds."""
+
+    who: str
+    at: float
+    seconds: float
+    ttl: float = 1.0
+    wait: float = math.inf
+    keeps: bool = False
+
+
+SCENES: Final = {
+    "a lock, and two who want it at once": [Block("X", 0, 0.5), Block("Y", 0, 0.1)],
+    "a lock that is held for long": [Block("X", 0, 1.3), Block("Y", 0.1, 0.1, ttl=0.5)],
+    "a lock, a waiter, and one who gives up": [
+        Block("X", 0, 0.3),
+        Block("Y", 0.1, 0.5),
+        Block("Z", 0.2, 0.1, wait=0.6),
+    ],
+    "a lock within one process": [Block("X", 0, 0.2, ttl=4), Block("X", 0.1, 0.5)],
+    "a kept value": [Block("X", 0, 0.5, keeps=True)],
+    "a kept value, renewed twice": [Block("X", 0, 0.9, keeps=True)],
+}
+
+
+def explore_locks(scene: Sequence[Block], most: int) -> tuple[int, str | None]:
+    """Run all histories with at most so many faults, those with the fewest first.
+
+    Returns:
+        How many were run; and what is wrong, with how it came about, or None.
+    """
+    waiting: deque[Faults] = deque([{}])
+    count = 0
+    while waiting:
+        faults = waiting.popleft()
+        history = _History(scene, faults)
+        with as_processes(history.processes, "model"):
+            trio.run(history.run, clock=history.clock)
+        count += 1
+        if history.problems:
+            return count, "\n".join([*history.problems, *history.story])
+        if len(faults) < most:
+            for at in range(max(faults, default=-1) + 1, len(history.possible)):
+                waiting += [faults | {at: fault} for fault in history.possible[at]]
+    return count, None
+
+
+class _History:
+    """One history of one key.
+
+    Attributes:
+        possible: for each message, the faults that it could have had.
+        chosen: what is chosen, by version.
+        delays: for how many seconds faults have held things up, all together.
+    """
+
+    def __init__(self, scene: Sequence[Block], faults: Faults) -> None:
+        self.clock = Clock()
+        self.processes = Processes(
+            self.clock, lambda host: Skew(2000, FAST) if host == "A" else Skew(1000, SLOW)
+        )
+        self.possible: list[Sequence[str]] = []
+        self.problems: list[str] = []
+        self.story: list[str] = []
+        self.chosen: list[Known] = []
+        self.delays = 0.0
+        self.watchers = trio.lowlevel.ParkingLot()
+        self._scene = scene
+        self._faults = faults
+        self._versions: list[Version] = []
+        self._events: list[Event] = []
+        self._went_well: dict[Block, bool] = {}
+        self._deaf = 0.0  # until when the acceptor hears no commits
+        self._host = Host(new_cluster([Address("a", 1)])[0], Memory())
+
+    async def run(self) -> None:
+        async with trio.open_nursery() as self._nursery:
+            self._nursery.start_soon(self.processes.run)
+            for number, block in enumerate(self._scene):
+                self._nursery.start_soon(self._hold, block, number)
+            await trio.sleep(END)
+            self.problems += self._check()
+            self._nursery.cancel_scope.cancel()
+
+    def fault(self, message: str, possible: Sequence[str]) -> str | None:
+        """Return what happens to the next message."""
+        if self.clock.now >= END:
+            return None
+        fault = self._faults.get(len(self.possible))
+        assert fault is None or fault in possible, "a history can be repeated"
+        self.possible.append(possible)
+        self.story.append(f"{self.clock.now:6.3f} {HERE.get()}: {message}: {fault or 'arrives'}")
+        return fault
+
+    def propose(self, own: Known) -> None:
+        """Let a proposal be chosen, if it is the first for its version."""
+        if own[0] == len(self.chosen) and self.clock.now < END:
+            self.chosen.append(own)
+            self._versions.append(Version(self.clock.now, to_entry(LOCK, 0, own[3]).val or []))
+            self.watchers.unpark_all()
+            acceptor = Context()  # or its task would be stopped with the client that proposes
+            acceptor.run(HERE.set, "A")
+            acceptor.run(self._nursery.start_soon, self._expire, own)
+
+    async def _hold(self, block: Block, number: int) -> None:
+        HERE.set(block.who)
+        await trio.sleep(block.at)
+        kv, skew = KV(_Client(self, str(number), OF_PROCESSES)), self.processes.skew(block.who)
+        holder = Holder(kv, block.who, trio.current_time, skew, self._events.append)
+        if block.keeps:
+            self._went_well[block] = await holder.keep(LOCK, block.ttl, block.seconds)
+        else:
+            self._went_well[block] = await holder.lock(block.ttl, block.seconds, block.wait)
+
+    async def _expire(self, chosen: Known) -> None:
+        """Let the acceptor learn of a version, and look what has expired: now, and a ttl later."""
+        ver, proposal = to_latest(chosen)
+        if self.fault(f"the commit of {ver}", ["is held up, with those behind it"]):
+            self._deaf = self.clock.now + LONG
+            self.delays += LONG
+        await trio.sleep_until(self._deaf)
+        await self._host.learn([Commit(Instance(LOCK, ver), proposal.id, proposal)])
+        if lease := leases.lease_of(proposal.value):
+            for pause in (0, lease.ttl / FAST + 1e-9):
+                await trio.sleep(pause)
+                while names := [*self._host.expiring.expired()]:
+                    await expiry._delete_all(self._host, _Client(self, "A", ()), names)
+
+    def _check(self) -> Iterator[str]:
+        found = holds(self._events)
+        yield from check_holds(found)
+        yield from check_versions(found, {LOCK: self._versions})
+        for hold in found:
+            if hold.false_alarm:  # no version is dropped here, so it can tell who freed it
+                yield f"a false alarm: {hold}"
+            gone = min(self.processes.killed.get(hold.who, END), hold.ended + hold.ttl)
+            if freed(hold, self._versions) > gone + hold.ttl + self.delays:
+                yield f"not free after a ttl: {hold}"
+        for block in self._scene:
+            if block not in self._went_well and block.who not in self.processes.killed:
+                yield f"it waits for ever: {block}"
+            elif not self._faults and block.wait == math.inf and not self._went_well[block]:
+                yield f"it fails without a fault: {block}"
+        if not self._faults and self._versions[-1].time > found[-1].ended + 10 * TRIP:
+            yield f"not free at once: {found[-1]}"
+
+
+class _Client:
+    """What `KV` and the expiry need of `paxoskv.client.client.Client`."""
+
+    def __init__(self, history: _History, name: str, faults: Sequence[str]) -> None:
+        self.cluster = SimpleNamespace(me=name.ljust(ID_BYTES).encode())
+        self._history = history
+        self._faults = *OF_MESSAGES, *faults
+
+    async def decide(self, name: str, key: str, ver: int, value: bytes | None) -> Known:
+        own = ver, self.cluster.me, 1, value
+        await self._travel(f"{name} of {ver}", own, LATE)
+        self._history.propose(own)
+        await self._travel(f"the answer about {ver}", own)
+        return self._history.chosen[ver]
+
+    async def append(
+        self, name: str, key: str, compute: Callable[[Any], bytes], blind: bool = False
+    ) -> Known:
+        while True:
+            ver, value = len(self._history.chosen), compute(self._latest())
+            chosen = await self.decide(name, key, ver, value)
+            if chosen == (ver, self.cluster.me, 1, value):
+                return chosen
+
+    async def get(self, key: str) -> Known | None:
+        latest = self._latest()
+        await self._travel("the latest version")
+        return latest
+
+    async def newer(self, key: str, ver: int) -> Known | None:
+        while len(self._history.chosen) <= ver + 1:
+            await self._history.watchers.park()
+        return await self.get(key)
+
+    def _latest(self) -> Known | None:
+        return self._history.chosen[-1] if self._history.chosen else None
+
+    async def _travel(self, message: str, own: Known | None = None, *more: str) -> None:
+        """Carry a message of a call that proposes ``own``, or raise :class:`Unavailable`."""
+        history, here = self._history, HERE.get()
+        if history.clock.now >= END:
+            raise Unavailable("the history is over")
+        fault = history.fault(message, [*self._faults, *more])
+        delay = 0.0
+        if fault == "its client dies":
+            history.processes.kill(here)
+        elif fault == "its client is stopped":
+            delay = LONG
+            history.processes.stop(here)
+            history.clock.after(LONG, lambda: history.processes.go_on(here))
+        elif fault:
+            delay = LONG if fault == "is very slow" else SHORT
+        if fault == LATE:  # after its client has looked again, and before it can write again
+            history.clock.after(SHORT + 2.5 * TRIP, lambda: history.propose(own))
+        history.delays += delay
+        await trio.sleep(TRIP + delay)
+        if fault in ("is lost", LATE):
+            raise Unavailable(message, own and to_entry(LOCK, own[0], own[3]))

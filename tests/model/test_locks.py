@@ -1,0 +1,56 @@
+"""No single fault breaks a rule of locks, and rules broken on purpose are found."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import pytest
+
+from tests.locks.breaks import BREAKS
+from tests.simulation.test_locks import FOUND as SIMULATED
+
+from .locks import SCENES, explore_locks
+
+LONG: Final = "a lock that is held for long"
+THREE: Final = "a lock, a waiter, and one who gives up"
+GONE: Final = "gone while it is relied on"
+
+FOUND: Final = {
+    "too little is left for clocks that differ": (LONG, "two holders"),
+    "the time counts from the answer": (LONG, "two holders"),
+    "the time counts from a repeat": ("a kept value, renewed twice", GONE),
+    "a set compares lease bytes": ("a kept value", "a false alarm"),
+    "a block goes on while its renewal waits": (LONG, "two holders"),
+    "nothing is renewed in time": (LONG, "it fails without a fault"),
+    "acceptors overlook new lease bytes": (LONG, "two holders"),
+    "acceptors count from the time of the writer": (LONG, "two holders"),
+    "a tombstone takes any later version": (LONG, "two holders"),
+    "who is first has the lock without a write": (THREE, GONE),
+    "a take does not look who is first": (THREE, "two holders"),
+    "a take keeps the lease bytes": (THREE, "it fails without a fault"),
+    "who joins or gives up makes new lease bytes": (LONG, "two holders"),
+    "who joins copies the lease bytes but not the ttl": (LONG, "two holders"),
+    "who comes last is served next": (THREE, "somebody jumps the line"),
+    "a block frees nothing": (LONG, "not free at once"),
+    "the token is the length of the line": (LONG, "a token does not grow"),
+}
+"""For each break, a scene that finds it, and what is wrong there."""
+
+
+@pytest.mark.parametrize("name", SCENES)
+def test_every_history_with_one_fault_keeps_the_rules(name: str) -> None:
+    count, violation = explore_locks(SCENES[name], most=1)
+    assert violation is None
+    assert count > 30
+
+
+def test_every_break_is_tried() -> None:
+    assert FOUND.keys() | SIMULATED.keys() == BREAKS.keys()
+
+
+@pytest.mark.parametrize("name", FOUND)
+def test_what_is_broken_is_found(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    scene, wrong = FOUND[name]
+    BREAKS[name].apply(monkeypatch)
+    _, violation = explore_locks(SCENES[scene], most=2)
+    assert wrong in (violation or "")

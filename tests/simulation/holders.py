@@ -1,0 +1,97 @@
+"""The clients of a run with locks: they hold one lock, keep values, and are killed."""
+
+from __future__ import annotations
+
+import math
+from itertools import count
+from random import Random
+
+import trio
+
+from paxoskv import open_kv
+from paxoskv.values import to_entry
+from tests.chaos.holder import Holder
+from tests.linearizability.history import Event
+from tests.linearizability.holds import Version, check_holds, check_versions, holds
+
+from .network import Network
+from .observer import Observer
+from .processes import HERE, Processes
+
+TTLS = 0.5, 1.0, 3.0
+"""In seconds. Many faults last longer than these, and many do not."""
+
+
+class Holders:
+    """The hosts on which holders run. How they behave is drawn from the seed.
+
+    Args:
+        rng: draws everything.
+        addresses: the addresses of the acceptors.
+        network: the network that connects the holders.
+        processes: has their clocks, and stops them.
+
+    Attributes:
+        hosts: the hosts that are alive. Each process has one of its own.
+        events: those of all blocks.
+    """
+
+    def __init__(
+        self, rng: Random, addresses: list[str], network: Network, processes: Processes
+    ) -> None:
+        self.hosts: list[str] = []
+        self.events: list[Event] = []
+        self._rng = rng
+        self._addresses = addresses
+        self._network = network
+        self._processes = processes
+        self._names = (f"h{number}" for number in count(1))
+        self._timeout = rng.choice((0.1, 0.5, 5.0, math.inf))
+
+    async def run(self, nursery: trio.Nursery, until: float) -> None:
+        """Start processes in a nursery, kill and replace them until a time, and then kill all."""
+        rng = self._rng
+        many, pause = rng.choice((2, 3, 4)), rng.choice((1.0, 3.0, 100.0))
+        with trio.move_on_at(until):
+            while True:
+                while len(self.hosts) < many:
+                    self.hosts.append(next(self._names))
+                    nursery.start_soon(self._live, self.hosts[-1])
+                await trio.sleep(rng.expovariate(1.0) * pause)
+                self._kill(rng.choice(self.hosts))
+        for host in [*self.hosts]:
+            self._kill(host)
+
+    def _kill(self, host: str) -> None:
+        self._network.trace.note(host, "is killed")
+        self.hosts.remove(host)
+        self._processes.kill(host)
+        self._network.kill(host, power=self._rng.random() < 0.5)
+
+    async def _live(self, host: str) -> None:
+        async def work() -> None:
+            while True:
+                await holder.step(rng, TTLS)
+
+        HERE.set(host)
+        rng = Random(self._rng.random())
+        async with (
+            open_kv(self._addresses, timeout=self._timeout, rng=rng) as kv,
+            trio.open_nursery() as nursery,
+        ):
+            holder = Holder(kv, host, trio.current_time, self._processes.skew(host), self._write)
+            for _ in range(rng.choice((1, 1, 2))):
+                nursery.start_soon(work)
+
+    def _write(self, event: Event) -> None:
+        self.events.append(event)
+        self._network.trace.note(event["who"], "holds", event)
+
+    def check(self, observer: Observer) -> list[str]:
+        """Return what is wrong, once all that the holders left behind must have expired."""
+        keys: dict[str, list[Version]] = {}
+        for (key, ver), chosen in sorted(observer.chosen.items()):
+            line = to_entry(key, ver, chosen.proposal.value).val or []
+            keys.setdefault(key, []).append(Version(chosen.time, line))
+        found = holds(self.events)
+        return [*check_holds(found), *check_versions(found, keys)]

@@ -1,0 +1,37 @@
+"""The simulation finds nothing wrong with locks and expiry, but finds what is broken on purpose."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.locks.breaks import BREAKS
+
+from .run import simulate
+
+MAX_SEEDS = 60
+"""Within how many seeds each break is found."""
+
+FOUND = {
+    "a restart forgets what expires": (["kill"], "it never expires"),
+    "votes of dead owners are not settled": (["one way"], "it never expires"),
+    "who joins copies the lease bytes but not the ttl": (["stop"], "two holders"),
+}
+"""For some breaks, the faults that make them show, and what is wrong. The model has the others."""
+
+
+def test_some_seeds() -> None:
+    reports = [simulate(seed, work="locks") for seed in range(5)]
+    assert not [each for report in reports for each in report.violations]
+    assert sum(report.outcomes["held"] for report in reports) > 10
+
+
+def test_the_same_seed_is_the_same_run() -> None:
+    assert len({simulate(1, 3.0, work="locks").trace.digest() for _ in range(2)}) == 1
+
+
+@pytest.mark.parametrize("name", FOUND)
+def test_what_is_broken_is_found(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    faults, wrong = FOUND[name]
+    BREAKS[name].apply(monkeypatch)
+    reports = (simulate(seed, 5.0, faults, "locks") for seed in range(MAX_SEEDS))
+    assert any(each.startswith(wrong) for report in reports for each in report.violations)
