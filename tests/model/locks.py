@@ -68,7 +68,7 @@ SCENES: Final = {
     ],
     "a lock within one process": [Block("X", 0, 0.2, ttl=4), Block("X", 0.1, 0.5)],
     "a kept value": [Block("X", 0, 0.5, keeps=True)],
-    "a kept value, renewed twice": [Block("X", 0, 0.9, keeps=True)],
+    "a kept value, for long": [Block("X", 0, 1.3, keeps=True)],
 }
 
 

@@ -18,7 +18,7 @@ GONE: Final = "gone while it is relied on"
 FOUND: Final = {
     "too little is left for clocks that differ": (LONG, "two holders"),
     "the time counts from the answer": (LONG, "two holders"),
-    "the time counts from a repeat": ("a kept value, renewed twice", GONE),
+    "the time counts from a repeat": ("a kept value, for long", GONE),
     "a set compares lease bytes": ("a kept value", "a false alarm"),
     "a block goes on while its renewal waits": (LONG, "two holders"),
     "nothing is renewed in time": (LONG, "it fails without a fault"),

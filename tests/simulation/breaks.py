@@ -321,15 +321,11 @@ def r11_a_settle_goes_by_the_value(right: Any) -> object:
 # --- R12, bounded ---------------------------------------------------------------------
 
 
-@_breaks(Answers, "_forget")
-def r12_frames_are_remembered_without_end(right: Any) -> object:
-    def broken(self: Answers, sender: bytes, number: int) -> object:
-        self._heard_size = 0
-        return self._heard.get((sender, number)) or right(self, sender, number)
-
-    return broken
+@_breaks(Host, "_must_turn")
+def r12_the_journal_grows_without_end(right: Any) -> object:
+    return False
 
 
-@_breaks(Key, "_drop")
+@_breaks(Host, "__init__")
 def r12_no_version_is_ever_dropped(right: Any) -> object:
-    return lambda self, floor: None
+    return lambda self, identity, storage, keep: right(self, identity, storage, 10**6)
