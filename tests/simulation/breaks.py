@@ -31,7 +31,8 @@ from paxoskv.storage import keys
 from paxoskv.storage.journal import Journal
 from paxoskv.storage.keys import Keys
 
-from .seams import HERE, replaced
+from .processes import HERE
+from .seams import replaced
 
 
 class Break(NamedTuple):
@@ -315,3 +316,16 @@ def r11_a_settle_goes_by_the_value(right: Any) -> object:
         return found is not None and found.val == error.maybe.val
 
     return broken
+
+
+# --- R12, bounded ---------------------------------------------------------------------
+
+
+@_breaks(Host, "_must_turn")
+def r12_the_journal_grows_without_end(right: Any) -> object:
+    return False
+
+
+@_breaks(Host, "__init__")
+def r12_no_version_is_ever_dropped(right: Any) -> object:
+    return lambda self, identity, storage, keep: right(self, identity, storage, 10**6)
