@@ -253,7 +253,7 @@ class Client:
                 chosen.append([number, *parted])
         requests = [self._request() for _ in range(rng.choice((1, 1, 2, 3, 8)))]
         if rng.random() < 0.1:
-            requests.insert(rng.randint(0, len(requests)), (READ, "", 0))  # there is no such key
+            requests.insert(rng.randint(0, len(requests)), (READ, "k", -1))  # no such version
         self._count += 1
         payload = encode_requests(self._count, requests, chosen)[4:]
         self._sent = [*self._sent[-11:], (self._count, requests, payload)]

@@ -119,7 +119,7 @@ async def test_who_breaks_the_protocol_is_told_and_dropped(
     assert "closed the connection from memory: " in caplog.text
 
 
-@pytest.mark.parametrize("bad", [(0, "", 0), 5])
+@pytest.mark.parametrize("bad", [(0, "foo", -1), 5])
 async def test_what_came_before_a_bad_request_has_taken_effect(bad: Any) -> None:
     async with serving() as acceptor:
         first, second = await acceptor.connect(), await acceptor.connect()

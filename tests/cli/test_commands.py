@@ -121,7 +121,7 @@ def test_the_state_of_each_acceptor(
     lines = run("status").json
     assert [line["up"] for line in lines] == [True] * 3
     assert [line["address"] for line in lines] == paxoskv_cluster.addresses
-    shown = run("status", terminal="utf-8")
+    shown = command("status", cluster=paxoskv_cluster.addresses, terminal="utf-8")
     assert shown.output.count(b"in memory") == 3
     assert len(bytes.fromhex(shown.error.removeprefix("cluster "))) == 16
     for index in (0, 1):
