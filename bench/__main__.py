@@ -5,14 +5,14 @@ from __future__ import annotations
 import signal
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Final
 
 import click
 import trio
 
 import paxoskv
 
-from . import pictures, report
+from . import pages, pictures, report
 from .machine import describe, sentence
 from .progress import say
 from .summary import summary
@@ -21,22 +21,22 @@ from .systems.echo import Echo
 from .systems.etcd import Etcd
 from .systems.paxoskv import PaxosKV
 from .systems.pysyncobj import PySyncObj
+from .systems.zookeeper import ZooKeeper
 from .workloads import WORKLOADS, Part, Record, Scale
 
-Command = TypeVar("Command", bound=Callable[..., Any])
+ROOT: Final = Path(__file__).parents[1]
+"""Where the README and `docs/` are."""
 
-DOCS: Final = Path(__file__).parents[1] / "docs" / "pictures"
-"""Where the README's pictures are."""
-
-PEERS: Final[tuple[System, ...]] = (Etcd(), PySyncObj(), Echo())
+PEERS: Final[tuple[System, ...]] = (Etcd(), ZooKeeper(), PySyncObj(), Echo())
 """What paxoskv is measured beside."""
 
 QUICK: Final = Scale(
-    peers=("etcd",),
+    peers=("etcd", "ZooKeeper"),
     seconds=0.5,
     repetitions=1,
     callers=(1, 64, 256),
     proposers=(16,),
+    holders=(2,),
     keys=(10_000, 100_000),
     stall_seconds=10.0,
 )
@@ -112,13 +112,13 @@ only: Final = click.option(
 
 @click.group(context_settings={"help_option_names": ["-h", "--help"]})
 def main() -> None:
-    """Measure paxoskv beside etcd, PySyncObj, and a mere echo."""
+    """Measure paxoskv beside etcd, ZooKeeper, PySyncObj, and a mere echo."""
 
 
 @main.command()
 @only
 def quick(only: tuple[str, ...]) -> None:
-    """Measure paxoskv and etcd once, in about two minutes.
+    """Measure paxoskv, etcd and the lock of ZooKeeper once, in about two minutes.
 
     It leaves out `stalls` and `growth`, unless you ask for them with --only. Then it takes few keys
     and little time.
@@ -142,29 +142,48 @@ def quick(only: tuple[str, ...]) -> None:
     show_default=True,
     help="How long `stalls` writes.",
 )
-def full(only: tuple[str, ...], keys: int, stall_seconds: float) -> None:
+@click.option(
+    "--repetitions",
+    type=click.IntRange(min=1),
+    default=Scale.repetitions,
+    show_default=True,
+    help="How often all but `stalls` and `growth` is measured.",
+)
+def full(only: tuple[str, ...], keys: int, stall_seconds: float, repetitions: int) -> None:
     """Measure everything, most of it five times. It says beforehand how long this takes."""
     sizes = tuple(10**power for power in range(4, 8) if 10**power <= keys)
-    run(Scale(keys=sizes, stall_seconds=stall_seconds), only or list(WORKLOADS))
+    scale = Scale(repetitions=repetitions, keys=sizes, stall_seconds=stall_seconds)
+    run(scale, only or list(WORKLOADS))
 
 
 @main.command()
-@click.option("--result", type=click.Path(path_type=Path, exists=True, dir_okay=False))
-@click.option("--pictures", "directory", type=click.Path(path_type=Path), default=DOCS)
-def readme(result: Path | None, directory: Path) -> None:
-    """Print the README's table and draw its pictures, from --result or the newest result."""
-    result = result or report.newest(report.RESULTS)
-    if result is None:
-        raise click.ClickException("there is no result yet: python -m bench full")
-    machine, records = report.load(result)
-    if lacking := {*WORKLOADS} - {record["workload"] for record in records}:
-        raise click.ClickException(
-            f"{result} has no {', '.join(sorted(lacking))}: give a --result that has, or measure "
-            "everything with python -m bench full"
-        )
-    click.echo(summary(machine, records))
-    for file in pictures.draw(records, directory):
-        say(f"picture: {file}")
+@click.option(
+    "--result",
+    "results",
+    multiple=True,
+    type=click.Path(path_type=Path, exists=True, dir_okay=False),
+    help="Take this result, and not those in bench/results; may be given several times.",
+)
+def readme(results: tuple[Path, ...]) -> None:
+    """Write docs/figures.md, its pictures, and the figures in the README.
+
+    Each workload is taken from the newest result that has it, or from the last --result that does.
+    """
+    front, page = ROOT / "README.md", ROOT / "docs" / "figures.md"
+    try:
+        machine, records, sources = report.combine(results or sorted(report.RESULTS.glob("*.json")))
+        if lacking := [f"--only {name}" for name in WORKLOADS if name not in sources]:
+            raise click.ClickException(f"measure first: python -m bench full {' '.join(lacking)}")
+        text = pages.with_headlines(front.read_text(encoding="utf-8"), machine, records)
+    except ValueError as error:
+        raise click.ClickException(str(error)) from None
+    for workload, path in sources.items():
+        say(f"{workload} is from {path}")
+    drawn = pictures.draw(records, page.with_name("pictures"))
+    page.write_text(pages.figures(machine, records), encoding="utf-8")
+    front.write_text(text, encoding="utf-8")
+    for file in (front, page, *drawn):
+        say(f"wrote {file}")
 
 
 if __name__ == "__main__":

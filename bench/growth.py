@@ -6,6 +6,7 @@ There is only one client at a time, and it runs here: the harness has nothing el
 from __future__ import annotations
 
 import math
+import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 from operator import length_hint
@@ -19,7 +20,7 @@ from paxoskv.status import cluster_status
 
 from .cluster import Acceptor, acceptor_processes
 from .progress import shown
-from .usage import disk, memory
+from .usage import disk, memory, usage
 
 VALUE: Final = b"v" * 100
 """What each key holds."""
@@ -49,7 +50,9 @@ async def measure_growth(sizes: Sequence[int], tell: Callable[[dict[str, Any]], 
     neither read nor written them), ``scanned``, ``started`` (an acceptor, after a kill -9), and
     ``caught_up`` (of those that it missed). ``start`` is how many seconds that start took.
     ``on_disk`` and ``in_memory`` are the MiB of a member. ``disk`` and ``memory`` are the bytes for
-    each key, without what a member has before the first.
+    each key, without what a member has before the first. ``peak`` is the most MiB that any member
+    had in memory. ``processor`` is the time of client and members for a new key, in microseconds,
+    and ``others`` the share of the processors that other processes had meanwhile, in percent.
 
     Args:
         sizes: the numbers of keys, in rising order.
@@ -60,7 +63,11 @@ async def measure_growth(sizes: Sequence[int], tell: Callable[[dict[str, Any]], 
         there = 0
         for keys in sizes:
             missed = math.ceil(keys * MISSED)
-            written = await _write(acceptors, range(there, keys - missed))
+            new = range(there, keys - missed)
+            pids = [acceptor.process.pid for acceptor in acceptors], [os.getpid()]
+            before = usage(*pids)
+            written = await _write(acceptors, new)
+            used = usage(*pids) - before
             on_disk, in_memory = _size(acceptors)
             await acceptors[-1].kill()
             await _write(acceptors, range(keys - missed, keys))
@@ -85,6 +92,9 @@ async def measure_growth(sizes: Sequence[int], tell: Callable[[dict[str, Any]], 
                     "memory": (in_memory - empty_memory) / (keys - missed),
                     "on_disk": on_disk / 2**20,
                     "in_memory": in_memory / 2**20,
+                    "peak": max(memory(each.process.pid, peak=True) for each in acceptors) / 2**20,
+                    "processor": (used.members + used.clients) / len(new) * 1e6,
+                    "others": used.others(len(new) / written),
                 }
             )
 

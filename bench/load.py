@@ -24,7 +24,7 @@ import trio
 
 from .usage import Usage, usage
 
-Operation = Literal["set", "put", "get", "first", "duel"]
+Operation = Literal["set", "put", "get", "first", "duel", "lock"]
 """What a call does:
 
 - ``set``: write version 0 of a new key.
@@ -33,7 +33,12 @@ Operation = Literal["set", "put", "get", "first", "duel"]
 - ``first``: read the latest version of a key that the client has neither read nor written.
 - ``duel``: write the next version of a key that all callers write, until the caller's own value is
   chosen. Each caller has a client of its own.
+- ``lock``: wait for a lock that all callers want, hold it for ``HOLD``, and free it. Each caller is
+  a process. Its sample is the time for which it held the lock, up to the call that frees it.
 """
+
+HOLD = 0.02
+"""For how many seconds a lock is held. By then, the holder before waits for it again."""
 
 READY_TIMEOUT = 300.0
 """Seconds until a client process must have connected and written what it is to read."""

@@ -11,6 +11,8 @@ from pathlib import Path
 
 import paxoskv
 
+from .systems.zookeeper import JAR
+
 
 def describe() -> dict[str, str]:
     """Return what matters about the machine and its software, each as a short text."""
@@ -21,8 +23,9 @@ def describe() -> dict[str, str]:
         "system": f"{platform.system()} {platform.release()}",
         "python": platform.python_version(),
         "paxoskv": paxoskv.__version__,
-        **{package: _version(package) for package in ("trio", "pysyncobj")},
-        "etcd": _first_line("etcd", "--version"),
+        **{package: _version(package) for package in ("trio", "pysyncobj", "kazoo")},
+        "etcd": _first_line("etcd", "--version").removeprefix("etcd Version: "),
+        "zookeeper": _zookeeper(),
         "go": _first_line("go", "version"),
     }
 
@@ -33,6 +36,17 @@ def sentence(machine: dict[str, str]) -> str:
         f"{machine['cores']} cores ({machine['processor']}), {machine['memory']} of memory, "
         f"{machine['system']}, Python {machine['python']}"
     )
+
+
+def versions(machine: dict[str, str]) -> str:
+    """Return the releases of what is measured as one line."""
+    names = "paxoskv", "trio", "etcd", "ZooKeeper", "kazoo", "PySyncObj"
+    return ", ".join(f"{name} {found}" for name in names if (found := machine.get(name.lower())))
+
+
+def _zookeeper() -> str:
+    jars = JAR.parent.glob("zookeeper-[0-9]*.jar")
+    return next((jar.stem.removeprefix("zookeeper-") for jar in jars), "")
 
 
 def _memory() -> str:

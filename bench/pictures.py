@@ -1,4 +1,4 @@
-"""The pictures of the README, as PNG and SVG with a light background.
+"""The pictures of the page of figures, as SVG with a light background.
 
 They must be readable at half the width of a page, so the text is large, and there are few lines.
 """
@@ -101,7 +101,7 @@ PICTURES: Final[dict[str, Callable[[Sequence[Record], Axes, Axes], None]]] = {
 
 
 def draw(records: Sequence[Record], directory: Path) -> list[Path]:
-    """Draw all pictures, each as PNG and SVG, and return the files.
+    """Draw all pictures, and return the files.
 
     Args:
         records: the records, of `calls` and `duel` at least.
@@ -120,8 +120,7 @@ def draw(records: Sequence[Record], directory: Path) -> list[Path]:
             picture(records, *axes)
             handles, labels = axes[0].get_legend_handles_labels()
             figure.legend(handles, labels, loc="outside lower center", ncols=5, frameon=False)
-            for suffix, metadata in (("png", {"Software": None}), ("svg", {"Date": None})):
-                files.append(directory / f"{name}.{suffix}")
-                figure.savefig(files[-1], dpi=110, metadata=metadata)
+            files.append(directory / f"{name}.svg")
+            figure.savefig(files[-1], metadata={"Date": None})
             plt.close(figure)
     return files

@@ -11,6 +11,8 @@ from pathlib import Path
 from statistics import median
 from typing import Any, Final, NamedTuple, TypeAlias
 
+from .machine import sentence
+
 Record: TypeAlias = dict[str, Any]
 
 RESULTS: Final = Path(__file__).parent / "results"
@@ -38,10 +40,12 @@ P99: Final = Column("p99", "99 %, ms", 2)
 COSTS: Final = Column("clients", "client, µs"), Column("members", "members, µs")
 OTHERS: Final = Column("others", "others, %")
 ERRORS: Final = Column("errors", "errors")
+FAIRNESS: Final = Column("fairness", "fairness", 2)
 
 COLUMNS: Final[dict[str, tuple[Column, ...]]] = {
     "calls": (RATE, MEDIAN, P99, *COSTS, OTHERS, ERRORS),
-    "duel": (RATE, Column("fairness", "fairness", 2), MEDIAN, P99, *COSTS, OTHERS, ERRORS),
+    "duel": (RATE, FAIRNESS, MEDIAN, P99, *COSTS, OTHERS, ERRORS),
+    "lock": (MEDIAN, P99, FAIRNESS, *COSTS, OTHERS),
     "failover": (
         Column("gap", "longest gap, ms"),
         Column("wait", "longest wait of a caller, ms"),
@@ -72,6 +76,8 @@ GROWTH: Final = (
     Column("on_disk", "disk of a member, MiB"),
     Column("memory", "memory, bytes/key"),
     Column("in_memory", "memory of a member, MiB"),
+    Column("peak", "the most that one ever had, MiB"),
+    Column("processor", "processor time of new keys, µs/key"),
 )
 """The rows of the table of `growth`."""
 
@@ -95,9 +101,26 @@ def load(path: Path) -> tuple[dict[str, str], list[Record]]:
     return result["machine"], result["records"]
 
 
-def newest(results: Path) -> Path | None:
-    """Return the newest result in a directory, or None if there is none."""
-    return max(results.glob("*.json"), default=None)
+def combine(paths: Iterable[Path]) -> tuple[dict[str, str], list[Record], dict[str, Path]]:
+    """Put results together: each workload is taken from the last one that has it.
+
+    Returns:
+        The machine, the records, and the result from which each workload is.
+
+    Raises:
+        ValueError: these are of different machines.
+    """
+    results = {path: load(path) for path in paths}
+    sources = {each["workload"]: path for path, (_, own) in results.items() for each in own}
+    machine: dict[str, str] = {}
+    records = []
+    for workload, path in sources.items():
+        its, own = results[path]
+        if machine and sentence(its) != sentence(machine):
+            raise ValueError(f"{path} is of {sentence(its)}, and others are of {sentence(machine)}")
+        machine |= its
+        records += [record for record in own if record["workload"] == workload]
+    return machine, records, sources
 
 
 def what(record: Record) -> str:
@@ -128,13 +151,14 @@ def tables(records: Iterable[Record]) -> str:
     for record in records:
         found[record["workload"]].append(record)
     return "\n".join(
-        f"## {workload}\n\n{_growth(own) if workload == 'growth' else _table(workload, own)}\n"
-        for workload, own in found.items()
+        f"## {workload}\n\n{_table(workload, own)}\n" for workload, own in found.items()
     )
 
 
 def _table(workload: str, records: Sequence[Record]) -> str:
     """Return the table of a workload: the medians of the repetitions."""
+    if workload == "growth":
+        return growth_table(records)
     first, *others = COLUMNS[workload]
     rows: dict[tuple[str, str], list[Record]] = defaultdict(list)
     for record in records:
@@ -149,7 +173,7 @@ def _table(workload: str, records: Sequence[Record]) -> str:
     return "\n".join(lines)
 
 
-def _growth(records: Sequence[Record]) -> str:
+def growth_table(records: Sequence[Record]) -> str:
     """Return the table of `growth`, with a column for each number of keys."""
     lines = head(["", *map(what, records)])
     for column in GROWTH:
@@ -166,7 +190,7 @@ def _factor(heading: str, before: float, value: float) -> str:
     """Return by what factor a key takes more time or room than before, in brackets."""
     if heading.endswith("keys/s"):
         return f" ({before / value:.2f} x)"
-    if heading.endswith("bytes/key") and before > 0:
+    if heading.endswith("/key") and before > 0:
         return f" ({value / before:.2f} x)"
     return ""
 

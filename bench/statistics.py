@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import os
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
+from dataclasses import replace
 from itertools import pairwise
 from typing import Any
 
@@ -57,6 +57,25 @@ def longest_wait(measured: Measured, since: float) -> float:
     )
 
 
+def handovers(held: Measured) -> Measured:
+    """Turn the times for which a lock was held into those from one holder to the next.
+
+    Raises:
+        RuntimeError: two held it at the same time.
+    """
+    completed, took, by = [], [], []
+    holders = sorted(zip(held.completed, held.took, held.by, strict=True))
+    for (freed, _, before), (end, seconds, caller) in pairwise(holders):
+        began = end - seconds
+        if began < freed:
+            raise RuntimeError(f"callers {before:.0f} and {caller:.0f} held the lock at once")
+        if caller != before:  # or nobody was waiting
+            completed.append(began)
+            took.append(began - freed)
+            by.append(caller)
+    return replace(held, completed=completed, took=took, by=by)
+
+
 def summarize(measured: Measured) -> dict[str, Any]:
     """Return what was measured under a load, as the results have it.
 
@@ -67,13 +86,12 @@ def summarize(measured: Measured) -> dict[str, Any]:
     times = sorted(measured.took)
     calls = len(times) or float("nan")
     used = measured.used
-    others = used.machine - used.members - used.clients
     return {
         "rate": len(times) / measured.seconds,
         "median": percentile(times, 50) * 1e3,
         "p99": percentile(times, 99) * 1e3,
         "clients": used.clients / calls * 1e6,
         "members": used.members / calls * 1e6,
-        "others": others / measured.seconds / (os.cpu_count() or 1) * 100,
+        "others": used.others(measured.seconds),
         "errors": measured.errors,
     }

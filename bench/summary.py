@@ -1,4 +1,4 @@
-"""The table of the README: what a user wants to know, beside other systems."""
+"""The table of figures: what a user wants to know, beside other systems."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from .report import OURS, Record, head, row
 PEER: Final = "etcd"
 """The system that paxoskv is compared with."""
 
-SYSTEMS: Final = (OURS, PEER, "PySyncObj", "echo")
+SYSTEMS: Final = (OURS, PEER, "ZooKeeper", "PySyncObj", "echo")
 """The systems that have a column."""
 
 INSTEAD: Final = {"set": "put", "first": "get"}
@@ -97,6 +97,15 @@ def _failover(operation: str, who: str) -> Iterable[Line]:
         yield Line(name, wanted, ("gap",), "{:,.0f} ms", "less")
 
 
+def _lock(callers: int) -> Line:
+    name = f"a lock passes to the next of {callers} processes, median"
+    return Line(name, {"workload": "lock", "callers": callers}, ("median",), "{:,.2f} ms", "less")
+
+
+def _stalls(name: str, field: str) -> Line:
+    return Line(name, {"workload": "stalls"}, (field,), "{:,.1f} ms", "less")
+
+
 _DUEL: Final = {"workload": "duel", "callers": 16}
 
 LINES: Final = (
@@ -107,31 +116,45 @@ LINES: Final = (
     *map(_processor, ("set", "put", "get")),
     Line("16 writers of one key", _DUEL, ("rate",), "{:,.0f}/s", "more"),
     Line("their fairness (Jain's index; 1 is even)", _DUEL, ("fairness",), "{:.2f}", ""),
+    *map(_lock, (2, 8)),
     *_failover("put", "16 writers"),
     *_failover("duel", "16 writers of one key"),
-    Line(
-        "the longest wait for a `set`, 64 callers",
-        {"workload": "stalls"},
-        ("longest",),
-        "{:,.0f} ms",
-        "less",
-    ),
+    _stalls("`set`, 64 callers for a long time: median", "median"),
+    _stalls("the same, 99.9th percentile", "p999"),
+    _stalls("the same, the longest wait", "longest"),
 )
 """All lines, in order."""
 
+HEADLINES: Final = (
+    *_calls("set", "`set` of a new key", (1, 64)),
+    *_calls("get", "`get` of the latest version", (64,)),
+    _lock(2),
+    next(iter(_failover("put", "16 writers"))),
+)
+"""Those that the README shows."""
 
-def summary(machine: dict[str, str], records: Sequence[Record]) -> str:
-    """Return the table, with the lines for which paxoskv has records; "" if there is none."""
-    lines = head(["", OURS, PEER, "better by", *SYSTEMS[2:]])
-    for line in LINES:
-        values = {system: line.values(records, system) for system in SYSTEMS}
+
+def table(records: Sequence[Record], lines: Iterable[Line], further: Sequence[str] = ()) -> str:
+    """Return a table of the lines for which paxoskv has records; "" if there is none.
+
+    Args:
+        records: the records.
+        lines: the lines.
+        further: the systems that have a column besides paxoskv and etcd, if they have records.
+    """
+    further = [name for name in further if any(each.get("system") == name for each in records)]
+    rows = []
+    for line in lines:
+        values = {system: line.values(records, system) for system in (OURS, PEER, *further)}
         if values[OURS]:
             ours, peer, *rest = map(line.show, values.values())
-            ratio = line.ratio(values[OURS], values[PEER])
-            lines.append(row([line.name, ours, peer, ratio, *rest]))
-    if len(lines) == 2:
-        return ""
+            rows.append(row([line.name, ours, peer, line.ratio(values[OURS], values[PEER]), *rest]))
+    return "\n".join([*head(["", OURS, PEER, "better by", *further]), *rows]) if rows else ""
+
+
+def summary(machine: dict[str, str], records: Sequence[Record]) -> str:
+    """Return the whole table, and where it was measured."""
     text = sentence(machine)
     if others := [record["others"] for record in records if "others" in record]:
         text += f"; other processes used {median(others):.0f} % of the processors meanwhile"
-    return "\n".join([*lines, "", text])
+    return f"{table(records, LINES, SYSTEMS[2:])}\n\n{text}"

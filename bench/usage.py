@@ -36,6 +36,10 @@ class Usage:
             self.machine - other.machine,
         )
 
+    def others(self, seconds: float) -> float:
+        """Return the share of the processors that all others had in so many seconds, in percent."""
+        return (self.machine - self.members - self.clients) / seconds / (os.cpu_count() or 1) * 100
+
 
 def usage(members: Iterable[int], clients: Iterable[int]) -> Usage:
     """Return what these processes, given by their ids, have used so far."""
@@ -54,10 +58,10 @@ def processor_time(pid: int) -> float:
     return (int(fields[11]) + int(fields[12])) * TICK if fields else 0.0
 
 
-def memory(pid: int) -> float:
-    """Return the resident memory of a process, in bytes."""
+def memory(pid: int, *, peak: bool = False) -> float:
+    """Return the resident memory of a process, or the most that it ever had, in bytes."""
     for line in _read(f"/proc/{pid}/status").splitlines():
-        if line.startswith("VmRSS:"):
+        if line.startswith("VmHWM:" if peak else "VmRSS:"):
             return float(line.split()[1]) * 1024
     return 0.0
 

@@ -14,7 +14,7 @@ import trio
 
 from paxoskv import KV, PaxosKVError, open_kv
 
-from .load import Load, Operation, parse, wait_for_go, write_samples
+from .load import HOLD, Load, Operation, parse, wait_for_go, write_samples
 
 UNREAD = 50_000
 """How many keys there are for each second of the operation ``first``. A caller that reads faster
@@ -55,6 +55,15 @@ async def work(load: Load, addresses: Sequence[str]) -> tuple[array[float], int]
             completed = time.time()
             samples.extend((completed, completed - began, caller))
 
+    async def holder(kv: KV, caller: int) -> None:
+        while True:
+            async with kv.lock("lock"):
+                began = time.time()
+                await trio.sleep(HOLD)
+                now = time.time()
+                samples.extend((now, now - began, caller))
+
+    calls = holder if load.operation == "lock" else one
     async with AsyncExitStack() as stack:
         clients = load.callers if load.operation == "duel" else 1
         kvs = [await stack.enter_async_context(open_kv(addresses)) for _ in range(clients)]
@@ -69,7 +78,7 @@ async def work(load: Load, addresses: Sequence[str]) -> tuple[array[float], int]
         with trio.move_on_after(load.seconds):
             async with trio.open_nursery() as nursery:
                 for caller in range(load.callers):
-                    nursery.start_soon(one, kvs[caller % clients], caller)
+                    nursery.start_soon(calls, kvs[caller % clients], caller)
     return samples, errors
 
 

@@ -19,7 +19,7 @@ import trio
 from .growth import measure_growth
 from .load import Load, Operation, run
 from .progress import shown
-from .statistics import fairness, longest_gap, longest_wait, percentile, summarize
+from .statistics import fairness, handovers, longest_gap, longest_wait, percentile, summarize
 from .systems import System
 
 Record: TypeAlias = dict[str, Any]
@@ -62,19 +62,21 @@ class Scale:
 
     Attributes:
         peers: which systems besides paxoskv.
-        seconds: how long each load of `calls` and `duel` is measured, in each repetition.
+        seconds: how long each load of `calls` is measured; those of `duel` and `lock` take longer.
         repetitions: how often each figure in these and in `failover` is measured.
         callers: the numbers of callers, in `calls`.
         proposers: the numbers of callers that write one key, in `duel`.
+        holders: the numbers of callers that want one lock, in `lock`.
         keys: the numbers of keys, in `growth`.
         stall_seconds: how long `stalls` writes.
     """
 
-    peers: tuple[str, ...] = ("etcd", "PySyncObj", "echo")
+    peers: tuple[str, ...] = ("etcd", "ZooKeeper", "PySyncObj", "echo")
     seconds: float = 0.8
     repetitions: int = 5
     callers: tuple[int, ...] = (1, 8, 64, 256)
     proposers: tuple[int, ...] = (1, 4, 16, 32)
+    holders: tuple[int, ...] = (2, 8)
     keys: tuple[int, ...] = (10_000, 100_000, 1_000_000)
     stall_seconds: float = 120.0
 
@@ -123,6 +125,8 @@ class Turns:
                             continue
                         name = f"{self.workload}{next(_names)}"
                         measured = await run(cluster, replace(load, name=name))
+                        if load.operation == "lock":
+                            measured = handovers(measured)
                         record = {
                             "workload": self.workload,
                             "system": system.name,
@@ -130,7 +134,7 @@ class Turns:
                             "callers": load.callers,
                             **summarize(measured),
                         }
-                        if load.operation == "duel":
+                        if load.operation in ("duel", "lock"):
                             record["fairness"] = fairness(measured)
                         tell(record)
 
@@ -154,7 +158,7 @@ class Outage:
     @property
     def seconds(self) -> float:
         """About how long it takes."""
-        return START + CONNECT + BEFORE + AFTER
+        return START + CONNECT + SETTLE + BEFORE + AFTER
 
     @property
     def _who(self) -> str:
@@ -248,7 +252,8 @@ def _calls(scale: Scale, systems: Sequence[System]) -> Sequence[Part]:
         for callers in scale.callers
         for operation in operations
     ]
-    return [Turns("calls", systems, [*loads, Load("first", 64, scale.seconds)], scale.repetitions)]
+    loads.append(Load("first", 64, scale.seconds))
+    return [Turns("calls", _able(systems, "put"), loads, scale.repetitions)]
 
 
 def _duel(scale: Scale, systems: Sequence[System]) -> Sequence[Part]:
@@ -256,14 +261,19 @@ def _duel(scale: Scale, systems: Sequence[System]) -> Sequence[Part]:
         Load("duel", proposers, 2.5 * scale.seconds, min(proposers, PROCESSES), SETTLE)
         for proposers in scale.proposers
     ]
-    return [Turns("duel", _writers(systems), loads, scale.repetitions)]
+    return [Turns("duel", _able(systems, "duel"), loads, scale.repetitions)]
+
+
+def _lock(scale: Scale, systems: Sequence[System]) -> Sequence[Part]:
+    loads = [Load("lock", callers, 2.5 * scale.seconds, callers) for callers in scale.holders]
+    return [Turns("lock", _able(systems, "lock"), loads, scale.repetitions)]
 
 
 def _failover(scale: Scale, systems: Sequence[System]) -> Sequence[Part]:
     outages: list[Part] = []
     for repetition in range(scale.repetitions):
         for event in EVENTS:
-            for system in _writers(systems):
+            for system in _able(systems, "duel"):
                 # With keys of their own, it is all the same which member it is. But one member may
                 # have a special part for a key that all write.
                 outages.append(Outage(system, event, "put", repetition % 3))
@@ -272,9 +282,9 @@ def _failover(scale: Scale, systems: Sequence[System]) -> Sequence[Part]:
     return outages
 
 
-def _writers(systems: Sequence[System]) -> list[System]:
-    """Return the systems in which several clients can write one key."""
-    return [system for system in systems if "duel" in system.operations]
+def _able(systems: Sequence[System], operation: Operation) -> list[System]:
+    """Return the systems whose clients can do something."""
+    return [system for system in systems if operation in system.operations]
 
 
 def _stalls(scale: Scale, systems: Sequence[System]) -> Sequence[Part]:
@@ -292,6 +302,7 @@ def _growth(scale: Scale, _: Sequence[System]) -> Sequence[Part]:
 WORKLOADS: Final[dict[str, Callable[[Scale, Sequence[System]], Sequence[Part]]]] = {
     "calls": _calls,
     "duel": _duel,
+    "lock": _lock,
     "failover": _failover,
     "stalls": _stalls,
     "growth": _growth,

@@ -70,7 +70,7 @@ class Etcd:
     """etcd, from the packages of Debian."""
 
     name = "etcd"
-    operations: frozenset[Operation] = frozenset({"put", "get", "duel"})
+    operations: frozenset[Operation] = frozenset({"put", "get", "duel", "lock"})
     led = True
 
     def missing(self) -> str:

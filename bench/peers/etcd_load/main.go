@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"go.etcd.io/etcd/clientv3"
+	"go.etcd.io/etcd/clientv3/concurrency"
 	"go.uber.org/zap"
 )
 
@@ -28,9 +29,12 @@ const callTimeout = 300 * time.Millisecond
 const connectTimeout = 10 * time.Second
 const pauseAfterError = 20 * time.Millisecond
 
+// For how long a lock is held: HOLD in bench/load.py.
+const hold = 20 * time.Millisecond
+
 var (
 	addresses = flag.String("addresses", "", "comma-separated client URLs")
-	operation = flag.String("operation", "put", "put, get or duel")
+	operation = flag.String("operation", "put", "put, get, duel or lock")
 	callers   = flag.Int("callers", 1, "concurrent callers")
 	seconds   = flag.Float64("seconds", 1, "how long")
 	size      = flag.Int("size", 100, "bytes of a value")
@@ -108,12 +112,38 @@ func (c *caller) work(end time.Time, value string) {
 		if !done {
 			continue
 		}
-		now := time.Now()
-		c.samples = append(c.samples,
-			float64(now.UnixNano())/1e9, now.Sub(began).Seconds(), float64(c.number))
-		began = now
+		began = c.sample(began)
 		number++
 	}
+}
+
+// lock takes, holds and frees a lock until the end.
+func (c *caller) lock(end time.Time) {
+	session, err := concurrency.NewSession(c.client, concurrency.WithTTL(10))
+	if err != nil {
+		fail(err)
+	}
+	defer session.Close()
+	mutex := concurrency.NewMutex(session, "lock")
+	for time.Now().Before(end) {
+		if err := mutex.Lock(context.Background()); err != nil {
+			fail(err)
+		}
+		began := time.Now()
+		time.Sleep(hold)
+		c.sample(began)
+		if err := mutex.Unlock(context.Background()); err != nil {
+			fail(err)
+		}
+	}
+}
+
+// sample notes what began then and is completed now, and returns the time.
+func (c *caller) sample(began time.Time) time.Time {
+	now := time.Now()
+	c.samples = append(c.samples,
+		float64(now.UnixNano())/1e9, now.Sub(began).Seconds(), float64(c.number))
+	return now
 }
 
 func fail(err error) {
@@ -158,7 +188,11 @@ func main() {
 		group.Add(1)
 		go func(c *caller) {
 			defer group.Done()
-			c.work(end, value)
+			if *operation == "lock" {
+				c.lock(end)
+			} else {
+				c.work(end, value)
+			}
 		}(c)
 	}
 	group.Wait()

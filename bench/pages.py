@@ -1,0 +1,89 @@
+"""What the documents show of the results: the page of figures, and a few lines of the README."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from statistics import median
+from textwrap import fill
+from typing import Final
+
+from .machine import sentence, versions
+from .report import OURS, Record, growth_table, head, row, what
+from .summary import HEADLINES, LINES, PEER, SYSTEMS, table
+
+BEGIN: Final = "<!-- figures: written by `python -m bench readme` -->\n"
+END: Final = "<!-- end of figures -->\n"
+"""The figures of the README stand between these two lines."""
+
+_WIDTH: Final = 100
+
+_PAGE: Final = """\
+# Figures
+
+<!-- Written by `python -m bench readme`. The text is in bench/pages.py. -->
+
+Three members and their clients share one machine. Values have 100 bytes, and a write is on the
+disks of a majority before it counts, except with PySyncObj, which never flushes. The echo has no
+consensus and no keys: it shows what the machine takes for a round trip and a flush. *Better by*
+compares paxoskv with etcd; below 1, etcd is better.
+
+{table}
+
+![New keys: writes a second, and the time of one, by the number of callers](pictures/throughput.svg)
+
+![One key: versions a second, and fairness, by the number of writers](pictures/duel.svg)
+
+## With many keys
+
+{growth}
+
+## How it was measured
+
+{machine}
+
+Each figure is the median of its runs. The more other processes used of the processors, the less
+rates and times say. [bench/README.md](../bench/README.md) has the method, and what is not measured.
+
+{runs}
+"""
+
+
+def figures(machine: dict[str, str], records: Sequence[Record]) -> str:
+    """Return the page of figures, from records of all workloads."""
+    return _PAGE.format(
+        table=table(records, LINES, SYSTEMS[2:]),
+        growth=growth_table([record for record in records if record["workload"] == "growth"]),
+        machine=fill(f"{sentence(machine)}; {versions(machine)}.", _WIDTH),
+        runs=_runs(records),
+    )
+
+
+def _runs(records: Sequence[Record]) -> str:
+    """Return a table of how often each workload ran, and how busy the machine was otherwise."""
+    lines = head(["command", "runs", "other processes"])
+    for workload in dict.fromkeys(record["workload"] for record in records):
+        own = [record for record in records if record["workload"] == workload]
+        runs = min(Counter((what(each), each.get("system", OURS)) for each in own).values())
+        others = [record["others"] for record in own if "others" in record]
+        busy = f"{max(median(others), 0):.0f} %" if others else ""
+        lines.append(row([f"`python -m bench full --only {workload}`", str(runs), busy]))
+    return "\n".join(lines)
+
+
+def with_headlines(readme: str, machine: dict[str, str], records: Sequence[Record]) -> str:
+    """Return the text of the README with new figures.
+
+    Raises:
+        ValueError: it has no place for them.
+    """
+    before, _, rest = readme.partition(BEGIN)
+    _, end, after = rest.partition(END)
+    if not end:
+        raise ValueError(f"the README needs these two lines:\n{BEGIN}{END}".strip())
+    text = fill(
+        f"Beside {PEER}, with three members and their clients on one machine of {machine['cores']} "
+        "cores, and values of 100 bytes, on disk ([all figures](docs/figures.md)):",
+        _WIDTH,
+    )
+    return f"{before}{BEGIN}\n{text}\n\n{table(records, HEADLINES)}\n\n{END}{after}"
