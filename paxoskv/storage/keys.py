@@ -19,7 +19,7 @@ import cbor2
 from sortedcontainers import SortedDict, SortedList
 
 from ..errors import StoreDamaged
-from ..limits import MAX_NEAR_BYTES, SAVED_KEYS
+from ..limits import KIB, MAX_NEAR_BYTES, SAVED_KEYS
 from ..paxos.acceptor import First, Key, Register, Registers
 from ..paxos.messages import NO_TOP
 from ._rocks import Rows
@@ -48,6 +48,10 @@ _KEY_BYTES: Final = 512  # what a key takes in memory besides its name and its v
 _FORGOTTEN: Final = 512  # so many keys are forgotten at a time: all at once would take too long
 _FEW: Final = 64  # up to so many versions are deleted without a search for those that exist
 
+_SMALL: Final = KIB
+"""The largest value that shares a row with the summary of its key, in bytes. It comes into memory
+with the summary, and any change of the key keeps it there until the key is saved."""
+
 
 class _StoredRegisters(Registers):
     """The registers of a key that has rows. Those that changed since, and the newest, are here.
@@ -56,23 +60,22 @@ class _StoredRegisters(Registers):
 
     Attributes:
         floor: the floor of the key as it was saved last. Rows of versions below it are gone.
-        only: whether the key has a single version, and so a single row.
+        only: whether the key has a single version with a small value, and so a single row.
         counted: whether the key counts among those that have more than promises.
     """
 
-    __slots__ = ("_prefix", "_rows", "counted", "floor", "only")
+    __slots__ = ("_name", "_rows", "counted", "floor", "only")
 
-    def __init__(self, rows: Rows, prefix: bytes, key: Key, *, only: bool) -> None:
-        super().__init__()
+    def __init__(self, rows: Rows, name: str, key: Key, *, only: bool) -> None:
         self._rows = rows
-        self._prefix = prefix
+        self._name = name
         self.floor = key.floor
         self.only = only
         self.counted = key.top != NO_TOP
 
     def __missing__(self, ver: int) -> Register | First:
         """Read the register of a version that is not in memory."""
-        name = register_name(self._prefix, ver)
+        name = register_name(registers_prefix(self._name), ver)
         (data,) = self._rows.get([name])
         return super().__missing__(ver) if data is None else _load_register(name, data)
 
@@ -83,9 +86,10 @@ class _StoredRegisters(Registers):
     def _stored(self, ver: int) -> Iterator[int]:
         if ver <= 0 or self.only:
             return
-        start = register_name(self._prefix, ver - 1)
+        prefix = registers_prefix(self._name)
+        start = register_name(prefix, ver - 1)
         for name, _ in self._rows.rows(start, backwards=True):
-            if not name.startswith(self._prefix):
+            if not name.startswith(prefix):
                 break
             yield version_of(name)
 
@@ -163,10 +167,10 @@ class Keys:
             else:
                 near[name] = key
                 self._size += _KEY_BYTES + sum(map(_size_of, key.registers.values()))
+        self._size += _KEY_BYTES * len(absent)
         if self._rows is None:
             near.update([(name, Key()) for name in absent])
         elif absent:
-            self._size += _KEY_BYTES * len(absent)
             found = self._rows.get([summary_name(name) for name in absent])
             for name, data in zip(absent, found, strict=True):
                 if data is None:
@@ -182,7 +186,7 @@ class Keys:
             size: how many bytes are about to come.
         """
         self._size += size
-        if self._size > MAX_NEAR_BYTES and self._rows is not None:
+        if self._size > MAX_NEAR_BYTES:
             self._size = size
             self._old, self._far, self.near = self._far, self.near, {}
         for _ in range(min(len(self._old), _FORGOTTEN)):
@@ -250,9 +254,7 @@ class Keys:
         except ValueError as error:
             raise _damaged(summary_name(name)) from error
         only = register_of_only(data)
-        key.registers = _StoredRegisters(
-            self._rows, registers_prefix(name), key, only=only is not None
-        )
+        key.registers = _StoredRegisters(self._rows, name, key, only=only is not None)
         if only is not None:
             key.registers[key.reach] = _load_register(summary_name(name), only)
         return key
@@ -321,11 +323,14 @@ class Keys:
         """
         assert self._rows is not None
         before = key.registers
-        prefix = registers_prefix(name)
-        is_new = not isinstance(before, _StoredRegisters)
-        only = len(before) == 1 and key.top == key.reach and not key.floor
-        only = only and (is_new or before.only)  # type: ignore[attr-defined]
-        kept = _StoredRegisters(self._rows, prefix, key, only=only)
+        only = (
+            (not isinstance(before, _StoredRegisters) or before.only)
+            and len(before) == 1
+            and key.top == key.reach
+            and not key.floor
+            and _size_of(before[key.reach]) <= _SMALL
+        )
+        kept = _StoredRegisters(self._rows, name, key, only=only)
         if key.reach in before:
             kept[key.reach] = before[key.reach]
         if only:
@@ -336,6 +341,7 @@ class Keys:
             )
             return kept
         rows.append((summary_name(name), dump_summary(key.top, key.reach, key.floor, key.chosen)))
+        prefix = registers_prefix(name)
         for ver, register in before.items():
             if ver >= key.floor:
                 data = dump_register(register, ver in key.chosen)

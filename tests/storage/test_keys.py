@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import tracemalloc
+from collections.abc import Callable
 from random import Random
 
 import cbor2
@@ -49,11 +50,20 @@ def save_all(keys: Keys, number: int) -> None:
     keys.saved()
 
 
+def most_memory(work: Callable[[], None]) -> int:
+    tracemalloc.start()
+    try:
+        work()
+        return tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+
+
 def any_request(rng: Random) -> Request:
     """Return any request, also one that no client would send."""
     name = rng.choice(("a", "b", "bb", "c"))
     instance = Instance(name, rng.choice((0, 1, 2, 3, 5, 90, rng.randint(0, 30))))
-    proposal = Proposal(ProposalId(ME, rng.randint(1, 5)), rng.choice((None, b"x", bytes(500))))
+    proposal = Proposal(ProposalId(ME, rng.randint(1, 5)), rng.choice((None, b"x", bytes(2000))))
     ballot = rng.choice((FAST, FAST, Ballot(rng.randint(1, 9), ME)))
     return rng.choice(
         (
@@ -115,16 +125,46 @@ def test_r12_what_is_in_memory_has_a_limit(monkeypatch: pytest.MonkeyPatch) -> N
         acceptor.handle(accept)
     save_all(keys, 1)
     keys = Keys(keys._rows)
-    tracemalloc.start()
-    try:
+
+    def read() -> None:
         for used in range(0, len(names), 100):
             for name in names[: used + 100]:
                 keys.make_room(10)
                 assert keys.get(name).top == 0
-        _, peak = tracemalloc.get_traced_memory()
-    finally:
-        tracemalloc.stop()
-    assert peak < 1_200_000
+
+    assert most_memory(read) < 1_200_000
+
+
+def test_r12_a_small_change_does_not_keep_a_large_value_in_memory() -> None:
+    """Changed keys stay until the journal turns, and small changes take long to fill it."""
+    rows = new_rows()
+    names = [f"key {number}" for number in range(50)]
+
+    def write(keys: Keys, ver: int, value: bytes | None) -> None:
+        proposal = Proposal(ProposalId(ME, ver + 1), value)
+        for name in names:
+            Acceptor(keys).handle(Commit(Instance(name, ver), proposal.id, proposal))
+
+    keys = Keys(rows)
+    write(keys, 0, bytes(100_000))
+    save_all(keys, 1)
+    assert most_memory(lambda: write(Keys(rows), 1, None)) < 1_000_000
+
+
+def test_r12_without_a_disk_only_keys_that_were_written_stay(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(module, "MAX_NEAR_BYTES", 50_000)
+    keys = Keys()
+    Acceptor(keys).handle(Accept(Instance("a", 0), FAST, Proposal(ProposalId(ME, 1), b"x")))
+
+    def read() -> None:
+        for number in range(5000):
+            keys.make_room(10)
+            keys.get(f"nobody wrote {number}")
+
+    assert most_memory(read) < 300_000
+    assert keys.get("a").top == 0
 
 
 def test_rows_of_dropped_versions_are_deleted() -> None:
