@@ -17,14 +17,23 @@ import pytest
 from click.testing import CliRunner, Result
 
 from bench import __main__ as cli
-from bench import growth, report, workloads
+from bench import growth, pages, report, workloads
 from bench.load import Load, Measured, measured, run
-from bench.statistics import fairness, jain, longest_gap, longest_wait, percentile, summarize
+from bench.statistics import (
+    fairness,
+    handovers,
+    jain,
+    longest_gap,
+    longest_wait,
+    percentile,
+    summarize,
+)
 from bench.summary import summary
 from bench.systems.echo import Echo
 from bench.systems.etcd import Etcd
 from bench.systems.paxoskv import PaxosKV
 from bench.systems.pysyncobj import PySyncObj
+from bench.systems.zookeeper import ZooKeeper
 from bench.usage import Usage, busy, disk, memory, processor_time
 from bench.workloads import WORKLOADS, Outage, Scale, Turns
 
@@ -61,6 +70,14 @@ def test_a_caller_that_never_gets_an_answer_has_the_longest_wait() -> None:
     assert longest_wait(replace(even, callers=3), 0.0) == 3.0
     assert longest_wait(replace(even, callers=3), 2.0) == 1.0
     assert fairness(replace(even, by=[0, 0, 0, 0, 0])) == 0.5
+
+
+def test_a_lock_passes_from_the_end_of_one_holder_to_the_beginning_of_another() -> None:
+    held = Measured(0.0, 20.0, [2.0, 14.0, 6.0, 9.0], [1.0, 2.0, 3.0, 1.0], [0, 0, 1, 1], callers=2)
+    passed = handovers(held)
+    assert (passed.completed, passed.took, passed.by) == ([3.0, 12.0], [1.0, 3.0], [1, 0])
+    with pytest.raises(RuntimeError, match="callers 0 and 1 held the lock at once"):
+        handovers(replace(held, took=[1.0, 2.0, 4.5, 1.0]))
 
 
 def test_summarize() -> None:
@@ -157,6 +174,7 @@ async def test_every_operation_of_paxoskv_and_of_the_echo_is_measured() -> None:
         ),
         Load("first", callers=2, seconds=0.01, warm_up=0.0),
         Load("duel", callers=4, seconds=0.1, warm_up=0.0, processes=2),
+        Load("lock", callers=2, seconds=0.2, warm_up=0.0, processes=2),
     ]
     records: list[dict[str, Any]] = []
     await Turns("calls", [PaxosKV(), Echo()], loads, 1).measure(records.append)
@@ -168,6 +186,7 @@ async def test_every_operation_of_paxoskv_and_of_the_echo_is_measured() -> None:
         ("get", "echo"),
         ("first", "paxoskv"),
         ("duel", "paxoskv"),
+        ("lock", "paxoskv"),
     ]
     assert all(record["errors"] == 0 for record in records)
 
@@ -187,7 +206,7 @@ async def test_growth_is_measured(monkeypatch: pytest.MonkeyPatch) -> None:
     records: list[dict[str, Any]] = []
     await workloads.Growth([20, 50]).measure(records.append)
     assert [record["keys"] for record in records] == [20, 50]
-    sizes = {"workload", "disk", "memory"}  # so few keys may need no more than none
+    sizes = {"workload", "disk", "memory", "processor", "others"}  # so few keys may take nothing
     for record in records:
         assert {*record} >= {column.field for column in report.GROWTH}
         assert all(number > 0 for name, number in record.items() if name not in sizes)
@@ -208,7 +227,7 @@ def test_each_workload_can_be_planned_without_peers(name: str) -> None:
 
 
 def test_each_member_fails_under_writers_of_one_key_but_of_others_only_the_leader() -> None:
-    systems = [PaxosKV(), Etcd(), PySyncObj(), Echo()]
+    systems = [PaxosKV(), Etcd(), ZooKeeper(), PySyncObj(), Echo()]
     outages = WORKLOADS["failover"](Scale(repetitions=1), systems)
     struck = [
         (outage.system.name, outage.event, outage.member)
@@ -238,6 +257,7 @@ def recorded() -> list[dict[str, Any]]:
         ]
         duel = {"operation": "duel", "callers": 16, "fairness": 0.5}
         records.append({"workload": "duel", **duel, **base})
+        records.append({"workload": "lock", **duel, "operation": "lock", "callers": 2, **base})
         for event in ("kill", "stop"):
             for operation in ("put", "duel"):
                 for member, gap in ("member 1", 12.0), ("member 2", 500.0), ("member 2", 502.0):
@@ -256,14 +276,14 @@ def recorded() -> list[dict[str, Any]]:
 
 def test_the_summary_begins_with_set_beside_the_put_of_etcd() -> None:
     lines = summary(MACHINE, recorded()).splitlines()
-    assert lines[2] == "| one `set` of a new key, median | 2.00 ms | 4.00 ms | 2.00 x |  |  |"
-    assert lines[3] == "| `set` of a new key, 64 callers | 600/s | 300/s | 2.00 x |  |  |"
+    assert lines[2] == "| one `set` of a new key, median | 2.00 ms | 4.00 ms | 2.00 x |"
+    assert lines[3] == "| `set` of a new key, 64 callers | 600/s | 300/s | 2.00 x |"
     assert lines[4].startswith("| `set` of a new key, 256 callers | 600/s |")
     assert (
         "| processor time of a `set`: client + members | 10 + 20 = 30 µs | 21 + 41 = 62 µs "
-        "| 2.00 x |  |  |"
+        "| 2.00 x |"
     ) in lines
-    assert "| their fairness (Jain's index; 1 is even) | 0.50 | 0.50 |  |  |  |" in lines
+    assert "| their fairness (Jain's index; 1 is even) | 0.50 | 0.50 |  |" in lines
     worst = [line for line in lines if "of one key |" in line and "killed" in line]
     assert [line.split(" | ")[1] for line in worst] == ["501 ms"]
     assert lines[-1].endswith("other processes used 3 % of the processors meanwhile")
@@ -278,23 +298,44 @@ def test_tables() -> None:
     assert all(report.line(record) for record in recorded())
 
 
-def test_the_table_and_the_pictures_of_the_readme(tmp_path: Path) -> None:
+@pytest.fixture
+def readme(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """A README with old figures. Results are looked for beside it."""
+    monkeypatch.setattr(cli, "ROOT", tmp_path)
+    monkeypatch.setattr(report, "RESULTS", tmp_path)
+    (tmp_path / "README.md").write_text(f"before\n{pages.BEGIN}stale\n{pages.END}after\n")
+    return tmp_path / "README.md"
+
+
+def test_the_documents_get_the_newest_result_of_each_workload(readme: Path, tmp_path: Path) -> None:
     pytest.importorskip("matplotlib")
-    result = tmp_path / "1.json"
-    report.save(result, MACHINE, recorded())
-    assert report.newest(tmp_path) == result
-    done = bench("readme", "--result", str(result), "--pictures", str(tmp_path / "docs"))
+    report.save(tmp_path / "1.json", MACHINE, recorded())
+    locks = [{**each, "median": 7.0} for each in recorded() if each["workload"] == "lock"]
+    report.save(tmp_path / "2.json", MACHINE, 3 * locks)
+    done = bench("readme")
     assert done.exit_code == 0, done.output
-    assert done.stdout.strip() == summary(MACHINE, recorded())
-    sizes = {file.name: file.stat().st_size for file in (tmp_path / "docs").iterdir()}
-    assert {*sizes} == {
-        f"{name}.{kind}" for name in ("duel", "throughput") for kind in ("png", "svg")
-    }
-    assert min(sizes.values()) > 1000
-    report.save(result, MACHINE, recorded()[:1])
-    done = bench("readme", "--result", str(result))
-    assert done.exit_code == 1
-    assert "has no duel, failover, growth, stalls" in done.stderr
+    front, page = readme.read_text(), (tmp_path / "docs" / "figures.md").read_text()
+    assert front.startswith(f"before\n{pages.BEGIN}")
+    assert front.endswith(f"{pages.END}after\n")
+    assert "stale" not in front
+    for text in front, page:
+        assert "2 processes, median | 7.00 ms | 7.00 ms |" in text
+        assert "64 callers | 600/s | 300/s |" in text
+    assert "--only lock` | 3 | 3 % |" in page
+    for name in "pictures/duel.svg", "pictures/throughput.svg":
+        assert f"({name})" in page
+        assert (tmp_path / "docs" / name).stat().st_size > 1000
+
+
+def test_no_document_is_written_unless_all_is_there(readme: Path, tmp_path: Path) -> None:
+    report.save(tmp_path / "1.json", MACHINE, recorded()[:-2])
+    assert "measure first: python -m bench full --only growth\n" in bench("readme").stderr
+    report.save(tmp_path / "2.json", {**MACHINE, "cores": "64"}, recorded()[-2:])
+    assert "2.json is of 64 cores" in bench("readme").stderr
+    report.save(tmp_path / "3.json", MACHINE, recorded()[-2:])
+    readme.write_text(pages.BEGIN)
+    assert "the README needs these two lines" in bench("readme").stderr
+    assert not (tmp_path / "docs").exists()
 
 
 def test_one_workload_runs_by_itself(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -320,3 +361,4 @@ def test_wrong_usage(wrong: list[str]) -> None:
 def test_a_missing_peer_is_one_line(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PATH", "")
     assert Etcd().missing() == "etcd is skipped: apt-get install etcd-server etcd-client"
+    assert ZooKeeper().missing() == "ZooKeeper is skipped: apt-get install zookeeper"
