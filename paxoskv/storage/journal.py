@@ -5,6 +5,10 @@ that a sync has nothing to write but the data: that is four times as fast as wit
 Records are numbered. Each begins in a block of its own, behind the last one or at the start of the
 other file. Linux writes whole blocks, so a torn write damages nothing that was written before.
 
+With each record, a *mark* goes to the last block of the other file: a record without a body, with
+the number before. It shows that records are missing if a file is wiped from some place on. Nobody
+waits for it, so after a power cut it may be an older one, or torn.
+
 The life of a journal:
 
 1. :meth:`Journal.replay` yields all records that the store may lack.
@@ -65,7 +69,7 @@ class Journal:
         self._most = -1  # how far the file is filled before the journal turns
         self._seed = crc32(seed)
         self._rng = rng
-        self._waiting: tuple[File, int, bytes] | None = None  # a record, and its place
+        self._waiting: tuple[File, int, bytes, File] | None = None  # see `sync`
         self._failure = ""
 
     @staticmethod
@@ -133,14 +137,20 @@ class Journal:
         self._check_end()
 
     def _check_end(self) -> None:
-        """Raise an error if there is any newer record than the last, wherever it is."""
+        """Raise an error if there is any newer record or mark than the last, wherever it is."""
         for file in (self._file, self._other):
-            for start in range(0, file.size, BLOCK):
+            for start in range(0, file.size - BLOCK, BLOCK):
                 if record := self._newer(file, start):
                     raise StoreDamaged(
                         f"{file.path} has record {record[0]}, but record {self.number + 1} "
                         "before it is missing"
                     )
+        for file, other in (self._file, self._other), (self._other, self._file):
+            if mark := self._newer(other, other.size - BLOCK):
+                raise StoreDamaged(
+                    f"{file.path} is damaged: the journal ends with record {self.number}, "
+                    f"but record {mark[0]} was on disk"
+                )
 
     def _newer(self, file: File, start: int) -> tuple[int, bytes] | None:
         """Return the number and the body of a record, if a newer one than the last begins there."""
@@ -174,20 +184,9 @@ class Journal:
         """
         self._file, self._other = self._other, self._file
         self._end = 0
-        room = self._file.size - _next_block(_HEAD.size + MAX_RECORD_BYTES)
+        # The last block is for marks, and no replay may take one for the next record.
+        room = self._file.size - 2 * BLOCK - _next_block(_HEAD.size + MAX_RECORD_BYTES)
         self._most = int(room * self._rng.uniform(0.6, 1.0))
-
-    def write(self, body: bytes) -> None:
-        """Write the next record, and wait until it is on disk. This may run in another thread.
-
-        It is :meth:`add` and :meth:`sync`. Who needs to know the place of the record after this one
-        before this one is on disk calls these two.
-
-        Raises:
-            StoreError: it may not be on disk, or an earlier record may not.
-        """
-        self.add(body)
-        self.sync()
 
     def add(self, body: bytes) -> None:
         """Give the next record its number and its place, without any access to the disk.
@@ -205,12 +204,14 @@ class Journal:
         assert not self.full, "the journal must turn first"
         assert len(body) <= MAX_RECORD_BYTES, "the record is too large"
         self.number += 1
-        head = _HEAD.pack(self.number, len(body), self._checksum(self.number, body))
-        size = len(head) + len(body)
-        # With the rest of its last block, the system need not read that first.
-        record = b"".join((head, body, bytes(-size % BLOCK)))
-        self._waiting = self._file, self._end, record
+        record = self._record(self.number, body)
+        self._waiting = self._file, self._end, record, self._other
         self._end += len(record)
+
+    def _record(self, number: int, body: bytes) -> bytes:
+        head = _HEAD.pack(number, len(body), self._checksum(number, body))
+        # With the rest of its last block, the system need not read that first.
+        return b"".join((head, body, bytes(-(len(head) + len(body)) % BLOCK)))
 
     def sync(self) -> None:
         """Write the record that was added, and wait until it is on disk.
@@ -222,9 +223,11 @@ class Journal:
         """
         self._check()
         assert self._waiting is not None, "a record was added"
-        file, start, record = self._waiting
+        file, start, record, other = self._waiting
         try:
             file.write(record, start)
+            with suppress(OSError):  # no answer rests on a mark
+                other.write(self._record(self.number - 1, b""), other.size - BLOCK)
             file.sync()
         except OSError as error:
             self._failure = f"{file.path} cannot be written: {error.strerror}"

@@ -47,7 +47,7 @@ class Disk:
         self.rng = rng
         self.interrupt = interrupt
         self._contents = _Content(file_bytes), _Content(file_bytes)
-        self.newest = self._contents[0], 0  # where the last write to the journal began
+        self.newest = self._contents[0], 0  # where the last record of the journal begins
         self._files: list[File] = []
         self._rows: Rows | None = None
         self._flushed = SortedDict()
@@ -162,6 +162,9 @@ class File:
 
     def write(self, data: bytes, offset: int) -> None:
         self._check(offset, len(data))
+        if offset == self.size - PAGE:  # a mark: so short that only a power cut can tear it
+            self._write(data, offset)
+            return
         self._disk.newest = self._content, offset // PAGE * PAGE
         half = self._disk.rng.randint(0, len(data))
         self._write(data[:half], offset)

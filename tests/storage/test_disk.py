@@ -62,6 +62,13 @@ def changed_records(directory: Path) -> None:
         changed(directory / name, 60)
 
 
+def wiped(directory: Path, start: int) -> None:
+    """Fill the file that has the newest records with zeros, from a place on."""
+    file = max((directory / name for name in journal.NAMES), key=Path.read_bytes)
+    os.truncate(file, start)
+    os.truncate(file, MIB)
+
+
 def tables(directory: Path) -> list[Path]:
     return [*(directory / STORE).glob("*.sst")]
 
@@ -70,6 +77,12 @@ GONE = "leave it stopped: the others go on without it"
 DAMAGED = "its disk cannot be trusted, so this acceptor must not serve again"
 HARM: dict[str, tuple[Callable[[Path], object], str, str]] = {
     "a record changed": (changed_records, r"journal-\d has record 102, but record 101", DAMAGED),
+    "a wiped file": (lambda path: wiped(path, 0), "journal-1 .* ends with record 100,", DAMAGED),
+    "two records less": (
+        lambda path: wiped(path, 98 * journal.BLOCK),
+        "journal-1 is damaged: the journal ends with record 198, but record 199",
+        DAMAGED,
+    ),
     "no journal": (lambda path: (path / "journal-1").unlink(), "journal-1 is gone", GONE),
     "a short journal": (lambda path: os.truncate(path / "journal-2", 4096), "journal-2", DAMAGED),
     "a changed table": (lambda path: changed(max(tables(path)), 300), r"\d+\.sst", DAMAGED),
@@ -85,6 +98,11 @@ HARM: dict[str, tuple[Callable[[Path], object], str, str]] = {
 
 
 async def test_an_acceptor_goes_on_after_its_last_use(directory: Path) -> None:
+    await use(directory)
+
+
+async def test_a_torn_end_is_no_damage(directory: Path) -> None:
+    wiped(directory, 99 * journal.BLOCK + 20)
     await use(directory)
 
 

@@ -182,6 +182,11 @@ def test_a_broken_journal_is_noticed(name: str) -> None:
 # --- What a history does not tell --------------------------------------------------------
 
 
+def write(journal: Journal, body: bytes) -> None:
+    journal.add(body)
+    journal.sync()
+
+
 def _begin(disk: Disk, seed: bytes = SEED, after: int = 0) -> Journal:
     journal = disk.open_journal(seed)
     assert [*journal.replay(after)] == []
@@ -194,7 +199,7 @@ def test_files_turn_at_different_fill_levels() -> None:
     for seed in range(30):
         journal = _begin(Disk(Random(seed), 256 * PAGE))
         while not journal.full:
-            journal.write(b"")
+            write(journal, b"")
         levels.append(journal.number / 256)
     assert 0.59 < min(levels) < 0.65
     assert 0.95 < max(levels) < 1.0
@@ -207,15 +212,15 @@ def test_a_value_cannot_pass_for_a_record(seed: bytes) -> None:
     other = Disk(Random(0), FILE_BYTES)
     journal = _begin(other, seed, after=1000)
     for _ in range(3):
-        journal.write(b"not true")
+        write(journal, b"not true")
     copies = journal._file.read(0, 3 * PAGE)
 
     disk = Disk(Random(1), FILE_BYTES)
     journal = _begin(disk)
-    journal.write(copies[module._HEAD.size :][:LARGEST])
+    write(journal, copies[module._HEAD.size :][:LARGEST])
     for _ in range(2):
         journal.turn()
-    journal.write(b"true")  # over the start of the first record
+    write(journal, b"true")  # over the start of the first record
     again = disk.open_journal(SEED)
     if seed == SEED:  # who knows the seed can do it
         with pytest.raises(StoreDamaged):
@@ -234,14 +239,14 @@ def test_records_are_found_again(tmp_path: Path) -> None:
     assert [*journal.replay(0)] == []
     journal.turn()
     for body in bodies:
-        journal.write(body)
+        write(journal, body)
     journal.close()
 
     journal = Journal.open(tmp_path, SEED)
     assert [*journal.replay(0)] == bodies
     assert journal.number == 3
     journal.turn()
-    journal.write(b"four")
+    write(journal, b"four")
     journal.close()
     journal.close()
 
@@ -288,7 +293,7 @@ def test_a_full_disk_is_named() -> None:
     journal = _begin(disk)
     disk.interrupt = interrupt
     with pytest.raises(StoreError, match="journal-2 cannot be written: No space left on device"):
-        journal.write(b"")
+        write(journal, b"")
 
 
 def test_a_file_that_became_shorter_cannot_be_read(tmp_path: Path) -> None:

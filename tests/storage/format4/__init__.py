@@ -18,5 +18,6 @@ def unpack(cluster: str, path: Path) -> Any:
         What the release that wrote them finds there, as `make.py` describes it.
     """
     with tarfile.open(Path(__file__).with_name(f"{cluster}.tar.xz")) as archive:
-        archive.extractall(path, filter="data")
+        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # new in Python 3.11.4
+        archive.extractall(path)
     return json.loads((path / "expected.json").read_bytes())
