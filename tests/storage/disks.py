@@ -166,7 +166,7 @@ class File:
             self._write(data, offset)
             return
         self._disk.newest = self._content, offset // PAGE * PAGE
-        half = self._disk.rng.randint(0, len(data))
+        half = self._disk.rng.randrange(len(data.rstrip(b"\0")))  # in the record, not its padding
         self._write(data[:half], offset)
         self._disk.interrupt("write")
         self._write(data[half:], offset + half)
