@@ -66,11 +66,11 @@ async def measure_growth(sizes: Sequence[int], tell: Callable[[dict[str, Any]], 
             new = range(there, keys - missed)
             pids = [acceptor.process.pid for acceptor in acceptors], [os.getpid()]
             before = usage(*pids)
-            written = await _write(acceptors, new)
+            written = await write(acceptors, new)
             used = usage(*pids) - before
             on_disk, in_memory = _size(acceptors)
             await acceptors[-1].kill()
-            await _write(acceptors, range(keys - missed, keys))
+            await write(acceptors, range(keys - missed, keys))
             began = trio.current_time()
             acceptors[-1] = await acceptors[-1].start_again()
             started = trio.current_time()
@@ -118,7 +118,7 @@ async def _client(acceptors: Sequence[Acceptor]) -> AsyncIterator[KV]:
         yield kv
 
 
-async def _write(acceptors: Sequence[Acceptor], numbers: range) -> float:
+async def write(acceptors: Sequence[Acceptor], numbers: range) -> float:
     """Write new keys. Return how many a second."""
     async with _client(acceptors) as kv:
         return await _each("write", numbers, lambda number: kv.set(key(number), 0, VALUE))

@@ -11,7 +11,7 @@ the reasons never go away. What was done is done again, unless the rows have it 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from itertools import chain
 from typing import Any, Final, NamedTuple
@@ -72,6 +72,8 @@ _REQUEST_BYTES: Final = 256  # what a request takes in memory without its value,
 _VALUE: Final = 6  # the place of the value in an Accept
 _UNKNOWN: Final = -1  # in place of the turn in which a frame came
 _ACCEPT_TYPES: Final = [int, str, int, int, type(None), int, bytes, bool]
+_CHANGES: Final = Prepare, Commit, Drop  # besides votes
+_REST_ON_NOTHING: Final = Commit, Pass, Turn, Watch, Forget, Follow
 _MAY_WAIT: Final = Scan, Status, Turn, Watch, Forget, Follow, Survey, Fetch, Trace
 _FIND_TYPES: Final = [int, str, int, int]
 
@@ -234,10 +236,8 @@ class Answers:
                         continue
                 message = read_request(request, sender)
                 votes = votes or isinstance(message, Accept)
-                changes = changes or isinstance(message, Prepare | Commit | Drop)
-                rests = rests or not isinstance(
-                    message, Commit | Pass | Turn | Watch | Forget | Follow
-                )
+                changes = changes or isinstance(message, _CHANGES)
+                rests = rests or not isinstance(message, _REST_ON_NOTHING)
                 if _may_wait(message) or (
                     size >= MAX_BATCH_BYTES and isinstance(message, Read | Find)
                 ):
@@ -260,7 +260,7 @@ class Answers:
             if votes:
                 self._hear(sender, number, requests)
                 if self._trail is not None and is_stable:  # in a change, newcomers vote themselves
-                    self._trail.note([each[1] for each in requests if each[0] == ACCEPT])
+                    self._trail.note(_instances_in(requests))
         return Answer(number, replies, later, size, len(requests), rests, epoch)
 
     def pieces(self, answer: Answer, sender: bytes) -> Iterator[bytes]:
@@ -403,7 +403,7 @@ class Answers:
         while self._heard_size > MAX_HEARD_BYTES:
             _, oldest = self._forget(*next(iter(self._heard)))
             # Its votes may still have to be settled.
-            self._lately += [(each[1], each[2]) for each in oldest if each[0] == ACCEPT]
+            self._lately += _instances_in(oldest)
 
     def _forget(self, sender: bytes, number: int) -> tuple[int, list[Any]]:
         """Forget a frame. Return the turn in which it came, and its requests."""
@@ -469,11 +469,16 @@ class Answers:
                 versions = [(who, number)]
             else:
                 _, requests = self._heard.get((who, number), (0, ()))
-                versions = [(each[1], each[2]) for each in requests if each[0] == ACCEPT]
+                versions = _instances_in(requests)
             for name, ver in versions:
                 key = self._keys.near.get(name)
                 if key is None or key.latest < ver:
                     yield name, ver
+
+
+def _instances_in(requests: Iterable[Any]) -> list[tuple[str, int]]:
+    """Return the keys and versions of the Accepts among some requests."""
+    return [(each[1], each[2]) for each in requests if each[0] == ACCEPT]
 
 
 def _may_wait(message: Request) -> bool:

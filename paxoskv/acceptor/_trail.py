@@ -1,4 +1,4 @@
-"""The trail of an acceptor: the keys for which it was asked to vote lately, in that order.
+"""The trail of an acceptor: the instances for which it was asked to vote lately, in that order.
 
 Whoever copies all keys to new members follows it, and so knows which of them to look at again. A
 feed would not do, for a vote may make something chosen without anybody knowing.
@@ -13,17 +13,17 @@ import trio
 
 from ..identity import new_id
 from ..limits import FEED_TIME, MAX_TRAIL, MAX_TRAIL_PAGE
-from ..paxos.messages import Trace, Traced
+from ..paxos.messages import Instance, Trace, Traced
 
 
 class Trail:
-    """The keys of the Accepts since somebody began to follow."""
+    """The keys and versions of the Accepts since somebody began to follow."""
 
     __slots__ = ("_keys", "_life", "_place", "_until")
 
     def __init__(self) -> None:
         self._life = new_id()
-        self._keys: deque[str] = deque(maxlen=MAX_TRAIL)
+        self._keys: deque[tuple[str, int]] = deque(maxlen=MAX_TRAIL)
         self._place = 0  # how many there were in all
         self._until = 0.0
 
@@ -32,8 +32,8 @@ class Trail:
         """Whether nobody has followed the trail for a while."""
         return trio.current_time() > self._until
 
-    def note(self, keys: list[str]) -> None:
-        """Take note of the keys of some Accepts."""
+    def note(self, keys: list[tuple[str, int]]) -> None:
+        """Take note of the keys and versions of some Accepts."""
         self._keys += keys
         self._place += len(keys)
 
@@ -44,4 +44,5 @@ class Trail:
         if trace.life != self._life or not 0 <= behind <= len(self._keys):
             return Traced(self._life, self._place, None)
         keys = [*islice(reversed(self._keys), max(behind - MAX_TRAIL_PAGE, 0), behind)]
-        return Traced(self._life, trace.place + len(keys), (*dict.fromkeys(keys),))
+        lowest = dict(sorted(keys, reverse=True))
+        return Traced(self._life, trace.place + len(keys), (*map(Instance._make, lowest.items()),))

@@ -1,13 +1,15 @@
 """Copies to the new members of a cluster all that the old ones have.
 
 Rule R13 wants every instance read from a majority of the old members *in the change*. That would
-make a change last for minutes. So all are read before it, while these members keep a *trail* of the
-keys that they vote on. A key that is on no trail when the change has begun is as it was read.
+make a change last for minutes. So all are read before it, while these members keep a *trail* of
+those that they vote on. What is on no trail when the change has begun is as it was read.
 """
 
 from __future__ import annotations
 
 import logging
+import math
+from collections import OrderedDict
 from collections.abc import Sequence
 from typing import Final
 
@@ -48,7 +50,8 @@ logger: Final = logging.getLogger(__name__)
 _FIRST: Final = Instance("", 0)
 _DURABLY: Final = Read(Instance(MEMBERS, MAX_VERSION))  # its answer waits for the disk; no Commit's
 _SETTLED: Final = 32  # instances that are settled at a time; their values may be large
-_FEW: Final = 4096  # so many keys are copied in a moment
+_LEEWAY: Final = 32_768  # so many keys may be written at the start, and then just be written again
+_MOMENT: Final = 1.0  # seconds: if a pass takes no longer, the next one can be in the change
 _REPORT: Final = 2.0  # seconds between two lines of progress
 
 
@@ -62,7 +65,7 @@ class Copier:
         self._client = client
         self._party = party
         self._next: Instance | None = _FIRST  # where the pass through all keys goes on
-        self._written: dict[str, None] = {}  # keys from the trails, which must be read again
+        self._written: OrderedDict[str, int] = OrderedDict()  # keys to read again from a version
         self._trails: dict[AcceptorId, Trace] = {}  # up to where each was followed
         self._votes = 0  # how many were on them
         self._keys = 0  # how many the cluster has
@@ -77,18 +80,24 @@ class Copier:
     async def copy_ahead(self) -> None:
         """Copy before the change, until little is left, or writers turn out to be faster."""
         await self._follow_trails()
-        while self._next is not None:
-            if len(self._written) > min(self._done + 16 * _FEW, MAX_WRITTEN_KEYS):
-                return
-            await self._step_ahead(may_rest=len(self._written) < self._done // 2 + 4 * _FEW)
-        may_rest = True
-        while _FEW < (left := len(self._written)) <= MAX_WRITTEN_KEYS:
-            for _ in range(0, left, MAX_PAGE_KEYS):
-                await self._step_ahead(may_rest=may_rest and len(self._written) <= left)
-            if len(self._written) > left * 3 // 4:
+        took, may_rest = math.inf, True
+        while (self._next is not None or took > _MOMENT) and not self._is_outrun(1.0):
+            if self._next is not None:
+                await self._step_ahead(may_rest=not self._is_outrun(0.5))
+                continue
+            # Each pass copies what was written during the one before, so they must get shorter.
+            began, before = trio.current_time(), took
+            for _ in range(0, len(self._written), MAX_PAGE_KEYS):
+                await self._step_ahead(may_rest=may_rest)
+            took = trio.current_time() - began
+            if took > before * 3 / 4:
                 if not may_rest:
                     return
                 may_rest = False
+
+    def _is_outrun(self, share: float) -> bool:
+        """Return whether more keys wait to be read again than this share of those that were read."""
+        return len(self._written) > share * min(self._done + _LEEWAY, MAX_WRITTEN_KEYS)
 
     async def _step_ahead(self, *, may_rest: bool) -> None:
         """Copy a page. If clients have written meanwhile, leave them the acceptors for a while."""
@@ -114,9 +123,11 @@ class Copier:
             votes = traced.place - trace.place
             trace = self._trails[acceptor] = Trace(traced.life, traced.place)
             if traced.keys is None:
-                self._next, self._written, self._done = _FIRST, {}, 0
+                self._next, self._done = _FIRST, 0
+                self._written.clear()
                 return
-            self._written.update(dict.fromkeys(traced.keys))
+            for key, ver in traced.keys:
+                self._written[key] = min(ver, self._written.get(key, ver))
             self._votes += votes
             if votes < MAX_TRAIL_PAGE:
                 return
@@ -128,7 +139,7 @@ class Copier:
             left = max(self._keys - self._done, 0) + len(self._written)
         else:
             count = min(len(self._written), MAX_PAGE_KEYS)
-            keys = (*sorted(self._written.popitem()[0] for _ in range(count)),)
+            keys = (*sorted(Instance(*self._written.popitem(last=False)) for _ in range(count)),)
             start = _FIRST if keys else None
             while start is not None:
                 start = await self._copy(Survey(start, keys))

@@ -441,8 +441,8 @@ class Acceptor:
             case Status():
                 count, size = self.keys.statistics()
                 return State(self._release, count - (self.keys.get(MEMBERS).top != NO_TOP), size)
-            case Survey(start, names):
-                return self._survey(start, names, zero)
+            case Survey(start, some):
+                return self._survey(start, some, zero)
             case Fetch(instances):
                 return self._fetch(instances)
             case Drop((name, ver)):
@@ -485,16 +485,17 @@ class Acceptor:
             size += len(proposal.value or b"") + 4 * len(name)
         return Page(tuple(items), None)
 
-    def _survey(self, start: Instance, names: tuple[str, ...], zero: int) -> Stock:
+    def _survey(self, start: Instance, some: tuple[Instance, ...], zero: int) -> Stock:
         """Return one page of instances, of these keys or else of all."""
-        keys: Iterator[tuple[str, Key]]
-        keys = ((name, self.keys.get(name)) for name in names or [start.key] if name >= start.key)
-        if not names:
-            keys = chain(keys, self.keys.after("", start.key))
+        firsts = dict(max(each, start) for each in some or [start] if each.key >= start.key)
+        keys = chain(
+            ((name, self.keys.get(name)) for name in firsts),
+            () if some else self.keys.after("", start.key),
+        )
         items: list[tuple[str, int, Has]] = []
         looked = 0
         for name, key in keys:
-            first = start.ver if name == start.key else 0
+            first = firsts.get(name, 0)
             for ver, has in [(first, None)] if key.top == NO_TOP else key.stock(first, zero):
                 if looked == MAX_PAGE_KEYS:
                     return Stock(tuple(items), Instance(name, ver))

@@ -180,11 +180,11 @@ class Status(NamedTuple):
 class Survey(NamedTuple):
     """Ask which instances from ``start`` on have a vote, or are known to be chosen.
 
-    ``keys``: only those of these keys, which are in order; none: of all keys.
+    ``keys``: only those of these keys, in order, each from this version on; none: of all keys.
     """
 
     start: Instance
-    keys: tuple[str, ...]
+    keys: tuple[Instance, ...]
 
 
 class Fetch(NamedTuple):
@@ -384,11 +384,14 @@ class Fetched(NamedTuple):
 
 
 class Traced(NamedTuple):
-    """The answer to a :class:`Trace`: the keys up to this place; None: the acceptor cannot tell."""
+    """The answer to a :class:`Trace`: the keys up to this place, each with its lowest version.
+
+    ``keys`` is None if the acceptor cannot tell.
+    """
 
     life: bytes
     place: int
-    keys: tuple[str, ...] | None
+    keys: tuple[Instance, ...] | None
 
 
 WithTop: TypeAlias = Report | Promise | Voted | Refusal | Chosen | Compacted | Found

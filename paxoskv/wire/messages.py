@@ -160,12 +160,11 @@ def _follow(_: bytes, prefix: Any, life: Any, place: Any) -> Follow:
 
 
 def _survey(_: bytes, key: Any, ver: Any, keys: Any) -> Survey:
-    return Survey(_instance(key, ver), (*map(_name, array_of(keys, 0, MAX_PAGE_KEYS)),))
+    return Survey(_instance(key, ver), _instances(keys, 0, MAX_PAGE_KEYS))
 
 
 def _fetch(_: bytes, instances: Any) -> Fetch:
-    pairs = array_of(instances, 1, MAX_PAGE_KEYS)
-    return Fetch(tuple(_instance(*array_of(pair, 2, 2)) for pair in pairs))
+    return Fetch(_instances(instances, 1, MAX_PAGE_KEYS))
 
 
 def _drop(_: bytes, key: Any, ver: Any) -> Drop:
@@ -341,8 +340,8 @@ def _copy(item: Any) -> Copy | None:
 
 
 def _traced(life: Any, place: Any, keys: Any) -> Traced:
-    names = None if keys is None else (*map(_name, array_of(keys, 0, MAX_TRAIL_PAGE)),)
-    return Traced(_life(life), integer(place, 0, MAX_NUMBER), names)
+    firsts = None if keys is None else _instances(keys, 0, MAX_TRAIL_PAGE)
+    return Traced(_life(life), integer(place, 0, MAX_NUMBER), firsts)
 
 
 def _by_kind(*functions: Callable[..., _MessageT], given: int = 0) -> _Kinds[_MessageT]:
@@ -466,6 +465,10 @@ def _key(item: Any) -> str:
 
 def _instance(key: Any, ver: Any) -> Instance:
     return Instance(_name(key), integer(ver, 0, MAX_VERSION))
+
+
+def _instances(item: Any, least: int, most: int) -> tuple[Instance, ...]:
+    return tuple(_instance(*array_of(pair, 2, 2)) for pair in array_of(item, least, most))
 
 
 def _ballot(n: Any, proposer: Any) -> Ballot:

@@ -93,8 +93,19 @@ def test_the_reference_has_all_commands_and_options() -> None:
 def test_the_commands_that_make_certificates(tmp_path: Path) -> None:
     (address,) = map(str, free_addresses(1))
     assert command("init", str(tmp_path / "demo"), address).code == 0
-    make, *use = blocks("docs/operations.md", "sh")
+    _, make, *use = blocks("docs/operations.md", "sh")
     assert "openssl" in make
     script = "\n".join([make.replace("10.0.0.1", "127.0.0.1"), *use])
     shown = run(f"export PAXOSKV_CLUSTER={address}\n{script}", tmp_path)
     assert '{"up":true,' in shown
+
+
+def test_what_to_do_when_a_disk_is_gone(tmp_path: Path, paxoskv_cluster: LocalCluster) -> None:
+    paxoskv_cluster.stop(2)
+    script = (
+        blocks("docs/operations.md", "sh")[0].replace("/var/lib/paxoskv", "new").replace("&", "")
+    )
+    script = re.sub(r"10\.0\.0\.(\d):3331", r"127.0.0.1:333\1", script)
+    shown = run(here(script, [*paxoskv_cluster.addresses, str(*free_addresses(1))]), tmp_path)
+    assert "the change is over" in shown
+    assert shown.count('{"up":true,') == 3

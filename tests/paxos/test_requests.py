@@ -54,7 +54,7 @@ REQUESTS: list[Request] = [
     Watch("foo", 7),
     Forget(3),
     Follow("f", b"l" * 16, 4),
-    Survey(FOO, ("foo",)),
+    Survey(FOO, (FOO,)),
     Fetch((FOO,)),
     Drop(FOO),
     Trace(b"", 0),

@@ -108,7 +108,7 @@ requests: st.SearchStrategy[Request] = (
     | st.builds(Turn, keys)
     | st.builds(Pass, keys)
     | st.just(Status())
-    | st.builds(Survey, instances, st.tuples(prefixes))
+    | st.builds(Survey, instances, st.tuples(instances))
     | st.builds(Fetch, st.tuples(instances))
     | st.builds(Drop, instances)
     | st.builds(Trace, ids, versions)
@@ -130,7 +130,7 @@ replies: st.SearchStrategy[Reply] = (
         Stock, st.tuples(st.tuples(keys, versions, st.sampled_from(Has))), st.none() | instances
     )
     | st.builds(Fetched, st.tuples(st.none() | st.builds(Copy, versions, proposals, st.booleans())))
-    | st.builds(Traced, ids, versions, st.none() | st.tuples(keys))
+    | st.builds(Traced, ids, versions, st.none() | st.tuples(instances))
 )
 
 
