@@ -96,7 +96,7 @@ class Copier:
                 may_rest = False
 
     def _is_outrun(self, share: float) -> bool:
-        """Return whether more keys wait to be read again than this share of those that were read."""
+        """Return whether more keys wait to be read again than this share of those read so far."""
         return len(self._written) > share * min(self._done + _LEEWAY, MAX_WRITTEN_KEYS)
 
     async def _step_ahead(self, *, may_rest: bool) -> None:
