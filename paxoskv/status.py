@@ -51,11 +51,13 @@ class ClusterStatus:
             is one for each address that was given.
         quorum: how many acceptors must answer for calls to succeed.
         cluster: its identity in hexadecimal; "" if that is not known.
+        changing: whether a change of the members has begun, and is not over.
     """
 
     acceptors: Sequence[AcceptorStatus]
     quorum: int
     cluster: str = ""
+    changing: bool = False
 
     @property
     def available(self) -> bool:
@@ -120,7 +122,11 @@ async def cluster_status(
 
         acceptors = [status_of(link) for link in cluster.members()]
     up = [bytes.fromhex(each.acceptor) for each in acceptors if not each.problem]
-    return ClusterStatus(acceptors, cluster.needed(up), cluster.id.hex() if cluster.links else "")
+    if not cluster.links:
+        return ClusterStatus(acceptors, cluster.needed(up))
+    return ClusterStatus(
+        acceptors, cluster.needed(up), cluster.id.hex(), bool(cluster.epoch.coming)
+    )
 
 
 def _identity(link: Link) -> str:

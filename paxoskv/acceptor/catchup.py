@@ -96,6 +96,23 @@ async def _share_epochs(host: Host, client: Client) -> None:
         await trio.sleep(CATCH_UP_PAUSE)
 
 
+async def until_spared(host: Host, *, encrypt: Connect | None = None) -> None:
+    """Wait until a quorum has answered in the epoch of a removed acceptor, or in a later one.
+
+    Perhaps only those who were removed have heard that the change is over. If they left before
+    they have told it, the others would wait for them for ever.
+    """
+    rng = Random()  # noqa: S311 - jitter
+    async with open_client(host.addresses, DEFAULT_TIMEOUT, rng, encrypt=encrypt) as client:
+        await client.cluster.known()
+        client.cluster.enter(host.identity.cluster, host.standing.epoch)
+        while True:
+            with suppress(PaxosKVError):
+                await client.read(*_ANY)
+                return
+            await trio.sleep(CATCH_UP_PAUSE)
+
+
 class Learner:
     """Finds out what an acceptor missed, and tells it.
 

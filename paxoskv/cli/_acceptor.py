@@ -18,7 +18,7 @@ import click
 import trio
 
 from .._version import __version__
-from ..acceptor.catchup import catch_up
+from ..acceptor.catchup import catch_up, until_spared
 from ..acceptor.expiry import expire
 from ..acceptor.host import Host
 from ..acceptor.listening import closed_at_the_end, listen
@@ -38,7 +38,7 @@ from ..storage.directory import Directory, hold_directory, init_cluster
 from ..storage.disk import Disk
 from ..storage.keys import Memory
 from ..tasks import unwrapped
-from ..wire.tls import Certificates
+from ..wire.tls import Certificates, Connect
 from ._output import count
 from ._params import ADDRESS, LISTEN_ADDRESS, certificate_options, certificates
 
@@ -200,8 +200,9 @@ async def _serve(
                 encrypt = proof.connect if proof else None
                 for task in (catch_up, settle, expire):
                     nursery.start_soon(partial(task, host, encrypt=encrypt))
-                nursery.start_soon(_report_epochs, host)
-                click.echo(f"listening on {bound}", err=True)
+                nursery.start_soon(_report_epochs, host, encrypt)
+                if not host.standing.is_removed:
+                    click.echo(f"listening on {bound}", err=True)
                 async for number in signals:
                     if number != signal.SIGHUP or proof is None:
                         break
@@ -211,15 +212,15 @@ async def _serve(
                 nursery.cancel_scope.cancel()
 
 
-async def _report_epochs(host: Host) -> None:
+async def _report_epochs(host: Host, encrypt: Connect | None) -> None:
     """Log the epochs that the acceptor enters, until cancelled.
 
     One that is removed in a change that it has seen stays, to show clients the way.
 
     Raises:
-        DirectoryError: it was removed while it was away.
+        DirectoryError: it was removed while it was away, and the others do not need it.
     """
-    was_there = False
+    was_there = bool(host.standing.epoch.coming)  # started again in the middle of a change
     gone = trio.Event()
 
     def report() -> None:
@@ -236,6 +237,8 @@ async def _report_epochs(host: Host) -> None:
     host.on_enter[report] = None
     if not host.standing.is_removed:
         await gone.wait()
+    logger.warning("this acceptor was removed, and ends once a quorum of the members knows that")
+    await until_spared(host, encrypt=encrypt)
     with suppress(StoreError):  # then it hears of it again
         await host.durable()
     raise DirectoryError(_removed(host.standing.epoch))
@@ -252,7 +255,7 @@ def _describe(epoch: Epoch) -> str:
 def _removed(epoch: Epoch) -> str:
     return (
         f"this acceptor was removed from its cluster, whose members {_describe(epoch)}; it serves "
-        "nobody, and its directory can be deleted"
+        "nobody, and its directory can be deleted once `paxoskv members` no longer lists it"
     )
 
 
@@ -275,9 +278,7 @@ def _open(identity: Identity, storage: Disk | Memory, keep: int, memory: bool) -
     began = trio.current_time()
     host = Host(identity, storage, keep)
     standing = host.standing
-    if standing.is_removed:
-        raise DirectoryError(_removed(standing.epoch))
-    who = "a newcomer, not yet a member"
+    who = "a former member" if standing.is_removed else "a newcomer, not yet a member"
     if standing.is_member:
         ids = [*standing.epoch.everybody]
         who = f"acceptor {ids.index(identity.acceptor) + 1} of {len(ids)}"

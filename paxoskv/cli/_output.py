@@ -28,6 +28,8 @@ from ..status import ClusterStatus
 SIGNS: Final = frozenset({"$bytes", "$datetime", "$float", "$int", "$map"})
 """The keys of objects that stand for what JSON lacks."""
 
+_CHANGING: Final = "the members are changing; if the command for that has ended, run it again"
+
 _LONG_INT_BITS: Final = 14_000  # about 4200 digits; Python refuses to print more than 4300
 
 
@@ -65,6 +67,8 @@ def show_nothing(key: str, ver: int | None) -> None:
 
 def show_status(status: ClusterStatus, as_json: bool) -> None:
     """Print the state of each acceptor, one per line."""
+    if status.changing:
+        warn(_CHANGING)
     if as_json or not sys.stdout.isatty():
         for each in status.acceptors:
             fields = asdict(each)
@@ -107,7 +111,7 @@ def show_members(epoch: Epoch, as_json: bool) -> None:
                 f"{click.style(f'{address!s:{width}}', bold=True)}  {state:7}  id {id_.hex()}"
             )
     if epoch.coming:
-        warn("the members are changing; if the command for that has ended, run it again")
+        warn(_CHANGING)
 
 
 def count(number: int, what: str) -> str:

@@ -58,6 +58,9 @@ async def change_members(
                 change = _plan(epoch, await _meet(client, epoch, add, remove), remove)
             if change is None:
                 if epoch == first:
+                    for address in remove:  # typed wrong, or removed before: nobody can tell
+                        if address not in epoch.everybody.values():
+                            logger.info("%s is no member", address)
                     logger.info(
                         "nothing to change: the members are %s", addresses_of(epoch.members)
                     )
@@ -101,7 +104,8 @@ async def _meet(
             id_ = members.get(address) if state is None else link.acceptor
             if id_ is None:
                 raise ChangeRefused(
-                    f"a newcomer must answer before it is added: {address}: {link.explain()}; "
+                    f"a newcomer must answer before it is added: {address}: "
+                    f"{link.refused or link.explain()}; "
                     "`paxoskv join` makes its directory, and `paxoskv serve` runs it"
                 )
             return Member(id_, address)

@@ -154,7 +154,7 @@ class Copier:
     async def _copy(self, survey: Survey) -> Instance | None:
         """Let the new members learn what they lack of a page. Return where the next one starts."""
         stocks = await self._party.ask_all(survey)
-        lacks, end = compare(stocks, self._party.new)
+        lacks, end = compare(stocks, self._party.new, stocks.keys() - self._party.old)
         undecided = [lack for lack in lacks if lack.source is None]
         for at in range(0, len(undecided), _SETTLED):
             some = undecided[at : at + _SETTLED]

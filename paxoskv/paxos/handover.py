@@ -17,7 +17,7 @@ class Lack(NamedTuple):
 
     Attributes:
         instance: the instance.
-        source: an acceptor that knows most about it. None: there are only votes, so it has to be
+        source: an acceptor that knows enough. None: there are only votes, so it has to be
             settled first.
         pupils: those who must learn what is chosen there, if anything is.
     """
@@ -28,13 +28,17 @@ class Lack(NamedTuple):
 
 
 def compare(
-    stocks: Mapping[AcceptorId, Stock], pupils: Collection[AcceptorId]
+    stocks: Mapping[AcceptorId, Stock],
+    pupils: Collection[AcceptorId],
+    newcomers: Collection[AcceptorId] = (),
 ) -> tuple[list[Lack], Instance | None]:
     """Compare the answers to one Survey, as far as all of them reach.
 
     Args:
         stocks: the answers of a majority of the old members, and of the pupils.
         pupils: the new members that shall know all.
+        newcomers: those that are no old members. They may keep fewer versions, and that must not
+            make the others drop theirs.
 
     Returns:
         What they lack, in order; and where the next Survey starts, or None if this was the last.
@@ -46,13 +50,15 @@ def compare(
         for key, ver, has in stock.items:
             if end is None or (key, ver) < end:
                 shown.setdefault((key, ver), {})[acceptor] = has
-                if has is Has.FLOOR:
+                if has is Has.FLOOR and acceptor not in newcomers:
                     floors[key] = max(floors.get(key, 0), ver)
     lacks = []
     for (key, ver), who in sorted(shown.items()):
-        source = max(who, key=who.__getitem__)
-        enough = max(who[source], Has.CHOSEN)
+        floor = floors.get(key, 0)
+        enough = Has.FLOOR if 0 < ver == floor else Has.CHOSEN
         behind = [each for each in pupils if who.get(each, Has.VOTE) < enough]
-        if behind and ver >= floors.get(key, 0):
-            lacks.append(Lack(Instance(key, ver), source if who[source] else None, behind))
+        if behind and ver >= floor:
+            sources = [each for each, has in who.items() if has >= enough]
+            source = min(sources, key=newcomers.__contains__, default=None)
+            lacks.append(Lack(Instance(key, ver), source, behind))
     return lacks, end

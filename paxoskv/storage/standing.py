@@ -9,17 +9,23 @@ from ..wire.epochs import epoch_array, read_epoch
 from .keys import Keys
 
 
-def standing_row(epoch: Epoch, *, has_served: bool) -> bytes:
-    """Return the row of an acceptor in an epoch. ``has_served``: whether it ever was a member."""
-    return cbor2.dumps([epoch_array(epoch), has_served])
+def standing_row(epoch: Epoch, *, has_served: bool, is_first: bool = False) -> bytes:
+    """Return the row of an acceptor in an epoch.
+
+    Args:
+        epoch: the epoch.
+        has_served: whether the acceptor was a member in an earlier one.
+        is_first: whether it is one of the first members of its cluster.
+    """
+    return cbor2.dumps([epoch_array(epoch), has_served, is_first])
 
 
 class Standing:
     """The epoch of an acceptor. It only goes forward (rule R13).
 
     Args:
-        identity: the identity of the acceptor. The addresses in it may have been edited, so they
-            count more than those in an epoch.
+        identity: the identity of the acceptor. The first members are moved by editing the addresses
+            in it, so these count more than those in an epoch.
         keys: what the acceptor remembers.
 
     Attributes:
@@ -31,10 +37,11 @@ class Standing:
     def __init__(self, identity: Identity, keys: Keys) -> None:
         self._identity = identity
         self._keys = keys
+        self._is_first = True
         if keys.standing is None:
             self._take(identity.first_epoch, has_served=True)
         else:
-            array, has_served = cbor2.loads(keys.standing)
+            array, has_served, self._is_first = cbor2.loads(keys.standing)
             self._take(read_epoch(array), has_served=has_served)
 
     def enter(self, epoch: Epoch) -> bool:
@@ -43,11 +50,11 @@ class Standing:
             return False
         has_served = self.is_member or self.is_removed
         self._take(epoch, has_served=has_served)
-        self._keys.standing = standing_row(epoch, has_served=has_served)
+        self._keys.standing = standing_row(epoch, has_served=has_served, is_first=self._is_first)
         return True
 
     def _take(self, epoch: Epoch, *, has_served: bool) -> None:
-        known = dict(self._identity.members)
+        known = dict(self._identity.members if self._is_first else ())
         members, coming = (
             tuple(Member(id_, known.get(id_, address)) for id_, address in each)
             for each in (epoch.members, epoch.coming)

@@ -11,12 +11,15 @@ import trio
 import paxoskv
 from paxoskv import ChangeRefused, Entry, byhand, open_kv
 from paxoskv.identity import Address, new_cluster
-from paxoskv.limits import LINGER, MAX_PAGE_KEYS, MAX_VALUE_BYTES
-from paxoskv.paxos.messages import FAST, Accept, Instance, Proposal, ProposalId
-from paxoskv.paxos.requests import SURVEY
+from paxoskv.limits import LINGER, MAX_PAGE_KEYS, MAX_VALUE_BYTES, TURN_TIME
+from paxoskv.paxos.messages import FAST, Accept, Instance, Proposal, ProposalId, Turn
+from paxoskv.paxos.requests import SURVEY, TURN
 from paxoskv.status import cluster_status
 from paxoskv.tasks import each_at_once
 from paxoskv.values import encode_value
+from paxoskv.wire.epochs import open_notice
+from paxoskv.wire.frames import FrameBuffer, encode_requests
+from paxoskv.wire.greeting import encode_hello
 
 from ..client.network import ROUND_TRIP, STRANGER
 from .world import at, world_of
@@ -81,7 +84,7 @@ async def test_r13_writers_and_watchers_go_on(autojump_clock, lists, dead):
         world.stop(dead)
         watchers.start_soon(watch, kv.watch("n"), seen)
         watchers.start_soon(watch, kv.watch_prefix(""), seen_all)
-        async with kv.lock("lock") as held, trio.open_nursery() as writers:
+        async with kv.lock("lock", ttl=600) as held, trio.open_nursery() as writers:
             writers.start_soon(each_at_once, write, range(3))
             for old, new in pairwise(lists):
                 await trio.sleep(0.03)
@@ -109,6 +112,22 @@ async def test_a_watch_that_waits_through_a_change_is_told_at_once(autojump_cloc
             await writer.put("foo", 1)
         await trio.sleep(0.05)
         assert not nursery.child_tasks
+
+
+async def test_who_waits_for_a_turn_is_turned_away_at_the_end_of_the_epoch(autojump_clock):
+    async with world_of() as world, trio.open_nursery() as nursery:
+        await world["a"].ask(Turn("foo"))
+        began = trio.current_time()
+        nursery.start_soon(world.change, "abc", "ab")
+        with await world["a"].connect() as stream:
+            await stream.receive()
+            await stream.send_all(encode_hello(b"n" * 16) + encode_requests(7, [(TURN, "foo")]))
+            turned_away = []
+            while 7 not in turned_away:
+                turned_away += [
+                    open_notice(each)[1] for each in FrameBuffer().feed(await stream.receive())
+                ]
+        assert trio.current_time() - began < TURN_TIME / 2
 
 
 async def test_a_write_takes_one_round_again_after_a_change(autojump_clock):
@@ -249,6 +268,20 @@ async def test_r13_a_void_vote_does_not_make_an_old_version_look_like_the_latest
         assert await kv.get("foo") == Entry("foo", 1, 1)
 
 
+async def test_a_newcomer_that_keeps_less_costs_the_others_no_version(autojump_clock):
+    async with world_of(keep=1000) as world, open_kv(at("abc")) as kv:
+
+        async def write():
+            for number in range(40):
+                await kv.put("foo", number)
+
+        await write()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(write)
+            await world.change("abc", "abd")
+        assert await world["a"].knows("foo", 0)
+
+
 async def test_a_long_copy_shows_its_progress(autojump_clock, caplog):
     caplog.set_level(logging.INFO, "paxoskv.members")
     async with world_of() as world, open_kv(at("abc")) as kv:
@@ -299,6 +332,7 @@ async def test_a_change_that_cannot_be_finished_says_who_is_missing(autojump_clo
     async with world_of() as world, open_kv(at("abc")) as kv:
         await leave_in_a_change(world, "abc", "ade")
         assert await kv.members() == at("abcde")
+        assert (await cluster_status(at("a"), 5)).changing
         world.stop("de")
         assert not (await cluster_status(at("a"), 5)).available
         with pytest.raises(paxoskv.Unavailable, match="4 are needed: d:1: connection refused"):

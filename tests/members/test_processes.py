@@ -11,6 +11,7 @@ import trio
 
 from bench.cluster import acceptor_processes, free_addresses, start_acceptor
 from paxoskv import Entry, open_kv, sync
+from paxoskv.members._copier import Copier
 from paxoskv.values import encode_value
 
 from ..cli.shell import command
@@ -61,6 +62,30 @@ async def test_r13_a_lost_disk_is_replaced_and_all_of_it_survives_kill_9():
                 await d.kill()
                 acceptors.append(d := await d.start_again())
             assert await kv.history("foo") == [Entry("foo", ver, ver) for ver in range(3)]
+
+
+async def test_r13_only_the_removed_member_has_heard_that_the_change_is_over(monkeypatch):
+    async with acceptor_processes(2) as acceptors:
+        a, b = acceptors
+        finish = Copier.finish
+
+        async def finish_and_die(copier):
+            await finish(copier)
+            await a.kill()
+
+        monkeypatch.setattr(Copier, "finish", finish_and_die)
+        async with open_kv([a.address], timeout=30) as kv, trio.open_nursery() as nursery:
+            nursery.start_soon(partial(kv.change_members, remove=[b.address]))
+            while "was removed" not in b.directory.with_suffix(".log").read_text():  # noqa: ASYNC110
+                await trio.sleep(0.02)
+            nursery.cancel_scope.cancel()
+        b.process.terminate()
+        await b.process.wait()
+        acceptors.append(await a.start_again())
+        with pytest.raises(RuntimeError, match="was removed"):
+            await b.start_again()
+        async with open_kv([a.address], timeout=30) as kv:
+            assert await kv.members() == [a.address]
 
 
 async def test_a_cluster_of_format_4_changes_its_members(tmp_path):
