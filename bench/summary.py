@@ -119,7 +119,10 @@ LINES: Final = (
     *map(_lock, (2, 8)),
     *_failover("put", "16 writers"),
     *_failover("duel", "16 writers of one key"),
-    _stalls("`set`, 64 callers for a long time: median", "median"),
+    Line(
+        "`set`, 64 callers for a long time", {"workload": "stalls"}, ("rate",), "{:,.0f}/s", "more"
+    ),
+    _stalls("the same, median", "median"),
     _stalls("the same, 99.9th percentile", "p999"),
     _stalls("the same, the longest wait", "longest"),
 )
@@ -128,7 +131,7 @@ LINES: Final = (
 HEADLINES: Final = (
     *_calls("set", "`set` of a new key", (1, 64)),
     *_calls("get", "`get` of the latest version", (64,)),
-    _lock(2),
+    _lock(8),
     next(iter(_failover("put", "16 writers"))),
 )
 """Those that the README shows."""

@@ -257,7 +257,7 @@ def recorded() -> list[dict[str, Any]]:
         ]
         duel = {"operation": "duel", "callers": 16, "fairness": 0.5}
         records.append({"workload": "duel", **duel, **base})
-        records.append({"workload": "lock", **duel, "operation": "lock", "callers": 2, **base})
+        records.append({"workload": "lock", **duel, "operation": "lock", "callers": 8, **base})
         for event in ("kill", "stop"):
             for operation in ("put", "duel"):
                 for member, gap in ("member 1", 12.0), ("member 2", 500.0), ("member 2", 502.0):
@@ -319,7 +319,7 @@ def test_the_documents_get_the_newest_result_of_each_workload(readme: Path, tmp_
     assert front.endswith(f"{pages.END}after\n")
     assert "stale" not in front
     for text in front, page:
-        assert "2 processes, median | 7.00 ms | 7.00 ms |" in text
+        assert "8 processes, median | 7.00 ms | 7.00 ms |" in text
         assert "64 callers | 600/s | 300/s |" in text
     assert "--only lock` | 3 | 3 % |" in page
     for name in "pictures/duel.svg", "pictures/throughput.svg":
