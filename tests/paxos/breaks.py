@@ -143,8 +143,8 @@ def _r4_the_lowest_ballot_counts(_: Any) -> Any:
 
 @_replaces(Quorums, "__init__")
 def _r4_a_majority_is_enough_at_ballot_0(right: Any) -> Any:
-    def broken(self: Quorums, n: int) -> None:
-        right(self, n)
+    def broken(self: Quorums, n: int, epoch: int = 0) -> None:
+        right(self, n, epoch)
         self.fast_quorum = self.quorum
 
     return broken
@@ -165,8 +165,8 @@ def _r5_proposals_of_one_client_have_the_same_id(_: Any) -> Any:
 
 @_replaces(Quorums, "chosen")
 def _r6_a_single_vote_is_believed(_: Any) -> Any:
-    def broken(self: Quorums, sights: list[Sight]) -> Proposal | None:
-        for sight in sights:
+    def broken(self: Quorums, sights: dict[AcceptorId, Sight]) -> Proposal | None:
+        for sight in sights.values():
             return sight if isinstance(sight, Proposal) else sight.proposal
         return None
 
@@ -250,7 +250,7 @@ def _r8_unusual_answers_to_calls_that_left_make_no_exception(right: Any) -> Any:
 
 @_replaces(Key, "_compacted")
 def _r9_what_was_dropped_looks_as_if_nobody_had_voted(_: Any) -> Any:
-    return lambda self: Report(None, self.top)
+    return lambda self, zero: Report(None, self.top)
 
 
 @_replaces(Key, "_drop")
