@@ -6,6 +6,8 @@ import sys
 
 import click
 
+from tests.paxos.schedules import run
+
 from .configs import LARGE, SMALL
 from .explore import explore
 from .locks import SCENES, explore_locks
@@ -27,7 +29,14 @@ from .locks import SCENES, explore_locks
     show_default=True,
     help="How many faults a history of a lock may have.",
 )
-def main(only: str | None, states: int, faults: int) -> None:
+@click.option(
+    "--schedules",
+    type=click.IntRange(0),
+    default=1000,
+    show_default=True,
+    help="How many random schedules with changes of the members to run.",
+)
+def main(only: str | None, states: int, faults: int, schedules: int) -> None:
     """Explore all worlds of the model checker; exit with 1 if something is wrong."""
     wrong = False
     for name, config in {**SMALL, **LARGE}.items():
@@ -53,6 +62,9 @@ def main(only: str | None, states: int, faults: int) -> None:
             if violation is not None:
                 wrong = True
                 click.echo(violation)
+    if only is None or only in "random schedules":
+        run(schedules, changes=True)
+        click.echo(f"random schedules: {schedules}, with changes of the members")
     sys.exit(wrong)
 
 

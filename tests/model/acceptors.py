@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import cache
-from typing import NamedTuple, TypeAlias
+from typing import Final, NamedTuple, TypeAlias
 
 from paxoskv.paxos.acceptor import Key
-from paxoskv.paxos.messages import Compacted, Reply, answers
-from paxoskv.paxos.requests import COMMIT, to_request
+from paxoskv.paxos.messages import FAST, Compacted, Reply, answers
+from paxoskv.paxos.requests import COMMIT, DROP, to_request
 from tests.paxos.frames import Cast, Member
 from tests.paxos.rules import Chosen, check_beliefs, chosen
 
@@ -18,12 +18,26 @@ from .frozen import copied
 Answer: TypeAlias = tuple[int, bool]
 """The number of an answer, and whether the client knows that the frame may have come before."""
 
+AWAY: Final = -1
+"""In place of the number of an answer: the frame was turned away."""
+
+UNASKED: Final = -2
+"""In place of the number of an answer: the frame is not sent to this acceptor."""
+
 
 class Acceptor(NamedTuple):
-    """What an acceptor remembers, and all votes that it ever cast."""
+    """An acceptor.
+
+    Attributes:
+        key, epoch: what it remembers.
+        cast: all votes that it ever cast.
+        role: for each epoch, whether it is a member; and last, whether the mover can reach it.
+    """
 
     key: Key
+    epoch: int
     cast: frozenset[Cast]
+    role: tuple[bool, ...]
 
 
 class Acceptors:
@@ -33,7 +47,7 @@ class Acceptors:
         frames: all frames, by their numbers.
         replies: all answers, by their numbers.
         chosen: all that may be chosen at a moment, by numbers.
-        blank: the state of an acceptor that has received nothing.
+        blank: the state of each acceptor before it has received anything.
     """
 
     def __init__(self, config: Config) -> None:
@@ -42,45 +56,77 @@ class Acceptors:
         self.chosen: Kept[Chosen] = Kept()
         self._config = config
         self._states: Kept[Acceptor] = Kept()
-        self.blank = self._number(Key(), frozenset())
+        groups = [*[epoch.everybody for epoch in config.epochs()], config.party]
+        roles = [tuple([who in each for each in groups]) for who in config.everybody]
+        self.blank = [self._number(Acceptor(Key(), 0, frozenset(), role)) for role in roles]
         self.take = cache(self._take)
         self.changes = cache(self._changes)
+        self.summed_up = cache(self._summed_up)
         self.found = cache(self._found)
 
-    def _number(self, key: Key, cast: frozenset[Cast]) -> int:
+    def _number(self, state: Acceptor) -> int:
+        key, *rest = state
         registers = [(ver, key.register(ver)) for ver in range(key.floor, key.reach + 1)]
-        frozen = key.top, key.reach, key.floor, key.chosen, *registers, cast
-        return self._states.number(Acceptor(key, cast), frozen)
+        frozen = key.top, key.reach, key.floor, key.chosen, *registers, *rest
+        return self._states.number(state, frozen)
+
+    def epoch(self, acceptors: Sequence[int]) -> int:
+        """Return the latest epoch that any of these acceptors is in."""
+        return max([self._states[acceptor].epoch for acceptor in acceptors])
+
+    def asks(self, acceptor: int, frame: int) -> bool:
+        """Return whether a frame is sent to an acceptor."""
+        sender, requests, _, epoch = self.frames[frame]
+        role = self._states[acceptor].role
+        if sender != self._config.mover:
+            return not requests or role[epoch]
+        is_lesson = requests[0][0] in {COMMIT, DROP}  # for the new members only
+        return role[-1] and role[epoch + is_lesson]
+
+    def _summed_up(self, acceptor: int, found: int) -> int:
+        """Return an acceptor as if it had cast a vote for all that is chosen, and no other.
+
+        Once all have left an epoch, it no longer matters by whose votes something was chosen there.
+        """
+        cast = frozenset([Cast(ver, 0, FAST, each) for ver, each in self.chosen[found].items()])
+        return self._number(self._states[acceptor]._replace(cast=cast))
 
     def _take(self, acceptor: int, frame: int) -> tuple[int, int]:
         """Let an acceptor take a frame. Return its next state and its answer."""
-        key, cast = self._states[acceptor]
-        sender, requests, parted = self.frames[frame]
-        member = Member(copied(key), self._config.keep)
+        key, now, cast, role = self._states[acceptor]
+        sender, requests, parted, epoch = self.frames[frame]
+        if not self.asks(acceptor, frame):
+            return acceptor, UNASKED
+        if now > epoch and not role[now]:
+            return acceptor, AWAY
+        member = Member(copied(key), self._config.keep, now)
         if parted is None:
-            replies = member.answer(sender, 0, requests)
+            replies = member.answer(epoch, sender, 0, requests)
         else:
             member.heard[sender, 0] = requests
-            replies = member.answer(sender, 1, (), [(0, *parted)])
+            replies = member.answer(epoch, sender, 1, (), [(0, *parted)])
+        key = member.key if role[member.epoch] else Key()  # nobody asks who was removed
+        after = self._number(Acceptor(key, member.epoch, cast | member.cast, role))
+        if replies is None:
+            return after, AWAY
         for index, reply in replies.items():
             assert answers(reply, to_request(requests[index], sender)), "that is no answer"
-        after = self._number(member.key, cast | member.cast)
         frozen = tuple([(index, type(reply), reply) for index, reply in replies.items()])
         return after, self.replies.number(replies, frozen)
 
     def _changes(self, acceptor: int, frame: int) -> tuple[bool, bool]:
         """Return whether a frame would change an acceptor now, and whether it may do so later.
 
-        A frame that changes nothing now never will: promises, tops and floors only rise, and what
-        is chosen stays chosen. Only what tells that a proposal is chosen may do so later, when the
-        acceptor has voted for it.
+        A frame that changes nothing now never will: in its epoch promises, tops and floors only
+        rise, and what is chosen stays chosen. Only what tells that a proposal is chosen may do so
+        later, when the acceptor has voted for it; and a Drop, which is then of no use to anybody.
         """
         try:
             now = self.take(acceptor, frame)[0] != acceptor
         except WRONG:
             return True, True  # taking it is a step of the world, which raises again
         key = self._states[acceptor].key
-        _, requests, parted = self.frames[frame]
+        _, requests, parted, _ = self.frames[frame]
         told = [each[2] for each in requests if each[0] == COMMIT or parted is not None]
         return now, now or any(ver >= key.floor and ver not in key.chosen for ver in told)
 
@@ -90,8 +136,10 @@ class Acceptors:
         Args:
             answer: the answer.
             took: whether the acceptor had certainly taken the frame before. That may matter only if
-                the reply is that the version was dropped.
+                the reply is that the version was dropped, or if the frame is turned away.
         """
+        if answer in {AWAY, UNASKED}:
+            return frozenset([(AWAY, False)] if answer == AWAY and not took else [])
         if any(isinstance(reply, Compacted) for reply in self.replies[answer].values()):
             return frozenset([(answer, True), (answer, took)])
         return frozenset([(answer, False)])
@@ -103,7 +151,8 @@ class Acceptors:
             Violation: a rule is broken.
         """
         states = [self._states[acceptor] for acceptor in acceptors]
-        found = chosen([state.cast for state in states], len(states))
+        casts = {who: each.cast for who, each in zip(self._config.everybody, states, strict=True)}
+        found = chosen(casts, self._config.lists)
         for state in states:
             check_beliefs(state.key, found)
         return self.chosen.number(found, frozenset(found.items()))

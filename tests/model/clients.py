@@ -8,14 +8,14 @@ from functools import cache
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from paxoskv.paxos.operation import in_short
-from paxoskv.paxos.quorums import Quorums
 from paxoskv.paxos.requests import ACCEPT
 from paxoskv.paxos.round import Round
-from tests.paxos.calls import Client, Put, Set, Update, User
+from tests.paxos.calls import Client, Move, Put, Set, Update, User
+from tests.paxos.moving import Epoch, id_of
 from tests.paxos.rules import known_before
 
-from .acceptors import Acceptors, Answer
-from .config import Config, Frame, Kept
+from .acceptors import AWAY, Acceptors, Answer
+from .config import Config, Frame, Kept, client_id
 from .frozen import copied, freeze
 
 GONE: Final = 0
@@ -29,7 +29,8 @@ SILENCE: Final[Answer] = 0, False
 
 Event: TypeAlias = tuple[str, int, int, Answer]
 """What happens to a client: its name; the place of what it happens to; and for "hears" also the
-acceptor and the answer, for "begins" the number of what is chosen."""
+acceptor and the answer, for "begins" the number of what is chosen, for "enters" the epoch, and for
+"begins again" a bit for each acceptor that has missed the frame."""
 
 Told: TypeAlias = Sequence[tuple[tuple[int, frozenset[Answer]], ...]]
 """For each acceptor, what it can have answered to the frames of a client."""
@@ -64,13 +65,13 @@ class Clients:
             that is; or None. If something is wrong there, this tells what.
     """
 
-    def __init__(self, config: Config, quorums: Quorums, acceptors: Acceptors) -> None:
+    def __init__(self, config: Config, epochs: Sequence[Epoch], acceptors: Acceptors) -> None:
         self.users: Kept[User] = Kept()
         self.trying: tuple[int, tuple[Event, ...]] | None = None
         self._config = config
-        self._quorums = quorums
+        self._quorums = [epoch.quorums for epoch in epochs]
         self._acceptors = acceptors
-        self._names = [b"%c" % (65 + k) * 16 for k in range(config.acceptors)]
+        self._names = [*map(id_of, config.everybody)]
         self._states: Kept[Any] = Kept()
         self._states.number(None, "gone")
         self.effect = cache(self._effect)
@@ -81,10 +82,14 @@ class Clients:
     def __getitem__(self, number: int) -> Any:
         return self._states[number]
 
-    def new(self, at: int) -> int:
-        """Return the state of a client that has not begun any call."""
-        me = b"%c" % (16 * (at + 1)) * 16
-        return self._number(Client(me, self._quorums, self._config.clients[at], self._config.fast))
+    def new(self) -> list[int]:
+        """Return the states of the clients before they have begun any call. The mover is last."""
+        config = self._config
+        movers = [[*map(Move, config.then)]] if config.then else []
+        return [
+            self._number(Client(client_id(at), self._quorums[0], wishes, config.fast))
+            for at, wishes in enumerate([*config.clients, *movers])
+        ]
 
     def _number(self, live: Client) -> int:
         return self._states.number(live, freeze(live))
@@ -94,7 +99,7 @@ class Clients:
         if client == GONE:
             return []
         live = self[client]
-        frames = [Frame(live.me, tuple(round_.requests)) for round_ in live.rounds.values()]
+        frames = [_frame(live, round_) for round_ in live.rounds.values()]
         return [self._acceptors.frames.number(frame) for frame in frames]
 
     def _renamed(self, client: int, order: Sequence[int]) -> int:
@@ -106,25 +111,38 @@ class Clients:
 
     # --- what happens ----------------------------------------------------------------------
 
-    def events(self, client: int, told: Told, found: int) -> Iterator[Event]:
+    def events(self, client: int, told: Told, found: int, epoch: int) -> Iterator[Event]:
         """Yield what may happen to a client.
 
         Args:
             client: the client.
             told: what the acceptors can have answered.
             found: the number of what is chosen.
+            epoch: the latest epoch that an acceptor is in.
         """
         live, config = self[client], self._config
-        if live.new and not (config.together and live.users):
+        if live.me == config.mover:
+            if live.new and not live.users:
+                yield "begins a change", 0, 0, SILENCE
+        elif live.new and not (config.together and live.users):
             for at in [ALL] if config.together else range(len(live.new)):
                 yield "begins", at, found, SILENCE
+        if live.quorums.epoch < epoch:
+            yield "enters", 0, epoch, SILENCE
         for at, round_ in live.rounds.items():
             frame = self.rounds(client)[at]
+            missed = [0]
             for k, name in enumerate(self._names):
                 if name not in round_.heard:
                     for answer in dict(told[k]).get(frame, ()):
-                        yield "hears", at, k, answer
+                        if answer[0] == AWAY:
+                            missed += [bits | 1 << k for bits in missed]
+                        else:
+                            yield "hears", at, k, answer
             yield "waits no longer", at, 0, SILENCE
+            if round_.quorums is not live.quorums:
+                for bits in missed:
+                    yield "begins again", at, bits, SILENCE
         for at in range(len(live.pausing)):
             yield "goes on", at, 0, SILENCE
         for at, user in enumerate(live.users):
@@ -140,6 +158,13 @@ class Clients:
         match name:
             case "begins":
                 self._begin(live, [*live.new] if at == ALL else [live.new[at]], k)
+            case "begins a change":
+                live.enter(self._quorums[live.quorums.epoch + 1])
+                live.begin(live.new[0], 0)
+            case "enters":
+                live.enter(self._quorums[k])
+            case "begins again":
+                live.leave(at, [who for bit, who in enumerate(self._names) if k >> bit & 1])
             case "hears":
                 live.hear(at, self._names[k], self._acceptors.replies[answer], again=again)
             case "waits no longer":
@@ -162,15 +187,19 @@ class Clients:
     def _settled(self, live: Client) -> Effect:
         """Number the state of a client, without what it sends and returns."""
         frames = []
+        epoch = live.quorums.epoch
         if self._config.commits:
-            frames = [Frame(live.me, (commit,)) for commit in live.commits]
+            frames = [Frame(live.me, (commit,), None, epoch) for commit in live.commits]
             for number, *parted in live.chosen:
                 if _proposes(live.rounds[number]):
                     requests = tuple(live.rounds[number].requests)
-                    frames.append(Frame(live.me, requests, tuple(parted)))
+                    frames.append(Frame(live.me, requests, tuple(parted), epoch))
         if live.next:
-            frames.append(Frame(live.me, tuple(live.begin_round()[1])))
+            frames.append(_frame(live, live.rounds[live.begin_round()[0]]))
         returned = live.returned
+        if any(isinstance(user.wish, Move) for user in returned):
+            live.enter(self._quorums[epoch + 1])
+            frames.append(notice(epoch + 1))
         live.commits, live.chosen, live.returned = [], [], []
         live.rounds = dict(
             enumerate([each for each in live.rounds.values() if self._is_open(each)])
@@ -184,21 +213,24 @@ class Clients:
 
     def _is_open(self, round_: Round) -> bool:
         """Return whether a client still listens to a round: it may turn out that it is chosen."""
-        is_open = len(round_.heard) < self._quorums.fast_quorum and _proposes(round_)
+        is_open = len(round_.heard) < round_.quorums.fast_quorum and _proposes(round_)
         return round_.waiting or (self._config.commits and is_open)
 
     def may(self, client: int) -> bool:
         """Return whether a client has begun no more ballots than it may."""
-        return client == GONE or self[client].ballots <= self._config.ballots
+        if client == GONE:
+            return True
+        live, config = self[client], self._config
+        return live.ballots <= (config.settles if live.me == config.mover else config.ballots)
 
-    def _outcomes(self, client: int, told: Told, found: int) -> Outcomes:
+    def _outcomes(self, client: int, told: Told, found: int, epoch: int) -> Outcomes:
         """Return what a client may do next, whatever it hears of these answers, in any order."""
         outcomes = Outcomes({}, {})
         paths: dict[int, tuple[Event, ...]] = {client: (), GONE: ()}
         waiting = deque([client])
         while waiting:
             here = waiting.popleft()
-            for event in self.events(here, told, found):
+            for event in self.events(here, told, found, epoch):
                 path = (*paths[here], event)
                 self.trying = client, path
                 after, frames, returned = self.effect(here, event)
@@ -207,12 +239,25 @@ class Clients:
                 if not self.may(after):
                     continue
                 if frames:
-                    outcomes.moves.setdefault((after, frames), path)
+                    if (
+                        not self._config.in_step
+                        or self._acceptors.frames[frames[-1]].epoch >= epoch
+                    ):
+                        outcomes.moves.setdefault((after, frames), path)
                 elif after not in paths:
                     paths[after] = path
                     waiting.append(after)
         self.trying = None
         return outcomes
+
+
+def notice(epoch: int) -> Frame:
+    """Return the frame that only tells of an epoch."""
+    return Frame(b"", (), None, epoch)
+
+
+def _frame(live: Client, round_: Round) -> Frame:
+    return Frame(live.me, tuple(round_.requests), None, round_.quorums.epoch)
 
 
 def _proposes(round_: Round) -> bool:

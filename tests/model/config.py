@@ -9,9 +9,12 @@ from typing import Final, Generic, NamedTuple, TypeVar
 from paxoskv.errors import ProtocolError
 from paxoskv.paxos.requests import Array
 from tests.paxos.calls import Wish
+from tests.paxos.moving import Epoch
 from tests.paxos.rules import Violation
 
 ValueT = TypeVar("ValueT")
+
+ACCEPTORS: Final = "ABCDEF"
 
 WRONG: Final = Violation, AssertionError, ProtocolError
 """What the explored code, or a check of it, raises if something is wrong."""
@@ -25,11 +28,13 @@ class Frame(NamedTuple):
         requests: its requests.
         parted: None for a frame that asks. Otherwise the frame says that the proposals of such a
             frame are chosen, but for those at these indexes.
+        epoch: the number of its epoch. A frame without requests is a notice of that.
     """
 
     sender: bytes
     requests: tuple[Array, ...]
     parted: tuple[int, ...] | None = None
+    epoch: int = 0
 
 
 @dataclass(frozen=True)
@@ -39,7 +44,12 @@ class Config:
     Attributes:
         clients: the calls that each client may make, each once, at any time.
         together: whether all calls of a client begin in one round.
-        acceptors: how many there are.
+        acceptors: how many there are at first.
+        then: the lists of members that follow, such as "ABD". One more client, the mover, begins
+            each change at any time, and carries it out.
+        party: the acceptors that the mover can reach.
+        settles: how many ballots the mover may begin.
+        in_step: whether all acceptors enter an epoch at the same moment; see `world`.
         fast: how many writes of a client begin at ballot 0.
         ballots: how many ballots above 0 a client may begin.
         knows: the version that clients remember when they begin, or None.
@@ -54,6 +64,10 @@ class Config:
     clients: Sequence[Sequence[Wish]]
     together: bool = True
     acceptors: int = 3
+    then: Sequence[str] = ()
+    party: str = ACCEPTORS
+    settles: int = 1
+    in_step: bool = True
     fast: int = 1
     ballots: int = 1
     knows: int | None = None
@@ -63,6 +77,33 @@ class Config:
     cast: Sequence[tuple[int, str]] = ()
     known: Sequence[tuple[int, str]] = ()
     sent: Sequence[Frame] = ()
+
+    @property
+    def lists(self) -> list[str]:
+        """The members of each era."""
+        return [ACCEPTORS[: self.acceptors], *self.then]
+
+    @property
+    def everybody(self) -> str:
+        """All that are members at some time."""
+        return ACCEPTORS[: len({*"".join(self.lists)})]
+
+    @property
+    def mover(self) -> bytes:
+        """The id of the client that changes the members."""
+        return client_id(len(self.clients))
+
+    def epochs(self) -> list[Epoch]:
+        """Make the epochs."""
+        epochs = [Epoch.first(self.lists[0])]
+        for coming in self.then:
+            epochs += epochs[-1].era(coming)
+        return epochs
+
+
+def client_id(at: int) -> bytes:
+    """Return the id of the client at a place."""
+    return b"%c" % (16 * (at + 1)) * 16
 
 
 class Kept(Generic[ValueT]):

@@ -6,7 +6,8 @@ from collections.abc import Mapping
 from typing import Final
 
 from paxoskv.paxos.requests import ACCEPT
-from tests.paxos.calls import KEY, Find, Get, Put, Set, Update
+from tests.paxos.calls import Expire, Find, Get, Put, Set, Update
+from tests.paxos.frames import KEY
 
 from .config import Config, Frame
 from .world import before
@@ -19,6 +20,11 @@ def _fast(who: int, ver: int = 0, *, append: bool = False) -> Frame:
 
 
 _RACE: Final = [_fast(100), _fast(101)]
+
+_PUT: Final = [[Put(bets=True)]]
+_A: Final = [(0, "A")]
+_ABC: Final = [(0, "ABC")]
+_TWO: Final = [(0, "AC"), (1, "AC")]
 
 SMALL: Final[Mapping[str, Config]] = {
     "two sets": Config([[Set(0)], [Set(0)]], fast=0),
@@ -61,6 +67,28 @@ SMALL: Final[Mapping[str, Config]] = {
     "a get of what is dropped": Config(
         [[Get(0)], [Set(1)]], keep=1, commits=True, cast=[(0, "AB")], known=[(0, "AB")]
     ),
+    "A to B: a fast set beside another": Config(
+        [[Set(0)]], acceptors=1, then=["B"], in_step=False, commits=True, sent=_RACE[:1]
+    ),
+    "A to B: an update and an expiry": Config(
+        [[Update()], [Expire(1)]], acceptors=1, then=["B"], knows=0, cast=_A, known=_A
+    ),
+    "A to B to C: a fast put": Config(_PUT, acceptors=1, then=["B", "C"], settles=2),
+    "A to ABC: a fast put": Config(_PUT, acceptors=1, then=["ABC"]),
+    "ABC to A: a get of the latest beside a fast set": Config(
+        [[Find()]], then=["A"], party="AB", ballots=0, sent=_RACE[:1]
+    ),
+    "ABC to A: a fast put": Config(_PUT, then=["A"], party="AB", settles=0),
+    "ABC to ABD: a fast put at ballot 0": Config(_PUT, then=["ABD"], party="ACD", ballots=0),
+    "ABC to ABD: a get of what nobody knows to be chosen": Config(
+        [[Get(0)]], then=["ABD"], party="BCD", ballots=0, cast=[(0, "AC")]
+    ),
+    "ABC to ABD: a get of what is dropped": Config(
+        [[Get(0)]], then=["ABD"], keep=1, cast=_TWO, known=_TWO
+    ),
+    "ABC to ABD: an expiry": Config(
+        [[Expire(1)]], then=["ABD"], party="AB", settles=0, cast=_ABC, known=_ABC
+    ),
 }
 """Explored in every run of the tests."""
 
@@ -85,6 +113,7 @@ TINY: Final[Mapping[str, Config]] = {
         known=[(0, "A")],
         sent=[before(1)._replace(parted=())],
     ),
+    "A to B: a fast set": Config([[Set(0)]], acceptors=1, then=["B"], in_step=False, settles=0),
 }
 """Explored with the shortcuts of the model and without them; see `plain`."""
 
@@ -133,6 +162,27 @@ LARGE: Final[Mapping[str, Config]] = {
     ),
     "a fast set and a put in one round, and another client": Config(
         [[Set(0), Put(bets=True)], [Set(0)]], commits=True, leaves=True
+    ),
+    "A to B: two fast puts, not in step": Config(_PUT * 2, acceptors=1, then=["B"], in_step=False),
+    "A to ABC: a fast put, not in step": Config(_PUT, acceptors=1, then=["ABC"], in_step=False),
+    "A to ABC: an update and an expiry": Config(
+        [[Update()], [Expire(1)]], acceptors=1, then=["ABC"], party="AB", knows=0, cast=_A, known=_A
+    ),
+    "AB to A: a fast put and a gap, not in step": Config(
+        _PUT, acceptors=2, then=["A"], in_step=False, sent=[_fast(100, 1)]
+    ),
+    "AB to A to AC: a fast put": Config(_PUT, acceptors=2, then=["A", "AC"], ballots=2, settles=2),
+    "ABC to A: a fast put, any party": Config(_PUT, then=["A"]),
+    "ABC to A: a get beside a fast set": Config([[Get(0)]], then=["A"], sent=_RACE[:1]),
+    "ABC to ABD: a get that finishes a version": Config(
+        [[Get(0)]], then=["ABD"], party="BCD", cast=[(0, "AC")]
+    ),
+    "ABC to ABD: a fast put that the mover settles": Config(_PUT, then=["ABD"], party="ACD"),
+    "ABC to ABD: a set beside a fast one": Config(
+        [[Set(0)]], then=["ABD"], party="AB", fast=0, sent=_RACE[:1]
+    ),
+    "ABC to DEF: a get beside a fast set": Config(
+        [[Get(0)]], then=["DEF"], party="ABDE", ballots=0, sent=_RACE[:1]
     ),
 }
 """Explored by ``nox -s model``."""

@@ -11,8 +11,8 @@ from typing import Any, Final
 from paxoskv.paxos.requests import to_request
 
 from .clients import Event
-from .config import WRONG, Config, Frame
-from .world import ACCEPTORS, NOBODY, State, Step, World
+from .config import ACCEPTORS, WRONG, Config, Frame
+from .world import NOBODY, State, Step, World
 
 CLIENTS: Final = {b"\x10": "X", b"\x20": "Y", b"\x30": "Z"}
 PROGRESS: Final = 100_000
@@ -116,12 +116,19 @@ def _heard(world: World, client: str, events: tuple[Event, ...], names: list[str
             replies = world.acceptors.replies[answer].items()
             text = ", ".join([f"{index}: {_text(reply)}" for index, reply in replies])
             yield f"{client} hears {names[k]}{' again' if again else ''}: {text or 'as usual'}"
+        elif name == "enters":
+            yield f"{client} enters epoch {k}"
+        elif name == "begins again":
+            missed = "".join([who for bit, who in enumerate(names) if k >> bit & 1])
+            yield f"{client} begins again; the frame was missed by {missed or 'nobody'}"
         else:
             yield f"{client} {name}"
 
 
 def _frame(frame: Frame) -> str:
     requests = ", ".join([_text(to_request(each, frame.sender)) for each in frame.requests])
+    if frame.epoch:
+        requests = f"{requests or 'a notice'} in epoch {frame.epoch}"
     if frame.parted is None:
         return requests
     return f"chosen, except {list(frame.parted)}: {requests}"

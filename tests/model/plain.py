@@ -64,12 +64,13 @@ def _steps(world: World, state: _Plain, results: dict[tuple[object, ...], int]) 
                 took=took | {(k, frame)} if frame in open_ else took,
             )
     found = world.acceptors.found(acceptors)
+    epoch = world.acceptors.epoch(acceptors)
     hears = [
         tuple([(frame, frozenset([way])) for place, frame, way in told if place == k])
         for k in range(len(acceptors))
     ]
     for at, client in enumerate(clients):
-        for event in world.clients.events(client, hears, found) if client != GONE else ():
+        for event in world.clients.events(client, hears, found, epoch) if client != GONE else ():
             after, frames, returned = world.clients.effect(client, event)
             note(world, returned, found, results)
             if world.clients.may(after):

@@ -7,6 +7,8 @@ from typing import Final
 import pytest
 
 from tests.paxos.breaks import BREAKS
+from tests.paxos.rules import Violation
+from tests.paxos.schedules import run
 
 from .configs import SMALL, TINY
 from .explore import explore
@@ -67,15 +69,65 @@ WHERE: Final = {
 }
 """For each break, a world that finds it."""
 
+TO_B: Final = "A to B: a fast set beside another"
+EXPIRY: Final = "A to B: an update and an expiry"
+TO_A: Final = "ABC to A: a get of the latest beside a fast set"
+UNKNOWN: Final = "ABC to ABD: a get of what nobody knows to be chosen"
+FLOOR: Final = "ABC to ABD: a get of what is dropped"
+PUT: Final = "ABC to ABD: a fast put at ballot 0"
+
+TWO: Final = "two proposals are chosen"
+LOST: Final = "a read found nothing"
+DENIED: Final = "said that nothing was written, and it was"
+
+IN_A_CHANGE: Final = {
+    "r13 1 frames of earlier epochs are answered": (TO_B, TWO),
+    "r13 1 replies of different epochs count together": (FLOOR, LOST),
+    "r13 3 a majority of the old list is enough": (FLOOR, LOST),
+    "r13 3 a majority of the new list is enough": (UNKNOWN, LOST),
+    "r13 3 writes begin at ballot 0 in a change": (TO_B, "there is no ballot 0 in epoch 1"),
+    "r13 4 one new member learns for all": (FLOOR, LOST),
+    "r13 4 what has only votes is not settled": (UNKNOWN, LOST),
+    "r13 4 floors are not copied": (FLOOR, LOST),
+    "r13 5 no vote is ever void": (TO_A, "returned what is not chosen"),
+    "r13 5 votes are void in the change already": (UNKNOWN, LOST),
+    "r13 5 a void vote counts for the top": (TO_A, "that is no answer"),
+    "r13 5 all eras have the same ballot 0": (EXPIRY, TWO),
+    "r13 6 a put gives up on replies of a later epoch": (EXPIRY, DENIED),
+    "r13 6 who is silent is believed to have missed the frame": (PUT, DENIED),
+}
+"""For breaks of R13, a world that finds it, and what goes wrong there."""
+
+BY_CHANCE: Final = {
+    "r13 2 each mover insists on its own list": "has two after it",
+    "r13 4 the longest page says where to go on": f"was chosen before|{TWO}",
+    "r13 5 votes at ballot 0 count among both lists": f"was chosen before|{TWO}",
+}
+"""Breaks that take more than the small worlds have, and what goes wrong in random schedules."""
+
 
 def test_every_break_is_tried() -> None:
-    assert WHERE.keys() == BREAKS.keys()
+    assert {*WHERE, *IN_A_CHANGE, *BY_CHANCE} == BREAKS.keys()
 
 
-@pytest.mark.parametrize("name", BREAKS)
+@pytest.mark.parametrize("name", WHERE)
 def test_what_is_broken_is_found(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     BREAKS[name].apply(monkeypatch)
     assert explore(SMALL[WHERE[name]]).violation is not None
+
+
+@pytest.mark.parametrize("name", IN_A_CHANGE)
+def test_what_is_broken_in_a_change_is_found(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    BREAKS[name].apply(monkeypatch)
+    world, wrong = IN_A_CHANGE[name]
+    assert wrong in str(explore(SMALL[world]).violation)
+
+
+@pytest.mark.parametrize("name", BY_CHANCE)
+def test_random_schedules_find_the_rest(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    BREAKS[name].apply(monkeypatch)
+    with pytest.raises(Violation, match=BY_CHANCE[name]):
+        run(500, changes=True)
 
 
 def test_what_is_found_is_told_step_by_step(monkeypatch: pytest.MonkeyPatch) -> None:

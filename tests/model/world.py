@@ -13,9 +13,15 @@ computed by the real code of `paxoskv.paxos`, only once, and then remembered.
 - An acceptor that crashes goes back to what is durable. An answer leaves only when what it rests on
   is durable (R1, which other tests check). So a crash looks like a frame that never arrived. A
   client that crashes takes no further step, which is always possible here.
-- The acceptors are alike. Of all states that differ only in their order, one is explored.
+- Members of the same lists are alike. Of all states that differ only in their order, one is
+  explored.
 
 `plain` is the same world without these shortcuts.
+
+A world that is ``in_step`` has a bound besides: all acceptors enter an epoch at the same moment,
+the frames under way are lost then, and none of an earlier epoch is sent any more. No vote depends
+on a later epoch. So this leaves out only Commits that cross epochs, frames that all turn away, and
+calls that are answered in one epoch while the next has begun.
 """
 
 from __future__ import annotations
@@ -25,14 +31,14 @@ from functools import cache
 from itertools import combinations, permutations
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from paxoskv.paxos.quorums import Quorums
 from paxoskv.paxos.requests import ACCEPT
-from tests.paxos.calls import KEY
+from tests.paxos.frames import KEY
+from tests.paxos.moving import Epoch
 from tests.paxos.rules import Violation, check_result
 
 from .acceptors import Acceptors, Answer
-from .clients import GONE, Clients, Outcomes
-from .config import Config, Frame, Kept
+from .clients import GONE, Clients, Outcomes, notice
+from .config import ACCEPTORS, Config, Frame, Kept
 
 State: TypeAlias = tuple[int, ...]
 """The number of the frames that may still change an acceptor; a node for each acceptor; and the
@@ -49,9 +55,9 @@ Heard: TypeAlias = tuple[int, bool, frozenset[Answer]]
 """A frame to whose answers a client listens; whether it has changed the acceptor; and what that can
 have answered."""
 
-ACCEPTORS: Final = "ABCDE"
 NOBODY: Final = -1
-ALONE: Final = "hears", "waits no longer", "goes on"  # what happens to a call that is left alone
+# What happens to a call that is left alone.
+ALONE: Final = "hears", "waits no longer", "goes on", "enters", "begins again"
 PATIENCE: Final = 200  # within so many such events, a call ends
 
 
@@ -67,9 +73,13 @@ class World:
 
     def __init__(self, config: Config) -> None:
         self.config = config
-        self.quorums = Quorums(config.acceptors)
+        epochs = config.epochs()
+        self._n = len(config.everybody)
+        self._quorums = [_least_quorums(epoch) for epoch in epochs]
         self.acceptors = Acceptors(config)
-        self.clients = Clients(config, self.quorums, self.acceptors)
+        self.clients = Clients(config, epochs, self.acceptors)
+        blank, orders = self.acceptors.blank, permutations(range(self._n))
+        self._alike = [order for order in orders if [blank[k] for k in order] == blank]
         self._nodes: Kept[Node] = Kept()
         self._sent: Kept[frozenset[int]] = Kept()
         self._alive: set[tuple[object, ...]] = set()  # what ends if nothing disturbs it
@@ -81,19 +91,18 @@ class World:
     def initial(self) -> tuple[State, Order]:
         """Return the first state: only what the configuration says has happened."""
         config, frames = self.config, self.acceptors.frames
-        nodes = [self._node(self.acceptors.blank, ())] * config.acceptors
+        nodes = [self._node(blank, ()) for blank in self.acceptors.blank]
         for parted, cast in ((None, config.cast), ((), config.known)):
             for ver, places in cast:
                 for k in map(ACCEPTORS.index, places):
                     frame = before(ver)._replace(parted=parted)
                     nodes[k] = self._arrive(nodes[k], frames.number(frame))
         sent = frozenset([frames.number(each) for each in config.sent])
-        clients = [self.clients.new(at) for at in range(len(config.clients))]
-        return self._canonical(sent, nodes, clients)
+        return self._canonical(sent, nodes, self.clients.new())
 
     def split(self, state: State) -> tuple[frozenset[int], State, State]:
         """Return the frames that may still arrive, the nodes, and the clients of a state."""
-        n = self.config.acceptors
+        n = self._n
         return self._sent[state[0]], state[1 : n + 1], state[n + 1 :]
 
     def acceptors_of(self, nodes: Iterable[int]) -> State:
@@ -141,9 +150,9 @@ class World:
     def outcomes(self, client: int, nodes: State) -> Outcomes:
         """Return what a client may do next."""
         told = tuple([self._told(client, node) for node in nodes])
-        is_new = bool(self.clients[client].new)
-        found = self.acceptors.found(self.acceptors_of(nodes)) if is_new else 0
-        return self.clients.outcomes(client, told, found)
+        acceptors = self.acceptors_of(nodes)
+        found = self.acceptors.found(acceptors) if self.clients[client].new else 0
+        return self.clients.outcomes(client, told, found, self.acceptors.epoch(acceptors))
 
     def steps(self, state: State) -> Iterator[Step]:
         """Yield what can happen next."""
@@ -157,6 +166,9 @@ class World:
             if client == GONE:
                 continue
             for after, frames in self.outcomes(client, nodes).moves:
+                if self._turns(nodes, frames):
+                    yield at, after, frames, NOBODY, 0
+                    continue
                 changing = [
                     (k, frame)
                     for k, acceptor in enumerate(acceptors)
@@ -165,9 +177,22 @@ class World:
                 ]
                 for k, frame in changing:
                     yield at, after, frames, k, frame
-                if len(changing) < len(acceptors) * len(frames):
+                asked = sum([self.acceptors.asks(a, frame) for a in acceptors for frame in frames])
+                if len(changing) < asked:
                     # The client may hear an answer before any acceptor changes.
                     yield at, after, frames, NOBODY, 0
+
+    def _turns(self, nodes: State, frames: tuple[int, ...]) -> int:
+        """Return the epoch that all acceptors enter when these frames are sent, or 0."""
+        epoch = self.acceptors.frames[frames[-1]].epoch if self.config.in_step else 0
+        return epoch if epoch and epoch > self.acceptors.epoch(self.acceptors_of(nodes)) else 0
+
+    def _turned(self, nodes: State, epoch: int) -> list[int]:
+        """Return the nodes after all acceptors have entered an epoch."""
+        found = self.acceptors.found(self.acceptors_of(nodes))
+        frame = self.acceptors.frames.number(notice(epoch))
+        entered = [self._nodes[self._arrive(node, frame)] for node in nodes]
+        return [self._node(self.acceptors.summed_up(each, found), heard) for each, heard in entered]
 
     def after(self, state: State, step: Step) -> tuple[State, Order]:
         """Return the state after a step, and the new order of the acceptors."""
@@ -176,6 +201,8 @@ class World:
         at, client, frames, k, taken = step
         if at != NOBODY:
             clients = (*clients[:at], client, *clients[at + 1 :])
+            if epoch := self._turns(now, frames):
+                nodes, sent = self._turned(now, epoch), frozenset()
             sent |= {*frames}
             rounds = [frame for each in clients for frame in self.clients.rounds(each)]
             listened = tuple(sorted(rounds))
@@ -197,13 +224,12 @@ class World:
                 for order in self._orders(tuple(nodes))
             ]
         )
-        return (self._sent.number(left), *sorted(nodes), *renamed), order
+        return (self._sent.number(left), *[nodes[k] for k in order], *renamed), order
 
     def _sorting(self, nodes: State) -> list[Order]:
-        """Return all orders that sort the nodes."""
-        ordered = sorted(nodes)
-        orders = permutations(range(len(nodes)))
-        return [order for order in orders if [nodes[k] for k in order] == ordered]
+        """Return all orders that sort the nodes among the members of the same lists."""
+        ordered = min([nodes[k] for k in order] for order in self._alike)
+        return [order for order in self._alike if [nodes[k] for k in order] == ordered]
 
     # --- what must hold --------------------------------------------------------------------
 
@@ -217,6 +243,7 @@ class World:
         _, nodes, clients = self.split(state)
         acceptors = self.acceptors_of(nodes)
         found = self.acceptors.chosen[self.acceptors.found(acceptors)]
+        epoch = self.acceptors.epoch(acceptors)
         over = True
         for client in clients:
             if client == GONE:
@@ -228,11 +255,12 @@ class World:
                 check_result(self.clients.users[user], found)
             self.clients.trying = None
             over = over and not live.new and len(returned) >= len(live.users)
-            for quorum in combinations(enumerate(acceptors), self.quorums.quorum):
-                self._leave_alone(client, dict(quorum))
+            if live.me != self.config.mover:  # which needs those that it has begun with
+                for quorum in self._quorums[epoch]:
+                    self._leave_alone(client, {k: acceptors[k] for k in quorum}, epoch)
         return over
 
-    def _leave_alone(self, client: int, acceptors: dict[int, int]) -> None:
+    def _leave_alone(self, client: int, acceptors: dict[int, int], epoch: int) -> None:
         """Let these acceptors answer a client, and nothing else happen, until its calls return.
 
         Raises:
@@ -240,26 +268,34 @@ class World:
         """
         passed: list[tuple[object, ...]] = []
         for _ in range(PATIENCE):
-            here = client, *acceptors.items()
+            here = client, epoch, *acceptors.items()
             if here in self._alive or client == GONE or not self.clients[client].users:
                 self._alive.update(passed)
                 return
             passed.append(here)
-            client = self._go_on(client, acceptors)
+            client = self._go_on(client, acceptors, epoch)
         raise Violation("a call never ends, though nobody disturbs it")
 
-    def _go_on(self, client: int, acceptors: dict[int, int]) -> int:
+    def _go_on(self, client: int, acceptors: dict[int, int], epoch: int) -> int:
         """Let the next thing happen to a client that hears only from these acceptors."""
-        told: list[Any] = [()] * self.config.acceptors
+        told: list[Any] = [()] * self._n
         for k in acceptors:
             for frame in self.clients.rounds(client):
                 acceptors[k], answer = self.acceptors.take(acceptors[k], frame)
                 told[k] += ((frame, self.acceptors.ways(answer, took=True)),)
-        for event in self.clients.events(client, told, found=0):
+        for event in self.clients.events(client, told, found=0, epoch=epoch):
             after = self.clients.effect(client, event).client if event[0] in ALONE else client
             if after != client:
                 return after
         raise Violation("a call waits, though a quorum has answered it")
+
+
+def _least_quorums(epoch: Epoch) -> list[list[int]]:
+    """Return the places of those who are a majority of each list, and can spare nobody."""
+    old, new = [[*combinations(each, len(each) // 2 + 1)] for each in (epoch.old, epoch.new)]
+    quorums = {frozenset(one + other) for one in old for other in new}
+    least = [each for each in quorums if not any(other < each for other in quorums)]
+    return sorted([sorted(map(ACCEPTORS.index, each)) for each in least])
 
 
 def before(ver: int) -> Frame:

@@ -1,6 +1,7 @@
 """Rules broken on purpose, to check that the model checker and the random schedules find it.
 
-Each break replaces one function of `paxoskv.paxos`.
+Each break replaces one function of `paxoskv.paxos`. Only that an acceptor turns frames away is not
+decided there: that break is in `frames`.
 """
 
 from __future__ import annotations
@@ -11,9 +12,10 @@ from typing import Any, Final, NamedTuple
 
 import pytest
 
-from paxoskv.paxos import acceptor
+from paxoskv.paxos import acceptor, handover
 from paxoskv.paxos.acceptor import Key, Register
 from paxoskv.paxos.messages import (
+    MEMBERS,
     Accept,
     AcceptorId,
     Ballot,
@@ -28,10 +30,12 @@ from paxoskv.paxos.messages import (
     Voted,
 )
 from paxoskv.paxos.proposer import Ballots, Proposer, Tops
-from paxoskv.paxos.quorums import Quorums
-from paxoskv.paxos.reader import Finder
+from paxoskv.paxos.quorums import Joint, Quorums
+from paxoskv.paxos.reader import Finder, Reader
 from paxoskv.paxos.requests import ACCEPT
 from paxoskv.paxos.round import Round, Steps
+
+from .frames import Member
 
 
 class Break(NamedTuple):
@@ -266,6 +270,134 @@ def _r9_the_floor_is_forgotten(right: Any) -> Any:
 def _r9_a_proposer_goes_on_though_the_version_was_dropped(right: Any) -> Any:
     def broken(self: Proposer, who: AcceptorId, reply: Reply, again: bool = False) -> Any:
         return None if isinstance(reply, Compacted) else right(self, who, reply, again)
+
+    return broken
+
+
+# --- R13: the members change. Each name has the number of its part -------------------------
+
+
+@_replaces(Member, "enter")
+def _r13_1_frames_of_earlier_epochs_are_answered(right: Any) -> Any:
+    return lambda self, epoch: right(self, epoch) or True
+
+
+@_replaces(Reader, "enter")
+def _r13_1_replies_of_different_epochs_count_together(right: Any) -> Any:
+    def broken(self: Reader, quorums: Quorums) -> None:
+        seen = self._seen
+        right(self, quorums)
+        self._seen = seen
+
+    return broken
+
+
+@_replaces(Proposer, "_begin_phase_2")
+def _r13_2_each_mover_insists_on_its_own_list(right: Any) -> Any:
+    def broken(self: Proposer, proposal: Proposal) -> Any:
+        return right(self, (self.instance.key == MEMBERS and self.own) or proposal)
+
+    return broken
+
+
+@_replaces(Joint, "__init__")
+def _r13_3_a_majority_of_the_old_list_is_enough(right: Any) -> Any:
+    def broken(self: Joint, *arguments: Any) -> None:
+        right(self, *arguments)
+        self._new = self._old
+
+    return broken
+
+
+@_replaces(Joint, "reached")
+def _r13_3_a_majority_of_the_new_list_is_enough(_: Any) -> Any:
+    return lambda self, acceptors: 2 * len(self._new.intersection(acceptors)) > len(self._new)
+
+
+@_replaces(Joint, "__init__")
+def _r13_3_writes_begin_at_ballot_0_in_a_change(right: Any) -> Any:
+    def broken(self: Joint, *arguments: Any) -> None:
+        right(self, *arguments)
+        self.fast_quorum = self.n
+
+    return broken
+
+
+@_replaces(handover, "compare")
+def _r13_4_one_new_member_learns_for_all(right: Any) -> Any:
+    def broken(stocks: Any, pupils: Any) -> Any:
+        lacks, end = right(stocks, pupils)
+        return [lack for lack in lacks if len(lack.pupils) == len(pupils)], end
+
+    return broken
+
+
+@_replaces(handover, "compare")
+def _r13_4_what_has_only_votes_is_not_settled(right: Any) -> Any:
+    def broken(stocks: Any, pupils: Any) -> Any:
+        lacks, end = right(stocks, pupils)
+        return [lack for lack in lacks if lack.source is not None], end
+
+    return broken
+
+
+@_replaces(handover, "compare")
+def _r13_4_the_longest_page_says_where_to_go_on(right: Any) -> Any:
+    def broken(stocks: Any, pupils: Any) -> Any:
+        ends = [stock.end for stock in stocks.values()]
+        return right(stocks, pupils)[0], None if None in ends else max(ends)
+
+    return broken
+
+
+@_replaces(Key, "drop_below")
+def _r13_4_floors_are_not_copied(_: Any) -> Any:
+    return lambda self, ver: None
+
+
+@_replaces(Register, "seen_from")
+def _r13_5_no_vote_is_ever_void(right: Any) -> Any:
+    def broken(self: Register, zero: int) -> Any:
+        seen = right(self, zero)
+        return self if self.voted and not seen.voted else seen
+
+    return broken
+
+
+@_replaces(acceptor, "zero_of")
+def _r13_5_votes_are_void_in_the_change_already(right: Any) -> Any:
+    return lambda epoch: right(epoch + 1)
+
+
+@_replaces(Key, "top_from")
+def _r13_5_a_void_vote_counts_for_the_top(_: Any) -> Any:
+    return lambda self, zero: self.top
+
+
+@_replaces(Register, "numbered")
+def _r13_5_all_eras_have_the_same_ballot_0(_: Any) -> Any:
+    return lambda self, zero: self
+
+
+@_replaces(Joint, "choose")
+def _r13_5_votes_at_ballot_0_count_among_both_lists(_: Any) -> Any:
+    return lambda self, promises: self._before.choose(promises)
+
+
+@_replaces(Proposer, "enter")
+def _r13_6_a_put_gives_up_on_replies_of_a_later_epoch(right: Any) -> Any:
+    def broken(self: Proposer, quorums: Quorums) -> None:
+        sent = self._sent_fast, self._sent_classic
+        right(self, quorums)
+        self._sent_fast, self._sent_classic = sent
+
+    return broken
+
+
+@_replaces(Proposer, "missed")
+def _r13_6_who_is_silent_is_believed_to_have_missed_the_frame(right: Any) -> Any:
+    def broken(self: Proposer, acceptors: Any) -> None:
+        right(self, [b"%d" % each for each in range(self.quorums.n - len(self.replied))])
 
     return broken
 

@@ -2,25 +2,40 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from typing import Any, Final, NamedTuple, TypeAlias
+from collections.abc import Collection, Mapping, Sequence
+from typing import Any, NamedTuple, TypeAlias
 
 from paxoskv.errors import ProtocolError
 from paxoskv.paxos.appender import Appender
-from paxoskv.paxos.messages import END, NO_TOP, AcceptorId, Compacted, Proposal, Reply
+from paxoskv.paxos.messages import (
+    END,
+    MEMBERS,
+    NO_TOP,
+    AcceptorId,
+    Compacted,
+    Instance,
+    Proposal,
+    ProposalId,
+    Reply,
+)
 from paxoskv.paxos.operation import Done, Doubtful, Known, Latest, Pause, in_short, to_latest
 from paxoskv.paxos.proposer import Ballots, Proposer
 from paxoskv.paxos.quorums import Quorums
 from paxoskv.paxos.requests import ACCEPT, FIND, PREPARE, READ, Array, to_array
 from paxoskv.paxos.round import Call, Round, Steps, operation_of
 
-KEY: Final = "k"
+from .frames import KEY
+from .moving import Handover
 
 
 class Set(NamedTuple):
     """Decide a version, with a value of one's own if the choice is free."""
 
     ver: int
+
+
+class Expire(Set):
+    """Decide a version, with a tombstone if the choice is free: the one before it has expired."""
 
 
 class Get(NamedTuple):
@@ -43,7 +58,20 @@ class Update(NamedTuple):
     """Write the version after the latest, with a value that is computed from that."""
 
 
-Wish: TypeAlias = Set | Get | Find | Put | Update
+class Choose(NamedTuple):
+    """Decide which members follow those of a stable epoch: these, if the choice is free."""
+
+    ver: int
+    coming: str
+
+
+class Move(NamedTuple):
+    """Hand all over to the new members, in a change."""
+
+    coming: str
+
+
+Wish: TypeAlias = Set | Get | Find | Put | Update | Choose | Move
 
 
 class Denied(NamedTuple):
@@ -82,6 +110,7 @@ class Client:
 
     Attributes:
         me: its id.
+        quorums: those of the latest epoch that it knows.
         known: the latest version that it remembers.
         new: the calls that have not begun.
         users: the calls that are under way.
@@ -109,7 +138,7 @@ class Client:
         self.count = 0
         self.ballots = 0
         self._fast = fast  # how many writes begin at ballot 0
-        self._quorums = quorums
+        self.quorums = quorums
         self._ballots = Ballots(me)
 
     def begin(self, user: User, before: int) -> None:
@@ -125,7 +154,15 @@ class Client:
         if isinstance(wish, Get):
             call = Call((READ, KEY, wish.ver))
         elif isinstance(wish, Set):
-            call = self._write(wish.ver, user.tag, append=False)
+            call = self._write(
+                wish.ver, None if isinstance(wish, Expire) else user.tag, append=False
+            )
+        elif isinstance(wish, Choose):
+            own = Proposal(ProposalId(self.me, self._ballots.serial()), wish.coming.encode())
+            proposer = Proposer(Instance(MEMBERS, wish.ver), own, self.quorums, self._ballots)
+            self._operate(call := Call(()), proposer)
+        elif isinstance(wish, Move):
+            self._operate(call := Call(()), Handover(wish.coming, self.quorums, self._ballots))
         elif isinstance(wish, Find) or (known is None and not user.sure):
             call = Call((FIND, KEY, END, NO_TOP if known is None else known[0]), known)
         else:
@@ -135,24 +172,38 @@ class Client:
         user.call = call
         self.next.append(call)
 
-    def _write(self, ver: int, value: bytes, *, append: bool) -> Call:
+    def _write(self, ver: int, value: bytes | None, *, append: bool) -> Call:
         serial = self._ballots.serial()
         request = ACCEPT, KEY, ver, 0, None, serial, value, append
         call = Call(request, (ver, self.me, serial, value))
         if self._fast:
             self._fast -= 1
         else:
-            call.operation = operation_of(
-                request, self.me, self._quorums, self._ballots, fast=False
-            )
-            call.request = to_array(call.operation.ask(), self.me)
+            self._prepare(call)
         return call
+
+    def _prepare(self, call: Call) -> None:
+        """Let a write begin with phase 1."""
+        assert call.request is not None
+        operation = operation_of(call.request, self.me, self.quorums, self._ballots, fast=False)
+        self._operate(call, operation)
+
+    def _operate(self, call: Call, operation: Any) -> None:
+        call.operation = operation
+        call.request = to_array(operation.ask(), self.me)
 
     def begin_round(self) -> tuple[int, list[Array]]:
         """Begin a round for the calls that wait. Return its number, and its requests."""
         calls, self.next = [call for call in self.next if call.request is not None], []
+        for call in calls:
+            if call.operation is None:
+                if call.request[0] == ACCEPT and self.quorums.fast_quorum > self.quorums.n:
+                    self._prepare(call)
+            elif call.operation.quorums is not self.quorums:
+                call.operation.enter(self.quorums)
+                self._operate(call, call.operation)
         number, self.count = self.count, self.count + 1
-        self.rounds[number] = round_ = Round(calls, self.me, self._quorums, self._ballots)
+        self.rounds[number] = round_ = Round(calls, self.me, self.quorums, self._ballots)
         self.ballots += sum(request[0] == PREPARE for request in round_.requests)
         return number, self.rounds[number].requests
 
@@ -164,12 +215,22 @@ class Client:
         before = len(round_.heard)
         self._go_on(round_.hear(acceptor, replies, again))
         writes = any(request[0] == ACCEPT for request in round_.requests)
-        if writes and before < self._quorums.fast_quorum == len(round_.heard):
+        if writes and before < round_.quorums.fast_quorum == len(round_.heard):
             self.chosen.append((number, *sorted(round_.parted)))
 
     def wait_no_longer(self, number: int) -> None:
         """Go on without the acceptors that have not answered a round."""
         self._go_on(self.rounds[number].wait_no_longer())
+
+    def enter(self, quorums: Quorums) -> None:
+        """Learn of a later epoch. The rounds of earlier ones may still be answered."""
+        self.quorums = quorums
+        for user in [user for user in self.users if isinstance(user.wish, Move)]:
+            self.cancel(user)  # another client has finished the change
+
+    def leave(self, number: int, missed: Collection[AcceptorId]) -> None:
+        """Let the calls of a round whose epoch is over begin again. ``missed`` never took it."""
+        self._go_on(self.rounds[number].leave(self.quorums, missed))
 
     def end_pause(self, call: Call) -> None:
         """Let an operation that pauses ask again."""
@@ -221,10 +282,10 @@ class Client:
         user = next(user for user in self.users if user.call is call)
         wish = user.wish
         if isinstance(found, Proposal):
-            assert isinstance(wish, Set | Get)
+            assert isinstance(wish, Set | Get | Choose)
             found = Latest(wish.ver, found)
         is_own = False
-        if isinstance(found, Latest):
+        if isinstance(found, Latest) and not isinstance(wish, Choose):
             known = in_short(*found)
             is_own = call.known is not None and known[1:3] == call.known[1:3]
             self.known = max(known, self.known or known)

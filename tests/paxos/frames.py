@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import NamedTuple, TypeAlias
+from collections.abc import Iterator, Sequence
+from typing import Final, NamedTuple, TypeAlias
 
 from paxoskv.paxos.acceptor import Acceptor, Key
-from paxoskv.paxos.messages import END, Ballot, Proposal, ProposalId, Reply
-from paxoskv.paxos.requests import ACCEPT, FIND, Array, to_request, usual
+from paxoskv.paxos.eras import is_change, zero_of
+from paxoskv.paxos.messages import END, MEMBERS, Accept, Ballot, Proposal, Reply, Voted
+from paxoskv.paxos.requests import ACCEPT, COMMIT, FIND, Array, to_request, usual
+
+KEY: Final = "k"
 
 Marks: TypeAlias = Sequence[Sequence[int]]
 """Numbers of frames whose proposals are all chosen, each with the indexes of the exceptions."""
@@ -17,6 +20,7 @@ class Cast(NamedTuple):
     """A vote that was cast. It stays so, whatever its acceptor votes for later."""
 
     ver: int
+    era: int
     ballot: Ballot
     proposal: Proposal
 
@@ -26,53 +30,76 @@ class Member:
 
     Attributes:
         key: what it remembers of the key.
+        lists: what it remembers of the key that has the lists of members.
+        epoch: the number of its epoch.
         heard: the requests of frames, by sender and number, until it is told what is chosen.
-        cast: all votes that it has ever cast, which it does not remember.
+        cast: all votes that it has ever cast for the key, which it does not remember.
     """
 
-    def __init__(self, key: Key, keep: int) -> None:
+    def __init__(self, key: Key, keep: int, epoch: int = 0) -> None:
         self.key = key
+        self.lists = Key()
+        self.epoch = epoch
         self.heard: dict[tuple[bytes, int], Sequence[Array]] = {}
         self.cast: set[Cast] = set()
         self._acceptor = Acceptor(self, keep)  # type: ignore[arg-type]
 
-    def get(self, _: str) -> Key:
-        """Return the key, as the ``Keys`` of an acceptor do."""
-        return self.key
+    def get(self, name: str) -> Key:
+        """Return a key, as the ``Keys`` of an acceptor do."""
+        return self.lists if name == MEMBERS else self.key
+
+    def after(self, _: str, after: str) -> Iterator[tuple[str, Key]]:
+        """Yield the keys behind a name, as the ``Keys`` of an acceptor do."""
+        if after < KEY:
+            yield KEY, self.key
 
     def note(self, name: str, key: Key) -> None:
         """Take note that the key has changed, as the ``Keys`` of an acceptor do."""
 
+    def enter(self, epoch: int) -> bool:
+        """Enter the epoch of a frame if it is a later one. Return whether the frame is answered."""
+        self.epoch = max(self.epoch, epoch)
+        return self.epoch == epoch
+
     def answer(
-        self, sender: bytes, number: int, requests: Sequence[Array], chosen: Marks = ()
-    ) -> dict[int, Reply]:
-        """Answer a frame: with the replies that are not the usual ones, by index."""
+        self, epoch: int, sender: bytes, number: int, requests: Sequence[Array], chosen: Marks = ()
+    ) -> dict[int, Reply] | None:
+        """Answer a frame: with the replies that are not the usual ones, by index.
+
+        Returns:
+            None if it is turned away. What it says to be chosen is learned all the same.
+        """
+        if not (is_answered := self.enter(epoch)):
+            requests = [each for each in requests if each[0] == COMMIT]
+        self._acceptor.epoch = epoch
         for earlier, *parted in chosen:
-            for index, request in enumerate(self.heard.pop((sender, earlier), ())):
-                if request[0] == ACCEPT and index not in parted:
-                    _, _, ver, _, owner, serial, _, _ = request
-                    id_ = ProposalId(owner or sender, serial)
-                    self.key.commit(ver, id_, None, self._acceptor.keep)
+            for commit in self.commits(sender, earlier, parted):
+                self._reply(commit, sender, epoch)
+            self.heard.pop((sender, earlier), None)
+        replies = [self._reply(request, sender, epoch) for request in requests]
+        if not is_answered:
+            return None
         self.heard[sender, number] = requests
-        replies = [self._reply(request, sender) for request in requests]
         return {index: reply for index, reply in enumerate(replies) if reply is not None}
 
-    def _reply(self, request: Array, sender: bytes) -> Reply | None:
-        """Answer a request; None: with its usual answer."""
-        if request[0] == ACCEPT:
-            _, _, ver, n, _, *first = request
-            if n == 0 and self.key.vote(ver, (sender, *first, 0)):
-                self._remember(ver)
-                return None
-        elif request[0] == FIND and request[2] == END and self.key.top <= request[3]:
-            return None
-        reply = self._acceptor.handle(to_request(request, sender))
-        if request[0] == ACCEPT:
-            self._remember(request[2])
-        return None if reply == usual(request) else reply
+    def commits(self, sender: bytes, number: int, parted: Sequence[int]) -> list[Array]:
+        """Return what it means that the proposals of a frame are chosen, but for some."""
+        return [
+            (COMMIT, *request[1:3], *request[4:6])
+            for index, request in enumerate(self.heard.get((sender, number), ()))
+            if request[0] == ACCEPT and index not in parted
+        ]
 
-    def _remember(self, ver: int) -> None:
-        """Remember the vote for a version, if there is one."""
-        voted = self.key.register(ver).voted
-        if voted is not None:
-            self.cast.add(Cast(ver, voted.ballot, voted.proposal))
+    def _reply(self, request: Array, sender: bytes, epoch: int) -> Reply | None:
+        """Answer a request; None: with its usual answer."""
+        message, zero = to_request(request, sender), zero_of(epoch)
+        if request[0] == FIND and request[2] == END and self.key.top_from(zero) <= request[3]:
+            return None
+        is_fast = request[0] == ACCEPT and request[3] == 0 and not is_change(epoch)
+        if is_fast and self.key.vote(request[2], (sender, *request[5:], zero)):
+            reply = usual(request)
+        else:
+            reply = self._acceptor.handle(message)
+        if isinstance(message, Accept) and isinstance(reply, Voted) and request[1] == KEY:
+            self.cast.add(Cast(request[2], (epoch + 1) // 2, message.ballot, message.proposal))
+        return None if reply == usual(request) else reply

@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from typing import TypeAlias
 
 from paxoskv.paxos.acceptor import Key
 from paxoskv.paxos.messages import FAST, Ballot, Compacted, Proposal
-from paxoskv.paxos.operation import Doubtful, Latest
+from paxoskv.paxos.operation import Doubtful, Latest, to_latest
 
-from .calls import Denied, Find, Get, Put, Set, Update, User, Wish
+from .calls import Denied, Expire, Find, Get, Move, Put, Set, Update, User, Wish
 from .frames import Cast
 
 Chosen: TypeAlias = Mapping[int, Proposal]
@@ -22,21 +22,28 @@ class Violation(Exception):  # noqa: N818 - it is the finding
     """A rule is broken."""
 
 
-def chosen(casts: Iterable[AbstractSet[Cast]], n: int) -> Chosen:
+def chosen(casts: Mapping[str, AbstractSet[Cast]], lists: Sequence[str]) -> Chosen:
     """Return what is chosen, judged by all votes that the acceptors have ever cast.
+
+    Votes count among the members with which their era ends. So in a change a proposal is chosen
+    with a majority of the new list alone, which is sooner than any client may say so.
+
+    Args:
+        casts: the votes of each acceptor, by its letter.
+        lists: the members of each era.
 
     Raises:
         Violation: two proposals are chosen for a version, or share a ballot above 0 there; or what
             a call wrote is chosen twice.
     """
-    quorum, fast_quorum = n // 2 + 1, -(-3 * n // 4)  # not those of the code, which may be wrong
     found: dict[int, Proposal] = {}
     proposals: dict[tuple[int, Ballot], Proposal] = {}
-    votes = Counter([each for cast in casts for each in cast])
-    for (ver, ballot, proposal), count in votes.items():
+    votes = Counter([each for who in casts for each in casts[who] if who in lists[each.era]])
+    for (ver, era, ballot, proposal), count in votes.items():
         if proposals.setdefault((ver, ballot), proposal) != proposal and ballot != FAST:
             raise Violation("R5: two proposals share a ballot")
-        needed = fast_quorum if ballot == FAST else quorum
+        n = len(lists[era])
+        needed = -(-3 * n // 4) if ballot == FAST else n // 2 + 1  # the code's may be wrong
         if count >= needed and found.setdefault(ver, proposal) != proposal:
             raise Violation(f"agreement: two proposals are chosen for version {ver}")
     tags = [proposal.value[:1] for proposal in found.values() if proposal.value]
@@ -64,7 +71,7 @@ def known_before(wish: Wish, found: Chosen) -> int:
     """
     if isinstance(wish, Get):
         return int(wish.ver in found)
-    return 0 if isinstance(wish, Set) else max(found, default=-1) + 1
+    return 0 if isinstance(wish, Set | Move) else max(found, default=-1) + 1
 
 
 def check_result(user: User, found: Chosen) -> None:
@@ -74,8 +81,12 @@ def check_result(user: User, found: Chosen) -> None:
         Violation: it must not return that.
     """
     match user.wish, user.result:
+        case Move(), None:
+            pass
         case _, Denied():
-            if any((proposal.value or b"")[:1] == user.tag for proposal in found.values()):
+            tags = [(proposal.value or b"")[:1] for proposal in found.values()]
+            own = isinstance(user.wish, Expire) and user.call and user.call.known  # it has no tag
+            if user.tag in tags or (own and to_latest(own) in found.items()):
                 raise Violation("R7: a call said that nothing was written, and it was")
         case (Set() | Get()) as wish, Compacted(latest, proposal):
             if found.get(latest) != proposal or latest <= wish.ver:

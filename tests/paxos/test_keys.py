@@ -5,7 +5,7 @@ Both are checked in all states that a few requests can lead to.
 
 from __future__ import annotations
 
-from copy import deepcopy
+from collections.abc import Iterator, Sequence
 from itertools import product
 from random import Random
 from typing import Any, TypeAlias
@@ -13,8 +13,10 @@ from typing import Any, TypeAlias
 import pytest
 
 from paxoskv.paxos.acceptor import Key
-from paxoskv.paxos.messages import FAST, Accept, Ballot, Commit, Instance, Prepare, Proposal
+from paxoskv.paxos.eras import ballots_of, is_change, zero_of
+from paxoskv.paxos.messages import FAST, Accept, Ballot, Commit, Instance, Prepare
 from paxoskv.paxos.requests import to_array, usual
+from tests.model.frozen import copied
 
 from .pure import proposal_of
 
@@ -30,70 +32,74 @@ def view(key: Key) -> State:
     return key.top, key.reach, key.floor, key.chosen, *[key.register(ver) for ver in VERSIONS]
 
 
-def do(key: Key, request: Ask, keep: int) -> None:
+def do(key: Key, request: Ask, keep: int, epoch: int) -> None:
     if isinstance(request, Commit):
         key.commit(request.instance.ver, request.id, request.proposal, keep)
     else:
-        key.answer(request)
+        key.answer(request, zero_of(epoch))
 
 
-def at(ver: int, proposal: Proposal) -> list[Ask]:
-    """Return what may happen at a version, if this proposal is chosen there."""
-    instance = Instance("foo", ver)
-    return [
-        Accept(instance, FAST, proposal, append=True),
-        Accept(instance, FAST, Q if proposal == P else P),
-        Prepare(instance, Ballot(1, OTHER)),
-        Accept(instance, Ballot(1, OTHER), proposal),
-        Commit(instance, proposal.id, None),
-        Commit(instance, proposal.id, proposal),
-    ]
+def asks(epoch: int) -> Iterator[Ask]:
+    """Yield what may happen in an epoch, if P is chosen at version 0, and Q at version 2."""
+    ballot = Ballot(ballots_of(epoch).start, OTHER)
+    for ver, proposal, other in (0, P, Q), (2, Q, P):
+        instance = Instance("foo", ver)
+        if not is_change(epoch):
+            yield Accept(instance, FAST, proposal, append=True)
+            yield Accept(instance, FAST, other)
+        yield Prepare(instance, ballot)
+        yield Accept(instance, ballot, proposal)
+        yield Commit(instance, proposal.id, None)
+        yield Commit(instance, proposal.id, proposal)
 
 
-def states(keep: int) -> dict[State, Key]:
-    """Return all keys that such requests for two versions can lead to."""
-    found: dict[State, Key] = {}
-    waiting = [Key()]
-    while waiting:
-        key = waiting.pop()
-        if view(key) not in found:
-            found[view(key)] = key
-            for request in (*at(0, P), *at(2, Q)):
-                waiting.append(deepcopy(key))
-                do(waiting[-1], request, keep)
-    return found
+def states(keep: int, epochs: Sequence[int]) -> list[Key]:
+    """Return all keys that such requests can lead to, in one epoch after the other."""
+    keys = [Key()]
+    for epoch in epochs:
+        found: dict[State, Key] = {}
+        while keys:
+            key = keys.pop()
+            if found.setdefault(view(key), key) is key:
+                for request in asks(epoch):
+                    keys.append(copied(key))
+                    do(keys[-1], request, keep, epoch)
+        keys = [*found.values()]
+    return keys
 
 
-@pytest.mark.parametrize("keep", [1, 2])
-def test_the_usual_vote_is_what_the_algorithm_would_have_cast(keep: int) -> None:
+@pytest.mark.parametrize(("keep", "epochs"), [(1, [0]), (2, [0]), (1, [0, 1, 2]), (2, [2, 3, 4])])
+def test_the_usual_vote_is_what_the_algorithm_would_have_cast(keep: int, epochs: list[int]) -> None:
     cast = 0
-    known = states(keep)
-    for key, ver, value, append in product(known.values(), VERSIONS, [b"v", None], [False, True]):
+    known, zero = states(keep, epochs), zero_of(epochs[-1])
+    for key, ver, value, append in product(known, VERSIONS, [b"v", None], [False, True]):
         accept = Accept(Instance("foo", ver), FAST, proposal_of(ME, value, 9), append)
-        short, long = deepcopy(key), deepcopy(key)
-        if short.vote(ver, (ME, 9, value, append, 0)):
+        short, long = copied(key), copied(key)
+        if short.vote(ver, (ME, 9, value, append, zero)):
             cast += 1
-            assert long.answer(accept) == usual(to_array(accept, ME))
+            assert long.answer(accept, zero) == usual(to_array(accept, ME))
             assert view(short) == view(long)
         else:
             assert view(short) == view(key)
     assert cast > len(known)
 
 
+@pytest.mark.parametrize("last", [0, 4])
 @pytest.mark.parametrize("keep", [1, 2])
-def test_a_replay_on_rows_of_any_later_moment_forgets_nothing(keep: int) -> None:
+def test_a_replay_on_rows_of_any_later_moment_forgets_nothing(keep: int, last: int) -> None:
     """The journal is replayed on rows that may have been saved at any moment since it began."""
     rng = Random(keep)
     for _ in range(500):
-        history = rng.choices([*at(0, P), *at(2, Q)], k=8)
+        epochs = sorted(rng.choices(range(last + 1), k=8))
+        history = [(epoch, rng.choice([*asks(epoch)])) for epoch in epochs]
         moments = [Key()]
-        for request in history:
-            moments.append(deepcopy(moments[-1]))
-            do(moments[-1], request, keep)
-        lost = deepcopy(moments[-1])
+        for epoch, request in history:
+            moments.append(copied(moments[-1]))
+            do(moments[-1], request, keep, epoch)
+        lost = copied(moments[-1])
         for key in moments:
-            for request in history:
-                do(key, request, keep)
+            for epoch, request in history:
+                do(key, request, keep, epoch)
             assert key.top == lost.top
             assert key.floor >= lost.floor
             for ver in range(key.floor, len(VERSIONS)):

@@ -125,6 +125,10 @@ def test_whatever_happens_to_frames_calls_and_acceptors_the_rules_are_kept() -> 
     run(300)
 
 
+def test_r13_the_rules_are_kept_while_two_clients_change_the_members() -> None:
+    run(30, changes=True)
+
+
 @pytest.mark.parametrize(
     "name",
     [
@@ -136,7 +140,7 @@ def test_whatever_happens_to_frames_calls_and_acceptors_the_rules_are_kept() -> 
     ],
 )
 def test_what_is_broken_is_found(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The model checker finds each of all breaks."""
+    """`tests.model` tries all breaks."""
     BREAKS[name].apply(monkeypatch)
     with pytest.raises((Violation, AssertionError, ProtocolError)):
         run(2000)
