@@ -85,7 +85,7 @@ class Clients:
     def new(self) -> list[int]:
         """Return the states of the clients before they have begun any call. The mover is last."""
         config = self._config
-        movers = [[*map(Move, config.then)]] if config.then else []
+        movers = [[*map(Move, config.lists, config.then)]] if config.then else []
         return [
             self._number(Client(client_id(at), self._quorums[0], wishes, config.fast))
             for at, wishes in enumerate([*config.clients, *movers])

@@ -325,8 +325,8 @@ def _r13_3_writes_begin_at_ballot_0_in_a_change(right: Any) -> Any:
 
 @_replaces(handover, "compare")
 def _r13_4_one_new_member_learns_for_all(right: Any) -> Any:
-    def broken(stocks: Any, pupils: Any) -> Any:
-        lacks, end = right(stocks, pupils)
+    def broken(stocks: Any, pupils: Any, newcomers: Any) -> Any:
+        lacks, end = right(stocks, pupils, newcomers)
         return [lack for lack in lacks if len(lack.pupils) == len(pupils)], end
 
     return broken
@@ -334,8 +334,8 @@ def _r13_4_one_new_member_learns_for_all(right: Any) -> Any:
 
 @_replaces(handover, "compare")
 def _r13_4_what_has_only_votes_is_not_settled(right: Any) -> Any:
-    def broken(stocks: Any, pupils: Any) -> Any:
-        lacks, end = right(stocks, pupils)
+    def broken(stocks: Any, pupils: Any, newcomers: Any) -> Any:
+        lacks, end = right(stocks, pupils, newcomers)
         return [lack for lack in lacks if lack.source is not None], end
 
     return broken
@@ -343,9 +343,9 @@ def _r13_4_what_has_only_votes_is_not_settled(right: Any) -> Any:
 
 @_replaces(handover, "compare")
 def _r13_4_the_longest_page_says_where_to_go_on(right: Any) -> Any:
-    def broken(stocks: Any, pupils: Any) -> Any:
+    def broken(stocks: Any, pupils: Any, newcomers: Any) -> Any:
         ends = [stock.end for stock in stocks.values()]
-        return right(stocks, pupils)[0], None if None in ends else max(ends)
+        return right(stocks, pupils, newcomers)[0], None if None in ends else max(ends)
 
     return broken
 

@@ -68,6 +68,7 @@ class Choose(NamedTuple):
 class Move(NamedTuple):
     """Hand all over to the new members, in a change."""
 
+    old: str
     coming: str
 
 
@@ -162,7 +163,7 @@ class Client:
             proposer = Proposer(Instance(MEMBERS, wish.ver), own, self.quorums, self._ballots)
             self._operate(call := Call(()), proposer)
         elif isinstance(wish, Move):
-            self._operate(call := Call(()), Handover(wish.coming, self.quorums, self._ballots))
+            self._operate(call := Call(()), Handover(*wish, self.quorums, self._ballots))
         elif isinstance(wish, Find) or (known is None and not user.sure):
             call = Call((FIND, KEY, END, NO_TOP if known is None else known[0]), known)
         else:

@@ -66,10 +66,10 @@ class Handover:
 
     commit = None
 
-    def __init__(self, coming: str, quorums: Quorums, ballots: Ballots) -> None:
+    def __init__(self, old: str, coming: str, quorums: Quorums, ballots: Ballots) -> None:
         self.quorums = quorums
         self.awaited: set[AcceptorId] = set()
-        self._coming = coming
+        self._old, self._coming = old, coming
         self._ballots = ballots
         self._party: set[AcceptorId] = set()  # while there are more pages
         self._stocks: dict[AcceptorId, Stock] = {}
@@ -107,7 +107,8 @@ class Handover:
     def _compare(self) -> Outcome[None]:
         stocks, self._stocks = self._stocks, {}
         pupils = stocks.keys() & map(id_of, self._coming)
-        lacks, self._next = handover.compare(stocks, pupils)
+        newcomers = stocks.keys() - map(id_of, self._old)
+        lacks, self._next = handover.compare(stocks, pupils, newcomers)
         self._party = set() if self._next is None else {*stocks}
         self._lacks = [[each.instance, {each.source} - {None}, {*each.pupils}] for each in lacks]
         return self._go_on()

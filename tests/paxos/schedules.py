@@ -67,7 +67,6 @@ class Schedule:
     def __init__(self, seed: int) -> None:
         self._rng = rng = Random(seed)
         self._epochs = [Epoch.first(ascii_uppercase[: rng.choice([3, 3, 3, 4, 5])])]
-        self._keep = rng.choice([1, 1, 2, 16])
         self._members: dict[str, Member] = {}
         self._saved: dict[str, tuple[Key, Key]] = {}
         self._journals: dict[str, list[Frame]] = {}
@@ -85,8 +84,9 @@ class Schedule:
         self._cut_off: dict[Client, int] = {}  # until when no answer reaches a client
 
     def _join(self, names: Collection[str]) -> None:
+        keep = self._rng.choice([1, 1, 2, 16])
         for who in names:
-            self._members[who] = Member(Key(), self._keep)
+            self._members[who] = Member(Key(), keep)
             self._saved[who], self._journals[who] = (Key(), Key()), []
 
     def _open(self, wishes: Sequence[Wish]) -> Client:
@@ -241,7 +241,7 @@ class Changing(Schedule):
         """Return what a mover does in an epoch. Who was removed never comes back."""
         members = self._epochs[number].new
         if is_change(number):
-            return Move(members)
+            return Move(self._epochs[number].old, members)
         newcomers = ascii_uppercase[5 + 3 * (number // 2) :][:3]
         pool = members + newcomers
         size = min(self._rng.choice([1, 2, 3, 3, 3, 4, 5]), len(pool))
