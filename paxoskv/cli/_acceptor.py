@@ -120,8 +120,9 @@ def serve(
     """
     proof = certificates(Certificates, ca_file, cert_file, key_file)
     logging.basicConfig(format="%(asctime)s %(levelname)s %(message)s", level=logging.INFO)
-    # The acceptor keeps many small objects without cycles, so the collector rarely needs to run.
-    gc.set_threshold(10_000, 10, 10)
+    # The acceptor keeps many small objects without cycles, so the collector finds little. Calls
+    # wait while it runs: so it looks at few young objects at a time, and rarely at all objects.
+    gc.set_threshold(2_000, 0, 500)
     connections = _make_room_for_connections()
     check_address_space()
     with hold_directory(directory) as held, unwrapped():

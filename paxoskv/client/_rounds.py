@@ -461,6 +461,12 @@ class Rounds:
         self._tell_by = min(self._tell_by, trio.current_time() + COMMIT_DELAY)
         self._wake_by(self._tell_by)
 
+    def tell_now(self) -> None:
+        """Tell the acceptors what is chosen without waiting for a round, for others wait for it."""
+        if self._chosen or self._commits:
+            self._tell_by = trio.current_time()
+            self._wake_by(self._tell_by)
+
     async def send_commits(self) -> None:
         """Tell the acceptors what is chosen. Wait ``COMMIT_PATIENCE`` at most until they know."""
         with trio.move_on_after(COMMIT_PATIENCE):

@@ -18,6 +18,7 @@ import trio
 
 from ..errors import ProtocolError, TooLarge, Unavailable
 from ..identity import Address
+from ..leases import lease_of
 from ..limits import MAX_VERSION
 from ..paxos.appender import Appender
 from ..paxos.messages import (
@@ -490,6 +491,9 @@ class Client:
             if done is not None or turn is not None:
                 self._end_turn(call, chosen, turn, beaten=beaten)
             if chosen is not None and chosen[1:3] == own[1:3]:
+                # This may free a lock. If there are turns, passing one on tells of it.
+                if not blind and turn is None and lease_of(value) is not None:
+                    self.rounds.tell_now()
                 return chosen
             if chosen is not None and chosen[0] < call.top:  # perhaps there are many more
                 await self._look_up(name, key, deadline, writes=True)

@@ -69,6 +69,16 @@ def requests_of(member: Member, kind: int) -> list[object]:
     return [frame.number for frame in member.frames for each in frame.requests if each[0] == kind]
 
 
+async def test_an_update_that_may_free_a_lock_is_told_without_delay(
+    autojump_clock: MockClock,
+) -> None:
+    async with watched() as (_, kv, other):
+        update = partial(other.update, "foo", lambda _: 1, ttl=10)
+        entry, took = await during(kv.watch("foo", 0), update)
+        assert entry.val == 1
+        assert took < 2 * ROUND_TRIP + COMMIT_DELAY / 2
+
+
 async def test_the_present_entry_comes_first_then_each_newer_one_at_once(
     autojump_clock: MockClock,
 ) -> None:
