@@ -44,7 +44,7 @@ def lowest(session: nox.Session) -> None:
     needed = nox.project.load_toml("pyproject.toml")["project"]["dependencies"]
     lowest = [re.sub(r">= *([0-9.]+).*", r"== \1", each) for each in needed]
     session.install(".[test]", *lowest)
-    rooms = [f"tests/{each}" for each in ("cli", "client", "storage", "wire")]
+    rooms = [f"tests/{each}" for each in ("cli", "client", "storage", "wire", "test_strictcbor.py")]
     session.run("pytest", "-n", "auto", *(session.posargs or rooms))
 
 

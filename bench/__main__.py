@@ -42,7 +42,7 @@ QUICK: Final = Scale(
 )
 """What `quick` measures."""
 
-LONG: Final = ("stalls", "growth")
+LONG: Final = ("stalls", "growth", "members")
 """The workloads that `quick` leaves out, if nobody asks for them."""
 
 MOST_KEYS: Final = 10_000_000
@@ -120,8 +120,8 @@ def main() -> None:
 def quick(only: tuple[str, ...]) -> None:
     """Measure paxoskv, etcd and the lock of ZooKeeper once, in about two minutes.
 
-    It leaves out `stalls` and `growth`, unless you ask for them with --only. Then it takes few keys
-    and little time.
+    It leaves out `stalls`, `growth` and `members`, unless you ask for them with --only. Then it
+    takes few keys and little time.
     """
     run(QUICK, only or [name for name in WORKLOADS if name not in LONG])
 
@@ -133,7 +133,7 @@ def quick(only: tuple[str, ...]) -> None:
     type=click.IntRange(10_000, MOST_KEYS),
     default=1_000_000,
     show_default=True,
-    help="Up to how many keys `growth` goes, in powers of ten.",
+    help="Up to how many keys `growth` and `members` go, in powers of ten.",
 )
 @click.option(
     "--stall-seconds",
@@ -147,7 +147,7 @@ def quick(only: tuple[str, ...]) -> None:
     type=click.IntRange(min=1),
     default=Scale.repetitions,
     show_default=True,
-    help="How often all but `stalls` and `growth` is measured.",
+    help="How often `calls`, `duel`, `lock` and `failover` are measured.",
 )
 def full(only: tuple[str, ...], keys: int, stall_seconds: float, repetitions: int) -> None:
     """Measure everything, most of it five times. It says beforehand how long this takes."""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import sys
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -123,8 +122,3 @@ def measure(addresses: Sequence[str]) -> list[Cost]:
                 took[door].append(watch.took / calls * 1e6)
         costs += [Cost(door, callers, median(each)) for door, each in took.items()]
     return costs
-
-
-if __name__ == "__main__":
-    for cost in measure(sys.argv[1:]):
-        print(*cost)

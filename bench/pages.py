@@ -9,7 +9,7 @@ from textwrap import fill
 from typing import Final
 
 from .machine import sentence, versions
-from .report import OURS, Record, growth_table, head, row, what
+from .report import COLUMNS, OURS, Record, growth_table, head, row, what
 from .summary import HEADLINES, LINES, PEER, SYSTEMS, table
 
 BEGIN: Final = "<!-- figures: written by `python -m bench readme` -->\n"
@@ -38,6 +38,18 @@ compares paxoskv with etcd; below 1, etcd is better.
 
 {growth}
 
+## Replacing a member
+
+One of three is dead, and 16 callers write meanwhile.
+
+{members}
+
+## From threads and from asyncio
+
+Processor time for each call.
+
+{doors}
+
 ## How it was measured
 
 {machine}
@@ -54,9 +66,23 @@ def figures(machine: dict[str, str], records: Sequence[Record]) -> str:
     return _PAGE.format(
         table=table(records, LINES, SYSTEMS[2:]),
         growth=growth_table([record for record in records if record["workload"] == "growth"]),
+        members=_own_table("members", records),
+        doors=_own_table("doors", records),
         machine=fill(f"{sentence(machine)}; {versions(machine)}.", _WIDTH),
         runs=_runs(records),
     )
+
+
+def _own_table(workload: str, records: Sequence[Record]) -> str:
+    """Return the table of a workload that only paxoskv has, and that runs once."""
+    columns = COLUMNS[workload]
+    lines = head(["", *(column.heading for column in columns)])
+    lines += [
+        row([what(each), *(column.show(each[column.field]) for column in columns)])
+        for each in records
+        if each["workload"] == workload
+    ]
+    return "\n".join(lines)
 
 
 def _runs(records: Sequence[Record]) -> str:

@@ -46,6 +46,14 @@ COLUMNS: Final[dict[str, tuple[Column, ...]]] = {
     "calls": (RATE, MEDIAN, P99, *COSTS, OTHERS, ERRORS),
     "duel": (RATE, FAIRNESS, MEDIAN, P99, *COSTS, OTHERS, ERRORS),
     "lock": (MEDIAN, P99, FAIRNESS, *COSTS, OTHERS),
+    "doors": (COSTS[0], Column("more", "more than on trio, µs")),
+    "members": (
+        Column("copy", "copy, s"),
+        Column("change", "change, s", 2),
+        Column("before", "puts/s before"),
+        Column("during", "puts/s during the copy"),
+        Column("gap", "longest gap, ms"),
+    ),
     "failover": (
         Column("gap", "longest gap, ms"),
         Column("wait", "longest wait of a caller, ms"),
@@ -126,7 +134,7 @@ def combine(paths: Iterable[Path]) -> tuple[dict[str, str], list[Record], dict[s
 def what(record: Record) -> str:
     """Return what a record is about, without the system."""
     match record["workload"]:
-        case "growth":
+        case "growth" | "members":
             return f"{record['keys']:,} keys"
         case "failover":
             keys = "one key" if record["operation"] == "duel" else "own keys"

@@ -16,8 +16,11 @@ from typing import Any, Final, Protocol, TypeAlias
 
 import trio
 
+from . import doors
+from .cluster import acceptor_processes
 from .growth import measure_growth
 from .load import Load, Operation, run
+from .members import measure_replacement
 from .progress import shown
 from .statistics import fairness, handovers, longest_gap, longest_wait, percentile, summarize
 from .systems import System
@@ -67,7 +70,7 @@ class Scale:
         callers: the numbers of callers, in `calls`.
         proposers: the numbers of callers that write one key, in `duel`.
         holders: the numbers of callers that want one lock, in `lock`.
-        keys: the numbers of keys, in `growth`.
+        keys: the numbers of keys, in `growth`; `members` takes the highest.
         stall_seconds: how long `stalls` writes.
     """
 
@@ -245,6 +248,42 @@ class Growth:
         await measure_growth(self.keys, lambda record: tell({"workload": "growth", **record}))
 
 
+@dataclass(frozen=True)
+class Replacement:
+    """A member of paxoskv is replaced, after writers were measured for ``before`` seconds."""
+
+    keys: int
+    before: float = 5.0
+
+    @property
+    def seconds(self) -> float:
+        """About how long it takes."""
+        return 4 * self.before + self.keys / 2_500
+
+    async def measure(self, tell: Tell) -> None:
+        """Measure the command and the writers."""
+        record = await measure_replacement(self.keys, self.before)
+        tell({"workload": "members", "system": "paxoskv", **record})
+
+
+class Doors:
+    """The same call of paxoskv on trio, from threads and from asyncio."""
+
+    seconds = 8.0
+
+    async def measure(self, tell: Tell) -> None:
+        """Measure the processor time of the client."""
+        async with acceptor_processes() as acceptors:
+            costs = await trio.to_thread.run_sync(
+                doors.measure, [each.address for each in acceptors]
+            )
+        on_trio = {cost.callers: cost.microseconds for cost in costs if cost.door == "trio"}
+        for door, callers, took in costs:
+            load = {"operation": f"get, {door}", "callers": callers}
+            numbers = {"clients": took, "more": took - on_trio[callers]}
+            tell({"workload": "doors", "system": "paxoskv", **load, **numbers})
+
+
 def _calls(scale: Scale, systems: Sequence[System]) -> Sequence[Part]:
     operations: tuple[Operation, ...] = ("set", "put", "get")
     loads = [
@@ -303,8 +342,10 @@ WORKLOADS: Final[dict[str, Callable[[Scale, Sequence[System]], Sequence[Part]]]]
     "calls": _calls,
     "duel": _duel,
     "lock": _lock,
+    "doors": lambda _scale, _systems: [Doors()],
     "failover": _failover,
     "stalls": _stalls,
     "growth": _growth,
+    "members": lambda scale, _: [Replacement(max(scale.keys))],
 }
 """Returns the parts of each workload."""

@@ -363,6 +363,9 @@ AWAY: Final = 3.0
 CATCH_UP_INTERVAL: Final = 600.0
 """How often an acceptor goes through all keys, even if it knows of nothing that it missed."""
 
+CATCH_UP_REST: Final = 10
+"""With many keys that is rarer: the interval is so many times as long as it takes to read them."""
+
 # --- Changing the members ----------------------------------------------------------
 
 LINGER: Final = 10.0

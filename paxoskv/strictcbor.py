@@ -77,51 +77,21 @@ def decode_one(
     try:
         if data and _is_scalar(data):
             return cbor2.loads(data)
-        decoder = cbor2.CBORDecoder(
-            BytesIO(data),
+        file = BytesIO(data)
+        item = cbor2.load(
+            file,
             semantic_decoders=tags,
             max_depth=max_depth + 1,  # cbor2 counts a tag as a level
             allow_indefinite=False,
             allow_duplicate_keys=False,
             strict_hashable_types=not max_weak_keys,
         )
-        item = decoder.decode()
     except cbor2.CBORDecodeError as error:
         reason = error if error.__cause__ is None else error.__cause__
         raise ProtocolError(f"bad CBOR: {reason}") from error
-    try:
-        decoder.read(1)
-    except cbor2.CBORDecodeEOF:
-        return item
-    raise ProtocolError("bad CBOR: more bytes follow the item")
-
-
-UNSIGNED: Final = 0
-ARRAY: Final = 4
-
-
-def read_head(data: bytes, at: int, major: int) -> tuple[int, int]:
-    """Read the head of an item.
-
-    Args:
-        data: the data.
-        at: the offset of the item.
-        major: the major type that the item must have.
-
-    Returns:
-        The argument of the head (the integer itself, or how many items the array has), and the
-        offset at which the head ends.
-
-    Raises:
-        ProtocolError: no item of this type begins there.
-    """
-    info = data[at] - (major << 5) if at < len(data) else -1
-    if 0 <= info < 24:
-        return info, at + 1
-    end = at + 1 + (1 << info - 24) if 24 <= info < 28 else 0
-    if not at < end <= len(data):
-        raise ProtocolError(f"bad CBOR: expected an item of major type {major}")
-    return int.from_bytes(data[at + 1 : end]), end
+    if file.tell() < len(data):
+        raise ProtocolError("bad CBOR: more bytes follow the item")
+    return item
 
 
 def _is_scalar(data: bytes) -> bool:

@@ -201,6 +201,17 @@ async def test_an_outage_is_measured(monkeypatch: pytest.MonkeyPatch) -> None:
     assert 0 < record["gap"] <= record["wait"] < 600
 
 
+async def test_a_replacement_and_the_doors_are_measured(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("bench.doors.CALLS", {2: 4})
+    records: list[dict[str, Any]] = []
+    await workloads.Replacement(50, before=0.1).measure(records.append)
+    await workloads.Doors().measure(records.append)
+    replacement, *doors = records
+    assert replacement["copy"] > 0 < replacement["during"]
+    assert [each["more"] == 0 for each in doors] == [True, False, False]
+    assert "| get, asyncio, 2 callers |" in report.tables(records)
+
+
 async def test_growth_is_measured(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(growth, "READ", 7)
     records: list[dict[str, Any]] = []
@@ -268,6 +279,10 @@ def recorded() -> list[dict[str, Any]]:
                     )
         stalls = {"operation": "set", "callers": 64, "p999": 9.0, "longest": 30.0 * factor}
         records.append({"workload": "stalls", **stalls, **base})
+    for workload in ("doors", "members"):
+        values = {column.field: 3.0 for column in report.COLUMNS[workload]}
+        varied = {"operation": "get, threads", "callers": 1, "keys": 10}
+        records.append({"workload": workload, "system": "paxoskv", **varied, **values})
     for keys in (10_000, 100_000):
         values = {column.field: keys / 100 for column in report.GROWTH}
         records.append({"workload": "growth", "keys": keys, **values})

@@ -32,6 +32,7 @@ from ..limits import (
     CATCH_UP_KEYS,
     CATCH_UP_LEAST,
     CATCH_UP_PAUSE,
+    CATCH_UP_REST,
     CATCH_UP_SPEED,
     DEFAULT_TIMEOUT,
     MAX_BATCH_BYTES,
@@ -131,6 +132,7 @@ class Learner:
         self._after: str | None = None  # the key after which to go on; None: not under way
         self._began = -math.inf  # when it last began to go through all keys
         self._learned = 0  # versions learned since then
+        self._read = 0  # bytes read since then
         self._read_by = -math.inf  # when all that was read is read at the speed allowed
         self._commits: list[Commit] = []  # learned, but not given to the acceptor yet
         self._size = 0  # of these commits, in bytes
@@ -173,7 +175,7 @@ class Learner:
             acceptor.missed_unnamed = False
             self._began = trio.current_time()
             self.due = self._began + CATCH_UP_INTERVAL
-            self._after, self._learned = "", 0
+            self._after, self._learned, self._read = "", 0, 0
         while self._after is not None:
             if not self.is_needed:
                 return
@@ -182,8 +184,12 @@ class Learner:
             await self._hand_over()
             self._after = after
             await self.learn_missed()
+        took = trio.current_time() - self._began
+        if self.due == self._began + CATCH_UP_INTERVAL:  # so nothing has made it due earlier
+            self.due = self._began + max(
+                CATCH_UP_INTERVAL, CATCH_UP_REST * self._read / CATCH_UP_SPEED
+            )
         if self._learned:
-            took = trio.current_time() - self._began
             logger.info("caught up in %.1f s: versions learned: %d", took, self._learned)
 
     async def _learn_page(self, page: Mapping[str, Latest | ProtocolError]) -> None:
@@ -203,6 +209,7 @@ class Learner:
     async def _pace(self, size: int) -> None:
         """Wait until what was read by now, and these bytes, are no more than the speed allows."""
         now = trio.current_time()
+        self._read += size
         self._read_by = max(self._read_by, now) + size / CATCH_UP_SPEED
         wait = self._read_by - now
         await trio.sleep(wait if wait > _SHORT else 0)

@@ -395,3 +395,15 @@ async def test_who_was_suspended_goes_through_all_keys(
         await trio.sleep(1.0)
         assert learner.due <= trio.current_time()
         nursery.cancel_scope.cancel()
+
+
+async def test_r12_many_keys_are_gone_through_more_rarely(autojump_clock: MockClock) -> None:
+    large = chosen(0, bytes(MIB))
+
+    class Others:
+        async def page(self, prefix: str, after: str) -> tuple[dict[str, Latest], str | None]:
+            return {"foo": large}, after + "x" if len(after) < 1000 else None
+
+    learner = Learner(Host(IDENTITY, Memory()), Others())
+    await learner.learn_all()
+    assert learner.due > 9 * trio.current_time() > catchup.CATCH_UP_INTERVAL
