@@ -269,7 +269,7 @@ class Replacement:
 class Doors:
     """The same call of paxoskv on trio, from threads and from asyncio."""
 
-    seconds = 8.0
+    seconds = 12.0
 
     async def measure(self, tell: Tell) -> None:
         """Measure the processor time of the client."""
