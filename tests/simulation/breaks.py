@@ -163,8 +163,8 @@ def r4_the_own_value_though_another_may_be_chosen(right: Any) -> object:
 
 def _with(change: Callable[[Quorums], None]) -> Callable[[Any], object]:
     def make(right: Any) -> object:
-        def broken(self: Quorums, n: int) -> None:
-            right(self, n)
+        def broken(self: Quorums, *args: int) -> None:
+            right(self, *args)
             change(self)
 
         return broken
@@ -262,10 +262,10 @@ def r9_the_floor_is_not_saved(right: Any) -> object:
 
 @_breaks(Key, "answer")
 def r9_a_dropped_version_counts_as_new(right: Any) -> object:
-    def broken(self: Key, request: Any) -> object:
+    def broken(self: Key, request: Any, zero: int) -> object:
         if request.instance.ver < self.floor:
             return acceptor.answer(BLANK, self.top, request)[1]
-        return right(self, request)
+        return right(self, request, zero)
 
     return broken
 

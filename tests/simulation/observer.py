@@ -124,7 +124,7 @@ class Observer:
                 self._clients[end] = decode_hello(payload)
 
     def _hear_client(self, client: bytes, payload: bytes) -> None:
-        number, arrays, chosen = open_requests(payload)
+        _, number, arrays, chosen = open_requests(payload)
         if (client, number) in self._asked:
             if self._frames[client, number] != payload:
                 self._violated(f"two frames of one client have the number {number}")
