@@ -16,7 +16,7 @@ from .run import SECONDS, WORKS, Report, simulate
 @click.option("--first", type=int, default=0, help="The first of them.")
 @click.option("--seed", type=int, help="Run this one alone.")
 @click.option("--seconds", default=SECONDS, help="How long things fail in each.")
-@click.option("--work", type=click.Choice(WORKS), help="What clients do; else each, in two runs.")
+@click.option("--work", type=click.Choice(WORKS), help="What clients do; else each, in turn.")
 @click.option("--trace", is_flag=True, help="Print all that happens.")
 def main(
     seeds: int, first: int, seed: int | None, seconds: float, work: str | None, trace: bool

@@ -12,24 +12,28 @@ from typing import Any, NamedTuple
 import cbor2
 import trio
 
-from paxoskv import KV, VersionTaken
+from paxoskv import KV, Unavailable, VersionTaken, members
 from paxoskv.acceptor._answers import Answers
+from paxoskv.acceptor._trail import Trail
 from paxoskv.acceptor.host import Host
 from paxoskv.client import cluster
 from paxoskv.client.client import Client
 from paxoskv.errors import ProtocolError, StoreError
 from paxoskv.identity import ID_BYTES
+from paxoskv.members import _copier
+from paxoskv.members._copier import Copier
 from paxoskv.paxos import acceptor
 from paxoskv.paxos.acceptor import BLANK, Key, Register
-from paxoskv.paxos.messages import FAST, Accept, Prepare, Promise, Report
+from paxoskv.paxos.messages import FAST, Accept, Pass, Prepare, Promise, Report
 from paxoskv.paxos.operation import Done
 from paxoskv.paxos.proposer import Ballots, Proposer, Tops
-from paxoskv.paxos.quorums import Quorums
+from paxoskv.paxos.quorums import Joint, Quorums
 from paxoskv.paxos.reader import Reader
 from paxoskv.paxos.round import Round
-from paxoskv.storage import keys
+from paxoskv.storage import keys, standing
 from paxoskv.storage.journal import Journal
 from paxoskv.storage.keys import Keys
+from paxoskv.wire.frames import open_requests
 
 from .processes import HERE
 from .seams import replaced
@@ -312,7 +316,10 @@ def r11_the_same_value_of_another_client_is_an_error(right: Any) -> object:
 @_breaks(KV, "settle")
 def r11_a_settle_goes_by_the_value(right: Any) -> object:
     async def broken(self: KV, error: Any) -> bool:
-        found = await self.get(error.maybe.key, error.maybe.ver)
+        try:
+            found = await self.get(error.maybe.key, error.maybe.ver)
+        except Unavailable:
+            raise error from None
         return found is not None and found.val == error.maybe.val
 
     return broken
@@ -329,3 +336,90 @@ def r12_the_journal_grows_without_end(right: Any) -> object:
 @_breaks(Host, "__init__")
 def r12_no_version_is_ever_dropped(right: Any) -> object:
     return lambda self, identity, storage, keep: right(self, identity, storage, 10**6)
+
+
+# --- R13, members; the second number is that of the part ------------------------------
+
+
+@_breaks(Answers, "to", "stall")
+def r13_1_a_frame_of_an_earlier_epoch_is_answered(right: Any) -> object:
+    def broken(self: Answers, sender: bytes, payload: bytes) -> Any:
+        now = self._acceptor.epoch
+        self._acceptor.epoch, *frame = open_requests(payload)
+        answer = self._answer(sender, payload, *frame)
+        self._acceptor.epoch = now
+        return answer._replace(epoch=now)
+
+    return broken
+
+
+@_breaks(Answers, "_note", "kill", "power cut")
+def r13_1_the_epoch_is_not_in_the_journal(right: Any) -> object:
+    return lambda self, sender, *rest: sender and right(self, sender, *rest)
+
+
+@_breaks(standing.Standing, "enter", "kill", "power cut")
+def r13_1_the_epoch_is_not_in_the_rows(right: Any) -> object:
+    def broken(self: standing.Standing, epoch: object) -> object:
+        with replaced(standing, "standing_row", lambda *_, **__: self._keys.standing):
+            return right(self, epoch)
+
+    return broken
+
+
+@_breaks(members, "_choose")
+def r13_2_a_change_begins_though_another_is_chosen(right: Any) -> object:
+    async def broken(client: Client, change: object) -> object:
+        await right(client, change)
+        return change
+
+    return broken
+
+
+@_breaks(Joint, "reached")
+def r13_3_the_old_members_alone_are_a_quorum(right: Any) -> object:
+    return lambda self, acceptors: self._before.reached(self._old.intersection(acceptors))
+
+
+@_breaks(Copier, "_settle", "lost connections")
+def r13_4_votes_are_not_settled(right: Any) -> object:
+    return lambda self, lack: trio.lowlevel.checkpoint()
+
+
+@_breaks(Trail, "note")
+def r13_4_the_trail_is_ignored(right: Any) -> object:
+    # The choice of the change is on each trail. To lose that would be too easy to find.
+    return lambda self, names: right(self, [name for name in names if not name])
+
+
+@_breaks(Trail, "since", "kill")
+def r13_4_a_gap_in_the_trail_is_ignored(right: Any) -> object:
+    def broken(self: Trail, trace: object) -> object:
+        traced = right(self, trace)
+        return traced._replace(keys=traced.keys or ())
+
+    return broken
+
+
+@_breaks(Key, "drop_below")
+def r13_4_floors_are_not_copied(right: Any) -> object:
+    return lambda self, ver: None
+
+
+@_breaks(_copier, "_DURABLY", "kill", "power cut")
+def r13_4_what_newcomers_learn_is_not_durable(right: Any) -> object:
+    return Pass("nothing")
+
+
+@_breaks(Register, "seen_from")
+def r13_5_all_eras_share_ballot_0(right: Any) -> object:
+    return lambda self, zero: right(self.numbered(zero), zero)
+
+
+@_breaks(Proposer, "enter", "stall")
+def r13_6_a_put_is_given_up_on_replies_of_a_later_epoch(right: Any) -> object:
+    def broken(self: Proposer, quorums: Quorums) -> None:
+        right(self, quorums)
+        self._sent_fast, self._sent_classic = self._sent_classic, False
+
+    return broken

@@ -9,11 +9,11 @@ from random import Random
 
 import trio
 
-from paxoskv import open_kv
 from paxoskv.limits import TURN_TIME
 from tests.chaos.workload import CALLS, HOT, Workload
 from tests.linearizability.history import Event, Recorder
 
+from .cluster import Cluster
 from .network import Network
 from .processes import HERE
 
@@ -41,7 +41,7 @@ class Clients:
 
     Args:
         rng: draws everything.
-        addresses: the addresses of the acceptors.
+        cluster: the acceptors.
         network: the network that connects the clients.
         clock: gives the times of the calls. They are numbers from a counter, so no two are equal.
         write: records the events of the calls.
@@ -55,7 +55,7 @@ class Clients:
     def __init__(
         self,
         rng: Random,
-        addresses: list[str],
+        cluster: Cluster,
         network: Network,
         clock: Callable[[], float],
         write: Callable[[Event], object],
@@ -64,7 +64,7 @@ class Clients:
         self.hosts = [f"c{number}" for number in range(1, rng.choice((2, 3, 4)) + 1)]
         self.written = dict.fromkeys(self.hosts, 0)
         self._rng = rng
-        self._addresses = addresses
+        self._cluster = cluster
         self._network = network
         self._pause = seconds / AIM * sum(AT_ONCE) / len(AT_ONCE)  # between two such moments
         self._keys = rng.choice((["gaps"], ["hot"], ["gaps", "hot"], HOT))
@@ -107,7 +107,9 @@ class Clients:
         """Run one client after the other. Each is closed at some time, or killed."""
         rng = self._rng
         while not self._over.is_set():
-            given = rng.sample(self._addresses, rng.randint(1, len(self._addresses)))
+            given = rng.sample(
+                self._cluster.addresses, rng.randint(1, len(self._cluster.addresses))
+            )
             ends = trio.current_time() + rng.expovariate(1.0) * self._life
             is_killed = rng.random() < 0.5
             with trio.CancelScope() as life:
@@ -134,7 +136,7 @@ class Clients:
         HERE.set(host)
         workload = self._workloads[host]
         rng = Random(self._rng.random())
-        async with open_kv(addresses, timeout=timeout, rng=rng) as workload.kv:
+        async with self._cluster.client(addresses, timeout, rng) as workload.kv:
             yield workload
 
     async def _work(self, workload: Workload, ends: float) -> None:
@@ -155,19 +157,19 @@ class Clients:
             async with trio.open_nursery() as nursery:
                 for host in self.hosts:
                     nursery.start_soon(last, host)
-        async with self._open(self.hosts[0], self._addresses, PATIENCE) as workload:
+        async with self._open(self.hosts[0], self._cluster.addresses, PATIENCE) as workload:
             for key in self._keys:
                 for call in ("latest", "put"):
                     await workload.make(call, key)
             await trio.sleep(SPREAD)  # a client that closes does not wait for slow acceptors
 
     async def _settle(self, host: str) -> None:
-        async with self._open(host, self._addresses, PATIENCE) as workload:
+        async with self._open(host, self._cluster.addresses, PATIENCE) as workload:
             while workload.open:
                 await workload.settle()
 
     async def _contend(self, host: str) -> None:
-        async with self._open(host, self._addresses, PATIENCE) as workload:
+        async with self._open(host, self._cluster.addresses, PATIENCE) as workload:
             written = self.written
             far = self._network.fair.latency >= FAR
             while (written[host] if far else min(written.values())) < CONTENDED:

@@ -9,8 +9,10 @@ from random import Random
 import cbor2
 import trio
 
+from paxoskv.identity import Epoch
 from paxoskv.storage.journal import Journal
-from paxoskv.storage.keys import COUNT, JOURNAL, Keys
+from paxoskv.storage.keys import COUNT, JOURNAL, STANDING, Keys
+from paxoskv.storage.standing import standing_row
 from tests.storage import disks
 
 FILE_BYTES = 32 * disks.PAGE
@@ -32,6 +34,7 @@ class Disk(disks.Disk):
     Args:
         rng: decides how long everything takes, and what a crash leaves.
         sync_time: how many seconds a sync usually takes, on average.
+        joins: for a newcomer, the epoch of its cluster.
 
     Attributes:
         sync_time: how many seconds a sync takes at the moment, on average.
@@ -40,7 +43,7 @@ class Disk(disks.Disk):
         opened: how often it was opened.
     """
 
-    def __init__(self, rng: Random, sync_time: float) -> None:
+    def __init__(self, rng: Random, sync_time: float, joins: Epoch | None) -> None:
         super().__init__(rng, FILE_BYTES, self._happens)
         self.usual_sync_time = self.sync_time = sync_time
         self.full = False
@@ -50,6 +53,8 @@ class Disk(disks.Disk):
         self._go_on = trio.Event()
         rows = self.open_rows()
         rows.write([(COUNT, cbor2.dumps(0)), (JOURNAL, bytes(8))])
+        if joins is not None:
+            rows.write([(STANDING, standing_row(joins, has_served=False))])
         rows.flush()
 
     def open(self) -> tuple[Keys, Journal]:

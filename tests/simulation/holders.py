@@ -9,11 +9,13 @@ from random import Random
 import trio
 
 from paxoskv import open_kv
+from paxoskv.paxos.messages import MEMBERS
 from paxoskv.values import to_entry
 from tests.chaos.holder import Holder
 from tests.linearizability.history import Event
 from tests.linearizability.holds import Version, check_holds, check_versions, holds
 
+from .cluster import Cluster
 from .network import Network
 from .observer import Observer
 from .processes import HERE, Processes
@@ -27,7 +29,7 @@ class Holders:
 
     Args:
         rng: draws everything.
-        addresses: the addresses of the acceptors.
+        cluster: the acceptors.
         network: the network that connects the holders.
         processes: has their clocks, and stops them.
 
@@ -37,12 +39,12 @@ class Holders:
     """
 
     def __init__(
-        self, rng: Random, addresses: list[str], network: Network, processes: Processes
+        self, rng: Random, cluster: Cluster, network: Network, processes: Processes
     ) -> None:
         self.hosts: list[str] = []
         self.events: list[Event] = []
         self._rng = rng
-        self._addresses = addresses
+        self._cluster = cluster
         self._network = network
         self._processes = processes
         self._names = (f"h{number}" for number in count(1))
@@ -76,7 +78,7 @@ class Holders:
         HERE.set(host)
         rng = Random(self._rng.random())
         async with (
-            open_kv(self._addresses, timeout=self._timeout, rng=rng) as kv,
+            open_kv(self._cluster.addresses, timeout=self._timeout, rng=rng) as kv,
             trio.open_nursery() as nursery,
         ):
             holder = Holder(kv, host, trio.current_time, self._processes.skew(host), self._write)
@@ -91,6 +93,8 @@ class Holders:
         """Return what is wrong, once all that the holders left behind must have expired."""
         keys: dict[str, list[Version]] = {}
         for (key, ver), chosen in sorted(observer.chosen.items()):
+            if key == MEMBERS:
+                continue
             line = to_entry(key, ver, chosen.proposal.value).val or []
             keys.setdefault(key, []).append(Version(chosen.time, line))
         found = holds(self.events)

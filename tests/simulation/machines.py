@@ -38,7 +38,7 @@ class Machine:
 
     Attributes:
         address, name: the address of the acceptor, and the name of the machine in the network.
-        disk: the argument.
+        identity, disk: the arguments.
         host: the acceptor, once it was started.
     """
 
@@ -57,19 +57,23 @@ class Machine:
         self.name = identity.address.host
         self.disk = disk
         self._rng = rng
-        self._identity = identity
+        self.identity = identity
         self._keep = keep
         self._network = network
         self._check = check
         self._scope: trio.CancelScope | None = None
         self._ended = trio.Event()
         self._ended.set()
+        self._is_scrapped = False
+
+    def __str__(self) -> str:
+        return self.name
 
     async def start(self, nursery: trio.Nursery) -> None:
-        """Start the acceptor, unless it runs."""
+        """Start the acceptor, unless it runs, or is scrapped."""
         if self._scope is None:
             await self._ended.wait()
-        if self._scope is None:
+        if self._scope is None and not self._is_scrapped:
             self._network.light(self.name)
             self._network.trace.note(self.name, "starts")
             self._scope = trio.CancelScope()
@@ -89,6 +93,11 @@ class Machine:
             self._scope.cancel()
             self._scope = None
 
+    def scrap(self, *, power: bool) -> None:
+        """Crash, and never start again."""
+        self._is_scrapped = True
+        self.crash(power=power)
+
     async def _live(self, scope: trio.CancelScope) -> None:
         HERE.set(self.name)
         DISK.set(self.disk)
@@ -96,6 +105,8 @@ class Machine:
             with scope:
                 while not self.open():  # noqa: ASYNC110
                     await trio.sleep(RESTART)
+                if scope.cancel_called or self.host.standing.is_removed:
+                    return
                 listener = self._network.listen(self.address)
                 async with trio.open_nursery() as nursery:
                     await nursery.start(Server(self.host).serve, [listener])
@@ -118,7 +129,7 @@ class Machine:
     def open(self) -> bool:
         """Open the acceptor, and return whether its disk allowed that."""
         try:
-            self.host = Host(self._identity, self.disk, self._rng.choice(self._keep))
+            self.host = Host(self.identity, self.disk, self._rng.choice(self._keep))
         except StoreDamaged:
             raise
         except StoreError as error:

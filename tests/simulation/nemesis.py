@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -11,7 +11,9 @@ from random import Random
 
 import trio
 
+from paxoskv.paxos.eras import ballots_of
 from paxoskv.paxos.requests import PREPARE
+from paxoskv.wire.epochs import encode_notice
 from paxoskv.wire.frames import encode_requests
 from paxoskv.wire.greeting import encode_hello
 
@@ -44,8 +46,8 @@ class Nemesis:
         clock: the clock of the world.
         rng: draws everything.
         network: the network, whose paths, connections and latencies fail.
-        machines: the machines, which crash, and whose disks fail.
-        clients: the hosts of the clients, which may be cut off as well. The list may change.
+        machines: the machines, which crash, and whose disks fail. They may come and go.
+        clients: returns the hosts of the clients, which may be cut off as well.
         processes: stops acceptors and clients.
         nursery: where acceptors run that are started again.
         faults: which of the ``FAULTS`` there are; None: the seed decides.
@@ -56,8 +58,8 @@ class Nemesis:
         clock: Clock,
         rng: Random,
         network: Network,
-        machines: list[Machine],
-        clients: list[str],
+        machines: Mapping[str, Machine],
+        clients: Callable[[], list[str]],
         processes: Processes,
         nursery: trio.Nursery,
         faults: Sequence[str] | None = None,
@@ -65,7 +67,7 @@ class Nemesis:
         self._clock = clock
         self._rng = rng
         self._network = network
-        self._machines = machines
+        self._by_name = machines
         self._clients = clients
         self._processes = processes
         self._nursery = nursery
@@ -75,6 +77,10 @@ class Nemesis:
         self._length = rng.choice((0.1, 0.5, 2.0))  # seconds that one lasts
         self._numbers = count()  # of strangers
         self._mends: dict[Mend, str] = {}
+
+    @property
+    def _machines(self) -> list[Machine]:
+        return [*self._by_name.values()]
 
     async def run(self, until: float) -> None:
         """Cause faults until a time, and then mend them all."""
@@ -154,7 +160,7 @@ class Nemesis:
         return mend
 
     def _hosts(self) -> list[str]:
-        return [machine.name for machine in self._machines] + self._clients
+        return [machine.name for machine in self._machines] + self._clients()
 
     def _partition(self) -> Mend:
         hosts = self._hosts()
@@ -246,9 +252,12 @@ class Nemesis:
 
     async def _talk_nonsense(self, machine: Machine) -> None:
         number = next(self._numbers)
-        high, low = ((PREPARE, STRANGER, number, n) for n in (2, 1))
+        if not hasattr(machine, "host"):
+            return  # it has never run
+        epoch = machine.host.standing.epoch
+        low, high = ((PREPARE, STRANGER, number, n) for n in ballots_of(epoch.number)[:2])
         for requests in ([high, ("nonsense",)], [low]):
             with suppress(OSError):
                 stream = await self._network.connect(STRANGER, machine.address)
-                frame = encode_requests(number, requests)
-                stream.send_now(encode_hello(STRANGER.encode()) + frame)
+                frame = encode_requests(next(self._numbers), requests, epoch=epoch.number)
+                stream.send_now(encode_hello(STRANGER.encode()) + encode_notice(epoch) + frame)

@@ -3,6 +3,9 @@
 It uses only Lamport's definition: a proposal is chosen once a quorum has voted for it at one
 ballot. A vote counts from the time when its acceptor tells of it. What an acceptor has told, it
 must still know after each start (rule R1).
+
+The quorum of a ballot is one of the members with which its era ends. That a change also asks the
+old members only makes it safe to go by the new ones (rule R13).
 """
 
 from __future__ import annotations
@@ -16,15 +19,21 @@ from typing import NamedTuple
 import trio
 
 from paxoskv.errors import PaxosKVError, ProtocolError
+from paxoskv.identity import Epoch
 from paxoskv.paxos.messages import (
     FAST,
+    MEMBERS,
     NO_TOP,
     Accept,
     Ballot,
     Chosen,
     Commit,
     Compacted,
+    Drop,
+    Fetch,
+    Fetched,
     Found,
+    Has,
     Instance,
     Page,
     Prepare,
@@ -37,20 +46,30 @@ from paxoskv.paxos.messages import (
     Report,
     Request,
     Sight,
+    Status,
+    Stock,
+    Survey,
     Told,
+    Trace,
     Vote,
     Voted,
 )
 from paxoskv.paxos.requests import usual
+from paxoskv.values import decode_value
+from paxoskv.wire.epochs import NOTICE, open_notice, read_epoch
 from paxoskv.wire.frames import FrameBuffer, open_replies, open_requests
 from paxoskv.wire.greeting import decode_hello
 from paxoskv.wire.messages import read_request
 
+from .epochs import Epochs, stable_epoch, zero
 from .machines import Machine
 from .network import PORTS, Stream
 
 ONE_VERSION = Prepare | Accept | Read
 """The requests about one version that show what an acceptor knows of it."""
+
+BINDING = ONE_VERSION | Status | Survey | Trace
+"""An acceptor that answers such a request, or turns it away, has its epoch on disk."""
 
 
 class Decided(NamedTuple):
@@ -59,12 +78,22 @@ class Decided(NamedTuple):
     Attributes:
         order: since when, as a number from the counter for all events of the run.
         time: since when, in seconds.
+        ballot: at which ballot.
     """
 
     instance: Instance
     proposal: Proposal
     order: int
     time: float
+    ballot: Ballot
+
+
+class _Frame(NamedTuple):
+    """A frame of a client: its requests come with their usual replies."""
+
+    payload: bytes
+    epoch: int
+    asked: list[tuple[Request, Reply | None]]
 
 
 class _Word(NamedTuple):
@@ -78,44 +107,45 @@ class Observer:
     """Hears what is sent, and knows what is chosen.
 
     Args:
-        n: how many acceptors the cluster has.
         machines: the machines of the acceptors, by their names.
         note: writes to the trace what was chosen, and what is wrong.
 
     Attributes:
         order: the counter for all events of the run.
         chosen: what is chosen, by its instance.
+        epochs: the epochs. The first one must be begun there.
         violations: for people, what must not have happened.
         alarm: is set at the first violation.
     """
 
     def __init__(
-        self, n: int, machines: Mapping[str, Machine], note: Callable[[str, str, object], None]
+        self, machines: Mapping[str, Machine], note: Callable[[str, str, object], None]
     ) -> None:
         self.order = count()
         self.chosen: dict[Instance, Decided] = {}
+        self.epochs = Epochs()
         self.violations: list[str] = []
         self.alarm = trio.Event()
         self._machines = machines
-        self._quorum = n // 2 + 1
-        self._fast_quorum = -(-3 * n // 4)
         self._note = note
         self._buffers: dict[Stream, FrameBuffer] = defaultdict(FrameBuffer)  # of what they send
         self._clients: dict[Stream, bytes] = {}  # the ids of those that have greeted
-        self._frames: dict[tuple[bytes, int], bytes] = {}  # by client and number
-        self._asked: dict[tuple[bytes, int], list[tuple[Request, Reply | None]]] = {}
+        self._frames: dict[tuple[bytes, int], _Frame] = {}  # by client and number
         self._parts: dict[tuple[Stream, int], dict[int, Reply]] = defaultdict(dict)
         self._proposed: dict[tuple[Instance, Ballot], Proposal] = {}
-        self._voters: dict[tuple[Instance, Ballot, Proposal], set[str]] = defaultdict(set)
-        self._told: dict[str, dict[Instance, _Word]] = defaultdict(dict)
-        self._tops: dict[tuple[str, str], int] = {}  # by acceptor and key
-        self._floors: dict[tuple[str, str], int] = {}
-        self._opened: dict[str, int] = {}  # how often the disks were, when last looked at
+        self._voters: dict[tuple[Instance, Ballot, Proposal], set[Machine]] = {}
+        self._told: dict[Machine, dict[Instance, _Word]] = defaultdict(dict)
+        self._tops: dict[tuple[Machine, str], int] = {}  # by acceptor and key
+        self._floors: dict[tuple[Machine, str], int] = {}
+        self._entered: dict[Machine, int] = defaultdict(int)  # the numbers of their epochs
+        self._opened: dict[Machine, int] = {}  # how often the disks were, when last looked at
 
     def hear(self, end: Stream, data: bytes) -> None:
         """Take note of what an end of a connection sends."""
         for payload in self._buffers[end].feed(data):
-            if end.port < PORTS:
+            if payload.startswith(NOTICE) and (end.port < PORTS or end in self._clients):
+                self._hear_notice(end, *open_notice(payload))
+            elif end.port < PORTS:
                 self._hear_acceptor(end, payload)
             elif end in self._clients:
                 with suppress(ProtocolError):  # the acceptor will say so
@@ -123,25 +153,56 @@ class Observer:
             else:
                 self._clients[end] = decode_hello(payload)
 
+    def _hear_notice(self, end: Stream, epoch: Epoch, number: int | None) -> None:
+        if self.epochs.get(epoch.number) != epoch:
+            self.violated(f"{end.host} tells of an epoch that is not chosen: {epoch}")
+        elif epoch.number > self.epochs.latest.number:
+            self._note("observer", "sees epoch", epoch.number)
+            self.epochs.begin(epoch)
+            if not epoch.coming:
+                self._check_handover(epoch.number)
+        if number is not None:
+            self._bind(end, self._frames[self._clients[end.incoming.source], number], epoch.number)
+
+    def _bind(self, end: Stream, frame: _Frame, epoch: int) -> None:
+        """Take note of the epoch in which an acceptor has answered."""
+        who = self._machines[end.host]
+        if any(isinstance(request, BINDING) for request, _ in frame.asked):
+            self._entered[who] = max(self._entered[who], epoch)
+
+    def _check_handover(self, stable: int) -> None:
+        """Check that a quorum has told that it knows each older instance, or has dropped it."""
+        for instance, chosen in self.chosen.items():
+            knowing = (
+                who
+                for who, told in self._told.items()
+                if told.get(instance, _Word()).sight == chosen.proposal
+                or instance.ver < self._floors.get((who, instance.key), 0)
+            )
+            if chosen.ballot < zero(stable) and not self.epochs.is_quorum(knowing, stable):
+                self.violated(f"epoch {stable} begins without a handover", instance)
+
     def _hear_client(self, client: bytes, payload: bytes) -> None:
-        _, number, arrays, chosen = open_requests(payload)
-        if (client, number) in self._asked:
-            if self._frames[client, number] != payload:
-                self._violated(f"two frames of one client have the number {number}")
+        epoch, number, arrays, chosen = open_requests(payload)
+        if (client, number) in self._frames:
+            if self._frames[client, number].payload != payload:
+                self.violated(f"two frames of one client have the number {number}")
             return  # it is sent again
-        self._frames[client, number] = payload
         pairs = [(read_request(each, client), usual(each)) for each in arrays]
-        self._asked[client, number] = pairs
+        self._frames[client, number] = _Frame(payload, epoch, pairs)
         for request, _ in pairs:
-            if isinstance(request, Accept) and request.ballot != FAST:
+            if isinstance(request, Accept) and request.ballot == FAST:
+                self._voters.setdefault((request.instance, zero(epoch), request.proposal), set())
+            elif isinstance(request, Accept):
                 instance, ballot, proposal, _ = request
+                self._voters.setdefault((instance, ballot, proposal), set())
                 other = self._proposed.setdefault((instance, ballot), proposal)
                 if other != proposal:
-                    self._violated(f"{other} and {proposal} share {ballot}", instance)
+                    self.violated(f"{other} and {proposal} share {ballot}", instance)
             elif isinstance(request, Commit):
                 self._believe("a client", request.instance, request.id)
         for earlier, *parted in chosen:
-            for index, (request, _) in enumerate(self._asked[client, earlier]):
+            for index, (request, _) in enumerate(self._frames[client, earlier].asked):
                 if isinstance(request, Accept) and index not in parted:
                     self._believe("a client", request.instance, request.proposal.id)
 
@@ -155,18 +216,23 @@ class Observer:
             return
         replies = self._parts.pop((end, number))
         machine, client = self._machines[end.host], self._clients[end.incoming.source]
-        if self._opened[end.host] != machine.disk.opened:  # after a failure
+        if self._opened[machine] != machine.disk.opened:  # after a failure
             self.check_memory(machine)
-        for index, (request, expected) in enumerate(self._asked[client, number]):
+        frame = self._frames[client, number]
+        self._bind(end, frame, frame.epoch)
+        for index, (request, expected) in enumerate(frame.asked):
             reply = replies.get(index, expected)
             if reply is not None:
-                self._learn(end.host, request, reply)
+                self._learn(machine, request, reply, frame.epoch)
+                self._learn_copy(machine, request, reply)
 
-    def _learn(self, who: str, request: Request, reply: Reply) -> None:
+    def _learn(self, who: Machine, request: Request, reply: Reply, epoch: int) -> None:
         for instance, sight in _sights(request, reply):
             if isinstance(sight, Proposal):
                 self._believe(who, instance, sight.id)
             else:
+                if sight.ballot == FAST:
+                    sight = sight._replace(ballot=zero(epoch))
                 self._count(who, instance, sight)
             if not isinstance(reply, Told):  # that need not be on its disk
                 self._keep(who, instance, sight=sight)
@@ -179,36 +245,60 @@ class Observer:
             top = getattr(reply, "top", NO_TOP)
             self._tops[who, key] = max(self._tops.get((who, key), NO_TOP), top)
             if isinstance(reply, Compacted):
-                self._floors[who, key] = max(self._floors.get((who, key), 0), ver + 1)
+                self._keep_floor(who, key, ver + 1)
+
+    def _learn_copy(self, who: Machine, request: Request, reply: Reply) -> None:
+        """Take note of what an acceptor has told somebody who copies keys to new members."""
+        if isinstance(request, Commit) and request.proposal is not None:
+            self._keep(who, request.instance, sight=request.proposal)
+        elif isinstance(request, Drop):
+            self._keep_floor(who, *request.instance)
+        elif isinstance(reply, Stock):
+            for key, ver, has in reply.items:
+                if has is not Has.VOTE:
+                    instance = Instance(key, ver)
+                    self._keep(who, instance, sight=self.chosen[instance].proposal)
+                if has is Has.FLOOR:
+                    self._keep_floor(who, key, ver)
+
+    def _keep_floor(self, who: Machine, key: str, floor: int) -> None:
+        self._floors[who, key] = max(self._floors.get((who, key), 0), floor)
 
     def _keep(
-        self, who: str, instance: Instance, promised: Ballot = FAST, sight: Sight | None = None
+        self, who: Machine, instance: Instance, promised: Ballot = FAST, sight: Sight | None = None
     ) -> None:
         """Remember the highest promise and the latest vote that an acceptor has told."""
         before = self._told[who].get(instance, _Word())
         latest = max(before.sight, sight, key=_rank)
         self._told[who][instance] = _Word(max(before.promised, promised), latest)
 
-    def _count(self, who: str, instance: Instance, vote: Vote) -> None:
-        voters = self._voters[instance, vote.ballot, vote.proposal]
+    def _count(self, who: Machine, instance: Instance, vote: Vote) -> None:
+        voters = self._voters.get((instance, vote.ballot, vote.proposal))
+        if voters is None:
+            self.violated(f"{who} shows a vote that nobody has asked for: {vote}", instance)
+            return
         voters.add(who)
-        if len(voters) < (self._fast_quorum if vote.ballot == FAST else self._quorum):
+        stable = stable_epoch(vote.ballot)
+        if not self.epochs.is_quorum(voters, stable, fast=vote.ballot == zero(stable)):
             return
         chosen = self.chosen.get(instance)
         if chosen is None:
             self.chosen[instance] = Decided(
-                instance, vote.proposal, next(self.order), trio.current_time()
+                instance, vote.proposal, next(self.order), trio.current_time(), vote.ballot
             )
+            if instance.key == MEMBERS:
+                self.epochs.choose(read_epoch(decode_value(vote.proposal.value)))
             self._note("observer", "sees chosen", f"{instance} {vote}")
         elif chosen.proposal != vote.proposal:
-            self._violated(f"{vote} is chosen as well", instance)
+            self.violated(f"{vote} is chosen as well", instance)
 
-    def _believe(self, who: str, instance: Instance, id_: ProposalId) -> None:
+    def _believe(self, who: object, instance: Instance, id_: ProposalId) -> None:
         chosen = self.chosen.get(instance)
         if chosen is None or chosen.proposal.id != id_:
-            self._violated(f"{who} believes that {id_} is chosen", instance)
+            self.violated(f"{who} believes that {id_} is chosen", instance)
 
-    def _violated(self, what: str, instance: Instance | None = None) -> None:
+    def violated(self, what: str, instance: Instance | None = None) -> None:
+        """Report what must not have happened. That ends the run."""
         text = what
         if instance is not None:
             text += f" for {instance}; chosen is {self.chosen.get(instance)}"
@@ -220,31 +310,35 @@ class Observer:
         """Check that an acceptor knows the latest version of each key."""
         latest = dict(sorted(self.chosen))
         for key, ver in latest.items():
-            if machine.host.known(key) < ver:
-                self._violated(f"{machine.name} has not heard", Instance(key, ver))
+            if key != MEMBERS and machine.host.known(key) < ver:
+                self.violated(f"{machine.name} has not heard", Instance(key, ver))
 
     def check_memory(self, machine: Machine) -> None:
         """Check that an acceptor still knows all that it has ever told."""
-        self._opened[machine.name] = machine.disk.opened
-        keys = machine.host.acceptor.keys
-        for instance, (promised, sight) in self._told[machine.name].items():
+        self._opened[machine] = machine.disk.opened
+        keys, epoch = machine.host.acceptor.keys, machine.host.standing.epoch.number
+        if epoch < self._entered[machine]:
+            self.violated(f"{machine} is back in epoch {epoch} from {self._entered[machine]}")
+        for instance, (promised, sight) in self._told[machine].items():
             key = keys.get(instance.key)
             if instance.ver < key.floor:
                 continue
             now = key.register(instance.ver)
+            if isinstance(sight, Vote) and sight.ballot < zero(epoch):
+                sight = None  # it is void
             if (
                 (now.chosen is None and now.promised < promised)
                 or _rank(now.sight) < _rank(sight)
                 or (_rank(now.sight) == _rank(sight) and now.sight != sight)
             ):
                 told = f"it had promised {promised}, and shown {sight}"
-                self._violated(f"{machine.name} has only {now}, but {told}", instance)
+                self.violated(f"{machine.name} has only {now}, but {told}", instance)
         for (who, name), top in self._tops.items():
-            if who == machine.name:
+            if who is machine:
                 key, floor = keys.get(name), self._floors.get((who, name), 0)
                 if key.top < top or key.floor < floor:
                     told = f"{who} had told of version {top}, and dropped those below {floor}"
-                    self._violated(told, Instance(name, key.top))
+                    self.violated(told, Instance(name, key.top))
 
 
 def _rank(sight: Sight | None) -> tuple[int, Ballot]:
@@ -269,6 +363,11 @@ def _sights(request: Request, reply: Reply) -> Iterator[tuple[Instance, Sight]]:
         case Compacted(ver, sight) | Found(ver, sight) | Told(ver, sight) if sight is not None:
             key = request.instance.key if isinstance(request, ONE_VERSION) else request.key
             yield Instance(key, ver), sight
+        case Fetched(copies):
+            assert isinstance(request, Fetch)
+            for (key, _), copy in zip(request.instances, copies, strict=False):
+                if copy is not None:
+                    yield Instance(key, copy.ver), copy.proposal
         case Page(items):
             for key, ver, sight in items:
                 yield Instance(key, ver), sight

@@ -13,7 +13,6 @@ from random import Random
 
 import trio
 
-from paxoskv.identity import Address, new_cluster
 from paxoskv.tasks import unwrapped
 from tests.chaos.holder import Skew
 from tests.chaos.workload import HOT
@@ -24,12 +23,13 @@ from tests.linearizability.versions import check
 from .checks import check_calls
 from .clients import CONTENDED, PATIENCE, Clients
 from .clock import Clock
-from .disk import Disk
+from .cluster import Cluster
 from .holders import Holders
 from .machines import Machine
 from .nemesis import STRANGER, Nemesis
 from .network import Network, Weather
 from .observer import Observer
+from .operators import Operators
 from .processes import FAST, SLOW, Processes
 from .seams import simulated
 from .trace import Trace
@@ -44,10 +44,9 @@ CALM = 2.0
 UNFAIR = 10
 """How many times as often one client may write a key as another one that writes it as well."""
 
-WORKS = "calls", "locks"
-"""What the clients of a run do: they call and watch; or they hold locks and keep values."""
-
-PORT = 3331
+WORKS = "calls", "locks", "calls+changes", "locks+changes"
+"""What the clients of a run do: they call and watch; or they hold locks and keep values. And
+whether the members change meanwhile."""
 
 
 @dataclass
@@ -58,6 +57,7 @@ class Report:
         seed: the seed.
         violations: for people, what is wrong; empty if nothing is.
         outcomes: how many calls ended in which way; and how many blocks held something.
+        changes: how often the members were changed in which way.
         seconds: how much simulated time passed.
         trace: all that happened.
     """
@@ -65,12 +65,18 @@ class Report:
     seed: int
     violations: list[str]
     outcomes: Counter[str]
+    changes: Counter[str]
     seconds: float
     trace: Trace
 
 
 def simulate(
-    seed: int, seconds: float = SECONDS, faults: Sequence[str] | None = None, work: str = "calls"
+    seed: int,
+    seconds: float = SECONDS,
+    faults: Sequence[str] | None = None,
+    work: str = "calls",
+    *,
+    brief: bool = False,
 ) -> Report:
     """Run one seed, and check everything.
 
@@ -79,13 +85,14 @@ def simulate(
         seconds: for how many simulated seconds things fail.
         faults: which of the ``FAULTS`` there are; None: the seed decides.
         work: which of the ``WORKS`` the clients do.
+        brief: whether the run ends with the faults. Then nobody checks that all gets well again.
     """
     clock = Clock()
-    world = _World(str(seed), clock, seconds, faults)
+    world = _World(str(seed), clock, seconds, faults, work)
     with simulated(world.network, world.processes, str(seed)), _logged(world), _uncollected():
         try:
             with unwrapped():
-                trio.run(world.run, work, clock=clock)
+                trio.run(world.run, brief, clock=clock)
         except Exception as error:  # noqa: BLE001 - whatever it is, it is a finding
             world.violations.append("".join(traceback.format_exception(error)))
     return world.report(seed)
@@ -95,7 +102,7 @@ class _World:
     """Everything there is in one run."""
 
     def __init__(
-        self, seed: str, clock: Clock, seconds: float, faults: Sequence[str] | None
+        self, seed: str, clock: Clock, seconds: float, faults: Sequence[str] | None, work: str
     ) -> None:
         self.seed = seed
         self.clock = clock
@@ -115,34 +122,24 @@ class _World:
         self._held: Counter[str] = Counter()
         self._seconds = seconds
         self._faults = faults
-        self._n = rng.choice((1, 2, 3, 3, 3, 4, 5))
-        self._keep = rng.choice(([1], [1], [3], [8], [1, 3], [2, 8]))
-        self._sync_time = rng.choice((0.0, 0.001, 0.01))
+        self._work = work.split("+")
+        self._changes: Counter[str] = Counter()
         self._events: list[Event] = []
-        self._machines: dict[str, Machine] = {}
-        self._observer = Observer(self._n, self._machines, self.trace.note)
+        self._cluster = Cluster(seed, self.network, self._check_memory)
+        self._machines = self._cluster.machines
+        self._observer = Observer(self._machines, self.trace.note)
 
     def _skew(self, host: str) -> Skew:
         rng = Random(f"{self.seed} clock of {host}")
         return Skew(rng.uniform(1000, 2000), rng.choice((SLOW, 1.0, FAST)))
 
-    def _addresses(self) -> list[str]:
-        return [f"{name}:{PORT}" for name in self._machines]
-
-    def _make_machines(self) -> None:
-        addresses = [Address(f"a{number}", PORT) for number in range(1, self._n + 1)]
-        for identity in new_cluster(addresses):
-            name = identity.address.host
-            disk = Disk(Random(f"{self.seed} disk of {name}"), self._sync_time)
-            jitter = Random(f"{self.seed} jitter of {name}")
-            self._machines[name] = Machine(
-                identity, self._keep, self.network, disk, jitter, self._observer.check_memory
-            )
+    def _check_memory(self, machine: Machine) -> None:
+        self._observer.check_memory(machine)
 
     def _make_watchers(self) -> list[Watcher]:
         rng = Random(f"{self.seed} watchers")
         return [
-            Watcher(f"w{number}", keys, rng, self._addresses(), self.network, self._observer)
+            Watcher(f"w{number}", keys, rng, self._cluster, self.network, self._observer)
             for number, keys in enumerate([[rng.choice(HOT)], HOT], start=1)
         ]
 
@@ -150,16 +147,18 @@ class _World:
         self._events.append(event)
         self.trace.note(event["client"], event["event"], event)
 
-    async def run(self, work: str) -> None:
+    async def run(self, brief: bool) -> None:
         """Run the cluster, its clients and the nemesis, and check how that ends."""
-        self._make_machines()
+        self._observer.epochs.begin(self._cluster.init())
         self.network.watch = self._observer.hear
         async with trio.open_nursery() as nursery:
+            if brief:
+                nursery.cancel_scope.deadline = self._seconds
             nursery.start_soon(self._end_early, nursery.cancel_scope)
             nursery.start_soon(self.processes.run)
             for machine in self._machines.values():
                 await machine.start(nursery)
-            await {"calls": self._call, "locks": self._lock}[work](nursery)
+            await {"calls": self._call, "locks": self._lock}[self._work[0]](nursery)
             nursery.cancel_scope.cancel()
         if self._observer.violations:
             return
@@ -168,18 +167,36 @@ class _World:
             machine.open()
 
     async def _fail(self, clients: list[str], nursery: trio.Nursery) -> None:
-        """Let things fail for a while, and mend them."""
-        rng, machines = Random(f"{self.seed} nemesis"), [*self._machines.values()]
+        """Let things fail for a while, and mend them. Then the last change of members must end."""
+        hosts = Operators.hosts if "changes" in self._work else ()
         nemesis = Nemesis(
-            self.clock, rng, self.network, machines, clients, self.processes, nursery, self._faults
+            self.clock,
+            Random(f"{self.seed} nemesis"),
+            self.network,
+            self._machines,
+            lambda: [*clients, *hosts],
+            self.processes,
+            nursery,
+            self._faults,
         )
-        await nemesis.run(until=self._seconds)
+        rng = Random(f"{self.seed} operators")
+        operators = Operators(rng, self._cluster, self.network, self._observer.epochs, nursery)
+        self._changes = operators.done
+        async with trio.open_nursery() as changing:
+            if hosts:
+                changing.start_soon(operators.run, self._seconds)
+            await nemesis.run(until=self._seconds)
+            changing.cancel_scope.deadline = trio.current_time() + 2 * PATIENCE
+        if changing.cancel_scope.cancelled_caught:
+            self._observer.violated(f"a change of the members did not end: {operators.trouble}")
+            await trio.sleep_forever()
+        self._cluster.end_lost_clients()
 
     async def _call(self, nursery: trio.Nursery) -> None:
         """Let clients call and watch, while things fail and afterwards."""
         clients = Clients(
             Random(f"{self.seed} clients"),
-            self._addresses(),
+            self._cluster,
             self.network,
             self._observer.order.__next__,
             self._write,
@@ -207,14 +224,14 @@ class _World:
             self.violations.append("calls did not end in the end")
         if max(clients.written.values()) > UNFAIR * CONTENDED:
             self.violations.append(f"some starved: {clients.written}")
-        for machine in self._machines.values():
+        for machine in self._cluster.members:
             self._observer.check_spread(machine)
             self.violations += machine.check_limits(HOT)
 
     async def _lock(self, nursery: trio.Nursery) -> None:
         """Let clients hold locks while things fail. Then all die, and what they held must go."""
         rng = Random(f"{self.seed} holders")
-        holders = Holders(rng, self._addresses(), self.network, self.processes)
+        holders = Holders(rng, self._cluster, self.network, self.processes)
         nursery.start_soon(holders.run, nursery, self._seconds)
         await self._fail(holders.hosts, nursery)
         await trio.sleep(CALM)
@@ -236,7 +253,7 @@ class _World:
         self.violations += check_calls(calls, self._observer)
         self.violations += check(calls)
         outcomes = Counter(str(call.outcome) for call in calls) + self._held
-        return Report(seed, self.violations, outcomes, self.clock.now, self.trace)
+        return Report(seed, self.violations, outcomes, self._changes, self.clock.now, self.trace)
 
 
 @contextmanager

@@ -19,11 +19,13 @@ import trio
 
 import paxoskv.identity
 from paxoskv import leases
-from paxoskv.acceptor import _answers, host
+from paxoskv.acceptor import _answers, _trail, _watches, host
 from paxoskv.client import link
 from paxoskv.identity import Address
+from paxoskv.members import _copier
+from paxoskv.paxos import acceptor
 from paxoskv.storage import journal, keys
-from paxoskv.wire import stream
+from paxoskv.wire import messages, stream
 
 from .disk import MAX_RECORD_BYTES, Disk
 from .network import Network, Stream
@@ -50,6 +52,8 @@ def simulated(network: Network, processes: Processes, seed: str) -> Iterator[Non
     rng = random.Random(f"{seed} seams")
     ids = random.Random(f"{seed} ids")
     few = rng.choice((1, 8))  # how much smaller some limits are, to reach them
+    page = rng.choice((2, 5, acceptor.MAX_PAGE_KEYS))
+    trail_page = rng.choice((8, _trail.MAX_TRAIL_PAGE))
     with ExitStack() as stack:
         for owner, name, double in (
             (link, "dial", dial),
@@ -64,6 +68,11 @@ def simulated(network: Network, processes: Processes, seed: str) -> Iterator[Non
             (_answers, "MAX_HEARD_BYTES", _answers.MAX_HEARD_BYTES if few == 1 else 4000),
             (keys, "MAX_NEAR_BYTES", keys.MAX_NEAR_BYTES if few == 1 else 4000),
             (journal, "MAX_RECORD_BYTES", MAX_RECORD_BYTES),
+            *[(each, "MAX_PAGE_KEYS", page) for each in (acceptor, messages, _watches, _copier)],
+            *[(each, "MAX_TRAIL_PAGE", trail_page) for each in (messages, _trail, _copier)],
+            (acceptor, "MAX_PAGE_BYTES", rng.choice((20, acceptor.MAX_PAGE_BYTES))),
+            (_trail, "MAX_TRAIL", rng.choice((20, _trail.MAX_TRAIL))),
+            (_copier, "_FEW", rng.choice((0, 1, _copier._FEW))),
         ):
             stack.enter_context(replaced(owner, name, double))
         stack.enter_context(as_processes(processes, seed))

@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator
 
 from paxoskv.errors import PaxosKVError, StoreError
 from paxoskv.identity import ID_BYTES
+from paxoskv.wire.epochs import open_notice
 from paxoskv.wire.frames import FrameBuffer, open_replies, open_requests
 from paxoskv.wire.greeting import decode_greeting, decode_hello
 
@@ -63,7 +64,13 @@ def _messages(data: bytes) -> str:
     return "; ".join(shown) or f"{len(data)} bytes of a frame"
 
 
+def _notice(payload: bytes) -> str:
+    epoch, number = open_notice(payload)
+    return f"notice of epoch {epoch.number}" + ("" if number is None else f" for frame {number}")
+
+
 _DECODERS: tuple[Callable[[bytes], object], ...] = (
+    _notice,
     open_requests,
     open_replies,
     decode_hello,

@@ -8,10 +8,11 @@ from random import Random
 
 import trio
 
-from paxoskv import KV, Entry, Unavailable, open_kv
+from paxoskv import KV, Entry, Unavailable
 from paxoskv.paxos.messages import Instance
 from paxoskv.values import to_entry
 
+from .cluster import Cluster
 from .network import Network
 from .observer import Observer
 from .processes import HERE
@@ -29,7 +30,7 @@ class Watcher:
         host: its name.
         keys: a key, or all of them.
         rng: draws how it behaves.
-        addresses: the addresses of the acceptors.
+        cluster: the acceptors.
         network: the network that connects it.
         observer: knows what is chosen.
 
@@ -42,7 +43,7 @@ class Watcher:
         host: str,
         keys: list[str],
         rng: Random,
-        addresses: list[str],
+        cluster: Cluster,
         network: Network,
         observer: Observer,
     ) -> None:
@@ -50,7 +51,7 @@ class Watcher:
         self._host = host
         self._keys = keys
         self._rng = rng
-        self._addresses = addresses
+        self._cluster = cluster
         self._network = network
         self._observer = observer
         self._timeout = rng.choice((0.5, 5.0, 60.0))
@@ -71,7 +72,7 @@ class Watcher:
             rng = Random(self._rng.random())
             life = math.inf if self._calm else self._rng.expovariate(1.0) * self._life
             with trio.move_on_after(life) as self._client:
-                async with open_kv(self._addresses, timeout=self._timeout, rng=rng) as kv:
+                async with self._cluster.client(self._cluster.addresses, self._timeout, rng) as kv:
                     await self._follow(self._watch(kv))
             self._network.trace.note(self._host, "is killed")
             self._network.kill(self._host)
