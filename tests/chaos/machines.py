@@ -8,6 +8,8 @@ import resource
 import signal
 import subprocess
 import sys
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager
 from pathlib import Path
 
 import trio
@@ -20,6 +22,9 @@ START_TIMEOUT = 30.0
 
 KEPT = 4096
 """How many bytes of what a process says are kept in memory; the log has all of it."""
+
+UNAVAILABLE, REFUSED = 4, 6
+"""Exit codes."""
 
 LISTENING = re.compile(rb"^listening on .*:(\d+)\n", re.MULTILINE)
 
@@ -60,7 +65,10 @@ class Machine:
         # Shielded, so that no process begins that this object does not know.
         with trio.CancelScope(shield=True):
             process = await trio.lowlevel.open_process(
-                [sys.executable, "-m", *command], stderr=subprocess.PIPE, cwd=ROOT
+                [sys.executable, "-m", *command],
+                stdout=subprocess.DEVNULL,
+                stderr=subprocess.PIPE,
+                cwd=ROOT,
             )
         self._process = process
         self.said = bytearray()
@@ -76,26 +84,42 @@ class Machine:
 
 
 class Acceptor(Machine):
-    """A ``paxoskv serve`` process behind its proxy."""
+    """A ``paxoskv serve`` process behind its proxy. If it ``is_leaving``, it may be removed."""
 
     def __init__(self, directory: Path, proxy: Proxy, log: Path, nursery: trio.Nursery) -> None:
         super().__init__(log, nursery)
         self.directory = directory
         self.proxy = proxy
         self._limit = resource.RLIM_INFINITY
+        self.address = "{}:{}".format(*proxy.address)
+        self.is_leaving = self._is_scrapped = False
+        self._starting = trio.Lock()
+
+    async def scrap(self) -> None:
+        """Kill it, and never start it again."""
+        async with self._starting:
+            self._is_scrapped = True
+            await self.kill()
 
     async def start(self) -> None:
-        """Start it, and wait until it listens.
+        """Start it, and wait until it listens, unless it is scrapped or was removed.
 
         Raises:
             RuntimeError: it ended instead; the message is what it said.
             trio.TooSlowError: it did neither.
         """
+        async with self._starting:
+            if not self._is_scrapped:
+                await self._start()
+
+    async def _start(self) -> None:
         await self._open(["paxoskv", "serve", str(self.directory), "--listen", "127.0.0.1:0"])
         with trio.fail_after(START_TIMEOUT):
             while (found := LISTENING.search(self.said)) is None:
                 if not self.runs:
                     await trio.sleep(0.1)  # until its last words are read
+                    if self.is_leaving and b"was removed" in self.said:
+                        return
                     raise RuntimeError(f"acceptor did not start: {self.said.decode()}")
                 await trio.sleep(0.01)
         self.proxy.port = int(found[1])
@@ -135,3 +159,30 @@ class Client(Machine):
         with trio.fail_after(START_TIMEOUT):
             while self.runs and not history.exists():  # noqa: ASYNC110
                 await trio.sleep(0.01)
+
+
+class Command(Machine):
+    """A ``paxoskv`` command that ends by itself."""
+
+    async def run(self, *args: str) -> bool:
+        """Run it. Return False if it was killed, or if too few acceptors have answered.
+
+        Raises:
+            RuntimeError: it failed otherwise; the message is what it said.
+        """
+        await self._open(["paxoskv", *args])
+        code = await self.process.wait()
+        if code not in {0, UNAVAILABLE, REFUSED, -signal.SIGKILL}:
+            raise RuntimeError(f"paxoskv {args[0]} ended with {code}: {self.said.decode()}")
+        return code == 0
+
+
+@asynccontextmanager
+async def ending(machines: Sequence[Machine]) -> AsyncIterator[None]:
+    """At the end of the block, kill the processes that still run."""
+    try:
+        yield
+    finally:
+        with trio.CancelScope(shield=True):
+            for machine in machines:
+                await machine.kill()

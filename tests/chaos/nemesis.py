@@ -12,6 +12,7 @@ from random import Random
 
 import trio
 
+from .cluster import Cluster
 from .machines import Acceptor, Client
 from .proxy import Traffic, Way
 
@@ -19,29 +20,30 @@ Fault = Callable[[], Awaitable[None]]
 
 
 class Nemesis:
-    """Three troublemakers at a time: one for acceptors, one for the network, one for clients.
+    """Four troublemakers at a time: for acceptors, the network, clients, and the members.
 
     Args:
-        acceptors, clients: its victims.
+        cluster, clients: its victims.
         done: counts how often it caused each fault.
         log: a file that receives when each fault began and ended, on the clock of the histories.
         seed: the seed from which it draws everything.
         longest: how many seconds a fault may last.
 
     Attributes:
-        problems: why acceptors did not start again.
+        problems: why acceptors did not start again, or were not replaced.
     """
 
     def __init__(
         self,
-        acceptors: list[Acceptor],
+        cluster: Cluster,
         clients: list[Client],
         done: Counter[str],
         log: Path,
         seed: int,
         longest: float,
     ) -> None:
-        self.acceptors = acceptors
+        self.cluster = cluster
+        self.acceptors = cluster.acceptors
         self._clients = clients
         self._done = done
         self._log = log
@@ -57,6 +59,7 @@ class Nemesis:
             nursery.start_soon(self._trouble, 0.8, _Processes(self))
             nursery.start_soon(self._trouble, 0.8, _Network(self))
             nursery.start_soon(self._trouble, 2.0, _Clients(self))
+            nursery.start_soon(self._trouble, min(2.0, seconds / 8), _Members(self))
             await trio.sleep(seconds)
             self._over.set()
         await self.heal()
@@ -229,3 +232,35 @@ class _Clients(_Trouble):
         victim.signal(signal.SIGSTOP)
         await self.last()
         victim.signal(signal.SIGCONT)
+
+
+class _Members(_Trouble):
+    """Replaces members. The command that does so may be killed, and is then repeated."""
+
+    def __init__(self, nemesis: Nemesis) -> None:
+        super().__init__(nemesis)
+        self.faults = [self.replace, self.lost_disk][: 1 + (len(nemesis.acceptors) > 2)]
+
+    async def replace(self) -> None:
+        await self._replace(is_lost=False)
+
+    async def lost_disk(self) -> None:
+        await self._replace(is_lost=True)
+
+    async def _replace(self, *, is_lost: bool) -> None:
+        cluster = self.nemesis.cluster
+        async with trio.open_nursery() as nursery:
+            if words := self.rng.choice([b"", b"", b"preparing", b"has begun"]):
+                nursery.start_soon(self._kill_at, words)
+            try:
+                await cluster.replace(self.rng.choice(cluster.acceptors), is_lost=is_lost)
+            except RuntimeError as error:
+                self.nemesis.problems.append(str(error))
+                await self.nemesis.sleep(math.inf)
+            nursery.cancel_scope.cancel()
+
+    async def _kill_at(self, words: bytes) -> None:
+        command = self.nemesis.cluster.command
+        while not (command.runs and words in command.said):  # noqa: ASYNC110
+            await trio.sleep(0.005)
+        await command.kill()

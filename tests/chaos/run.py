@@ -9,13 +9,10 @@ from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from typing import NamedTuple
 
 import trio
 
 from paxoskv import KV, PaxosKVError, open_kv
-from paxoskv.identity import Address
-from paxoskv.storage.directory import init_cluster
 from tests.linearizability.history import (
     Operation,
     Recorder,
@@ -26,10 +23,10 @@ from tests.linearizability.history import (
 from tests.linearizability.holds import Hold, check_holds, holds
 from tests.linearizability.versions import check
 
+from .cluster import open_cluster
 from .holder import LOCK
-from .machines import Acceptor, Client
+from .machines import Client, ending
 from .nemesis import Nemesis
-from .proxy import open_proxy
 from .reader import read_all
 
 LAST_CALLS = 30.0
@@ -88,16 +85,16 @@ async def run(
     problems: list[str] = []
     faults: Counter[str] = Counter()
     recovery = 0.0
-    async with _until_signal() as interrupted, _cluster(scratch, acceptors) as cluster:
+    async with _until_signal() as interrupted, open_cluster(scratch, acceptors) as cluster:
         callers = [
             Client(f"c{each}", cluster.addresses, scratch, cluster.nursery)
             for each in range(clients)
         ]
-        async with _ending(callers):
+        async with ending(callers):
             for number, caller in enumerate(callers):
                 await caller.start(seed * 1000 + number)
             log = scratch / "faults.log"
-            nemesis = Nemesis(cluster.acceptors, callers, faults, log, seed, longest=seconds / 4)
+            nemesis = Nemesis(cluster, callers, faults, log, seed, longest=seconds / 4)
             async with trio.open_nursery() as talk:
                 talk.start_soon(_progress, faults, seconds, say)
                 await nemesis.run(seconds)
@@ -178,43 +175,3 @@ async def _goodbye(caller: Client) -> list[str]:
             return [f"a client ended with {code}: {caller.said.decode()}"]
         return []
     return [f"a client did not end its last calls within {LAST_CALLS} s: {caller.log.stem}"]
-
-
-class _Cluster(NamedTuple):
-    """Acceptors, the addresses of their proxies, and a nursery that lives as long."""
-
-    acceptors: list[Acceptor]
-    addresses: list[str]
-    nursery: trio.Nursery
-
-
-@asynccontextmanager
-async def _cluster(scratch: Path, count: int) -> AsyncIterator[_Cluster]:
-    """Run acceptors, each behind a proxy, for the time of the block."""
-    async with trio.open_nursery() as nursery:
-        proxies = [await open_proxy() for _ in range(count)]
-        addresses = [Address(*proxy.address) for proxy in proxies]
-        acceptors = [
-            Acceptor(directory, proxy, scratch / f"acceptor{number}.log", nursery)
-            for number, (directory, proxy) in enumerate(
-                zip(init_cluster(scratch / "cluster", addresses), proxies, strict=True), 1
-            )
-        ]
-        async with _ending(acceptors):
-            for proxy in proxies:
-                nursery.start_soon(proxy.run)
-            for acceptor in acceptors:
-                await acceptor.start()
-            yield _Cluster(acceptors, [str(address) for address in addresses], nursery)
-        nursery.cancel_scope.cancel()
-
-
-@asynccontextmanager
-async def _ending(machines: list[Acceptor] | list[Client]) -> AsyncIterator[None]:
-    """At the end of the block, kill the processes that still run."""
-    try:
-        yield
-    finally:
-        with trio.CancelScope(shield=True):
-            for machine in machines:
-                await machine.kill()

@@ -15,4 +15,5 @@ async def test_what_clients_saw_is_linearizable(tmp_path: Path) -> None:
     assert len(result.history) > 100
     assert len({hold.who for hold in result.holds}) > 1
     assert sum(result.faults.values()) > 3
+    assert {"replace", "lost disk"} & result.faults.keys()
     assert said[-1] == "all is healed"

@@ -24,7 +24,7 @@ from paxoskv.members import _copier
 from paxoskv.members._copier import Copier
 from paxoskv.paxos import acceptor
 from paxoskv.paxos.acceptor import BLANK, Key, Register
-from paxoskv.paxos.messages import FAST, Accept, Pass, Prepare, Promise, Report
+from paxoskv.paxos.messages import FAST, MEMBERS, Accept, Pass, Prepare, Promise, Report
 from paxoskv.paxos.operation import Done
 from paxoskv.paxos.proposer import Ballots, Proposer, Tops
 from paxoskv.paxos.quorums import Joint, Quorums
@@ -383,20 +383,23 @@ def r13_3_the_old_members_alone_are_a_quorum(right: Any) -> object:
 
 @_breaks(Copier, "_settle", "lost connections")
 def r13_4_votes_are_not_settled(right: Any) -> object:
-    return lambda self, lack: trio.lowlevel.checkpoint()
+    async def broken(self: Copier, lack: object) -> None:
+        await trio.lowlevel.checkpoint()
+
+    return broken
 
 
 @_breaks(Trail, "note")
 def r13_4_the_trail_is_ignored(right: Any) -> object:
     # The choice of the change is on each trail. To lose that would be too easy to find.
-    return lambda self, names: right(self, [name for name in names if not name])
+    return lambda self, names: right(self, [name for name in names if name == MEMBERS])
 
 
 @_breaks(Trail, "since", "kill")
 def r13_4_a_gap_in_the_trail_is_ignored(right: Any) -> object:
     def broken(self: Trail, trace: object) -> object:
         traced = right(self, trace)
-        return traced._replace(keys=traced.keys or ())
+        return traced._replace(keys=traced.keys or (MEMBERS,))
 
     return broken
 
@@ -411,9 +414,18 @@ def r13_4_what_newcomers_learn_is_not_durable(right: Any) -> object:
     return Pass("nothing")
 
 
-@_breaks(Register, "seen_from")
+@_breaks(Register, "numbered")
 def r13_5_all_eras_share_ballot_0(right: Any) -> object:
-    return lambda self, zero: right(self.numbered(zero), zero)
+    return lambda self, zero: self
+
+
+@_breaks(Register, "seen_from", "lost connections", "kill")
+def r13_5_void_votes_count(right: Any) -> object:
+    def broken(self: Register, zero: int) -> Register:
+        seen = right(self, zero)
+        return seen._replace(voted=seen.voted or (self.voted and self.voted._replace(ballot=FAST)))
+
+    return broken
 
 
 @_breaks(Proposer, "enter", "stall")

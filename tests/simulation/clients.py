@@ -99,6 +99,14 @@ class Clients:
                 self._idle.unpark(count=self._rng.choice(AT_ONCE))
             self._idle.unpark_all()
 
+    async def crowd(self, moments: trio.lowlevel.ParkingLot) -> None:
+        """Begin further calls just after these moments, until cancelled."""
+        while True:
+            await moments.park()
+            for _ in range(3):
+                self._idle.unpark(count=self._rng.randrange(4))
+                await trio.sleep(2 * self._rng.random() * self._network.latency())
+
     def stop(self) -> None:
         """Begin no further calls."""
         self._over.set()

@@ -27,13 +27,13 @@ class Epochs(dict[int, Epoch]):
 
     Attributes:
         latest: the latest that anybody has told of.
-        begins: where tasks wait for the next one.
+        moves: where tasks wait until an epoch is proposed, or begins.
     """
 
     latest: Epoch
 
     def __init__(self) -> None:
-        self.begins = trio.lowlevel.ParkingLot()
+        self.moves = trio.lowlevel.ParkingLot()
 
     def choose(self, change: Epoch) -> None:
         """Take note of a change that is chosen, and of the stable epoch after it."""
@@ -43,7 +43,7 @@ class Epochs(dict[int, Epoch]):
     def begin(self, epoch: Epoch) -> None:
         """Take note of an epoch that nobody has told of before."""
         self.latest = self[epoch.number] = epoch
-        self.begins.unpark_all()
+        self.moves.unpark_all()
 
     def is_quorum(self, machines: Iterable[Machine], stable: int, *, fast: bool = False) -> bool:
         """Return whether these are a quorum of a stable epoch, or a fast one."""

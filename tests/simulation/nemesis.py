@@ -82,10 +82,14 @@ class Nemesis:
     def _machines(self) -> list[Machine]:
         return [*self._by_name.values()]
 
-    async def run(self, until: float) -> None:
-        """Cause faults until a time, and then mend them all."""
+    async def run(self, until: float, moments: trio.lowlevel.ParkingLot) -> None:
+        """Cause faults until a time, more of them at some moments, and then mend them all."""
         while True:
-            await trio.sleep(self._rng.expovariate(1.0) * self._every)
+            with trio.move_on_after(self._rng.expovariate(1.0) * self._every):
+                await moments.park()
+                while self._rng.random() < 0.5:
+                    await moments.park()
+                await trio.sleep(self._rng.expovariate(1.0) * self._network.latency())
             if trio.current_time() >= until:
                 break
             if self._kinds:

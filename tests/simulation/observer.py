@@ -94,6 +94,7 @@ class _Frame(NamedTuple):
     payload: bytes
     epoch: int
     asked: list[tuple[Request, Reply | None]]
+    gone: list[Machine]  # those that had left its epoch before it was sent
 
 
 class _Word(NamedTuple):
@@ -189,8 +190,11 @@ class Observer:
                 self.violated(f"two frames of one client have the number {number}")
             return  # it is sent again
         pairs = [(read_request(each, client), usual(each)) for each in arrays]
-        self._frames[client, number] = _Frame(payload, epoch, pairs)
+        gone = [who for who, entered in self._entered.items() if entered > epoch]
+        self._frames[client, number] = _Frame(payload, epoch, pairs, gone)
         for request, _ in pairs:
+            if isinstance(request, Accept) and request.instance.key == MEMBERS:
+                self.epochs.moves.unpark_all()
             if isinstance(request, Accept) and request.ballot == FAST:
                 self._voters.setdefault((request.instance, zero(epoch), request.proposal), set())
             elif isinstance(request, Accept):
@@ -219,6 +223,8 @@ class Observer:
         if self._opened[machine] != machine.disk.opened:  # after a failure
             self.check_memory(machine)
         frame = self._frames[client, number]
+        if machine in frame.gone:
+            self.violated(f"{machine} answers in epoch {frame.epoch}, which it has left")
         self._bind(end, frame, frame.epoch)
         for index, (request, expected) in enumerate(frame.asked):
             reply = replies.get(index, expected)

@@ -142,10 +142,10 @@ class Operators:
             await trio.sleep(rng.choice((0.05, 0.05, 1.0)))
 
     async def _kill(self, host: str, life: trio.CancelScope) -> None:
-        """Kill a client, mostly just when it has told of an epoch, or a little later."""
+        """Kill a client, mostly just when it has proposed or begun an epoch, or a little later."""
         rng = self._rng
-        for _ in range(rng.choice((0, 1, 1, 2))):
-            await self._epochs.begins.park()
+        for _ in range(rng.choice((0, 1, 2, 3))):
+            await self._epochs.moves.park()
         await trio.sleep(self._network.latency() * math.exp(rng.uniform(-1, 3)))
         self._network.trace.note(host, "is killed")
         self._network.kill(host, power=rng.random() < 0.5)

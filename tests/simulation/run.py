@@ -185,7 +185,7 @@ class _World:
         async with trio.open_nursery() as changing:
             if hosts:
                 changing.start_soon(operators.run, self._seconds)
-            await nemesis.run(until=self._seconds)
+            await nemesis.run(self._seconds, self._observer.epochs.moves)
             changing.cancel_scope.deadline = trio.current_time() + 2 * PATIENCE
         if changing.cancel_scope.cancelled_caught:
             self._observer.violated(f"a change of the members did not end: {operators.trouble}")
@@ -202,6 +202,7 @@ class _World:
             self._write,
             self._seconds,
         )
+        nursery.start_soon(clients.crowd, self._observer.epochs.moves)
         watchers = self._make_watchers()
         for watcher in watchers:
             nursery.start_soon(watcher.run)
