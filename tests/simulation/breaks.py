@@ -24,6 +24,7 @@ from paxoskv.members import _copier
 from paxoskv.members._copier import Copier
 from paxoskv.paxos import acceptor
 from paxoskv.paxos.acceptor import BLANK, Key, Register
+from paxoskv.paxos.appender import Appender
 from paxoskv.paxos.messages import FAST, MEMBERS, Accept, Pass, Prepare, Promise, Report
 from paxoskv.paxos.operation import Done
 from paxoskv.paxos.proposer import Ballots, Proposer, Tops
@@ -392,14 +393,14 @@ def r13_4_votes_are_not_settled(right: Any) -> object:
 @_breaks(Trail, "note")
 def r13_4_the_trail_is_ignored(right: Any) -> object:
     # The choice of the change is on each trail. To lose that would be too easy to find.
-    return lambda self, names: right(self, [name for name in names if name == MEMBERS])
+    return lambda self, votes: right(self, [each for each in votes if each[0] == MEMBERS])
 
 
 @_breaks(Trail, "since", "kill")
 def r13_4_a_gap_in_the_trail_is_ignored(right: Any) -> object:
     def broken(self: Trail, trace: object) -> object:
         traced = right(self, trace)
-        return traced._replace(keys=traced.keys or (MEMBERS,))
+        return traced._replace(keys=traced.keys or ((MEMBERS, 0),))
 
     return broken
 
@@ -419,7 +420,7 @@ def r13_5_all_eras_share_ballot_0(right: Any) -> object:
     return lambda self, zero: self
 
 
-@_breaks(Register, "seen_from", "lost connections", "kill")
+@_breaks(Register, "seen_from")
 def r13_5_void_votes_count(right: Any) -> object:
     def broken(self: Register, zero: int) -> Register:
         seen = right(self, zero)
@@ -428,10 +429,10 @@ def r13_5_void_votes_count(right: Any) -> object:
     return broken
 
 
-@_breaks(Proposer, "enter", "stall")
-def r13_6_a_put_is_given_up_on_replies_of_a_later_epoch(right: Any) -> object:
-    def broken(self: Proposer, quorums: Quorums) -> None:
-        right(self, quorums)
-        self._sent_fast, self._sent_classic = self._sent_classic, False
+@_breaks(Round, "leave")
+def r13_6_a_put_is_given_up_when_its_epoch_ends(right: Any) -> object:
+    def broken(self: Round, *args: object) -> object:
+        steps = right(self, *args)
+        return steps | {call: Done(None) for call in steps if isinstance(call.operation, Appender)}
 
     return broken

@@ -35,6 +35,12 @@ SPREAD = 1.0
 FAR = TURN_TIME / 5
 """With such a latency, a turn to write may end before it is used, and writers may starve."""
 
+COLD = ["cold", "cool", "icy"]
+"""Keys that are written so rarely that a lone vote outlasts a change of the members."""
+
+LONER = "c0"
+"""The host of the clients that leave such votes."""
+
 
 class Clients:
     """The hosts on which clients run. How they behave is drawn from the seed.
@@ -77,7 +83,7 @@ class Clients:
             weights = CALLS
         self._workloads = {
             host: Workload(Recorder(host, clock, write), host, rng, self.key, weights, cancelled)
-            for host in self.hosts
+            for host in [*self.hosts, LONER]
         }
         self._over = trio.Event()
         self._idle = trio.lowlevel.ParkingLot()  # tasks between two calls
@@ -106,6 +112,24 @@ class Clients:
             for _ in range(3):
                 self._idle.unpark(count=self._rng.randrange(4))
                 await trio.sleep(2 * self._rng.random() * self._network.latency())
+
+    async def leave_votes(self) -> None:
+        """Let one client after the other write to only some members and die, until told to stop."""
+        rng, network = self._rng, self._network
+        while not self._over.is_set():
+            key, members = rng.choice(COLD), self._cluster.members
+            cut = rng.sample(members, rng.randrange(len(members)))
+            timeout = 20 * (network.fair.latency + network.fair.jitter) + 0.02
+            async with self._open(LONER, self._cluster.addresses, timeout) as workload:
+                await workload.make(rng.choice(("latest", "history", "get_ver")), key)
+                for machine in cut:
+                    network.block(LONER, machine.name)
+                await workload.make(rng.choice(("put", "set")), key)
+                network.kill(LONER, power=True)
+            network.light(LONER)
+            for machine in cut:
+                network.unblock(LONER, machine.name)
+            await trio.sleep(rng.random())
 
     def stop(self) -> None:
         """Begin no further calls."""
@@ -161,12 +185,12 @@ class Clients:
         """
         for workload in self._workloads.values():
             workload.cancelled = 0.0
-        for last in (self._settle, self._contend):
+        for last, hosts in ((self._settle, self._workloads), (self._contend, self.hosts)):
             async with trio.open_nursery() as nursery:
-                for host in self.hosts:
+                for host in hosts:
                     nursery.start_soon(last, host)
         async with self._open(self.hosts[0], self._cluster.addresses, PATIENCE) as workload:
-            for key in self._keys:
+            for key in self._keys + COLD:
                 for call in ("latest", "put"):
                     await workload.make(call, key)
             await trio.sleep(SPREAD)  # a client that closes does not wait for slow acceptors

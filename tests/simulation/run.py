@@ -21,7 +21,7 @@ from tests.linearizability.holds import holds
 from tests.linearizability.versions import check
 
 from .checks import check_calls
-from .clients import CONTENDED, PATIENCE, Clients
+from .clients import COLD, CONTENDED, PATIENCE, Clients
 from .clock import Clock
 from .cluster import Cluster
 from .holders import Holders
@@ -140,7 +140,7 @@ class _World:
         rng = Random(f"{self.seed} watchers")
         return [
             Watcher(f"w{number}", keys, rng, self._cluster, self.network, self._observer)
-            for number, keys in enumerate([[rng.choice(HOT)], HOT], start=1)
+            for number, keys in enumerate([[rng.choice(HOT)], HOT + COLD], start=1)
         ]
 
     def _write(self, event: Event) -> None:
@@ -208,6 +208,8 @@ class _World:
             nursery.start_soon(watcher.run)
         async with trio.open_nursery() as calling:
             calling.start_soon(clients.run)
+            if "changes" in self._work:
+                calling.start_soon(clients.leave_votes)
             await self._fail(clients.hosts, nursery)
             await trio.sleep(CALM)
             clients.stop()

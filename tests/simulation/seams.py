@@ -72,7 +72,8 @@ def simulated(network: Network, processes: Processes, seed: str) -> Iterator[Non
             *[(each, "MAX_TRAIL_PAGE", trail_page) for each in (messages, _trail, _copier)],
             (acceptor, "MAX_PAGE_BYTES", rng.choice((20, acceptor.MAX_PAGE_BYTES))),
             (_trail, "MAX_TRAIL", rng.choice((20, _trail.MAX_TRAIL))),
-            (_copier, "_FEW", rng.choice((0, 1, _copier._FEW))),
+            (_copier, "_LEEWAY", rng.choice((0, _copier._LEEWAY))),
+            (_copier, "_MOMENT", rng.choice((0.01, _copier._MOMENT))),
         ):
             stack.enter_context(replaced(owner, name, double))
         stack.enter_context(as_processes(processes, seed))
