@@ -116,10 +116,12 @@ class Acceptor(Machine):
         await self._open(["paxoskv", "serve", str(self.directory), "--listen", "127.0.0.1:0"])
         with trio.fail_after(START_TIMEOUT):
             while (found := LISTENING.search(self.said)) is None:
-                if not self.runs:
+                if has_ended := not self.runs:
                     await trio.sleep(0.1)  # until its last words are read
-                    if self.is_leaving and b"was removed" in self.said:
-                        return
+                if self.is_leaving and b"was removed" in self.said:
+                    self.proxy.port = 0
+                    return
+                if has_ended:
                     raise RuntimeError(f"acceptor did not start: {self.said.decode()}")
                 await trio.sleep(0.01)
         self.proxy.port = int(found[1])

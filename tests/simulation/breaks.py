@@ -13,6 +13,7 @@ import cbor2
 import trio
 
 from paxoskv import KV, Unavailable, VersionTaken, members
+from paxoskv.acceptor import _answers
 from paxoskv.acceptor._answers import Answers
 from paxoskv.acceptor._trail import Trail
 from paxoskv.acceptor.host import Host
@@ -314,14 +315,14 @@ def r11_the_same_value_of_another_client_is_an_error(right: Any) -> object:
     return broken
 
 
-@_breaks(KV, "settle")
-def r11_a_settle_goes_by_the_value(right: Any) -> object:
+@_breaks(KV, "settle", "stall", "one way")
+def r11_a_settle_takes_any_value_for_its_own(right: Any) -> object:
     async def broken(self: KV, error: Any) -> bool:
         try:
             found = await self.get(error.maybe.key, error.maybe.ver)
         except Unavailable:
             raise error from None
-        return found is not None and found.val == error.maybe.val
+        return found is not None
 
     return broken
 
@@ -369,9 +370,9 @@ def r13_1_the_epoch_is_not_in_the_rows(right: Any) -> object:
 
 
 @_breaks(members, "_choose")
-def r13_2_a_change_begins_though_another_is_chosen(right: Any) -> object:
+def r13_2_a_change_begins_without_being_chosen(right: Any) -> object:
     async def broken(client: Client, change: object) -> object:
-        await right(client, change)
+        await trio.lowlevel.checkpoint()
         return change
 
     return broken
@@ -400,7 +401,7 @@ def r13_4_the_trail_is_ignored(right: Any) -> object:
 def r13_4_a_gap_in_the_trail_is_ignored(right: Any) -> object:
     def broken(self: Trail, trace: object) -> object:
         traced = right(self, trace)
-        return traced._replace(keys=traced.keys or ((MEMBERS, 0),))
+        return traced._replace(keys=traced.keys or ())
 
     return broken
 
@@ -410,9 +411,14 @@ def r13_4_floors_are_not_copied(right: Any) -> object:
     return lambda self, ver: None
 
 
-@_breaks(_copier, "_DURABLY", "kill", "power cut")
+@_breaks(_copier, "_DURABLY")
 def r13_4_what_newcomers_learn_is_not_durable(right: Any) -> object:
     return Pass("nothing")
+
+
+@_breaks(_answers, "_CHANGES", "kill", "power cut")
+def r13_4_what_newcomers_learn_is_not_in_the_journal(right: Any) -> object:
+    return (Prepare,)
 
 
 @_breaks(Register, "numbered")

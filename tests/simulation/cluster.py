@@ -29,6 +29,7 @@ class Cluster:
     Attributes:
         machines: those that are not scrapped, by their names.
         members: the members after the last change that is known to be over.
+        keep: how many versions of a key they may keep.
     """
 
     def __init__(self, seed: str, network: Network, check: Callable[[Machine], None]) -> None:
@@ -39,7 +40,7 @@ class Cluster:
         self._check = check
         rng = Random(f"{seed} cluster")
         self._named = rng.choice((1, 2, 3, 3, 3, 4, 5))
-        self._keep = rng.choice(([1], [1], [3], [8], [1, 3], [2, 8]))
+        self.keep = rng.choice(([1], [1], [3], [8], [1, 3], [2, 8]))
         self._sync_time = rng.choice((0.0, 0.001, 0.01))
         self._clients: dict[trio.CancelScope, tuple[KV, list[str]]] = {}
 
@@ -64,7 +65,7 @@ class Cluster:
         name = identity.address.host
         disk = Disk(Random(f"{self._seed} disk of {name}"), self._sync_time, joins)
         jitter = Random(f"{self._seed} jitter of {name}")
-        machine = Machine(identity, self._keep, self._network, disk, jitter, self._check)
+        machine = Machine(identity, self.keep, self._network, disk, jitter, self._check)
         self.machines[name] = machine
         return machine
 

@@ -8,7 +8,7 @@ from random import Random
 import trio
 
 from paxoskv.acceptor import _answers
-from paxoskv.acceptor.catchup import catch_up
+from paxoskv.acceptor.catchup import catch_up, until_spared
 from paxoskv.acceptor.expiry import expire
 from paxoskv.acceptor.host import Host
 from paxoskv.acceptor.server import Server
@@ -105,13 +105,16 @@ class Machine:
             with scope:
                 while not self.open():  # noqa: ASYNC110
                     await trio.sleep(RESTART)
-                if scope.cancel_called or self.host.standing.is_removed:
+                if scope.cancel_called:
                     return
                 listener = self._network.listen(self.address)
                 async with trio.open_nursery() as nursery:
                     await nursery.start(Server(self.host).serve, [listener])
                     for task in (catch_up, settle, expire):
                         nursery.start_soon(task, self.host, self._rng)
+                    if self.host.standing.is_removed:
+                        await until_spared(self.host)
+                        self.crash(power=False)
         except* Killed:
             pass
         finally:

@@ -69,7 +69,7 @@ ONE_VERSION = Prepare | Accept | Read
 """The requests about one version that show what an acceptor knows of it."""
 
 BINDING = ONE_VERSION | Status | Survey | Trace
-"""An acceptor that answers such a request, or turns it away, has its epoch on disk."""
+"""Who answers such a request has its epoch on disk, and all that the frame has told it."""
 
 
 class Decided(NamedTuple):
@@ -95,6 +95,7 @@ class _Frame(NamedTuple):
     epoch: int
     asked: list[tuple[Request, Reply | None]]
     gone: list[Machine]  # those that had left its epoch before it was sent
+    binds: bool  # whether any request is ``BINDING``
 
 
 class _Word(NamedTuple):
@@ -168,7 +169,7 @@ class Observer:
     def _bind(self, end: Stream, frame: _Frame, epoch: int) -> None:
         """Take note of the epoch in which an acceptor has answered."""
         who = self._machines[end.host]
-        if any(isinstance(request, BINDING) for request, _ in frame.asked):
+        if frame.binds:
             self._entered[who] = max(self._entered[who], epoch)
 
     def _check_handover(self, stable: int) -> None:
@@ -190,8 +191,9 @@ class Observer:
                 self.violated(f"two frames of one client have the number {number}")
             return  # it is sent again
         pairs = [(read_request(each, client), usual(each)) for each in arrays]
+        binds = any(isinstance(request, BINDING) for request, _ in pairs)
         gone = [who for who, entered in self._entered.items() if entered > epoch]
-        self._frames[client, number] = _Frame(payload, epoch, pairs, gone)
+        self._frames[client, number] = _Frame(payload, epoch, pairs, gone, binds)
         for request, _ in pairs:
             if isinstance(request, Accept) and request.instance.key == MEMBERS:
                 self.epochs.moves.unpark_all()
@@ -230,7 +232,8 @@ class Observer:
             reply = replies.get(index, expected)
             if reply is not None:
                 self._learn(machine, request, reply, frame.epoch)
-                self._learn_copy(machine, request, reply)
+                if frame.binds:
+                    self._learn_copy(machine, request, reply)
 
     def _learn(self, who: Machine, request: Request, reply: Reply, epoch: int) -> None:
         for instance, sight in _sights(request, reply):

@@ -89,7 +89,11 @@ def simulate(
     """
     clock = Clock()
     world = _World(str(seed), clock, seconds, faults, work)
-    with simulated(world.network, world.processes, str(seed)), _logged(world), _uncollected():
+    with (
+        simulated(world.network, world.processes, str(seed), max(world.cluster.keep)),
+        _logged(world),
+        _uncollected(),
+    ):
         try:
             with unwrapped():
                 trio.run(world.run, brief, clock=clock)
@@ -125,8 +129,8 @@ class _World:
         self._work = work.split("+")
         self._changes: Counter[str] = Counter()
         self._events: list[Event] = []
-        self._cluster = Cluster(seed, self.network, self._check_memory)
-        self._machines = self._cluster.machines
+        self.cluster = Cluster(seed, self.network, self._check_memory)
+        self._machines = self.cluster.machines
         self._observer = Observer(self._machines, self.trace.note)
 
     def _skew(self, host: str) -> Skew:
@@ -139,7 +143,7 @@ class _World:
     def _make_watchers(self) -> list[Watcher]:
         rng = Random(f"{self.seed} watchers")
         return [
-            Watcher(f"w{number}", keys, rng, self._cluster, self.network, self._observer)
+            Watcher(f"w{number}", keys, rng, self.cluster, self.network, self._observer)
             for number, keys in enumerate([[rng.choice(HOT)], HOT + COLD], start=1)
         ]
 
@@ -149,7 +153,7 @@ class _World:
 
     async def run(self, brief: bool) -> None:
         """Run the cluster, its clients and the nemesis, and check how that ends."""
-        self._observer.epochs.begin(self._cluster.init())
+        self._observer.epochs.begin(self.cluster.init())
         self.network.watch = self._observer.hear
         async with trio.open_nursery() as nursery:
             if brief:
@@ -180,7 +184,7 @@ class _World:
             self._faults,
         )
         rng = Random(f"{self.seed} operators")
-        operators = Operators(rng, self._cluster, self.network, self._observer.epochs, nursery)
+        operators = Operators(rng, self.cluster, self.network, self._observer.epochs, nursery)
         self._changes = operators.done
         async with trio.open_nursery() as changing:
             if hosts:
@@ -190,13 +194,13 @@ class _World:
         if changing.cancel_scope.cancelled_caught:
             self._observer.violated(f"a change of the members did not end: {operators.trouble}")
             await trio.sleep_forever()
-        self._cluster.end_lost_clients()
+        self.cluster.end_lost_clients()
 
     async def _call(self, nursery: trio.Nursery) -> None:
         """Let clients call and watch, while things fail and afterwards."""
         clients = Clients(
             Random(f"{self.seed} clients"),
-            self._cluster,
+            self.cluster,
             self.network,
             self._observer.order.__next__,
             self._write,
@@ -227,14 +231,14 @@ class _World:
             self.violations.append("calls did not end in the end")
         if max(clients.written.values()) > UNFAIR * CONTENDED:
             self.violations.append(f"some starved: {clients.written}")
-        for machine in self._cluster.members:
+        for machine in self.cluster.members:
             self._observer.check_spread(machine)
             self.violations += machine.check_limits(HOT)
 
     async def _lock(self, nursery: trio.Nursery) -> None:
         """Let clients hold locks while things fail. Then all die, and what they held must go."""
         rng = Random(f"{self.seed} holders")
-        holders = Holders(rng, self._cluster, self.network, self.processes)
+        holders = Holders(rng, self.cluster, self.network, self.processes)
         nursery.start_soon(holders.run, nursery, self._seconds)
         await self._fail(holders.hosts, nursery)
         await trio.sleep(CALM)

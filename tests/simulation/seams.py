@@ -19,7 +19,7 @@ import trio
 
 import paxoskv.identity
 from paxoskv import leases
-from paxoskv.acceptor import _answers, _trail, _watches, host
+from paxoskv.acceptor import _answers, _trail, _watches, catchup, host
 from paxoskv.client import link
 from paxoskv.identity import Address
 from paxoskv.members import _copier
@@ -36,8 +36,11 @@ DISK: ContextVar[Disk] = ContextVar("DISK")
 
 
 @contextmanager
-def simulated(network: Network, processes: Processes, seed: str) -> Iterator[None]:
-    """Let the real code, and trio's scheduler, run in the simulated world of a seed."""
+def simulated(network: Network, processes: Processes, seed: str, keep: int) -> Iterator[None]:
+    """Let the real code, and trio's scheduler, run in the simulated world of a seed.
+
+    Pages hold more than ``keep`` versions. Otherwise a copier may never get past a busy key.
+    """
 
     async def dial(address: Address) -> Stream:
         return await network.connect(HERE.get(), address)
@@ -52,11 +55,12 @@ def simulated(network: Network, processes: Processes, seed: str) -> Iterator[Non
     rng = random.Random(f"{seed} seams")
     ids = random.Random(f"{seed} ids")
     few = rng.choice((1, 8))  # how much smaller some limits are, to reach them
-    page = rng.choice((2, 5, acceptor.MAX_PAGE_KEYS))
+    page = rng.choice((keep + 2, keep + 3, acceptor.MAX_PAGE_KEYS))
     trail_page = rng.choice((8, _trail.MAX_TRAIL_PAGE))
     with ExitStack() as stack:
         for owner, name, double in (
             (link, "dial", dial),
+            (catchup, "Random", lambda: rng),
             (stream.Stream, "over", lambda accepted: accepted),
             (trio.to_thread, "run_sync", run_sync),
             (paxoskv.identity, "secrets", SimpleNamespace(token_bytes=ids.randbytes)),
@@ -71,7 +75,7 @@ def simulated(network: Network, processes: Processes, seed: str) -> Iterator[Non
             *[(each, "MAX_PAGE_KEYS", page) for each in (acceptor, messages, _watches, _copier)],
             *[(each, "MAX_TRAIL_PAGE", trail_page) for each in (messages, _trail, _copier)],
             (acceptor, "MAX_PAGE_BYTES", rng.choice((20, acceptor.MAX_PAGE_BYTES))),
-            (_trail, "MAX_TRAIL", rng.choice((20, _trail.MAX_TRAIL))),
+            (_trail, "MAX_TRAIL", rng.choice((64, _trail.MAX_TRAIL))),
             (_copier, "_LEEWAY", rng.choice((0, _copier._LEEWAY))),
             (_copier, "_MOMENT", rng.choice((0.01, _copier._MOMENT))),
         ):

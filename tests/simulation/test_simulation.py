@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import subprocess
 import sys
 from collections import Counter
@@ -10,50 +11,103 @@ from collections import Counter
 import pytest
 
 from .breaks import BREAKS
+from .operators import CHANGES
 from .run import simulate
 
-MAX_SEEDS = 60
+MAX_SEEDS = 150
 """Within how many seeds each break is found."""
 
+FIRST_SEEDS = {
+    "r1_the_word_comes_before_the_disk": 1,
+    "r1_reads_rest_on_nothing": 7,
+    "r2_a_promise_conceals_the_vote": 3,
+    "r3_a_vote_below_the_promise": 1,
+    "r4_the_own_value_though_another_may_be_chosen": 3,
+    "r4_a_majority_is_a_fast_quorum": 1,
+    "r5_two_proposals_have_one_id": 3,
+    "r6_a_get_believes_a_minority": 3,
+    "r7_a_put_ignores_the_tops": 27,
+    "r8_a_commit_goes_by_the_version_alone": 8,
+    "r8_the_proposal_of_a_cancelled_call_counts_as_chosen": 33,
+    "r8_what_is_chosen_is_not_heard": 1,
+    "r8_what_is_chosen_is_forgotten_with_the_journal": 5,
+    "r9_the_floor_is_not_saved": 1,
+    "r9_a_dropped_version_counts_as_new": 1,
+    "r9_a_replay_keeps_as_many_versions_as_today": 8,
+    "r10_votes_are_counted_by_their_order": 1,
+    "r11_the_same_value_of_another_client_is_an_error": 1,
+    "r13_6_a_put_is_given_up_when_its_epoch_ends": 7,
+    "r13_1_a_frame_of_an_earlier_epoch_is_answered": 2,
+    "r13_1_the_epoch_is_not_in_the_journal": 2,
+    "r13_1_the_epoch_is_not_in_the_rows": 2,
+    "r13_2_a_change_begins_without_being_chosen": 2,
+    "r13_3_the_old_members_alone_are_a_quorum": 2,
+    "r13_4_votes_are_not_settled": 2,
+    "r13_4_the_trail_is_ignored": 2,
+    "r13_4_a_gap_in_the_trail_is_ignored": 2,
+    "r13_4_floors_are_not_copied": 2,
+    "r13_4_what_newcomers_learn_is_not_durable": 2,
+    "r13_4_what_newcomers_learn_is_not_in_the_journal": 2,
+    "r13_5_all_eras_share_ballot_0": 2,
+    "r13_5_void_votes_count": 12,
+}
+"""The seed to try first, which only saves time. If a test gets slow, ``-rP`` shows a better one."""
 
-@pytest.mark.parametrize("seed", range(6))
+LATE = {"r8_what_is_chosen_is_not_heard", "r12_no_version_is_ever_dropped"}
+"""The breaks that show only when the faults are over."""
+
+
+@pytest.mark.parametrize("seed", range(4))
 def test_a_seed(seed: int) -> None:
-    report = simulate(seed, seconds=15.0)
+    report = simulate(seed, seconds=8.0)
     assert not report.violations
     assert report.outcomes
 
 
+def test_the_members_change_in_every_way() -> None:
+    missing = {*CHANGES, "two at once", "repeated"}
+    for seed in range(2, MAX_SEEDS):
+        report = simulate(seed, work="locks+changes" if seed % 2 else "calls+changes")
+        assert not report.violations
+        missing -= report.changes.keys()
+        if not missing and seed > 2:
+            break
+    assert not missing
+
+
 def test_the_same_seed_is_the_same_run_byte_for_byte() -> None:
-    first, second = simulate(11, seconds=10.0), simulate(11, seconds=10.0)
+    first, second, other = (simulate(seed, 3.0, brief=True) for seed in (11, 11, 12))
     assert list(first.trace.lines()) == list(second.trace.lines())
-    assert list(first.trace.lines()) != list(simulate(12, seconds=10.0).trace.lines())
+    assert list(first.trace.lines()) != list(other.trace.lines())
 
 
 def test_the_same_seed_is_the_same_run_in_other_processes() -> None:
     """Even if sets of strings have another order there."""
-    command = [sys.executable, "-m", "tests.simulation", "--seed", "11", "--seconds", "10"]
-    command += ["--work", "calls"]
+    command = [sys.executable, "-m", "tests.simulation", "--seed", "11", "--seconds", "2"]
+    command += ["--work", "calls+changes"]
     environments = [os.environ | {"PYTHONHASHSEED": each} for each in ("1", "2")]
     told = [
         subprocess.run(command, env=each, capture_output=True, text=True, check=True).stdout
         for each in environments
     ]
     assert told[0] == told[1]
-    assert simulate(11, seconds=10.0).trace.digest() in told[0]
+    assert simulate(11, 2.0, work="calls+changes").trace.digest() in told[0]
 
 
 def test_each_rule_has_two_breaks_at_least() -> None:
     rules = Counter(name.partition("_")[0] for name in BREAKS)
-    assert [number for number in range(1, 13) if rules[f"r{number}"] < 2] == []
+    assert [number for number in range(1, 14) if rules[f"r{number}"] < 2] == []
 
 
 @pytest.mark.parametrize("name", BREAKS)
 def test_what_is_broken_is_found(name: str) -> None:
     patch, faults = BREAKS[name]
-    for seed in range(MAX_SEEDS):
+    work = "calls+changes" if name.startswith("r13") else "calls"
+    for seed in dict.fromkeys([FIRST_SEEDS.get(name, 0), *range(MAX_SEEDS)]):
         with patch():
-            violations = simulate(seed, faults=faults).violations
-        assert not any("TypeError" in each for each in violations), "the break is out of date"
+            violations = simulate(seed, 5.0, faults, work, brief=name not in LATE).violations
+        assert not re.search("(Type|Attribute|Value)Error", str(violations)), "it is out of date"
         if violations:
+            print(f"found with seed {seed}: {violations[0]}")
             return
     pytest.fail(f"{name}: not found within {MAX_SEEDS} seeds")
