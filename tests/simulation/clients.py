@@ -115,21 +115,29 @@ class Clients:
 
     async def leave_votes(self) -> None:
         """Let one client after the other write to only some members and die, until told to stop."""
-        rng, network = self._rng, self._network
+        rng = self._rng
         while not self._over.is_set():
-            key, members = rng.choice(COLD), self._cluster.members
+            members = self._cluster.members
             cut = rng.sample(members, rng.randrange(len(members)))
-            timeout = 20 * (network.fair.latency + network.fair.jitter) + 0.02
-            async with self._open(LONER, self._cluster.addresses, timeout) as workload:
-                await workload.make(rng.choice(("latest", "history", "get_ver")), key)
-                for machine in cut:
-                    network.block(LONER, machine.name)
-                await workload.make(rng.choice(("put", "set")), key)
-                network.kill(LONER, power=True)
-            network.light(LONER)
-            for machine in cut:
-                network.unblock(LONER, machine.name)
+            await self._write_and_die([(LONER, machine.name) for machine in cut])
             await trio.sleep(rng.random())
+
+    async def leave_untold(self) -> None:
+        """Let a client write to all members, and die before it has heard that this is chosen."""
+        await self._write_and_die([(machine.name, LONER) for machine in self._cluster.members])
+
+    async def _write_and_die(self, blocked: list[tuple[str, str]]) -> None:
+        rng, network = self._rng, self._network
+        key, timeout = rng.choice(COLD), 20 * (network.fair.latency + network.fair.jitter) + 0.02
+        async with self._open(LONER, self._cluster.addresses, timeout) as workload:
+            await workload.make(rng.choice(("latest", "history", "get_ver")), key)
+            for path in blocked:
+                network.block(*path)
+            await workload.make(rng.choice(("put", "set")), key)
+            network.kill(LONER, power=True)
+        network.light(LONER)
+        for path in blocked:
+            network.unblock(*path)
 
     def stop(self) -> None:
         """Begin no further calls."""

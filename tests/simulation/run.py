@@ -222,6 +222,7 @@ class _World:
             self.violations.append("calls did not end")
         for watcher in watchers:
             watcher.calm()
+        await clients.leave_untold()
         await trio.sleep(SETTLED)
         for watcher in watchers:
             self.violations += watcher.check()

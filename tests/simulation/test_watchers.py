@@ -40,5 +40,5 @@ def test_what_is_broken_is_found(
     monkeypatch: pytest.MonkeyPatch, owner: object, name: str, broken: object
 ) -> None:
     monkeypatch.setattr(owner, name, broken)
-    found = (simulate(seed, seconds=10.0).violations for seed in range(MAX_SEEDS))
+    found = (simulate(seed, seconds=3.0).violations for seed in range(MAX_SEEDS))
     assert any(found)
