@@ -201,6 +201,17 @@ async def test_an_outage_is_measured(monkeypatch: pytest.MonkeyPatch) -> None:
     assert 0 < record["gap"] <= record["wait"] < 600
 
 
+async def test_a_replacement_and_the_doors_are_measured(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("bench.doors.CALLS", {2: 4})
+    records: list[dict[str, Any]] = []
+    await workloads.Replacement(50, before=0.1).measure(records.append)
+    await workloads.Doors().measure(records.append)
+    replacement, *doors = records
+    assert replacement["copy"] > 0 < replacement["during"]
+    assert [each["more"] == 0 for each in doors] == [True, False, False]
+    assert "| get, asyncio, 2 callers |" in report.tables(records)
+
+
 async def test_growth_is_measured(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(growth, "READ", 7)
     records: list[dict[str, Any]] = []
@@ -257,7 +268,7 @@ def recorded() -> list[dict[str, Any]]:
         ]
         duel = {"operation": "duel", "callers": 16, "fairness": 0.5}
         records.append({"workload": "duel", **duel, **base})
-        records.append({"workload": "lock", **duel, "operation": "lock", "callers": 2, **base})
+        records.append({"workload": "lock", **duel, "operation": "lock", "callers": 8, **base})
         for event in ("kill", "stop"):
             for operation in ("put", "duel"):
                 for member, gap in ("member 1", 12.0), ("member 2", 500.0), ("member 2", 502.0):
@@ -268,6 +279,10 @@ def recorded() -> list[dict[str, Any]]:
                     )
         stalls = {"operation": "set", "callers": 64, "p999": 9.0, "longest": 30.0 * factor}
         records.append({"workload": "stalls", **stalls, **base})
+    for workload in ("doors", "members"):
+        values = {column.field: 3.0 for column in report.COLUMNS[workload]}
+        varied = {"operation": "get, threads", "callers": 1, "keys": 10}
+        records.append({"workload": workload, "system": "paxoskv", **varied, **values})
     for keys in (10_000, 100_000):
         values = {column.field: keys / 100 for column in report.GROWTH}
         records.append({"workload": "growth", "keys": keys, **values})
@@ -319,7 +334,7 @@ def test_the_documents_get_the_newest_result_of_each_workload(readme: Path, tmp_
     assert front.endswith(f"{pages.END}after\n")
     assert "stale" not in front
     for text in front, page:
-        assert "2 processes, median | 7.00 ms | 7.00 ms |" in text
+        assert "8 processes, median | 7.00 ms | 7.00 ms |" in text
         assert "64 callers | 600/s | 300/s |" in text
     assert "--only lock` | 3 | 3 % |" in page
     for name in "pictures/duel.svg", "pictures/throughput.svg":
