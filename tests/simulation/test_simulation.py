@@ -37,20 +37,20 @@ FIRST_SEEDS = {
     "r10_votes_are_counted_by_their_order": 1,
     "r11_the_same_value_of_another_client_is_an_error": 1,
     "r11_a_settle_takes_any_value_for_its_own": 12,
-    "r13_6_a_put_is_given_up_when_its_epoch_ends": 7,
+    "r13_6_a_put_is_given_up_when_its_epoch_ends": 16,
     "r13_1_a_frame_of_an_earlier_epoch_is_answered": 2,
     "r13_1_the_epoch_is_not_in_the_journal": 2,
     "r13_1_the_epoch_is_not_in_the_rows": 2,
     "r13_2_a_change_begins_without_being_chosen": 2,
-    "r13_3_the_old_members_alone_are_a_quorum": 2,
+    "r13_3_the_old_members_alone_are_a_quorum": 4,
     "r13_4_votes_are_not_settled": 2,
-    "r13_4_the_trail_is_ignored": 2,
+    "r13_4_the_trail_is_ignored": 4,
     "r13_4_a_gap_in_the_trail_is_ignored": 2,
     "r13_4_floors_are_not_copied": 2,
     "r13_4_what_newcomers_learn_is_not_durable": 2,
     "r13_4_what_newcomers_learn_is_not_in_the_journal": 2,
     "r13_5_all_eras_share_ballot_0": 2,
-    "r13_5_void_votes_count": 12,
+    "r13_5_void_votes_count": 16,
 }
 """The seed to try first, which only saves time. If a test gets slow, ``-rP`` shows a better one."""
 
@@ -84,7 +84,7 @@ def test_the_same_seed_is_the_same_run_byte_for_byte() -> None:
 
 def test_the_same_seed_is_the_same_run_in_other_processes() -> None:
     """Even if sets of strings have another order there."""
-    command = [sys.executable, "-m", "tests.simulation", "--seed", "11", "--seconds", "2"]
+    command = [sys.executable, "-m", "tests.simulation", "--seed", "4", "--seconds", "2"]
     command += ["--work", "calls+changes"]
     environments = [os.environ | {"PYTHONHASHSEED": each} for each in ("1", "2")]
     told = [
@@ -92,7 +92,7 @@ def test_the_same_seed_is_the_same_run_in_other_processes() -> None:
         for each in environments
     ]
     assert told[0] == told[1]
-    assert simulate(11, 2.0, work="calls+changes").trace.digest() in told[0]
+    assert simulate(4, 2.0, work="calls+changes").trace.digest() in told[0]
 
 
 def test_each_rule_has_two_breaks_at_least() -> None:
