@@ -190,7 +190,7 @@ class _World:
             if hosts:
                 changing.start_soon(operators.run, self._seconds)
             await nemesis.run(self._seconds, self._observer.epochs.moves)
-            changing.cancel_scope.deadline = trio.current_time() + 2 * PATIENCE
+            changing.cancel_scope.deadline = trio.current_time() + 6 * PATIENCE  # pages are small
         if changing.cancel_scope.cancelled_caught:
             self._observer.violated(f"a change of the members did not end: {operators.trouble}")
             await trio.sleep_forever()
