@@ -12,24 +12,30 @@ from typing import Any, NamedTuple
 import cbor2
 import trio
 
-from paxoskv import KV, VersionTaken
+from paxoskv import KV, Unavailable, VersionTaken, members
+from paxoskv.acceptor import _answers
 from paxoskv.acceptor._answers import Answers
+from paxoskv.acceptor._trail import Trail
 from paxoskv.acceptor.host import Host
 from paxoskv.client import cluster
 from paxoskv.client.client import Client
 from paxoskv.errors import ProtocolError, StoreError
 from paxoskv.identity import ID_BYTES
+from paxoskv.members import _copier
+from paxoskv.members._copier import Copier
 from paxoskv.paxos import acceptor
 from paxoskv.paxos.acceptor import BLANK, Key, Register
-from paxoskv.paxos.messages import FAST, Accept, Prepare, Promise, Report
+from paxoskv.paxos.appender import Appender
+from paxoskv.paxos.messages import FAST, MEMBERS, Accept, Pass, Prepare, Promise, Report
 from paxoskv.paxos.operation import Done
 from paxoskv.paxos.proposer import Ballots, Proposer, Tops
-from paxoskv.paxos.quorums import Quorums
+from paxoskv.paxos.quorums import Joint, Quorums
 from paxoskv.paxos.reader import Reader
 from paxoskv.paxos.round import Round
-from paxoskv.storage import keys
+from paxoskv.storage import keys, standing
 from paxoskv.storage.journal import Journal
 from paxoskv.storage.keys import Keys
+from paxoskv.wire.frames import open_requests
 
 from .processes import HERE
 from .seams import replaced
@@ -163,8 +169,8 @@ def r4_the_own_value_though_another_may_be_chosen(right: Any) -> object:
 
 def _with(change: Callable[[Quorums], None]) -> Callable[[Any], object]:
     def make(right: Any) -> object:
-        def broken(self: Quorums, n: int) -> None:
-            right(self, n)
+        def broken(self: Quorums, *args: int) -> None:
+            right(self, *args)
             change(self)
 
         return broken
@@ -262,10 +268,10 @@ def r9_the_floor_is_not_saved(right: Any) -> object:
 
 @_breaks(Key, "answer")
 def r9_a_dropped_version_counts_as_new(right: Any) -> object:
-    def broken(self: Key, request: Any) -> object:
+    def broken(self: Key, request: Any, zero: int) -> object:
         if request.instance.ver < self.floor:
             return acceptor.answer(BLANK, self.top, request)[1]
-        return right(self, request)
+        return right(self, request, zero)
 
     return broken
 
@@ -309,11 +315,14 @@ def r11_the_same_value_of_another_client_is_an_error(right: Any) -> object:
     return broken
 
 
-@_breaks(KV, "settle")
-def r11_a_settle_goes_by_the_value(right: Any) -> object:
+@_breaks(KV, "settle", "stall", "one way")
+def r11_a_settle_takes_any_value_for_its_own(right: Any) -> object:
     async def broken(self: KV, error: Any) -> bool:
-        found = await self.get(error.maybe.key, error.maybe.ver)
-        return found is not None and found.val == error.maybe.val
+        try:
+            found = await self.get(error.maybe.key, error.maybe.ver)
+        except Unavailable:
+            raise error from None
+        return found is not None
 
     return broken
 
@@ -329,3 +338,107 @@ def r12_the_journal_grows_without_end(right: Any) -> object:
 @_breaks(Host, "__init__")
 def r12_no_version_is_ever_dropped(right: Any) -> object:
     return lambda self, identity, storage, keep: right(self, identity, storage, 10**6)
+
+
+# --- R13, members; the second number is that of the part ------------------------------
+
+
+@_breaks(Answers, "to", "stall")
+def r13_1_a_frame_of_an_earlier_epoch_is_answered(right: Any) -> object:
+    def broken(self: Answers, sender: bytes, payload: bytes) -> Any:
+        now = self._acceptor.epoch
+        self._acceptor.epoch, *frame = open_requests(payload)
+        answer = self._answer(sender, payload, *frame)
+        self._acceptor.epoch = now
+        return answer._replace(epoch=now)
+
+    return broken
+
+
+@_breaks(Answers, "_note", "kill", "power cut")
+def r13_1_the_epoch_is_not_in_the_journal(right: Any) -> object:
+    return lambda self, sender, *rest: sender and right(self, sender, *rest)
+
+
+@_breaks(standing.Standing, "enter", "kill", "power cut")
+def r13_1_the_epoch_is_not_in_the_rows(right: Any) -> object:
+    def broken(self: standing.Standing, epoch: object) -> object:
+        with replaced(standing, "standing_row", lambda *_, **__: self._keys.standing):
+            return right(self, epoch)
+
+    return broken
+
+
+@_breaks(members, "_choose")
+def r13_2_a_change_begins_without_being_chosen(right: Any) -> object:
+    async def broken(client: Client, change: object) -> object:
+        await trio.lowlevel.checkpoint()
+        return change
+
+    return broken
+
+
+@_breaks(Joint, "reached")
+def r13_3_the_old_members_alone_are_a_quorum(right: Any) -> object:
+    return lambda self, acceptors: self._before.reached(self._old.intersection(acceptors))
+
+
+@_breaks(Copier, "_settle", "lost connections")
+def r13_4_votes_are_not_settled(right: Any) -> object:
+    async def broken(self: Copier, lack: object) -> None:
+        await trio.lowlevel.checkpoint()
+
+    return broken
+
+
+@_breaks(Trail, "note")
+def r13_4_the_trail_is_ignored(right: Any) -> object:
+    # The choice of the change is on each trail. To lose that would be too easy to find.
+    return lambda self, votes: right(self, [each for each in votes if each[0] == MEMBERS])
+
+
+@_breaks(Trail, "since", "kill")
+def r13_4_a_gap_in_the_trail_is_ignored(right: Any) -> object:
+    def broken(self: Trail, trace: object) -> object:
+        traced = right(self, trace)
+        return traced._replace(keys=traced.keys or ())
+
+    return broken
+
+
+@_breaks(Key, "drop_below")
+def r13_4_floors_are_not_copied(right: Any) -> object:
+    return lambda self, ver: None
+
+
+@_breaks(_copier, "_DURABLY")
+def r13_4_what_newcomers_learn_is_not_durable(right: Any) -> object:
+    return Pass("nothing")
+
+
+@_breaks(_answers, "_CHANGES", "kill", "power cut")
+def r13_4_what_newcomers_learn_is_not_in_the_journal(right: Any) -> object:
+    return (Prepare,)
+
+
+@_breaks(Register, "numbered")
+def r13_5_all_eras_share_ballot_0(right: Any) -> object:
+    return lambda self, zero: self
+
+
+@_breaks(Register, "seen_from")
+def r13_5_void_votes_count(right: Any) -> object:
+    def broken(self: Register, zero: int) -> Register:
+        seen = right(self, zero)
+        return seen._replace(voted=seen.voted or (self.voted and self.voted._replace(ballot=FAST)))
+
+    return broken
+
+
+@_breaks(Round, "leave")
+def r13_6_a_put_is_given_up_when_its_epoch_ends(right: Any) -> object:
+    def broken(self: Round, *args: object) -> object:
+        steps = right(self, *args)
+        return steps | {call: Done(None) for call in steps if isinstance(call.operation, Appender)}
+
+    return broken

@@ -9,11 +9,11 @@ from random import Random
 
 import trio
 
-from paxoskv import open_kv
 from paxoskv.limits import TURN_TIME
 from tests.chaos.workload import CALLS, HOT, Workload
 from tests.linearizability.history import Event, Recorder
 
+from .cluster import Cluster
 from .network import Network
 from .processes import HERE
 
@@ -35,13 +35,19 @@ SPREAD = 1.0
 FAR = TURN_TIME / 5
 """With such a latency, a turn to write may end before it is used, and writers may starve."""
 
+COLD = ["cold", "cool", "icy"]
+"""Keys that are written so rarely that a lone vote outlasts a change of the members."""
+
+LONER = "c0"
+"""The host of the clients that leave such votes."""
+
 
 class Clients:
     """The hosts on which clients run. How they behave is drawn from the seed.
 
     Args:
         rng: draws everything.
-        addresses: the addresses of the acceptors.
+        cluster: the acceptors.
         network: the network that connects the clients.
         clock: gives the times of the calls. They are numbers from a counter, so no two are equal.
         write: records the events of the calls.
@@ -55,7 +61,7 @@ class Clients:
     def __init__(
         self,
         rng: Random,
-        addresses: list[str],
+        cluster: Cluster,
         network: Network,
         clock: Callable[[], float],
         write: Callable[[Event], object],
@@ -64,7 +70,7 @@ class Clients:
         self.hosts = [f"c{number}" for number in range(1, rng.choice((2, 3, 4)) + 1)]
         self.written = dict.fromkeys(self.hosts, 0)
         self._rng = rng
-        self._addresses = addresses
+        self._cluster = cluster
         self._network = network
         self._pause = seconds / AIM * sum(AT_ONCE) / len(AT_ONCE)  # between two such moments
         self._keys = rng.choice((["gaps"], ["hot"], ["gaps", "hot"], HOT))
@@ -77,7 +83,7 @@ class Clients:
             weights = CALLS
         self._workloads = {
             host: Workload(Recorder(host, clock, write), host, rng, self.key, weights, cancelled)
-            for host in self.hosts
+            for host in [*self.hosts, LONER]
         }
         self._over = trio.Event()
         self._idle = trio.lowlevel.ParkingLot()  # tasks between two calls
@@ -99,6 +105,40 @@ class Clients:
                 self._idle.unpark(count=self._rng.choice(AT_ONCE))
             self._idle.unpark_all()
 
+    async def crowd(self, moments: trio.lowlevel.ParkingLot) -> None:
+        """Begin further calls just after these moments, until cancelled."""
+        while True:
+            await moments.park()
+            for _ in range(3):
+                self._idle.unpark(count=self._rng.randrange(4))
+                await trio.sleep(2 * self._rng.random() * self._network.latency())
+
+    async def leave_votes(self) -> None:
+        """Let one client after the other write to only some members and die, until told to stop."""
+        rng = self._rng
+        while not self._over.is_set():
+            members = self._cluster.members
+            cut = rng.sample(members, rng.randrange(len(members)))
+            await self._write_and_die([(LONER, machine.name) for machine in cut])
+            await trio.sleep(rng.random())
+
+    async def leave_untold(self) -> None:
+        """Let a client write to all members, and die before it has heard that this is chosen."""
+        await self._write_and_die([(machine.name, LONER) for machine in self._cluster.members])
+
+    async def _write_and_die(self, blocked: list[tuple[str, str]]) -> None:
+        rng, network = self._rng, self._network
+        key, timeout = rng.choice(COLD), 20 * (network.fair.latency + network.fair.jitter) + 0.02
+        async with self._open(LONER, self._cluster.addresses, timeout) as workload:
+            await workload.make(rng.choice(("latest", "history", "get_ver")), key)
+            for path in blocked:
+                network.block(*path)
+            await workload.make(rng.choice(("put", "set")), key)
+            network.kill(LONER, power=True)
+        network.light(LONER)
+        for path in blocked:
+            network.unblock(*path)
+
     def stop(self) -> None:
         """Begin no further calls."""
         self._over.set()
@@ -107,7 +147,9 @@ class Clients:
         """Run one client after the other. Each is closed at some time, or killed."""
         rng = self._rng
         while not self._over.is_set():
-            given = rng.sample(self._addresses, rng.randint(1, len(self._addresses)))
+            given = rng.sample(
+                self._cluster.addresses, rng.randint(1, len(self._cluster.addresses))
+            )
             ends = trio.current_time() + rng.expovariate(1.0) * self._life
             is_killed = rng.random() < 0.5
             with trio.CancelScope() as life:
@@ -134,7 +176,7 @@ class Clients:
         HERE.set(host)
         workload = self._workloads[host]
         rng = Random(self._rng.random())
-        async with open_kv(addresses, timeout=timeout, rng=rng) as workload.kv:
+        async with self._cluster.client(addresses, timeout, rng) as workload.kv:
             yield workload
 
     async def _work(self, workload: Workload, ends: float) -> None:
@@ -151,23 +193,23 @@ class Clients:
         """
         for workload in self._workloads.values():
             workload.cancelled = 0.0
-        for last in (self._settle, self._contend):
+        for last, hosts in ((self._settle, self._workloads), (self._contend, self.hosts)):
             async with trio.open_nursery() as nursery:
-                for host in self.hosts:
+                for host in hosts:
                     nursery.start_soon(last, host)
-        async with self._open(self.hosts[0], self._addresses, PATIENCE) as workload:
-            for key in self._keys:
+        async with self._open(self.hosts[0], self._cluster.addresses, PATIENCE) as workload:
+            for key in self._keys + COLD:
                 for call in ("latest", "put"):
                     await workload.make(call, key)
             await trio.sleep(SPREAD)  # a client that closes does not wait for slow acceptors
 
     async def _settle(self, host: str) -> None:
-        async with self._open(host, self._addresses, PATIENCE) as workload:
+        async with self._open(host, self._cluster.addresses, PATIENCE) as workload:
             while workload.open:
                 await workload.settle()
 
     async def _contend(self, host: str) -> None:
-        async with self._open(host, self._addresses, PATIENCE) as workload:
+        async with self._open(host, self._cluster.addresses, PATIENCE) as workload:
             written = self.written
             far = self._network.fair.latency >= FAR
             while (written[host] if far else min(written.values())) < CONTENDED:
