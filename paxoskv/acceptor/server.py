@@ -314,6 +314,8 @@ class Connection:
             if payload.startswith(NOTICE):
                 host.enter(payload)
                 continue
+            if host.acceptor.epoch < self._epoch.number:  # its disk has failed before it had that
+                host.enter(encode_notice(self._epoch)[4:])
             answer = host.answer(self._client, payload)
             rests = rests or answer.rests
             asked += 1 + answer.asked

@@ -251,7 +251,10 @@ class Link:
             frame: the frame.
             waits: whether the answer may take as long as it likes.
         """
-        asked = self._asked[frame.number] = Asked(frame, waits=waits)
+        asked = Asked(frame, waits=waits)
+        if self.closed and self._ours is not None and frame.epoch > self._ours[1].number:
+            return asked  # a former member, which is not told of that epoch any more
+        self._asked[frame.number] = asked
         if self._stream is not None and not self._behind:
             self._send(asked)
         return asked
