@@ -68,6 +68,7 @@ async def catch_up(
     """
     rng = rng or Random()  # noqa: S311 - jitter
     async with open_client(host.addresses, DEFAULT_TIMEOUT, rng, encrypt=encrypt) as client:
+        client.cluster.leisure = CATCH_UP_PAUSE  # in a change, users are to connect first
         learner = Learner(host, client)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(learner.notice)

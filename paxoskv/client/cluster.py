@@ -61,6 +61,7 @@ class Cluster:
 
     Attributes:
         me: the id of the client.
+        leisure: about how many seconds it waits before it connects to a new member.
     """
 
     def __init__(
@@ -72,6 +73,7 @@ class Cluster:
         encrypt: Connect | None = None,
     ) -> None:
         self.me = new_id()
+        self.leisure = 0.0
         self._numbers = count()  # of its frames
         self._nursery = nursery
         self._rng = rng
@@ -320,7 +322,7 @@ class Cluster:
         link = Link(self.me, address, welcome, self.enter, self._changed, self._rng, self._encrypt)
         link.acceptor = acceptor
         link.alone = lambda: not any(each.up for each in self._links.values())
-        self._nursery.start_soon(link.run)
+        self._nursery.start_soon(link.run, 0.0 if self._ours is None else self.leisure)
         return link
 
     def _changed(self) -> None:

@@ -308,9 +308,11 @@ class Link:
     # --- the connection --------------------------------------------------------------
 
     @trio.lowlevel.enable_ki_protection
-    async def run(self) -> None:
-        """Keep the link up until cancelled, or until it turns out not to be needed."""
+    async def run(self, after: float) -> None:
+        """After about so many seconds, keep the link up until it is cancelled, or not needed."""
         with self._life:
+            if after:
+                await trio.sleep(after * self._rng.uniform(0.5, 1.0))
             await self._keep_up()
         self.closed = True
 
