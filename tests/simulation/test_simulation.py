@@ -37,7 +37,7 @@ FIRST_SEEDS = {
     "r10_votes_are_counted_by_their_order": 1,
     "r11_the_same_value_of_another_client_is_an_error": 1,
     "r11_a_settle_takes_any_value_for_its_own": 12,
-    "r13_6_a_put_is_given_up_when_its_epoch_ends": 16,
+    "r13_6_a_put_is_given_up_when_its_epoch_ends": 34,
     "r13_1_a_frame_of_an_earlier_epoch_is_answered": 2,
     "r13_1_the_epoch_is_not_in_the_journal": 2,
     "r13_1_the_epoch_is_not_in_the_rows": 2,
