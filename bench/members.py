@@ -31,7 +31,8 @@ async def measure_replacement(keys: int, seconds: float) -> dict[str, Any]:
 
     Returns:
         ``keys``; the seconds of the ``copy`` and of the ``change``; the puts a second ``before``
-        and ``during`` the copy; and the longest ``gap`` between two puts since it began, in ms.
+        and ``during`` the copy; and the longest gap between two puts, in ms, in the copy
+        (``gap``) and from then on (``later_gap``).
     """
     async with acceptor_processes() as acceptors:
         await write(acceptors, range(keys))
@@ -52,13 +53,15 @@ async def measure_replacement(keys: int, seconds: float) -> dict[str, Any]:
             await trio.sleep(seconds / 4)
             nursery.cancel_scope.cancel()
             puts.append(trio.current_time())
+    gaps = [(after, 1e3 * (after - before)) for before, after in pairwise(puts)]
     return {
         "keys": keys,
         "copy": copied - began,
         "change": ended - copied,
         "before": sum(began - seconds <= each < began for each in puts) / seconds,
         "during": sum(began <= each < copied for each in puts) / (copied - began),
-        "gap": 1e3 * max(after - before for before, after in pairwise(puts) if after > began),
+        "gap": max((gap for end, gap in gaps if began < end < copied), default=0.0),
+        "later_gap": max(gap for end, gap in gaps if end >= copied),
     }
 
 

@@ -52,7 +52,8 @@ COLUMNS: Final[dict[str, tuple[Column, ...]]] = {
         Column("change", "change, s", 2),
         Column("before", "puts/s before"),
         Column("during", "puts/s during the copy"),
-        Column("gap", "longest gap, ms"),
+        Column("gap", "longest gap then, ms"),
+        Column("later_gap", "in the change and after it, ms"),
     ),
     "failover": (
         Column("gap", "longest gap, ms"),

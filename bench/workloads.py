@@ -253,12 +253,12 @@ class Replacement:
     """A member of paxoskv is replaced, after writers were measured for ``before`` seconds."""
 
     keys: int
-    before: float = 5.0
+    before: float = 20.0
 
     @property
     def seconds(self) -> float:
         """About how long it takes."""
-        return 4 * self.before + self.keys / 2_500
+        return 4 * self.before + self.keys / 1_800
 
     async def measure(self, tell: Tell) -> None:
         """Measure the command and the writers."""

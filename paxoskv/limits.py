@@ -381,7 +381,7 @@ assert MAX_TRAIL_PAGE * MAX_KEY_BYTES < MAX_FRAME_BYTES
 MAX_WRITTEN_KEYS: Final = 512 * KIB
 """If so many keys are written while all are copied to new members, the change begins at once."""
 
-COPY_REST: Final = 1.0
+COPY_REST: Final = 2.0
 """While clients write, who copies keys to new members rests so many times as long as it works."""
 
 MAX_COPY_PATIENCE: Final = 60.0
