@@ -278,7 +278,8 @@ async def test_a_newcomer_that_keeps_less_costs_the_others_no_version(autojump_c
         await write()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(write)
-            await world.change("abc", "abd")
+            await leave_in_a_change(world, "abc", "abd")
+        await world.change("abc", "abd")  # this compares all again, and sees the newcomer's floor
         assert await world["a"].knows("foo", 0)
 
 
