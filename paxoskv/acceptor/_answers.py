@@ -19,6 +19,7 @@ from typing import Any, Final, NamedTuple
 import cbor2
 
 from ..errors import PaxosKVError, ProtocolError
+from ..identity import Epoch
 from ..leases import LEASED
 from ..limits import (
     MAX_BALLOT,
@@ -150,17 +151,12 @@ class Answers:
         self._lately: deque[tuple[bytes | str, int]] = deque(maxlen=MAX_NOTED_VOTES)
         self._before: deque[tuple[bytes | str, int]] = deque()
 
-    def enter(self, payload: bytes) -> bool:
-        """Enter the epoch in a notice if it is a later one, and return whether it is.
-
-        Raises:
-            ProtocolError: it is no notice.
-        """
-        epoch, _ = open_notice(payload)
+    def enter(self, epoch: Epoch) -> bool:
+        """Enter an epoch if it is a later one, and return whether it is."""
         if not self._standing.enter(epoch):
             return False
         self._acceptor.epoch = epoch.number
-        self._note(b"", payload, 1)
+        self._note(b"", encode_notice(epoch)[4:], 1)
         return True
 
     def to(self, sender: bytes, payload: bytes) -> Answer:
@@ -339,7 +335,7 @@ class Answers:
         for sender, payload in record:
             with suppress(ProtocolError):  # it was refused then, too
                 if payload.startswith(NOTICE):
-                    self.enter(payload)
+                    self.enter(open_notice(payload)[0])
                 else:
                     acceptor.epoch, number, requests, chosen = open_requests(payload)
                     self._answer(sender, payload, number, requests, chosen)

@@ -41,7 +41,6 @@ from ..limits import (
 from ..paxos.messages import Commit, Instance
 from ..paxos.operation import Latest
 from ..tasks import each_at_once
-from ..wire.epochs import encode_notice
 from ..wire.tls import Connect
 from .host import Host
 
@@ -94,7 +93,7 @@ async def _share_epochs(host: Host, client: Client) -> None:
         if epoch is not None and epoch.number > host.standing.epoch.number:
             with suppress(StoreError):  # then later
                 await host.room()
-                host.enter(encode_notice(epoch)[4:])
+                host.enter(epoch)
         await trio.sleep(CATCH_UP_PAUSE)
 
 

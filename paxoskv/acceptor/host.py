@@ -20,7 +20,7 @@ import trio
 
 from .._version import __version__
 from ..errors import StoreDamaged, StoreError
-from ..identity import Address, Identity
+from ..identity import Address, Epoch, Identity
 from ..leases import lease_of
 from ..limits import (
     DEFAULT_KEEP,
@@ -151,15 +151,14 @@ class Host:
         """Where to look for its cluster: the addresses of the members, and its own."""
         return (*dict.fromkeys([*self.standing.epoch.everybody.values(), self.identity.address]),)
 
-    def enter(self, notice: bytes) -> None:
-        """Enter the epoch in the payload of a notice if it is a later one, unless the host is full.
+    def enter(self, epoch: Epoch) -> None:
+        """Enter an epoch if it is a later one, unless the host is full.
 
         Raises:
-            ProtocolError: it is no notice.
             StoreError: the disk has failed.
         """
         self._life.check()
-        if self._answers.enter(notice):
+        if self._answers.enter(epoch):
             self.lines.clear()  # others keep them now
             for tell in self.on_enter:
                 tell()

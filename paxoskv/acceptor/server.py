@@ -39,7 +39,7 @@ from ..limits import (
 )
 from ..paxos.messages import Follow, Forget, Turn, Watch
 from ..tasks import leaves
-from ..wire.epochs import NOTICE, encode_notice
+from ..wire.epochs import NOTICE, encode_notice, open_notice
 from ..wire.frames import FrameBuffer, encode_farewell, encode_replies
 from ..wire.greeting import decode_hello, encode_greeting
 from ..wire.stream import Stream
@@ -312,10 +312,10 @@ class Connection:
                 answers, rests = bytearray(), False
                 await host.room()
             if payload.startswith(NOTICE):
-                host.enter(payload)
+                host.enter(open_notice(payload)[0])
                 continue
             if host.acceptor.epoch < self._epoch.number:  # its disk has failed before it had that
-                host.enter(encode_notice(self._epoch)[4:])
+                host.enter(self._epoch)
             answer = host.answer(self._client, payload)
             rests = rests or answer.rests
             asked += 1 + answer.asked
