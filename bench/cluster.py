@@ -42,7 +42,7 @@ class Acceptor:
         options: the options that `paxoskv serve` was started with.
         address: where it listens, ``HOST:PORT``.
         process: the process.
-        said: the lines that it printed on standard error when it started.
+        said: the lines that it printed on standard error until it listened.
     """
 
     def __init__(
@@ -116,18 +116,18 @@ async def start_acceptor(directory: Path, *options: str) -> Acceptor:
         with trio.CancelScope(shield=True):
             await process.wait()
         raise
-    address = next(line for line in said if line.startswith(LISTENING)).removeprefix(LISTENING)
-    return Acceptor(directory, options, address, process, said)
+    return Acceptor(directory, options, said[-1].removeprefix(LISTENING), process, said)
 
 
 async def _until_it_listens(process: trio.Process, log: Path) -> list[str]:
-    """Wait until an acceptor has said where it listens. Return all lines that it has printed."""
+    """Wait until an acceptor has said where it listens. Return its lines up to that one."""
     while True:
         ended = process.poll() is not None
         text = await trio.Path(log).read_text()
         *lines, _ = text.split("\n")  # the last one is unfinished
-        if any(line.startswith(LISTENING) for line in lines):
-            return lines
+        for count, line in enumerate(lines, 1):
+            if line.startswith(LISTENING):
+                return lines[:count]  # whether more have come by now is a matter of chance
         if ended:
             raise RuntimeError(text)
         await trio.sleep(0.01)
