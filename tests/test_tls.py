@@ -205,6 +205,13 @@ async def test_certificates_are_read_again_on_sighup(folder: Path, tmp_path: Pat
         assert not await served(old)
 
 
+async def test_a_client_that_ends_during_the_handshake_has_done_nothing_wrong(folder: Path) -> None:
+    ours, theirs = memory_stream_pair()
+    await ours.send_eof()
+    with pytest.raises(trio.BrokenResourceError):
+        await Certificates(*files(folder, "one")).accept(Stream.over(theirs))
+
+
 async def test_a_client_that_was_held_up_may_try_again(
     folder: Path, autojump_clock: object
 ) -> None:

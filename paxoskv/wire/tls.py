@@ -35,6 +35,9 @@ _HANDSHAKE: Final = b"\x16"
 _ALERT: Final = b"\x15"
 """How the first record of each side begins. No greeting begins so, for it would be too long."""
 
+_CLOSED: Final = ssl.SSLEOFError, ssl.SSLSyscallError, ssl.SSLZeroReturnError
+"""How the end of a connection shows, depending on the releases of Python and OpenSSL."""
+
 
 class Certificates:
     """The certificates of an acceptor, which it shows to clients and to other members.
@@ -218,7 +221,7 @@ class _Encrypted(Stream):
             self._tls.do_handshake()
         except ssl.SSLWantReadError:
             ended = False
-        except (ssl.SSLEOFError, ssl.SSLSyscallError) as error:
+        except _CLOSED as error:
             raise trio.BrokenResourceError("the connection was lost") from error
         except ssl.SSLError as error:
             with suppress(trio.BrokenResourceError):
@@ -252,7 +255,7 @@ class _Encrypted(Stream):
                 return self._tls.read(RECEIVE_BYTES)
             except ssl.SSLWantReadError:
                 await self._receive()
-            except (ssl.SSLEOFError, ssl.SSLSyscallError):
+            except _CLOSED:
                 return b""
             except ssl.SSLError as error:
                 raise trio.BrokenResourceError("the connection broke") from error
