@@ -145,9 +145,12 @@ class Lines:
         return line.join(who)
 
     def end(self, key: str, who: object) -> None:
-        """End the turn of a client, and give it to the next one, unless another client has it."""
+        """End the turn of a client, and give it to the next one. Or end its wait for the turn."""
         line = self._lines.get(key)
-        if line is None or line.is_of_another(who):
+        if line is None:
+            return
+        line.leave(who)
+        if line.is_of_another(who):
             return
         if line.waiting:
             line.next()

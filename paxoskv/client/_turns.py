@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable
-from typing import TypeAlias
+from typing import Final, TypeAlias, TypeVar
 from zlib import crc32
 
 import trio
@@ -16,10 +16,15 @@ import trio
 from ..limits import CONTENDED, LINE_PATIENCE, MAX_NOTED_KEYS, TURN_SLICE, TURN_TIME
 from ..paxos.messages import Told
 from ..paxos.operation import Known, in_short
-from ..paxos.requests import COMMIT, PASS, TURN
+from ..paxos.requests import COMMIT, PASS, TURN, Array
 from ._remembered import Remembered
 from .cluster import Cluster
-from .link import Link
+from .link import Asked, Link
+
+_T = TypeVar("_T")
+
+_RARER: Final = 4
+"""By what factor the pauses grow between the checks of a keeper. Each costs both sides time."""
 
 _Line: TypeAlias = tuple[trio.lowlevel.ParkingLot, trio.lowlevel.ParkingLot]
 """The calls that wait to write a key: look-ups that must finish a version, and all others."""
@@ -109,6 +114,9 @@ class Turns:
         self._waits = waits
         # Turns that the client has and no call uses, each with the time at which it came.
         self._kept: OrderedDict[str, float] = OrderedDict()
+        # Who gave each turn. It must hear of the end, even if it has been late since.
+        self._givers: OrderedDict[str, Link] = OrderedDict()
+        self._waiting: dict[trio.CancelScope, Link] = {}  # the waits in line, with their keepers
 
     def note(self, key: str) -> None:
         """Take note that other clients write a key."""
@@ -140,32 +148,48 @@ class Turns:
     async def _wait(self, key: str, keeper: Link) -> bool:
         """Wait until the keeper of the line gives the turn, or seems to be gone.
 
-        The line may be long, so a keeper may be silent. But it answers at once whether it is there.
+        Without the turn, the client gives up its place, also if this is cancelled. Otherwise all
+        behind it would have to wait until its turn is over.
 
         Returns:
-            Whether to ask again, because the line has ended with its epoch.
+            Whether to ask again, because another acceptor may keep the line by now.
         """
+        self._givers.pop(key, None)
         turn = self._cluster.frame([(TURN, key)])
         asked = keeper.ask(turn, waits=True)
-        wait = patience = self._patience()
+        scope = trio.CancelScope()
+        self._waiting[scope] = keeper
         try:
-            while keeper.prompt:
-                with trio.move_on_after(wait):
-                    await asked.answered.wait()
-                    told = asked.replies.get(0)
-                    if isinstance(told, Told) and told.proposal is not None:
-                        self._remembered.keep(key, in_short(told.ver, told.proposal))
-                    return asked.turned_away
-                ping = self._cluster.frame([])
-                with trio.move_on_after(patience) as waiting:
-                    await keeper.ask(ping).answered.wait()
-                keeper.forget(ping)
-                if waiting.cancelled_caught:
-                    keeper.expect_no_more(self._patience)
-                wait *= 2
+            with scope:
+                await self._check_until(asked.answered, keeper)
+                told = asked.replies.get(0)
+                if isinstance(told, Told) and told.proposal is not None:
+                    self._remembered.keep(key, in_short(told.ver, told.proposal))
+                _put_last(self._givers, key, keeper)
+                return asked.turned_away
+            return True
         finally:
+            del self._waiting[scope]
             keeper.forget(turn)
-        return False
+            if key not in self._givers:
+                self._tell(keeper, (PASS, key))
+
+    async def _check_until(self, event: trio.Event, keeper: Link) -> None:
+        """Wait for an event, and check less and less often whether a keeper is still prompt.
+
+        The line may be long, so a keeper may be silent. But it answers at once whether it is there.
+        """
+        wait = patience = self._patience()
+        while not await _comes(event, wait):
+            if not await _comes(self._tell(keeper).answered, patience):
+                keeper.expect_no_more(self._patience)  # tells `links_changed`
+            wait *= _RARER
+
+    def links_changed(self) -> None:
+        """Wait no longer for keepers that are down or late."""
+        for scope, keeper in self._waiting.items():
+            if not keeper.prompt:
+                scope.cancel()
 
     def end(self, key: str, turn: float | None, written: Known | None) -> None:
         """Keep the turn of a call for the next call of this client, or pass it on.
@@ -199,11 +223,15 @@ class Turns:
 
     def _pass(self, key: str, written: Known) -> None:
         """Pass the turn on, and tell the keeper of the line what is chosen."""
-        keeper = self._keeper(key)
+        keeper = self._givers.pop(key, None) or self._keeper(key)
         if keeper is not None:
-            frame = self._cluster.frame([(COMMIT, key, *written[:3]), (PASS, key)])
-            keeper.ask(frame)
-            keeper.forget(frame)
+            self._tell(keeper, (COMMIT, key, *written[:3]), (PASS, key))
+
+    def _tell(self, keeper: Link, *requests: Array) -> Asked:
+        """Send a frame to a keeper if that is possible now, and never again."""
+        asked = keeper.ask(self._cluster.frame(requests))
+        keeper.forget(asked.frame)
+        return asked
 
     def _keeper(self, key: str) -> Link | None:
         """Return the link to the acceptor that keeps the line for a key; None: all are away.
@@ -219,7 +247,17 @@ class Turns:
         return None
 
 
-def _put_last(kept: OrderedDict[str, float], key: str, value: float) -> None:
+async def _comes(event: trio.Event, seconds: float) -> bool:
+    """Wait for an answer, and return whether it has come in time."""
+    with trio.move_on_after(seconds):
+        await event.wait()
+        return True
+    for _ in range(2):  # perhaps this process was held up: what has arrived by now still counts
+        await trio.lowlevel.checkpoint()
+    return event.is_set()
+
+
+def _put_last(kept: OrderedDict[str, _T], key: str, value: _T) -> None:
     """Put an item at the end, and forget the first if there are too many then."""
     kept[key] = value
     kept.move_to_end(key)

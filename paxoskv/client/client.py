@@ -144,6 +144,7 @@ class Client:
     def _links_changed(self) -> None:
         self.rounds.links_changed()
         self._watching.links_changed()
+        self._turns.links_changed()
 
     def close(self) -> None:
         """End the calls that still wait. No new one can begin."""
