@@ -148,12 +148,12 @@ LINE_PATIENCE: Final = 0.5
 MAX_REMEMBERED_BYTES: Final = 16 * MIB
 """The most memory for the latest versions that a client has seen and remembers."""
 
-LATE: Final = 0.012
+LATE: Final = 0.003
 """How much later than a quorum an acceptor may answer before calls go on without it, and count on
 it no more to vote at ballot 0. ``LATE_ROUND_TRIPS`` are added. So writers wait once when an
 acceptor is stopped. But each vote that is later than this costs a write two more round trips."""
 
-LATE_ROUND_TRIPS: Final = 3.0
+LATE_ROUND_TRIPS: Final = 2.0
 """How many round trips more than ``LATE`` an acceptor may be late."""
 
 MAX_UNANSWERED_FRAMES: Final = 64
@@ -241,8 +241,12 @@ MAX_UNSAVED: Final = 64 * KIB
 they have room. Each may be for a new key, which takes most of a KiB of memory until it is saved,
 and some time to be read again at a start."""
 
-SAVED_KEYS: Final = 128
-"""How many keys an acceptor saves to its store at a time, before it serves others."""
+SAVED_VERSIONS: Final = 128
+"""How many versions an acceptor saves to its store at a time, before it serves others."""
+
+MAX_OBJECTS: Final = 3_000_000
+"""With more objects in its process, an acceptor looks for garbage among all of them. Its keys take
+fewer. If it needs more than half of these, it waits for twice as many as it needs."""
 
 HINT_FLUSH_INTERVAL: Final = 0.5
 """How often commits that nobody waits for go to disk, if no other flush takes them along."""
@@ -306,6 +310,10 @@ MAX_RECORD_BYTES: Final = 8 * MIB
 assert MAX_RECORD_BYTES <= JOURNAL_FILE_BYTES // 4
 assert MAX_GATHERED_BYTES + MAX_FRAME_BYTES + MIB < MAX_RECORD_BYTES
 
+LEAST_FILL: Final = 0.6
+"""The files of a journal turn at a random share of their room, or of ``MAX_UNSAVED``, from this to
+1. All acceptors get the same requests, and would otherwise save at the same moment."""
+
 MAX_CACHE_BYTES: Final = 32 * MIB
 """The size of RocksDB's cache of its tables, with their indexes and filters."""
 
@@ -318,6 +326,13 @@ WRITE_BUFFER_BYTES: Final = 32 * MIB
 
 MAX_WRITE_BUFFERS: Final = 4
 """How many write buffers RocksDB may have before a write must wait."""
+
+TABLE_BYTES: Final = 8 * MIB
+"""The size of the tables that RocksDB makes when it merges others. The disk is busy while one is
+synced or deleted: with 64 MiB, writes wait for a tenth of a second."""
+
+TABLE_SYNC_BYTES: Final = 1 * MIB
+"""After so many bytes of a table, RocksDB lets the disk begin to write them."""
 
 MAX_OPEN_TABLES: Final = 256
 """The most files that RocksDB has open at a time."""
@@ -363,8 +378,8 @@ AWAY: Final = 3.0
 CATCH_UP_INTERVAL: Final = 600.0
 """How often an acceptor goes through all keys, even if it knows of nothing that it missed."""
 
-CATCH_UP_REST: Final = 10
-"""With many keys that is rarer: the interval is so many times as long as it takes to read them."""
+CATCH_UP_REST: Final = 20
+"""It then reads so many times slower, so that clients do not notice it."""
 
 # --- Changing the members ----------------------------------------------------------
 

@@ -6,8 +6,8 @@ others still keep. So only chosen entries are sent, never votes or promises. A v
 decided yet is finished first, as for any reader (rule R6).
 
 The acceptor goes through all keys when it starts, after it was stopped or cut off from the others,
-after its store has failed, and every ``CATCH_UP_INTERVAL``. It looks up a single key after a commit
-for a proposal that it had not voted for.
+and after its store has failed. Without a reason it does so every ``CATCH_UP_INTERVAL``, but slowly.
+It looks up a single key after a commit for a proposal that it had not voted for.
 """
 
 from __future__ import annotations
@@ -122,7 +122,7 @@ class Learner:
         client: the client by which it asks the others.
 
     Attributes:
-        due: when it is to go through all keys next, on trio's clock.
+        due: when it is to go through all keys because it was away, on trio's clock.
     """
 
     def __init__(self, host: Host, client: Client) -> None:
@@ -132,7 +132,7 @@ class Learner:
         self._after: str | None = None  # the key after which to go on; None: not under way
         self._began = -math.inf  # when it last began to go through all keys
         self._learned = 0  # versions learned since then
-        self._read = 0  # bytes read since then
+        self._is_routine = False  # whether it began without a reason, and so takes its time
         self._read_by = -math.inf  # when all that was read is read at the speed allowed
         self._commits: list[Commit] = []  # learned, but not given to the acceptor yet
         self._size = 0  # of these commits, in bytes
@@ -166,51 +166,68 @@ class Learner:
 
     async def learn_all(self) -> None:
         """Go through all keys if that is due. If it failed the last time, go on from there."""
-        acceptor = self._host.acceptor
-        if self._after is None:
-            if acceptor.missed_unnamed:
-                self.due = min(self.due, self._began + CATCH_UP_LEAST)
-            if trio.current_time() < self.due:
+        if self._is_due and (self._after is None or self._is_routine):
+            self._begin(is_routine=False)
+        elif self._after is None:
+            if trio.current_time() < self._began + CATCH_UP_INTERVAL:
                 return
-            acceptor.missed_unnamed = False
-            self._began = trio.current_time()
-            self.due = self._began + CATCH_UP_INTERVAL
-            self._after, self._learned, self._read = "", 0, 0
+            self._begin(is_routine=True)
         while self._after is not None:
-            if not self.is_needed:
+            if not self.is_needed or (self._is_routine and self._is_due):
                 return
+            began = trio.current_time()
             page, after = await self._client.page("", self._after)
-            await self._learn_page(page)
+            size = await self._learn_page(page)
             await self._hand_over()
             self._after = after
+            await self._pace(size * CATCH_UP_REST if self._is_routine else size, since=began)
             await self.learn_missed()
         took = trio.current_time() - self._began
-        if self.due == self._began + CATCH_UP_INTERVAL:  # so nothing has made it due earlier
-            self.due = self._began + max(
-                CATCH_UP_INTERVAL, CATCH_UP_REST * self._read / CATCH_UP_SPEED
-            )
         if self._learned:
             logger.info("caught up in %.1f s: versions learned: %d", took, self._learned)
 
-    async def _learn_page(self, page: Mapping[str, Latest | ProtocolError]) -> None:
-        """Learn the latest versions of some keys, ``CATCH_UP_KEYS`` at a time."""
+    @property
+    def _is_due(self) -> bool:
+        """Whether there is a reason to go through all keys now."""
+        now = trio.current_time()
+        missed = self._host.acceptor.missed_unnamed and now >= self._began + CATCH_UP_LEAST
+        return missed or now >= self.due
+
+    def _begin(self, *, is_routine: bool) -> None:
+        self._host.acceptor.missed_unnamed = False
+        self._began, self.due = trio.current_time(), math.inf
+        self._after, self._learned, self._is_routine = "", 0, is_routine
+
+    async def _learn_page(self, page: Mapping[str, Latest | ProtocolError]) -> int:
+        """Learn the latest versions of some keys, ``CATCH_UP_KEYS`` at a time.
+
+        Returns:
+            As how many bytes they count.
+        """
         items = iter(page.items())
+        size = 0
 
         async def learn_some(_: int) -> None:
+            nonlocal size
             for key, latest in items:
                 if isinstance(latest, ProtocolError):
                     logger.debug("cannot catch up on %r: %s", key, latest)
                     continue
-                await self._pace(_OVERHEAD + _size(key, latest))
+                size += _OVERHEAD + _size(key, latest)
                 await self._learn(key, latest)
 
         await each_at_once(learn_some, range(CATCH_UP_KEYS))
+        return size
 
-    async def _pace(self, size: int) -> None:
-        """Wait until what was read by now, and these bytes, are no more than the speed allows."""
+    async def _pace(self, size: int, since: float = math.inf) -> None:
+        """Wait until what was read is no more than the speed allows.
+
+        Args:
+            size: how many further bytes were read.
+            since: when that began, on trio's clock, if it has taken a while.
+        """
         now = trio.current_time()
-        self._read += size
-        self._read_by = max(self._read_by, now) + size / CATCH_UP_SPEED
+        self._read_by = max(self._read_by, min(since, now)) + size / CATCH_UP_SPEED
         wait = self._read_by - now
         await trio.sleep(wait if wait > _SHORT else 0)
 

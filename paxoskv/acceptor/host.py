@@ -29,7 +29,7 @@ from ..limits import (
     MAX_UNSAVED,
     MEND_PAUSE,
     QUICK_FLUSH,
-    SAVED_KEYS,
+    SAVED_VERSIONS,
 )
 from ..paxos.acceptor import Acceptor
 from ..paxos.messages import Commit, Follow, Reply, Watch
@@ -130,7 +130,7 @@ class Host:
             for body in journal.replay(keys.recorded):
                 answers.replay(body)
             keys.turn()
-            while keys.save(SAVED_KEYS):
+            while keys.save(SAVED_VERSIONS):
                 pass
             keys.finish(journal.number)
             keys.saved()
@@ -354,7 +354,7 @@ class Host:
     def _must_turn(self) -> bool:
         """Whether the files of the journal must turn before another record."""
         return self._journal is not None and (
-            self._journal.full or self._answers.unsaved >= MAX_UNSAVED
+            self._journal.full or self._answers.unsaved >= self._journal.share * MAX_UNSAVED
         )
 
     def _turn(self) -> None:
@@ -428,10 +428,11 @@ class Host:
     async def _save_all(self) -> None:
         """Save the keys of the last turn, while others are served.
 
-        For each further change, two keys are saved. So this ends before the files must turn again.
+        For each further change, two versions are saved: as many as one change can have left to
+        save. So this ends before the files must turn again.
         """
         before = self._answers.unsaved
-        while self._keys.save(SAVED_KEYS + 2 * (self._answers.unsaved - before)):
+        while self._keys.save(SAVED_VERSIONS + 2 * (self._answers.unsaved - before)):
             before = self._answers.unsaved
             await trio.lowlevel.checkpoint()
         await self._in_thread(self._keys.finish, self._last)

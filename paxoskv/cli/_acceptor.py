@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import errno
-import gc
 import logging
 import mmap
 import os
@@ -39,6 +38,7 @@ from ..storage.disk import Disk
 from ..storage.keys import Memory
 from ..tasks import unwrapped
 from ..wire.tls import Certificates, Connect
+from ._garbage import collect_old_objects, look_at_young_objects_only
 from ._output import count
 from ._params import ADDRESS, LISTEN_ADDRESS, certificate_options, certificates
 
@@ -120,9 +120,7 @@ def serve(
     """
     proof = certificates(Certificates, ca_file, cert_file, key_file)
     logging.basicConfig(format="%(asctime)s %(levelname)s %(message)s", level=logging.INFO)
-    # The acceptor keeps many small objects without cycles, so the collector finds little. Calls
-    # wait while it runs: so it looks at few young objects at a time, and rarely at all objects.
-    gc.set_threshold(2_000, 0, 500)
+    look_at_young_objects_only()
     connections = _make_room_for_connections()
     check_address_space()
     with hold_directory(directory) as held, unwrapped():
@@ -202,6 +200,7 @@ async def _serve(
                 for task in (catch_up, settle, expire):
                     nursery.start_soon(partial(task, host, encrypt=encrypt))
                 nursery.start_soon(_report_epochs, host, encrypt)
+                nursery.start_soon(collect_old_objects)
                 if not host.standing.is_removed:
                     click.echo(f"listening on {bound}", err=True)
                 async for number in signals:

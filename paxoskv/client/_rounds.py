@@ -48,8 +48,8 @@ from .link import Asked, Frame
 _FIRST_ROUND_TRIP: Final = 0.001
 """Seconds that a quorum is expected to take until it has been measured."""
 
-_LAST_WORDS: Final = 3
-"""How many times as patient as usual a client is with the last answers of an epoch."""
+_LAST_WORDS: Final = 0.04
+"""How many seconds longer than usual a client waits for the last answers of an epoch."""
 
 UNFINISHED: Final = Done(None)
 """What a look-up returns if it must finish a version, and may not write."""
@@ -440,7 +440,7 @@ class Rounds:
         voted for its proposal (rules R7 and R13).
         """
         if any(round_.links[acceptor].prompt for acceptor in round_.asked):
-            round_.due = min(round_.due, trio.current_time() + _LAST_WORDS * self.patience())
+            round_.due = min(round_.due, trio.current_time() + _LAST_WORDS + self.patience())
             self._wake_by(round_.due)
             return
         for acceptor, asked in round_.asked.items():

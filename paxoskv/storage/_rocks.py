@@ -32,6 +32,8 @@ from ..limits import (
     MAX_MANIFEST_BYTES,
     MAX_OPEN_TABLES,
     MAX_WRITE_BUFFERS,
+    TABLE_BYTES,
+    TABLE_SYNC_BYTES,
     WRITE_BUFFER_BYTES,
 )
 from .files import is_there, sync_directory
@@ -180,6 +182,9 @@ def _options() -> Options:
     env = Env()
     env.lower_thread_pool_cpu_priority()
     options.set_env(env)
+    # A sync of the journal waits for whatever else the disk is doing, so that comes in small parts.
+    options.set_target_file_size_base(TABLE_BYTES)
+    options.set_bytes_per_sync(TABLE_SYNC_BYTES)
     options.set_paranoid_checks(True)
     options.set_write_buffer_size(WRITE_BUFFER_BYTES)
     # Most votes are for new keys, so most look-ups are for rows that do not exist.

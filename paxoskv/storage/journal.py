@@ -32,7 +32,7 @@ from typing import Final
 from zlib import crc32
 
 from ..errors import DirectoryError, StoreDamaged, StoreError
-from ..limits import JOURNAL_FILE_BYTES, MAX_RECORD_BYTES
+from ..limits import JOURNAL_FILE_BYTES, LEAST_FILL, MAX_RECORD_BYTES
 from .files import File, is_there, sync_directory
 
 BLOCK: Final = 4096
@@ -60,10 +60,12 @@ class Journal:
 
     Attributes:
         number: the number of the last record.
+        share: how much of its room the present file is to use, up to 1.
     """
 
     def __init__(self, files: tuple[File, File], seed: bytes, rng: Random) -> None:
         self.number = 0
+        self.share = 1.0
         self._file, self._other = files
         self._end = self._file.size  # of the last record
         self._most = -1  # how far the file is filled before the journal turns
@@ -186,7 +188,8 @@ class Journal:
         self._end = 0
         # The last block is for marks, and no replay may take one for the next record.
         room = self._file.size - 2 * BLOCK - _next_block(_HEAD.size + MAX_RECORD_BYTES)
-        self._most = int(room * self._rng.uniform(0.6, 1.0))
+        self.share = self._rng.uniform(LEAST_FILL, 1.0)
+        self._most = int(room * self.share)
 
     def add(self, body: bytes) -> None:
         """Give the next record its number and its place, without any access to the disk.

@@ -19,7 +19,7 @@ import cbor2
 from sortedcontainers import SortedDict, SortedList
 
 from ..errors import StoreDamaged
-from ..limits import KIB, MAX_NEAR_BYTES, SAVED_KEYS
+from ..limits import KIB, MAX_NEAR_BYTES, SAVED_VERSIONS
 from ..paxos.acceptor import First, Key, Register, Registers
 from ..paxos.messages import NO_TOP
 from ._rocks import Rows
@@ -283,12 +283,17 @@ class Keys:
         self._unsaved = iter(self._saving.items())
 
     def save(self, most: int) -> bool:
-        """Save up to ``most`` further keys. Return False if none was left.
+        """Save further keys, until they have ``most`` versions. Return False if none was left.
 
         They are durable only after :meth:`finish`.
         """
         assert self._rows is not None
-        keys = [*islice(self._unsaved, most)]
+        keys = []
+        for item in self._unsaved:
+            keys.append(item)
+            most -= len(item[1].registers) or 1
+            if most <= 0:
+                break
         if not keys:
             return False
         rows: list[tuple[bytes, bytes | None]] = []
@@ -310,7 +315,7 @@ class Keys:
         """
         assert self._rows is not None
         expiring = iter(self._saving_expiring.items())
-        while some := [*islice(expiring, SAVED_KEYS)]:
+        while some := [*islice(expiring, SAVED_VERSIONS)]:
             self._rows.write([(expiring_name(name), b"" if new else None) for name, new in some])
         self._rows.write([(JOURNAL, number.to_bytes(8, "big")), (STANDING, self.standing)])
         self._rows.flush()

@@ -62,7 +62,7 @@ LIMITS: tuple[tuple[Any, str, float], ...] = (
     (host, "MAX_GATHERED_BYTES", PAGE),
     (host, "MAX_UNSAVED", 60),
     (host, "MEND_PAUSE", 0.01),
-    (host, "SAVED_KEYS", 1),
+    (host, "SAVED_VERSIONS", 1),
     (_answers, "MAX_GATHERED_BYTES", PAGE),
     (_answers, "MAX_HEARD_BYTES", 3000),
     (_answers, "MAX_BATCH_BYTES", 300),

@@ -343,6 +343,7 @@ async def test_r12_all_keys_are_gone_through_no_faster_than_the_limit_says(
 
     class Others:
         async def page(self, prefix: str, after: str) -> tuple[dict[str, Latest], str | None]:
+            await trio.sleep(0.01)  # this is a part of the pause, and does not come on top of it
             return pages.pop(), "more" if pages else None
 
     host = Host(IDENTITY, Memory())
@@ -397,13 +398,30 @@ async def test_who_was_suspended_goes_through_all_keys(
         nursery.cancel_scope.cancel()
 
 
-async def test_r12_many_keys_are_gone_through_more_rarely(autojump_clock: MockClock) -> None:
+async def test_r12_without_a_reason_the_keys_are_gone_through_slowly(
+    autojump_clock: MockClock,
+) -> None:
+    """If a reason comes meanwhile, the acceptor begins anew at full speed."""
     large = chosen(0, bytes(MIB))
 
     class Others:
         async def page(self, prefix: str, after: str) -> tuple[dict[str, Latest], str | None]:
-            return {"foo": large}, after + "x" if len(after) < 1000 else None
+            return {"foo": large}, after + "x" if len(after) < 100 else None
 
-    learner = Learner(Host(IDENTITY, Memory()), Others())
-    await learner.learn_all()
-    assert learner.due > 9 * trio.current_time() > catchup.CATCH_UP_INTERVAL
+    async def seconds() -> float:
+        began = trio.current_time()
+        await learner.learn_all()
+        return trio.current_time() - began
+
+    host = Host(IDENTITY, Memory())
+    learner = Learner(host, Others())
+    quick = await seconds()
+    await trio.sleep(CATCH_UP_INTERVAL)
+    assert await seconds() > 10 * quick
+    await trio.sleep(CATCH_UP_INTERVAL)
+    with trio.fail_after(4 * quick):
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(learner.learn_all)
+            await trio.sleep(3 * quick)
+            host.acceptor.missed_unnamed = True
+    assert await seconds() == pytest.approx(quick)

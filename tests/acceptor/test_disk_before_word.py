@@ -70,6 +70,7 @@ COMMIT = Commit(FOO, P.id, None)
 @pytest.fixture(autouse=True)
 def _small_records(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(journal, "MAX_RECORD_BYTES", 15 * PAGE)
+    monkeypatch.setattr(journal, "LEAST_FILL", 1.0)  # so tests know when the files turn
 
 
 @pytest.fixture
@@ -330,6 +331,24 @@ async def test_a_store_without_room_is_waited_out(
     assert len(caplog.records) == 3
 
 
+async def test_acceptors_with_the_same_requests_save_at_different_moments(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.undo()
+    monkeypatch.setattr(module, "MAX_UNSAVED", 1000)
+    Disk.create(tmp_path, IDENTITY)
+    moments = set()
+    with closing(Disk(tmp_path, IDENTITY)) as disk:
+        for _ in range(4):
+            host, ver = Host(IDENTITY, disk), 0
+            while not host.full:
+                request = ACCEPT_KIND, "foo", ver, 0, None, 1, b"", False
+                host.answer(ME, encode_requests(ver, [request])[4:])
+                ver += 1
+            moments.add(ver)
+    assert 500 < min(moments) < max(moments) <= 1000
+
+
 async def test_who_writes_while_all_is_saved_waits_for_that(
     disk: SlowDisk, acceptor: Serving, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -455,6 +474,7 @@ async def test_a_client_that_is_cut_off_while_it_writes_harms_nobody(
 async def test_r12_the_largest_record_fits(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """It names proposals of earlier frames, and has a frame after all that may be gathered."""
     monkeypatch.undo()
+    monkeypatch.setattr(journal, "LEAST_FILL", 1.0)
     monkeypatch.setattr(module, "MAX_UNSAVED", 8 * MAX_FRAME_REQUESTS)
 
     def frame(number: int, *sizes: int, chosen: Sequence[Sequence[int]] = ()) -> bytes:

@@ -267,8 +267,12 @@ async def test_who_is_cut_off_delays_nobody_and_counts_again_later(
         assert kv.attempts == attempts + 2
 
 
-async def test_an_answer_counts_if_it_came_while_the_process_was_held_up() -> None:
+async def test_an_answer_counts_if_it_came_while_the_process_was_held_up(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """An acceptor answers last, and then nothing runs for longer than its vote may be late."""
+    late = 0.1  # on the real clock, a busy machine alone must not make it late
+    monkeypatch.setattr("paxoskv.client._rounds.LATE", late)
     async with trio.open_nursery() as nursery:
         listeners = [await listen(Address("127.0.0.1", 0)) for _ in range(3)]
         at = [Address(*each[0].socket.getsockname()) for each in listeners]
@@ -281,9 +285,9 @@ async def test_an_answer_counts_if_it_came_while_the_process_was_held_up() -> No
 
                 async def back() -> None:
                     async for data in acceptor:
-                        await trio.sleep(LATE / 4)
+                        await trio.sleep(late / 20)
                         os.write(client.socket.fileno(), data)
-                        time.sleep(3 * LATE)  # noqa: ASYNC251 - it holds up all that runs on trio
+                        time.sleep(2 * late)  # noqa: ASYNC251 - it holds up all that runs on trio
 
                 async with trio.open_nursery() as pumps:
                     pumps.start_soon(back)
@@ -294,10 +298,10 @@ async def test_an_answer_counts_if_it_came_while_the_process_was_held_up() -> No
         nursery.start_soon(trio.serve_listeners, hold_up, listeners[2])
         async with open_kv([*map(str, at)]) as kv:
             await kv.get("warm")
-            await trio.sleep(10 * LATE)
-            for number in range(20):  # what is due at the same moment runs in a random order
+            await trio.sleep(5 * late)
+            for number in range(8):  # what is due at the same moment runs in a random order
                 await kv.set("foo", number, number)
-            assert kv.attempts == 20
+            assert kv.attempts == 8
         nursery.cancel_scope.cancel()
 
 

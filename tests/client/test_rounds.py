@@ -257,9 +257,9 @@ async def test_who_is_killed_holds_up_nobody(autojump_clock: MockClock) -> None:
 async def test_a_vote_that_is_merely_slower_is_waited_for(autojump_clock: MockClock) -> None:
     async with network() as members, open_kv(addresses(members)) as kv:
         await warm(kv)
-        members[2].delay = 8 * ROUND_TRIP
+        members[2].delay = 5 * ROUND_TRIP
         for number in range(20):
-            assert await trips(kv.set, f"{number}", 0, 1) == 8
+            assert await trips(kv.set, f"{number}", 0, 1) == 5
             assert await trips(kv.get, f"{number}") == 1
         assert kv.attempts == 20
 

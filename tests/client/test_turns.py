@@ -96,7 +96,7 @@ async def test_r6_reads_do_not_duel_with_the_writes_of_their_client(
         await kv.put("foo", 0)
         await trio.sleep(0.1)
         await kv.put("foo", 1)
-        members[2].delay = 8 * ROUND_TRIP
+        members[2].delay = 5 * ROUND_TRIP
         attempts = kv.attempts
         entries: list[Entry | None] = []
 
@@ -248,15 +248,62 @@ async def longest_put(
     return longest
 
 
-async def test_whoever_is_frozen_writers_of_a_key_wait_less_than_50_ms(
+async def test_whoever_is_frozen_writers_of_a_key_wait_less_than_25_ms(
     autojump_clock: MockClock,
 ) -> None:
     """That holds for the acceptor that keeps the line, too."""
     for index in range(3):
         async with network() as members:
-            assert await longest_put(members, members[index].freeze) < 0.05
+            assert await longest_put(members, members[index].freeze) < 0.025
         async with network() as members:
-            assert await longest_put(members, members[index].stop) < 0.05
+            assert await longest_put(members, members[index].stop) < 0.025
+
+
+async def meet_a_stranger(kv: KV, keeper: Member) -> None:
+    """Give a stranger the turn for "foo", and let a client notice. Its next put waits in line."""
+    await kv.put("foo", 0)
+    await keeper.ask(Turn("foo"))
+    await kv.put("foo", 1)
+
+
+async def test_who_waits_in_line_goes_on_at_once_if_the_keeper_dies(
+    autojump_clock: MockClock,
+) -> None:
+    async with network() as members, open_kv(addresses(members)) as kv:
+        keeper = keeper_of(members, "foo")
+        await meet_a_stranger(kv, keeper)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(kv.put, "foo", 2)
+            await trio.sleep(0.7 * TURN_TIME)
+            keeper.stop()
+            died = trio.current_time()
+        assert ROUND_TRIP < trio.current_time() - died < 5 * ROUND_TRIP
+        others = [each for each in members if each is not keeper]
+        assert [TURN, "foo"] in others[0].requests + others[1].requests, "or all would duel"
+
+
+async def test_a_call_that_is_cancelled_gives_up_its_place(autojump_clock: MockClock) -> None:
+    async with network() as members, open_kv(addresses(members)) as kv:
+        keeper = keeper_of(members, "foo")
+        await meet_a_stranger(kv, keeper)
+        with trio.move_on_after(3 * ROUND_TRIP) as waiting:
+            await kv.put("foo", 2)
+        assert waiting.cancelled_caught
+        await trio.sleep(ROUND_TRIP)
+        with trio.fail_after(5 * ROUND_TRIP):
+            await keeper.ask(Turn("foo"))  # the stranger goes to the end of the line
+
+
+async def test_a_turn_goes_back_to_a_keeper_that_was_late_meanwhile(
+    autojump_clock: MockClock,
+) -> None:
+    async with network() as members, open_kv(addresses(members)) as kv:
+        keeper = keeper_of(members, "foo")
+        await meet_a_stranger(kv, keeper)
+        await kv.update("foo", lambda _: keeper.freeze())
+        keeper.thaw()
+        with trio.fail_after(5 * ROUND_TRIP):
+            await keeper.ask(Turn("foo"))
 
 
 async def test_a_client_that_does_not_use_its_turn_holds_up_others_for_a_moment_only(

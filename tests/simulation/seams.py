@@ -66,7 +66,7 @@ def simulated(network: Network, processes: Processes, seed: str, keep: int) -> I
             (paxoskv.identity, "secrets", SimpleNamespace(token_bytes=ids.randbytes)),
             # Simulated time does not pass while the event loop is held up.
             (host, "QUICK_FLUSH", rng.choice((0.0, 0.0, host.QUICK_FLUSH))),
-            (host, "SAVED_KEYS", 1),
+            (host, "SAVED_VERSIONS", 1),
             (host, "MAX_GATHERED_BYTES", MAX_RECORD_BYTES // 2 // few),
             (_answers, "MAX_GATHERED_BYTES", MAX_RECORD_BYTES // 2 // few),
             (_answers, "MAX_HEARD_BYTES", _answers.MAX_HEARD_BYTES if few == 1 else 4000),

@@ -198,3 +198,18 @@ def test_rows_that_are_no_rows_are_named(name: bytes, data: bytes | None) -> Non
     rows.write([(name, data)])
     with pytest.raises(StoreDamaged, match=f"its row b'{name.decode()}' is no such row"):
         Keys(rows).get("a")
+
+
+@pytest.mark.parametrize(("versions", "steps"), [(1, 2), (16, 32)])
+def test_r12_of_keys_with_many_versions_fewer_are_saved_at_a_time(
+    versions: int, steps: int
+) -> None:
+    """Nobody is served during a step."""
+    keys = Keys(new_rows())
+    acceptor = Acceptor(keys)
+    proposal = Proposal(ProposalId(ME, 1), b"x")
+    for number in range(64):
+        for ver in range(versions):
+            acceptor.handle(Commit(Instance(f"{number}", ver), proposal.id, proposal))
+    keys.turn()
+    assert sum(keys.save(32) for _ in range(100)) == steps
