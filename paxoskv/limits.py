@@ -335,7 +335,7 @@ TABLE_SYNC_BYTES: Final = 1 * MIB
 """After so many bytes of a table, RocksDB lets the disk begin to write them."""
 
 MAX_OPEN_TABLES: Final = 256
-"""The most files that RocksDB has open at a time."""
+"""The most files that RocksDB has open at a time. Beyond 2 GiB, it opens some again and again."""
 
 MAX_INFO_LOG_BYTES: Final = 1 * MIB
 """The longest info log of RocksDB, a file in which it tells what it does."""
@@ -376,7 +376,7 @@ AWAY: Final = 3.0
 """An acceptor was away if it was stopped, or got no answer from others, for longer than this."""
 
 CATCH_UP_INTERVAL: Final = 600.0
-"""How often an acceptor goes through all keys, even if it knows of nothing that it missed."""
+"""How often at most an acceptor goes through all keys if it knows of nothing that it missed."""
 
 CATCH_UP_REST: Final = 20
 """It then reads so many times slower, so that clients do not notice it."""

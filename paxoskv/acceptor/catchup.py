@@ -6,8 +6,9 @@ others still keep. So only chosen entries are sent, never votes or promises. A v
 decided yet is finished first, as for any reader (rule R6).
 
 The acceptor goes through all keys when it starts, after it was stopped or cut off from the others,
-and after its store has failed. Without a reason it does so every ``CATCH_UP_INTERVAL``, but slowly.
-It looks up a single key after a commit for a proposal that it had not voted for.
+and after its store has failed. Without a reason it does so slowly, and at most once in
+``CATCH_UP_INTERVAL``. It looks up a single key after a commit for a proposal that it had not voted
+for.
 """
 
 from __future__ import annotations
@@ -214,6 +215,7 @@ class Learner:
                     logger.debug("cannot catch up on %r: %s", key, latest)
                     continue
                 size += _OVERHEAD + _size(key, latest)
+                await trio.lowlevel.checkpoint()  # others are served between look-ups on disk
                 await self._learn(key, latest)
 
         await each_at_once(learn_some, range(CATCH_UP_KEYS))

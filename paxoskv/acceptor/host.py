@@ -428,8 +428,8 @@ class Host:
     async def _save_all(self) -> None:
         """Save the keys of the last turn, while others are served.
 
-        For each further change, two versions are saved: as many as one change can have left to
-        save. So this ends before the files must turn again.
+        For each further change, two versions are saved: a change leaves no more than that to save.
+        So saving keeps up with any writers.
         """
         before = self._answers.unsaved
         while self._keys.save(SAVED_VERSIONS + 2 * (self._answers.unsaved - before)):

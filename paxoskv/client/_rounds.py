@@ -49,7 +49,7 @@ _FIRST_ROUND_TRIP: Final = 0.001
 """Seconds that a quorum is expected to take until it has been measured."""
 
 _LAST_WORDS: Final = 0.04
-"""How many seconds longer than usual a client waits for the last answers of an epoch."""
+"""How many seconds a client gives acceptors that are late when an epoch ends, or it closes."""
 
 UNFINISHED: Final = Done(None)
 """What a look-up returns if it must finish a version, and may not write."""
@@ -472,10 +472,11 @@ class Rounds:
         with trio.move_on_after(COMMIT_PATIENCE):
             while self._commits or self._chosen:
                 _, asked = self._send([])
-                async with trio.open_nursery() as nursery:
-                    for acceptor, each in asked.items():
-                        if self._cluster.links[acceptor].prompt:
-                            nursery.start_soon(each.answered.wait)
+                links, soon = self._cluster.links, trio.current_time() + _LAST_WORDS
+                for acceptor, each in asked.items():
+                    if links[acceptor].up:  # one that was late may well be there
+                        with trio.move_on_at(math.inf if links[acceptor].prompt else soon):
+                            await each.answered.wait()
 
     # --- what takes too long -------------------------------------------------------------
 

@@ -139,7 +139,7 @@ class Turns:
             return since
         before = self._remembered.known(key)
         with trio.move_on_at(min(deadline, now + LINE_PATIENCE)):
-            while (keeper := self._keeper(key)) and await self._wait(key, keeper):
+            while self._waits and (keeper := self._keeper(key)) and await self._wait(key, keeper):
                 pass
         if self._remembered.known(key) != before:
             self.note(key)
@@ -190,6 +190,12 @@ class Turns:
         for scope, keeper in self._waiting.items():
             if not keeper.prompt:
                 scope.cancel()
+
+    def close(self) -> None:
+        """Let no call wait in line any more."""
+        self._waits = False
+        for scope in self._waiting:
+            scope.cancel()
 
     def end(self, key: str, turn: float | None, written: Known | None) -> None:
         """Keep the turn of a call for the next call of this client, or pass it on.

@@ -150,6 +150,7 @@ class Client:
         """End the calls that still wait. No new one can begin."""
         self.rounds.close()
         self._watching.end()
+        self._turns.close()
 
     def begin(self) -> float:
         """Check that a call can begin, and return when it must have ended.

@@ -254,6 +254,18 @@ async def test_who_is_killed_holds_up_nobody(autojump_clock: MockClock) -> None:
         assert took <= 4
 
 
+async def test_r8_a_client_that_closes_gives_a_late_acceptor_a_moment(
+    autojump_clock: MockClock,
+) -> None:
+    async with network() as members:
+        async with open_kv(addresses(members)) as kv:
+            await warm(kv)
+            members[2].delay = 20 * ROUND_TRIP
+            await kv.set("foo", 0, 1)
+            closed = trio.current_time()
+        assert trio.current_time() - closed == pytest.approx(members[2].delay)
+
+
 async def test_a_vote_that_is_merely_slower_is_waited_for(autojump_clock: MockClock) -> None:
     async with network() as members, open_kv(addresses(members)) as kv:
         await warm(kv)

@@ -294,6 +294,20 @@ async def test_a_call_that_is_cancelled_gives_up_its_place(autojump_clock: MockC
             await keeper.ask(Turn("foo"))  # the stranger goes to the end of the line
 
 
+async def test_a_call_that_waits_in_line_ends_with_its_client(autojump_clock: MockClock) -> None:
+    async def put() -> None:
+        with pytest.raises(trio.ClosedResourceError):
+            await kv.put("foo", 2)
+
+    async with network() as members:
+        async with trio.open_nursery() as nursery, open_kv(addresses(members)) as kv:
+            await meet_a_stranger(kv, keeper_of(members, "foo"))
+            nursery.start_soon(put)
+            await trio.sleep(0.7 * TURN_TIME)
+            closed = trio.current_time()
+        assert trio.current_time() - closed < 3 * ROUND_TRIP
+
+
 async def test_a_turn_goes_back_to_a_keeper_that_was_late_meanwhile(
     autojump_clock: MockClock,
 ) -> None:
