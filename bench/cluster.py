@@ -8,7 +8,7 @@ import socket
 import sys
 import tempfile
 from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager
+from contextlib import ExitStack, asynccontextmanager
 from pathlib import Path
 from typing import NamedTuple
 
@@ -81,13 +81,18 @@ class Acceptor:
 
 
 def free_addresses(count: int) -> list[Address]:
-    """Return ``count`` loopback addresses on which nothing listens at the moment."""
-    sockets = [socket.socket() for _ in range(count)]
-    for each in sockets:
-        each.bind(("127.0.0.1", 0))
-    addresses = [Address(*each.getsockname()) for each in sockets]
-    for each in sockets:
-        each.close()
+    """Return ``count`` loopback addresses on which nothing listens.
+
+    Each is left with a connection that has just ended. So for a minute, the system gives its port
+    only to a server that asks for that very one.
+    """
+    addresses = []
+    with ExitStack() as stack:
+        for _ in range(count):
+            listener = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
+            addresses.append(Address(*listener.getsockname()))
+            with socket.create_connection(addresses[-1]):
+                listener.accept()[0].close()
     return addresses
 
 

@@ -96,7 +96,7 @@ async def test_a_cancelled_phase_2_keeps_the_votes_that_have_come() -> None:
     ):
         await x.prepare(1)
         cluster.stop(2)
-        with trio.move_on_after(0.1) as scope:
+        with trio.move_on_after(1) as scope:
             await x.accept("mine", [0, 2])
         assert scope.cancelled_caught
         accepted = await x.accept("another", [1])

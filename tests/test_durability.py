@@ -28,6 +28,8 @@ from paxoskv.storage.disk import STORE
 from paxoskv.storage.journal import BLOCK
 from paxoskv.values import to_entry
 
+from .waiting import eventually
+
 CYCLES = int(os.environ.get("PAXOSKV_KILL_CYCLES", "5"))
 """How often acceptors are killed; a hundred times take a minute or two."""
 
@@ -275,10 +277,8 @@ async def test_an_acceptor_that_was_away_learns_what_it_missed() -> None:
             await kv.put("gone", 1)
             await kv.delete("gone")
             acceptors[2] = await acceptors[2].start_again()
-            with trio.fail_after(20):
-                while (await cluster_status(addresses, 5)).acceptors[2].keys < 202:  # noqa: ASYNC110
-                    await trio.sleep(0.1)
-                await trio.sleep(1.0)
+            log = acceptors[2].directory.with_suffix(".log")
+            await eventually(lambda: "caught up" in log.read_text())
             # Now the acceptors from which it learned go away, one after the other.
             await acceptors[0].kill()
             assert await kv.get("old") == Entry("old", 23, 24)
@@ -309,7 +309,11 @@ async def alone(acceptor: Acceptor) -> dict[str, Entry]:
     }
 
 
-async def test_r8_a_client_that_closes_leaves_no_acceptor_without_its_commits() -> None:
+async def test_r8_a_client_that_closes_leaves_no_acceptor_without_its_commits(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    for limit in ("LATE", "COMMIT_PATIENCE"):  # however busy the machine is
+        monkeypatch.setattr(f"paxoskv.client._rounds.{limit}", 5.0)
     async with acceptor_processes(3) as acceptors:
         async with open_kv([acceptor.address for acceptor in acceptors]) as kv:
             for number in range(20):

@@ -32,9 +32,10 @@ def test_a_test_in_asyncio(paxoskv_cluster: sync.LocalCluster) -> None:
 
 
 async def test_members_stop_and_start(paxoskv_cluster: sync.LocalCluster) -> None:
-    async with paxoskv.open_kv(paxoskv_cluster.addresses, timeout=0.1) as kv:
+    async with paxoskv.open_kv(paxoskv_cluster.addresses) as kv:
         paxoskv_cluster.stop(0)
         await kv.put("a", 1)
+    async with paxoskv.open_kv(paxoskv_cluster.addresses, timeout=0.1) as kv:
         paxoskv_cluster.stop(1)
         with pytest.raises(paxoskv.Unavailable):
             await kv.put("a", 2)

@@ -249,10 +249,10 @@ def test_the_end_of_the_block_ends_calls(paxoskv_cluster: LocalCluster) -> None:
             trio.run(eventually, lambda: kv.rounds > rounds)
             paxoskv_cluster.start(0)
             assert entered.wait(10)
+            assert waits.result(10).val == 1
         left.set()
         with pytest.raises(trio.ClosedResourceError):
             computes.result()
-        assert waits.exception() is None
         with pytest.raises(trio.ClosedResourceError):
             kv.get("a")
 

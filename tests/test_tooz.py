@@ -79,7 +79,7 @@ def test_who_is_interrupted_waits_no_more(start: Start, paxoskv_cluster: LocalCl
 
     def interrupt() -> None:
         with open_kv(paxoskv_cluster.addresses) as kv:
-            next(line for line in kv.watch("tooz/locks/lock") if len(line.val) == 2)
+            next(line for line in kv.watch("tooz/locks/lock") if len(line.val or ()) == 2)
         signal.pthread_kill(waiting, signal.SIGINT)
 
     thread = threading.Thread(target=interrupt)

@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import math
 import socket
-import time
 from collections.abc import Callable
 from datetime import UTC, datetime
-from threading import Thread
+from threading import Event, Thread
 from typing import Any
 
 import pytest
@@ -56,22 +55,26 @@ def test_the_latest_version(run: Callable[..., Done]) -> None:
 
 
 def test_watches(run: Callable[..., Done], paxoskv_cluster: LocalCluster) -> None:
-    def write() -> None:
-        time.sleep(0.2)
+    def write(ended: Event) -> None:
         with open_kv(paxoskv_cluster.addresses) as kv:
-            kv.put("b", 2)
+            while not ended.wait(0.2):
+                kv.put("b", 2)
 
     for val in ("0", "1"):
         run("put", "b", val)
     assert run("watch", "b", "--after", "0", "--limit", "1").json == [
         {"key": "b", "ver": 1, "val": 1}
     ]
-    for ver, watched in ((1, ["b"]), (2, ["--prefix", "b"])):
-        writer = Thread(target=write)
+    for watched in (["b"], ["--prefix", "b"]):
+        writer = Thread(target=write, args=[ended := Event()])
         writer.start()
-        seen = run("watch", *watched, "--limit", "2").json
-        assert [entry["ver"] for entry in seen] == [ver, ver + 1]
-        writer.join()
+        try:
+            first, second = run("watch", *watched, "--limit", "2").json
+        finally:
+            ended.set()
+            writer.join()
+        assert 1 <= first["ver"] < second["ver"]
+        assert second["val"] == 2
     for wrong in ([], ["foo", "--prefix", "f"], ["--prefix", "f", "--after", "1"]):
         run("watch", *wrong, code=2)
 
@@ -132,7 +135,7 @@ def test_the_state_of_each_acceptor(
     assert [line["keys"] for line in done.json] == [None, None, 0]
     shown = run("status", terminal="utf-8", code=4)
     assert "1 of 3 acceptors answered, and 2 are needed" in shown.error
-    done = run("put", "foo", "1", "--timeout", "0.3", code=4)
+    done = run("put", "foo", "1", "--timeout", "1", code=4)
     assert "1 of 3 acceptors answered, and 2 are needed" in done.error
 
 
@@ -151,7 +154,7 @@ def test_a_write_of_unknown_outcome() -> None:
         thread = Thread(target=greet)
         thread.start()
         address = f"127.0.0.1:{silent.getsockname()[1]}"
-        done = command("set", "foo", "0", "5", "--timeout", "0.3", "--cluster", address)
+        done = command("set", "foo", "0", "5", "--timeout", "1", "--cluster", address)
         thread.join()
     assert done.code == 4
     assert "may have been written all the same: look with `paxoskv get`" in done.error

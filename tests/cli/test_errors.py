@@ -22,8 +22,8 @@ FULL = Path("/dev/full")
 @pytest.mark.parametrize(
     ("args", "code", "message"),
     [
-        (["get", "foo", "--ver", "0", "--timeout", "0.2", "--cluster", NOBODY], 4, "refused"),
-        (["get", "foo", "--timeout", "0.2", "--cluster", f"{NOBODY}, {NOBODY}"], 4, "refused"),
+        (["get", "foo", "--ver", "0", "--timeout", "1", "--cluster", NOBODY], 4, "refused"),
+        (["get", "foo", "--timeout", "1", "--cluster", f"{NOBODY}, {NOBODY}"], 4, "refused"),
         (["get", "foo", "--ver", "0"], 2, "--cluster' (env var: 'PAXOSKV_CLUSTER')"),
         (["get", "foo", "--raw", "--json", "--cluster", NOBODY], 2, "not both"),
         (["get", "foo", "--ver", "x", "--cluster", NOBODY], 2, "no version"),

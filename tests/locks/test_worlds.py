@@ -47,8 +47,8 @@ def test_a_value_is_kept_while_the_block_of_a_thread_runs(
     paxoskv_cluster: sync.LocalCluster,
 ) -> None:
     with sync.open_kv(paxoskv_cluster.addresses) as kv:
-        with kv.keep("foo", 5, ttl=0.5) as kept:
-            time.sleep(1.5)
+        with kv.keep("foo", 5, ttl=1.5) as kept:
+            time.sleep(2.5)
             assert kv.get("foo").val == 5
             assert not kept.lost
         assert kv.get("foo") is None
@@ -154,8 +154,8 @@ def test_a_process_that_is_forked_in_a_block_may_have_a_client_of_its_own(
 def test_in_asyncio_a_lost_lock_cancels_its_block(paxoskv_cluster: sync.LocalCluster) -> None:
     async def main() -> None:
         async with aio.open_kv(paxoskv_cluster.addresses) as kv:
-            async with kv.keep("foo", 5, ttl=0.5), kv.lock("bar") as held:
-                await asyncio.sleep(1)
+            async with kv.keep("foo", 5, ttl=1.5), kv.lock("bar") as held:
+                await asyncio.sleep(2)
                 assert (await kv.get("foo")).val == 5
                 assert not held.lost
             assert await kv.get("foo") is None

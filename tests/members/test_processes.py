@@ -16,6 +16,7 @@ from paxoskv.values import encode_value
 
 from ..cli.shell import command
 from ..storage.format4 import unpack
+from ..waiting import eventually
 
 
 async def run(cluster, *args, **how):
@@ -50,11 +51,11 @@ async def test_r13_a_lost_disk_is_replaced_and_all_of_it_survives_kill_9():
             await a.kill()
             assert await kv.change_members(remove=[a.address, b.address]) == [d.address]
             await kv.put("foo", 2)
-            assert "was removed" in b.directory.with_suffix(".log").read_text()
+            await eventually(lambda: "was removed" in b.directory.with_suffix(".log").read_text())
             acceptors.append(a := await a.start_again())  # it has not heard of it
             with trio.fail_after(30):
                 assert await a.process.wait() == 6
-            await b.kill()
+            await b.end()
             for each in (a, b):
                 with pytest.raises(RuntimeError, match=f"was removed .* are {d.address}"):
                     await each.start_again()
