@@ -1,17 +1,22 @@
-"""How time and memory grow with the number of keys, in one cluster of paxoskv.
+"""How time and memory grow with the number of keys.
 
-There is only one client at a time, and it runs here: the harness has nothing else to do meanwhile.
+There is a cluster of paxoskv for each number. They take turns, so that a machine whose speed
+changes in the course of an hour is equally fast for all.
+
+Only one client works at a time, and it runs here: the harness has nothing else to do meanwhile.
 """
 
 from __future__ import annotations
 
 import math
 import os
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from contextlib import AsyncExitStack, aclosing, asynccontextmanager
+from functools import partial
+from itertools import pairwise
 from operator import length_hint
 from statistics import fmean
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 import trio
 
@@ -37,6 +42,12 @@ MISSED: Final = 0.1
 TIMEOUT: Final = 600.0
 """Seconds that a call may take. A stall shall show in the figures, and not end the measurement."""
 
+TURNS: Final = 10
+"""In how many parts each cluster writes, reads and scans."""
+
+_Parts: TypeAlias = AsyncGenerator[None, None]
+"""Work that yields after each of its parts."""
+
 
 def key(number: int) -> str:
     """Return the name of a key. Names of successive numbers are far apart in order."""
@@ -44,69 +55,129 @@ def key(number: int) -> str:
 
 
 async def measure_growth(sizes: Sequence[int], tell: Callable[[dict[str, Any]], None]) -> None:
-    """Measure a cluster at several numbers of keys, and tell a record for each.
+    """Measure clusters with several numbers of keys, and tell a record for each.
 
     A record has ``keys`` and, in keys per second: ``written``, ``first`` (read by a client that has
     neither read nor written them), ``scanned``, ``started`` (an acceptor, after a kill -9), and
     ``caught_up`` (of those that it missed). ``start`` is how many seconds that start took.
     ``on_disk`` and ``in_memory`` are the MiB of a member. ``disk`` and ``memory`` are the bytes for
     each key, without what a member has before the first. ``peak`` is the most MiB that any member
-    had in memory. ``processor`` is the time of client and members for a new key, in microseconds,
-    and ``others`` the share of the processors that other processes had meanwhile, in percent.
+    had in memory. ``processor`` is the time of client and members for a new key, in microseconds.
 
     Args:
         sizes: the numbers of keys, in rising order.
-        tell: takes each record as soon as it is there.
+        tell: takes the records, at the end.
     """
-    async with acceptor_processes() as acceptors:
-        empty_disk, empty_memory = _size(acceptors)
-        there = 0
-        for keys in sizes:
-            missed = math.ceil(keys * MISSED)
-            new = range(there, keys - missed)
-            pids = [acceptor.process.pid for acceptor in acceptors], [os.getpid()]
+    async with AsyncExitStack() as stack:
+        clusters = [
+            _Cluster(await stack.enter_async_context(acceptor_processes()), keys) for keys in sizes
+        ]
+        await _in_turns("write", clusters, _Cluster.write)
+        for cluster in clusters:
+            await cluster.lose_one()
+        await _in_turns("read", clusters, _Cluster.read)
+        await _in_turns("scan", clusters, _Cluster.scan)
+        for cluster in clusters:
+            peak = max(memory(each.process.pid, peak=True) for each in cluster.acceptors)
+            tell({**cluster.record, "peak": peak / 2**20})
+
+
+async def _in_turns(
+    what: str, clusters: Sequence[_Cluster], work: Callable[[_Cluster, KV], _Parts]
+) -> None:
+    """Let each cluster do the next part of its work, ``TURNS`` times. Each has a new client."""
+    turn = 0
+    async with AsyncExitStack() as stack:
+        works = []
+        for cluster in clusters:
+            kv = await stack.enter_async_context(_client(cluster.acceptors))
+            works.append(await stack.enter_async_context(aclosing(work(cluster, kv))))
+        async with shown(lambda: f"growth: {what}: {turn} of {TURNS} turns"):
+            while turn <= TURNS:  # in one more, each notes its figures
+                for parts in works:
+                    await anext(parts, None)
+                turn += 1
+
+
+class _Cluster:
+    """A cluster that gets so many keys, and the ``record`` of what was measured there so far."""
+
+    def __init__(self, acceptors: list[Acceptor], keys: int) -> None:
+        self.acceptors = acceptors
+        self.record: dict[str, Any] = {"keys": keys}
+        self._keys = keys
+        self._early = keys - math.ceil(keys * MISSED)  # so many come while all acceptors run
+
+    async def write(self, kv: KV) -> _Parts:
+        """Write the keys that no acceptor misses."""
+        pids = [acceptor.process.pid for acceptor in self.acceptors], [os.getpid()]
+        empty_disk, empty_memory = _size(self.acceptors)
+        took = processor = 0.0
+        for part in _parts(range(self._early)):
             before = usage(*pids)
-            written = await write(acceptors, new)
+            took += await _each(iter(part), partial(_set, kv))
             used = usage(*pids) - before
-            on_disk, in_memory = _size(acceptors)
-            await acceptors[-1].kill()
-            await write(acceptors, range(keys - missed, keys))
+            processor += used.members + used.clients
+            yield
+        on_disk, in_memory = _size(self.acceptors)
+        self.record |= {
+            "written": self._early / took,
+            "processor": processor / self._early * 1e6,
+            "disk": (on_disk - empty_disk) / self._early,
+            "memory": (in_memory - empty_memory) / self._early,
+            "on_disk": on_disk / 2**20,
+            "in_memory": in_memory / 2**20,
+        }
+
+    async def lose_one(self) -> None:
+        """Kill an acceptor, write the other keys, and let it start and catch up."""
+        acceptors, missed = self.acceptors, range(self._early, self._keys)
+        await acceptors[-1].kill()
+        await write(acceptors, missed)
+        began = trio.current_time()
+        acceptors[-1] = await acceptors[-1].start_again()
+        started = trio.current_time()
+        await _until_it_knows(acceptors, self._keys)
+        self.record |= {
+            "caught_up": len(missed) / (trio.current_time() - started),
+            "started": self._early / (started - began),
+            "start": started - began,
+        }
+
+    async def read(self, kv: KV) -> _Parts:
+        """Read keys one by one."""
+        numbers = range(0, self._keys, math.ceil(self._keys / READ))
+        took = 0.0
+        for part in _parts(numbers):
+            took += await _each(iter(part), partial(_get, kv))
+            yield
+        self.record["first"] = len(numbers) / took
+
+    async def scan(self, kv: KV) -> _Parts:
+        """Scan all keys."""
+        entries = kv.scan()
+        took, found = 0.0, 0
+        for part in _parts(range(self._keys + 1)):  # the last step finds the end
             began = trio.current_time()
-            acceptors[-1] = await acceptors[-1].start_again()
-            started = trio.current_time()
-            await _until_it_knows(acceptors, keys)
-            caught_up = trio.current_time()
-            there = keys
-            first = await _read(acceptors, range(0, keys, math.ceil(keys / READ)))
-            scanned = await _scan(acceptors, keys)
-            tell(
-                {
-                    "keys": keys,
-                    "written": written,
-                    "first": first,
-                    "scanned": scanned,
-                    "caught_up": missed / (caught_up - started),
-                    "started": (keys - missed) / (started - began),
-                    "start": started - began,
-                    "disk": (on_disk - empty_disk) / (keys - missed),
-                    "memory": (in_memory - empty_memory) / (keys - missed),
-                    "on_disk": on_disk / 2**20,
-                    "in_memory": in_memory / 2**20,
-                    "peak": max(memory(each.process.pid, peak=True) for each in acceptors) / 2**20,
-                    "processor": (used.members + used.clients) / len(new) * 1e6,
-                    "others": used.others(len(new) / written),
-                }
-            )
+            for _ in part:
+                found += await anext(entries, None) is not None
+            took += trio.current_time() - began
+            yield
+        if found != self._keys:
+            raise RuntimeError(f"{self._keys} keys were written, and a scan shows {found}")
+        self.record["scanned"] = found / took
+
+
+def _parts(numbers: range) -> list[range]:
+    ends = [len(numbers) * turn // TURNS for turn in range(TURNS + 1)]
+    return [numbers[start:end] for start, end in pairwise(ends)]
 
 
 def _size(acceptors: Sequence[Acceptor]) -> tuple[float, float]:
-    """Return how many bytes on disk and in memory an acceptor has, on average.
-
-    This leaves out the last one, which was started later than the others.
-    """
+    """Return how many bytes on disk and in memory an acceptor has, on average."""
     return (
-        fmean(disk(acceptor.directory) for acceptor in acceptors[:-1]),
-        fmean(memory(acceptor.process.pid) for acceptor in acceptors[:-1]),
+        fmean(disk(acceptor.directory) for acceptor in acceptors),
+        fmean(memory(acceptor.process.pid) for acceptor in acceptors),
     )
 
 
@@ -118,55 +189,38 @@ async def _client(acceptors: Sequence[Acceptor]) -> AsyncIterator[KV]:
         yield kv
 
 
-async def write(acceptors: Sequence[Acceptor], numbers: range) -> float:
-    """Write new keys. Return how many a second."""
-    async with _client(acceptors) as kv:
-        return await _each("write", numbers, lambda number: kv.set(key(number), 0, VALUE))
-
-
-async def _read(acceptors: Sequence[Acceptor], numbers: range) -> float:
-    """Read keys by a client that knows none of them. Return how many a second."""
-    async with _client(acceptors) as kv:
-
-        async def read(number: int) -> None:
-            if await kv.get(key(number)) is None:
-                raise RuntimeError(f"{key(number)!r} was written, and is not there")
-
-        return await _each("read", numbers, read)
-
-
-async def _each(what: str, numbers: range, call: Callable[[int], Awaitable[object]]) -> float:
-    """Make a call for each number, by many callers. Return how many a second."""
+async def write(acceptors: Sequence[Acceptor], numbers: range) -> None:
+    """Write new keys."""
     left = iter(numbers)
 
+    def far() -> str:
+        return f"write: {len(numbers) - length_hint(left):,} of {len(numbers):,} keys"
+
+    async with _client(acceptors) as kv, shown(far):
+        await _each(left, partial(_set, kv))
+
+
+async def _set(kv: KV, number: int) -> None:
+    await kv.set(key(number), 0, VALUE)
+
+
+async def _get(kv: KV, number: int) -> None:
+    if await kv.get(key(number)) is None:
+        raise RuntimeError(f"{key(number)!r} was written, and is not there")
+
+
+async def _each(numbers: Iterator[int], call: Callable[[int], Awaitable[None]]) -> float:
+    """Make a call for each number, by many callers. Return how many seconds that takes."""
+
     async def caller() -> None:
-        for number in left:
+        for number in numbers:
             await call(number)
 
-    def far() -> str:
-        return f"growth: {what}: {len(numbers) - length_hint(left):,} of {len(numbers):,} keys"
-
     began = trio.current_time()
-    async with shown(far), trio.open_nursery() as nursery:
+    async with trio.open_nursery() as nursery:
         for _ in range(CALLERS):
             nursery.start_soon(caller)
-    return len(numbers) / (trio.current_time() - began)
-
-
-async def _scan(acceptors: Sequence[Acceptor], keys: int) -> float:
-    """Scan all keys. Return how many a second."""
-    found = 0
-    async with (
-        _client(acceptors) as kv,
-        shown(lambda: f"growth: scan: {found:,} of {keys:,} keys"),
-    ):
-        began = trio.current_time()
-        async for _ in kv.scan():
-            found += 1
-        took = trio.current_time() - began
-    if found != keys:
-        raise RuntimeError(f"{keys} keys were written, and a scan shows {found}")
-    return keys / took
+    return trio.current_time() - began
 
 
 async def _until_it_knows(acceptors: Sequence[Acceptor], keys: int) -> None:

@@ -234,7 +234,7 @@ class Stalls:
 
 @dataclass(frozen=True)
 class Growth:
-    """More and more keys in a cluster of paxoskv."""
+    """Clusters of paxoskv with few and with many keys."""
 
     keys: Sequence[int]
 
@@ -244,7 +244,7 @@ class Growth:
         return 10 * len(self.keys) + max(self.keys) / 3_000
 
     async def measure(self, tell: Tell) -> None:
-        """Measure the cluster at each number of keys."""
+        """Measure a cluster for each number of keys."""
         await measure_growth(self.keys, lambda record: tell({"workload": "growth", **record}))
 
 

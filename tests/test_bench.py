@@ -217,7 +217,7 @@ async def test_growth_is_measured(monkeypatch: pytest.MonkeyPatch) -> None:
     records: list[dict[str, Any]] = []
     await workloads.Growth([20, 50]).measure(records.append)
     assert [record["keys"] for record in records] == [20, 50]
-    sizes = {"workload", "disk", "memory", "processor", "others"}  # so few keys may take nothing
+    sizes = {"workload", "disk", "memory", "processor"}  # so few keys may take nothing
     for record in records:
         assert {*record} >= {column.field for column in report.GROWTH}
         assert all(number > 0 for name, number in record.items() if name not in sizes)
