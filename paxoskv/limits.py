@@ -314,8 +314,9 @@ LEAST_FILL: Final = 0.6
 """The files of a journal turn at a random share of their room, or of ``MAX_UNSAVED``, from this to
 1. All acceptors get the same requests, and would otherwise save at the same moment."""
 
-MAX_CACHE_BYTES: Final = 32 * MIB
-"""The size of RocksDB's cache of its tables, with their indexes and filters."""
+MAX_CACHE_BYTES: Final = 64 * MIB
+"""The size of RocksDB's cache of its tables, with their indexes and filters. The filters of 40
+million rows fit. With more, new keys get much slower."""
 
 MAX_NEAR_BYTES: Final = 32 * MIB
 """About how much memory an acceptor uses for the keys that were used lately, before it forgets
@@ -330,6 +331,9 @@ MAX_WRITE_BUFFERS: Final = 4
 TABLE_BYTES: Final = 8 * MIB
 """The size of the tables that RocksDB makes when it merges others. The disk is busy while one is
 synced or deleted: with 64 MiB, writes wait for a tenth of a second."""
+
+MERGED_TABLES: Final = 8
+"""How many new tables RocksDB collects before it merges them with the older ones."""
 
 TABLE_SYNC_BYTES: Final = 1 * MIB
 """After so many bytes of a table, RocksDB lets the disk begin to write them."""
@@ -346,8 +350,8 @@ MAX_INFO_LOGS: Final = 4
 MAX_MANIFEST_BYTES: Final = 4 * MIB
 """The size at which RocksDB begins a new ``MANIFEST``, the list of its tables."""
 
-BLOOM_BITS: Final = 10
-"""Bits per record in the Bloom filter of a table, which recognizes 99 of 100 missing records."""
+BLOOM_BITS: Final = 12
+"""Bits per record in the Bloom filter of a table, which overlooks 1 of 250 missing records."""
 
 # --- Catching up -----------------------------------------------------------------
 

@@ -32,6 +32,7 @@ from ..limits import (
     MAX_MANIFEST_BYTES,
     MAX_OPEN_TABLES,
     MAX_WRITE_BUFFERS,
+    MERGED_TABLES,
     TABLE_BYTES,
     TABLE_SYNC_BYTES,
     WRITE_BUFFER_BYTES,
@@ -185,6 +186,9 @@ def _options() -> Options:
     # A sync of the journal waits for whatever else the disk is doing, so that comes in small parts.
     options.set_target_file_size_base(TABLE_BYTES)
     options.set_bytes_per_sync(TABLE_SYNC_BYTES)
+    # New tables are merged with a level of about their size, so no row is written very often.
+    options.set_level_zero_file_num_compaction_trigger(MERGED_TABLES)
+    options.set_max_bytes_for_level_base(MERGED_TABLES * TABLE_BYTES)
     options.set_paranoid_checks(True)
     options.set_write_buffer_size(WRITE_BUFFER_BYTES)
     # Most votes are for new keys, so most look-ups are for rows that do not exist.
@@ -203,9 +207,10 @@ def _options() -> Options:
     tables.set_block_cache(Cache(MAX_CACHE_BYTES))
     tables.set_cache_index_and_filter_blocks(True)
     tables.set_bloom_filter(BLOOM_BITS, False)
-    # Indexes and filters in parts: a look-up then needs a few KiB of them in the cache, not all.
+    tables.set_pin_l0_filter_and_index_blocks_in_cache(True)
+    # Indexes in parts, of which a look-up needs a few KiB in the cache. Filters stay whole: each
+    # new key asks one of each level, and in parts that takes twice as long.
     tables.set_index_type(BlockBasedIndexType.two_level_index_search())
-    tables.set_partition_filters(True)
     options.set_block_based_table_factory(tables)
     return options
 
