@@ -38,6 +38,10 @@ compares paxoskv with etcd; below 1, etcd is better.
 
 {growth}
 
+The memory of a key is what is resident, less that of an empty acceptor. If the system takes back
+pages that are not used, it can be below zero for few keys. First reads go to the disk unless the
+system has kept the tables in its cache.
+
 ## Replacing a member
 
 One of three is dead, and 16 callers write meanwhile.
