@@ -196,6 +196,8 @@ def _options() -> Options:
     options.set_memtable_whole_key_filtering(True)
     options.set_max_write_buffer_number(MAX_WRITE_BUFFERS)
     options.set_max_open_files(MAX_OPEN_TABLES)
+    # By default that limit is split into 64 shares, and some are full long before it is reached.
+    options.set_table_cache_num_shard_bits(0)
     options.set_max_log_file_size(MAX_INFO_LOG_BYTES)
     options.set_keep_log_file_num(MAX_INFO_LOGS)
     options.set_max_manifest_file_size(MAX_MANIFEST_BYTES)

@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from paxoskv.errors import DirectoryError, StoreDamaged, StoreError
+from paxoskv.limits import MAX_OPEN_TABLES
 from paxoskv.storage._rocks import Database
 
 from ..waiting import eventually
@@ -51,6 +52,19 @@ def test_rows_are_yielded_as_they_were_at_first(database: Database) -> None:
     assert next(rows) == (b"b", b"2")
     database.write([(b"c", b"3")])
     assert [*rows] == []
+
+
+def test_tables_stay_open_up_to_nearly_the_limit(database: Database, path: Path) -> None:
+    names = [b"c%04d" % number for number in range(MAX_OPEN_TABLES * 9 // 10)]
+    for name in names:
+        database.write([(name, name)])
+        database.flush()
+    tables = [*path.glob("*.sst")]
+    assert len(tables) > len(names), "tables that do not overlap are not merged"
+    assert database.get(names) == names
+    for table in tables:
+        table.unlink()  # so none can be opened again
+    assert database.get(names) == names
 
 
 _WRITER = """
