@@ -1,4 +1,4 @@
-"""A nursery for background tasks, and errors without the groups that nurseries make."""
+"""Running tasks: in the background or at once, and without groups around single errors."""
 
 from __future__ import annotations
 
@@ -102,6 +102,18 @@ async def each_at_once(
     if failed:
         raise failed[0]
     return [results[index] for index in range(len(results))]
+
+
+async def take_arrivals(tasks: int = 1) -> None:
+    """Let other tasks take what has arrived on sockets by now. Call this before blaming a peer.
+
+    If this process was held up, a timeout wakes it although the answer has long been there.
+
+    Args:
+        tasks: through how many tasks, one after the other, an answer must pass.
+    """
+    for _ in range(1 + tasks):  # in the first pass, trio asks the system
+        await trio.lowlevel.checkpoint()
 
 
 @contextmanager

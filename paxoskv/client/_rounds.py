@@ -41,6 +41,7 @@ from ..paxos.proposer import Ballots, Proposer
 from ..paxos.quorums import Quorums
 from ..paxos.requests import ACCEPT, PREPARE, READ, Array, to_array
 from ..paxos.round import Round, Steps, operation_of
+from ..tasks import take_arrivals
 from ..values import to_entry
 from .cluster import Cluster
 from .link import Asked, Frame
@@ -491,8 +492,7 @@ class Rounds:
             with self._alarm:
                 await trio.sleep_forever()
             now = trio.current_time()
-            for _ in range(3):  # what has arrived by now still counts
-                await trio.lowlevel.checkpoint()  # the system, a link and a round take it
+            await take_arrivals(tasks=2)  # that of a link, and that of a round
             for call in [call for call in self._calls if call.deadline <= now]:
                 self._end(call, Error(self._unavailable(call)))
             for call in [call for call, end in self._pauses.items() if end <= now]:

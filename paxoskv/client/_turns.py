@@ -16,10 +16,11 @@ import trio
 from ..limits import CONTENDED, LINE_PATIENCE, MAX_NOTED_KEYS, TURN_SLICE, TURN_TIME
 from ..paxos.messages import Told
 from ..paxos.operation import Known, in_short
-from ..paxos.requests import COMMIT, PASS, TURN, Array
+from ..paxos.requests import COMMIT, PASS, TURN
+from ..tasks import take_arrivals
 from ._remembered import Remembered
 from .cluster import Cluster
-from .link import Asked, Link
+from .link import Link
 
 _T = TypeVar("_T")
 
@@ -172,7 +173,7 @@ class Turns:
             del self._waiting[scope]
             keeper.forget(turn)
             if key not in self._givers:
-                self._tell(keeper, (PASS, key))
+                self._cluster.ask_once(keeper, (PASS, key))
 
     async def _check_until(self, event: trio.Event, keeper: Link) -> None:
         """Wait for an event, and check less and less often whether a keeper is still prompt.
@@ -181,7 +182,7 @@ class Turns:
         """
         wait = patience = self._patience()
         while not await _comes(event, wait):
-            if not await _comes(self._tell(keeper).answered, patience):
+            if not await _comes(self._cluster.ask_once(keeper).answered, patience):
                 keeper.expect_no_more(self._patience)  # tells `links_changed`
             wait *= _RARER
 
@@ -231,13 +232,7 @@ class Turns:
         """Pass the turn on, and tell the keeper of the line what is chosen."""
         keeper = self._givers.pop(key, None) or self._keeper(key)
         if keeper is not None:
-            self._tell(keeper, (COMMIT, key, *written[:3]), (PASS, key))
-
-    def _tell(self, keeper: Link, *requests: Array) -> Asked:
-        """Send a frame to a keeper if that is possible now, and never again."""
-        asked = keeper.ask(self._cluster.frame(requests))
-        keeper.forget(asked.frame)
-        return asked
+            self._cluster.ask_once(keeper, (COMMIT, key, *written[:3]), (PASS, key))
 
     def _keeper(self, key: str) -> Link | None:
         """Return the link to the acceptor that keeps the line for a key; None: all are away.
@@ -258,8 +253,7 @@ async def _comes(event: trio.Event, seconds: float) -> bool:
     with trio.move_on_after(seconds):
         await event.wait()
         return True
-    for _ in range(2):  # perhaps this process was held up: what has arrived by now still counts
-        await trio.lowlevel.checkpoint()
+    await take_arrivals()
     return event.is_set()
 
 

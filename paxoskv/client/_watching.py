@@ -258,6 +258,4 @@ class _Wait:
         for link, asked in self._asked.values():
             link.forget(asked.frame)
             if gone:
-                forget = self._cluster.frame([(FORGET, asked.frame.number)])
-                link.ask(forget)
-                link.forget(forget)
+                self._cluster.ask_once(link, (FORGET, asked.frame.number))

@@ -101,6 +101,12 @@ class Cluster:
         finally:
             link.forget(frame)
 
+    def ask_once(self, link: Link, *requests: Array) -> Asked:
+        """Send a frame to one acceptor if that is possible now, and never again."""
+        asked = link.ask(self.frame(requests))
+        link.forget(asked.frame)
+        return asked
+
     async def ask(self, link: Link, request: Array, epoch: int) -> Reply | None:
         """Ask one acceptor, and wait for its reply, however long. None: the epoch is over there."""
         with self.asking(link, [request], epoch) as asked:

@@ -45,6 +45,7 @@ from ..paxos.requests import (
     to_request,
     usual,
 )
+from ..tasks import take_arrivals
 from ..wire.epochs import NOTICE, encode_notice, open_notice
 from ..wire.frames import FrameBuffer, encode_requests, open_replies
 from ..wire.greeting import Greeting, decode_greeting, encode_hello
@@ -525,8 +526,7 @@ class Link:
                     connection.cancel()
                     return
             await trio.sleep_until(due)
-            for _ in range(2):  # what has arrived by now still counts
-                await trio.lowlevel.checkpoint()
+            await take_arrivals()
 
 
 async def _receive_greeting(stream: Stream) -> Greeting:
