@@ -10,11 +10,13 @@ from __future__ import annotations
 
 import math
 import os
+import sys
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator, Sequence
-from contextlib import AsyncExitStack, aclosing, asynccontextmanager
+from contextlib import AsyncExitStack, aclosing, asynccontextmanager, suppress
 from functools import partial
 from itertools import pairwise
 from operator import length_hint
+from pathlib import Path
 from statistics import fmean
 from typing import Any, Final, TypeAlias
 
@@ -58,8 +60,9 @@ async def measure_growth(sizes: Sequence[int], tell: Callable[[dict[str, Any]], 
     """Measure clusters with several numbers of keys, and tell a record for each.
 
     A record has ``keys`` and, in keys per second: ``written``, ``first`` (read by a client that has
-    neither read nor written them), ``scanned``, ``started`` (an acceptor, after a kill -9), and
-    ``caught_up`` (of those that it missed). ``start`` is how many seconds that start took.
+    neither read nor written them), ``uncached`` (the same, but the system has no table in its
+    cache), ``scanned``, ``started`` (an acceptor, after a kill -9), and ``caught_up`` (of those
+    that it missed). ``start`` is how many seconds that start took.
     ``on_disk`` and ``in_memory`` are the MiB of a member. ``disk`` and ``memory`` are the bytes for
     each key, without what a member has before the first. ``peak`` is the most MiB that any member
     had in memory. ``processor`` is the time of client and members for a new key, in microseconds.
@@ -75,7 +78,8 @@ async def measure_growth(sizes: Sequence[int], tell: Callable[[dict[str, Any]], 
         await _in_turns("write", clusters, _Cluster.write)
         for cluster in clusters:
             await cluster.lose_one()
-        await _in_turns("read", clusters, _Cluster.read)
+        await _in_turns("read from disk", clusters, partial(_Cluster.read, cached=False))
+        await _in_turns("read", clusters, partial(_Cluster.read, cached=True))
         await _in_turns("scan", clusters, _Cluster.scan)
         for cluster in clusters:
             peak = max(memory(each.process.pid, peak=True) for each in cluster.acceptors)
@@ -144,14 +148,17 @@ class _Cluster:
             "start": started - began,
         }
 
-    async def read(self, kv: KV) -> _Parts:
-        """Read keys one by one."""
-        numbers = range(0, self._keys, math.ceil(self._keys / READ))
+    async def read(self, kv: KV, *, cached: bool) -> _Parts:
+        """Read keys one by one, while the system has all tables in its cache, or none."""
+        # Each case has keys of its own, for acceptors keep in memory what was read.
+        numbers = range(int(cached), self._keys, max(math.ceil(self._keys / READ), 2))
         took = 0.0
         for part in _parts(numbers):
+            for acceptor in self.acceptors:
+                await trio.to_thread.run_sync(_cache_tables, acceptor.directory, cached)
             took += await _each(iter(part), partial(_get, kv))
             yield
-        self.record["first"] = len(numbers) / took
+        self.record["first" if cached else "uncached"] = len(numbers) / took
 
     async def scan(self, kv: KV) -> _Parts:
         """Scan all keys."""
@@ -171,6 +178,16 @@ class _Cluster:
 def _parts(numbers: range) -> list[range]:
     ends = [len(numbers) * turn // TURNS for turn in range(TURNS + 1)]
     return [numbers[start:end] for start, end in pairwise(ends)]
+
+
+def _cache_tables(directory: Path, cached: bool) -> None:
+    """Bring the tables of an acceptor into the system's cache, or remove them from it."""
+    for path in directory.rglob("*.sst"):
+        with suppress(FileNotFoundError), path.open("rb") as table:  # a merge may remove it
+            if cached:
+                table.read()
+            elif sys.platform == "linux":
+                os.posix_fadvise(table.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
 
 def _size(acceptors: Sequence[Acceptor]) -> tuple[float, float]:

@@ -38,9 +38,9 @@ compares paxoskv with etcd; below 1, etcd is better.
 
 {growth}
 
-The memory of a key is what is resident, less that of an empty acceptor. If the system takes back
-pages that are not used, it can be below zero for few keys. First reads go to the disk unless the
-system has kept the tables in its cache.
+First reads are measured with all tables in the system's cache, and with none. Without it, a key
+costs a read from the disk once the keys outgrow the acceptor's [own memory](storage.md#memory).
+Few keys add nothing on disk: they are still in the journal, whose size is fixed.
 
 ## Replacing a member
 

@@ -77,6 +77,7 @@ COLUMNS: Final[dict[str, tuple[Column, ...]]] = {
 GROWTH: Final = (
     Column("written", "new keys, keys/s"),
     Column("first", "first reads, keys/s"),
+    Column("uncached", "the same without the system's cache, keys/s"),
     Column("scanned", "scan, keys/s"),
     Column("caught_up", "catching up, missed keys/s"),
     Column("started", "start after a kill -9, keys/s"),

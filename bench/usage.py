@@ -59,9 +59,12 @@ def processor_time(pid: int) -> float:
 
 
 def memory(pid: int, *, peak: bool = False) -> float:
-    """Return the resident memory of a process, or the most that it ever had, in bytes."""
+    """Return the memory that a process has for its data, or the most that it ever had, in bytes.
+
+    Only the peak includes its program files, whose pages the system may take back at any time.
+    """
     for line in _read(f"/proc/{pid}/status").splitlines():
-        if line.startswith("VmHWM:" if peak else "VmRSS:"):
+        if line.startswith("VmHWM:" if peak else "RssAnon:"):
             return float(line.split()[1]) * 1024
     return 0.0
 
