@@ -11,16 +11,17 @@ import logging
 import os
 import re
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 from struct import Struct
 from typing import Final, NamedTuple
 
 import cbor2
-from rocksdict import DBCompressionType, DBRecoveryMode, Options, Rdict
+from rocksdict import AccessType, DBCompressionType, DBRecoveryMode, Options, Rdict
 
 from ..errors import DirectoryError, StoreDamaged, StoreError
 from ..identity import Identity
+from ..limits import MAX_OPEN_TABLES
 from ..paxos.messages import NO_TOP
 from ._rocks import Database
 from .files import is_there
@@ -37,6 +38,7 @@ from .records import (
 
 logger: Final = logging.getLogger(__name__)
 
+_OLD, _NEW = 4, 5  # the formats
 _IDENTITY: Final = b"identity"
 _COUNT: Final = b"keys"
 _JOURNAL: Final = b"journal"
@@ -63,7 +65,7 @@ def upgrade(directory: Path, identity: Identity) -> None:
     store = directory / "store"
     _empty_logs(store)
     whose = [identity.cluster, identity.acceptor, sorted(member.id for member in identity.members)]
-    before, after = (cbor2.dumps([version, *whose]) for version in (4, 5))
+    before, after = (cbor2.dumps([version, *whose]) for version in (_OLD, _NEW))
     database = Database.open(store)
     try:
         (row,) = database.get([_IDENTITY])
@@ -151,18 +153,30 @@ def _empty_logs(store: Path) -> None:
     try:
         if not is_there(store / "CURRENT") or not _check_logs(store):
             return  # whoever opens the store tells what is gone
-        options = Options(raw_mode=True)
-        options.create_if_missing(False)
-        options.set_compression_type(DBCompressionType.none())
-        options.set_paranoid_checks(True)
-        options.set_wal_recovery_mode(DBRecoveryMode.absolute_consistency())
-        Rdict(str(store), options, {"default": options}).close()
+        _open(store, AccessType.read_write()).close()
     except StoreError:
         raise
     except Exception as error:  # noqa: BLE001 - RocksDB's errors have no class of their own
         if str(error).startswith("Corruption"):
             raise StoreDamaged(f"{store} is damaged: {error}") from None
         raise StoreError(f"{store} cannot be used: {error}") from None
+
+
+def _open(store: Path, access: AccessType) -> Rdict:
+    options = Options(raw_mode=True)
+    options.create_if_missing(False)
+    options.set_compression_type(DBCompressionType.none())
+    options.set_paranoid_checks(True)
+    options.set_wal_recovery_mode(DBRecoveryMode.absolute_consistency())
+    options.set_max_open_files(MAX_OPEN_TABLES)
+    return Rdict(str(store), options, {"default": options}, access)
+
+
+def _needs_log(store: Path) -> bool:
+    """Return whether a store may have had something in its log. That of format 5 is empty."""
+    with closing(_open(store, AccessType.read_only())) as rocks:  # or RocksDB would make a new one
+        row = rocks.get(_IDENTITY)
+    return row is None or cbor2.loads(row)[0] <= _OLD
 
 
 def _check_logs(store: Path) -> bool:
@@ -180,7 +194,7 @@ def _check_logs(store: Path) -> bool:
         raise StoreDamaged(f"{current} is damaged: there is no file {manifest.name!r}")
     _check_log(manifest, None, numbered=False)
     logs = sorted(store.glob("*.log"), key=lambda log: int(log.stem))
-    if not logs:
+    if not logs and _needs_log(store):
         raise StoreDamaged(f"{store} is damaged: its write-ahead log is gone")
     logs = [log for log in logs if log.stat().st_size]
     number = None

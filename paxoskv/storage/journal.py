@@ -24,7 +24,7 @@ always at the start of a file.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 from random import Random
 from struct import Struct
@@ -79,6 +79,7 @@ class Journal:
         """Make the files of a journal, durably. Those that are there stay as they are.
 
         Raises:
+            StoreDamaged: one is there and was used. So the store is an old copy.
             StoreError: they cannot be made. This may be tried again.
         """
         for name in NAMES:
@@ -87,8 +88,12 @@ class Journal:
                 if not is_there(path):
                     File.create(path, JOURNAL_FILE_BYTES).close()
                 sync_directory(directory)
+                with closing(_open(path)) as file:
+                    was_used = any(file.read(0, _HEAD.size))
             except OSError as error:
                 raise StoreError(f"{path} cannot be made: {error.strerror}") from None
+            if was_used:
+                raise StoreDamaged(f"{path} has records, but the store is older than the journal")
 
     @classmethod
     def open(cls, directory: Path, seed: bytes) -> Journal:

@@ -106,6 +106,27 @@ async def test_a_torn_end_is_no_damage(directory: Path) -> None:
     await use(directory)
 
 
+async def test_the_logs_of_rocksdb_are_not_needed(directory: Path) -> None:
+    (empty,) = (directory / STORE).glob("*.log")
+    for log in empty, *(directory / STORE).glob("LOG*"):
+        log.unlink()
+    await use(directory)
+
+
+@pytest.mark.parametrize("uses", [0, 1])
+async def test_r10_an_old_copy_of_the_store_is_refused(tmp_path: Path, uses: int) -> None:
+    (directory,) = init_cluster(tmp_path / "cluster", [Address("127.0.0.1", 1)])
+    for number in range(4):
+        if number == uses:
+            copy = shutil.copytree(directory / STORE, tmp_path / "copy")
+        await use(directory)
+    shutil.rmtree(directory / STORE)
+    copy.rename(directory / STORE)
+    for _ in range(2):
+        with pytest.raises(PaxosKVError, match=rf"journal-\d has record.*{DAMAGED}"):
+            await use(directory)
+
+
 @pytest.mark.parametrize("harm", HARM)
 async def test_harm_is_named_with_what_to_do(harm: str, directory: Path) -> None:
     do, what, advice = HARM[harm]

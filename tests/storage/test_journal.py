@@ -258,13 +258,10 @@ def test_records_are_found_again(tmp_path: Path) -> None:
 def test_the_files_are_made_whole_or_not_at_all(tmp_path: Path) -> None:
     first, second = (tmp_path / name for name in NAMES)
     File.create(first, JOURNAL_FILE_BYTES).close()
-    with first.open("r+b") as file:
-        file.write(b"something")
     second.with_name(second.name + ".new").write_bytes(b"what a process left that was killed")
 
     Journal.create(tmp_path)
-    assert first.read_bytes().startswith(b"something")
-    assert second.read_bytes() == bytes(JOURNAL_FILE_BYTES)
+    assert first.read_bytes() == second.read_bytes() == bytes(JOURNAL_FILE_BYTES)
     assert stat.S_IMODE(second.stat().st_mode) == 0o600
     assert {path.name for path in tmp_path.iterdir()} == {*NAMES}
 

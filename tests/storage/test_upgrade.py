@@ -14,6 +14,7 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, closing, contextmanager
 from itertools import pairwise
 from pathlib import Path
+from random import Random
 from types import FrameType
 from typing import Any, NamedTuple, TypeAlias
 
@@ -45,6 +46,7 @@ from paxoskv.storage.records import (
 )
 from paxoskv.values import encode_value
 
+from .disks import SECTOR
 from .format4 import CLUSTERS, unpack
 
 Files: TypeAlias = dict[str, bytes]
@@ -52,6 +54,7 @@ Files: TypeAlias = dict[str, bytes]
 
 HEAD = struct.Struct("<IHB")  # how a frame in a log of RocksDB begins: checksum, length, kind
 BLOCK = 32768  # no frame of a log reaches over a multiple of this
+CONFIG = "store/rocksdict-config.json"  # written over at each opening, and never synced
 
 
 @pytest.fixture(autouse=True)
@@ -268,6 +271,64 @@ def test_killed_after_any_call_it_can_be_done_again(bundled: Path, expected: Any
         assert upgraded(put_back(files, bundled)) == expected
 
 
+def torn(data: bytes, rng: Random, synced: int = 0) -> bytes:
+    """Return a file of which all behind some bytes is not synced: any sectors of that are lost."""
+    left = bytearray(data[: rng.choice([len(data), rng.randint(synced, len(data))])])
+    for start in range(0, len(left), SECTOR):
+        if rng.random() < 0.5:
+            lost = slice(max(start, synced), start + SECTOR)
+            left[lost] = bytes(len(left[lost]))
+    return bytes(left)
+
+
+def cut_within(before: Files, after: Files, rng: Random) -> Files:
+    """Return what a power cut within a call may leave.
+
+    RocksDB is trusted to sync new files before its list of tables names them, and that list before
+    it deletes a file. So either new files are torn, or the end of that list is.
+    """
+    new = {name: data for name, data in after.items() if name not in before and "/" in name}
+    grown = [name for name in before if "MANIFEST" in name and after.get(name, b"") > before[name]]
+    if grown and rng.random() < 0.5:
+        return before | new | {name: torn(after[name], rng, len(before[name])) for name in grown}
+    return before | {name: torn(data, rng) for name, data in new.items() if rng.random() < 0.8}
+
+
+def test_after_a_power_cut_in_any_call_it_can_be_done_again(
+    bundled: Path, expected: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    whole, named = {"acceptor.toml"}, {"acceptor.toml"}  # whose data, and whose names are synced
+    steps = [(files_of(bundled), {*whole}, {*named})]
+
+    def sync(descriptor: int) -> None:
+        synced = os.fstat(descriptor)
+        for path in bundled.iterdir():
+            if os.path.samestat(synced, bundled.stat()):
+                named.add(path.name)
+            elif os.path.samestat(synced, path.stat()):
+                whole.update({path.name, path.name.removesuffix(".new")})
+
+    def look(_: str) -> None:
+        step = files_of(bundled), {*whole}, {*named}
+        if step != steps[-1]:
+            steps.append(step)
+
+    with monkeypatch.context() as patch, after_each_call(look):
+        patch.setattr("paxoskv.storage.files._sync", sync)
+        upgrade(bundled, identity_of(bundled))
+    assert len(steps) > 8
+    rng = Random(1)
+    for (before, whole, named), (after, _, _) in [*pairwise([*steps, steps[-1]])] * 6:
+        files = cut_within(before, after, rng)
+        files[CONFIG] = torn(files[CONFIG], rng)
+        for name in [name for name in files if "/" not in name]:
+            if name not in named and rng.random() < 0.5:
+                del files[name]
+            elif name not in whole:
+                files[name] = torn(files[name], rng)
+        assert upgraded(put_back(files, bundled)) == expected
+
+
 def test_after_a_write_that_failed_it_can_be_done_again(bundled: Path, expected: Any) -> None:
     writes = {"truncate", "write", "flush", "pwrite", "fdatasync", "rename"}
     calls: list[str] = []
@@ -445,8 +506,9 @@ def test_a_lost_or_shortened_file_is_damage(whole: Path) -> None:
             lost = {**files}
             del lost[name]
             put_back(lost, whole)
-            with pytest.raises(StoreDamaged):
-                upgrade(whole, identity)
+            for _ in range(2):  # the first attempt must not cover it up
+                with pytest.raises(StoreDamaged):
+                    upgrade(whole, identity)
         if name.endswith((".sst", "CURRENT")):
             put_back({**files, name: data[:-2]}, whole)
             with pytest.raises(StoreDamaged):
