@@ -8,6 +8,7 @@ import resource
 import shutil
 import signal
 import subprocess
+import sys
 from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import closing, suppress
@@ -31,7 +32,7 @@ from paxoskv.values import to_entry
 from .waiting import eventually
 
 CYCLES = int(os.environ.get("PAXOSKV_KILL_CYCLES", "5"))
-"""How often acceptors are killed; a hundred times take a minute or two."""
+"""How often acceptors are killed; a hundred times take some minutes."""
 
 
 class Writers:
@@ -62,6 +63,7 @@ class Writers:
                 step += 1
                 with suppress(paxoskv.Unavailable):
                     self.saw(await kv.put(name, [name, step]))
+                    self.saw(await kv.put(f"{name} {step}", "new"))
                     self.saw(await kv.put("shared", [name, step]))
                 await trio.lowlevel.checkpoint()
 
@@ -94,7 +96,21 @@ class Writers:
                 await trio.lowlevel.checkpoint()
 
 
-async def test_r1_what_was_acknowledged_survives_kill_9_of_any_and_of_all() -> None:
+_ALWAYS_SAVING = """
+from paxoskv.acceptor import host
+from paxoskv.cli import main
+
+host.MAX_UNSAVED //= 1000  # so that many kills come while the files turn and keys are saved
+main()
+"""
+
+
+@pytest.mark.parametrize("always_saving", [False, True])
+async def test_r1_what_was_acknowledged_survives_kill_9_of_any_and_of_all(
+    always_saving: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    if always_saving:
+        monkeypatch.setattr("bench.cluster.PAXOSKV", (sys.executable, "-c", _ALWAYS_SAVING))
     rng = Random(7)
     # So many versions are kept that each update of unknown outcome can still be settled.
     async with acceptor_processes(3, "--keep", "4096") as acceptors:

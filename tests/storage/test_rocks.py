@@ -6,13 +6,13 @@ import re
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 
 import pytest
 
 from paxoskv.errors import DirectoryError, StoreDamaged, StoreError
-from paxoskv.limits import MAX_OPEN_TABLES
+from paxoskv.storage import _rocks
 from paxoskv.storage._rocks import Database
 
 from ..waiting import eventually
@@ -54,17 +54,20 @@ def test_rows_are_yielded_as_they_were_at_first(database: Database) -> None:
     assert [*rows] == []
 
 
-def test_tables_stay_open_up_to_nearly_the_limit(database: Database, path: Path) -> None:
-    names = [b"c%04d" % number for number in range(MAX_OPEN_TABLES * 9 // 10)]
-    for name in names:
-        database.write([(name, name)])
-        database.flush()
-    tables = [*path.glob("*.sst")]
-    assert len(tables) > len(names), "tables that do not overlap are not merged"
-    assert database.get(names) == names
-    for table in tables:
-        table.unlink()  # so none can be opened again
-    assert database.get(names) == names
+def test_below_the_limit_all_tables_stay_open(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(_rocks, "MAX_OPEN_TABLES", 64)
+    monkeypatch.setattr(_rocks, "MERGED_TABLES", 64)
+    names = [b"c%d" % number for number in range(50)]
+    with closing(Database.open(path)) as database:
+        for name in names:
+            database.write([(name, name)])
+            database.flush()
+        tables = [*path.glob("*.sst")]
+        assert len(tables) > len(names)
+        assert database.get(names) == names
+        for table in tables:
+            table.unlink()  # so none can be opened again
+        assert database.get(names) == names
 
 
 _WRITER = """
