@@ -35,7 +35,7 @@ VALUE: Final = b"v" * 100
 CALLERS: Final = 256
 """How many callers write and read."""
 
-READ: Final = 20_000
+READ: Final = 100_000
 """The most keys that are read one by one."""
 
 MISSED: Final = 0.1
@@ -78,8 +78,7 @@ async def measure_growth(sizes: Sequence[int], tell: Callable[[dict[str, Any]], 
         await _in_turns("write", clusters, _Cluster.write)
         for cluster in clusters:
             await cluster.lose_one()
-        await _in_turns("read from disk", clusters, partial(_Cluster.read, cached=False))
-        await _in_turns("read", clusters, partial(_Cluster.read, cached=True))
+        await _in_turns("read", clusters, _Cluster.read)
         await _in_turns("scan", clusters, _Cluster.scan)
         for cluster in clusters:
             peak = max(memory(each.process.pid, peak=True) for each in cluster.acceptors)
@@ -148,17 +147,18 @@ class _Cluster:
             "start": started - began,
         }
 
-    async def read(self, kv: KV, *, cached: bool) -> _Parts:
-        """Read keys one by one, while the system has all tables in its cache, or none."""
-        # Each case has keys of its own, for acceptors keep in memory what was read.
-        numbers = range(int(cached), self._keys, max(math.ceil(self._keys / READ), 2))
-        took = 0.0
-        for part in _parts(numbers):
-            for acceptor in self.acceptors:
-                await trio.to_thread.run_sync(_cache_tables, acceptor.directory, cached)
-            took += await _each(iter(part), partial(_get, kv))
+    async def read(self, kv: KV) -> _Parts:
+        """Read keys one by one, while the system has all tables in its cache, and none."""
+        numbers = range(0, self._keys, math.ceil(self._keys / READ))
+        halves = {"first": numbers[::2], "uncached": numbers[1::2]}
+        took = dict.fromkeys(halves, 0.0)
+        for turn in range(TURNS):
+            for case, half in halves.items():
+                for each in self.acceptors:
+                    await trio.to_thread.run_sync(_cache_tables, each.directory, case == "first")
+                took[case] += await _each(iter(_parts(half)[turn]), partial(_get, kv))
             yield
-        self.record["first" if cached else "uncached"] = len(numbers) / took
+        self.record |= {case: len(half) / took[case] for case, half in halves.items()}
 
     async def scan(self, kv: KV) -> _Parts:
         """Scan all keys."""
