@@ -294,7 +294,8 @@ class Answers:
         yield part, False
 
     def sweep(self) -> None:
-        """End the trail if nobody follows it any more."""
+        """End the trail if nobody follows it any more, and forget keys if there are too many."""
+        self._keys.make_room(0)  # catching up reads keys even if no frame comes
         if self._trail is not None and self._trail.over:
             self._trail = None
 

@@ -47,11 +47,14 @@ class Expiring:
         """Return how many such keys are here."""
         return len(self._leases)
 
-    def note(self, name: str, key: Key) -> bool:
-        """Take note of the latest value of a key, and return whether it expires.
+    def note(self, name: str, key: Key) -> None:
+        """Take note of the latest value of a key. It may be the same value as before."""
+        before = name in self._leases
+        if self._count_time(name, key) != before:
+            self._keys.expiring[name] = not before
 
-        It may be the same value as before.
-        """
+    def _count_time(self, name: str, key: Key) -> bool:
+        """Count the time of the latest value of a key if it expires. Return whether it does."""
         ver = key.latest
         chosen = key.register(ver).chosen if 0 <= ver < MAX_VERSION else None
         lease = None if chosen is None else leases.lease_of(chosen.value)
@@ -59,11 +62,7 @@ class Expiring:
         if before is not None:
             self._due.remove((before[2], name))
         if lease is None:
-            if before is not None:
-                self._keys.expiring[name] = False
             return False
-        if before is None:
-            self._keys.expiring[name] = True
         since = before[1] if before is not None and before[0] == lease.bytes else leases.now()
         due = since + lease.ttl
         self._leases[name] = lease.bytes, since, due
@@ -88,7 +87,8 @@ class Expiring:
         keys.make_room(0)
         keys.bring([name for name in names if name not in keys.near])
         for name in names:
-            if not self.note(name, keys.near[name]):
+            # It may be long until the next turn. A row that is left over only costs a look.
+            if not self._count_time(name, keys.near[name]) and len(keys.expiring) < MAX_EXPIRING:
                 keys.expiring[name] = False
         return names[-1] if names else None
 

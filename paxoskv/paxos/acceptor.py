@@ -8,7 +8,7 @@ an acceptor remembers of a key: a register for each version, its top and its flo
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from itertools import chain
 from typing import Final, NamedTuple, Protocol, TypeAlias, assert_never
 
@@ -177,7 +177,8 @@ class Key:
         reach: the highest version that has a register, or ``NO_TOP``. It may be above the top,
             for the acceptor may have promised something there.
         floor: versions below it were dropped (rule R9).
-        chosen: the versions that it knows to be chosen and still keeps, in ascending order.
+        chosen: the versions that it knows to be chosen and still keeps, in ascending order. Mostly
+            they have no gaps, and are a ``range``: that is small and quick however many there are.
         registers: what it remembers of each version from the floor on.
     """
 
@@ -186,7 +187,7 @@ class Key:
     def __init__(self, registers: Registers | None = None) -> None:
         self.top = self.reach = NO_TOP
         self.floor = 0
-        self.chosen: tuple[int, ...] = ()
+        self.chosen: Sequence[int] = ()
         self.registers = Registers() if registers is None else registers
 
     @property
@@ -291,7 +292,10 @@ class Key:
             self.top = ver
             self.reach = max(self.reach, ver)
         chosen = self.chosen
-        chosen = (*chosen, ver) if ver > self.latest else tuple(sorted((*chosen, ver)))
+        if chosen and ver == chosen[-1] + 1 == chosen[0] + len(chosen):
+            chosen = range(chosen[0], ver + 1)
+        else:
+            chosen = tuple(sorted((*chosen, ver)))
         if len(chosen) > keep:
             chosen = chosen[-keep:]
             self._drop(chosen[0])

@@ -48,6 +48,7 @@ STANDING: Final = b"members"
 """The name of the row with the epoch. The first members of a cluster have none in epoch 0."""
 
 _KEY_BYTES: Final = 512  # what a key takes in memory besides its name and its values, roughly
+_NUMBER_BYTES: Final = 40  # what an integer takes in a tuple
 _FORGOTTEN: Final = 512  # so many keys are forgotten at a time: all at once would take too long
 _FEW: Final = 64  # up to so many versions are deleted without a search for those that exist
 
@@ -172,8 +173,8 @@ class Keys:
                 absent.append(name)
             else:
                 near[name] = key
-                self._size += _KEY_BYTES + sum(map(_size_of, key.registers.values()))
-        self._size += _KEY_BYTES * len(absent)
+                self._size += _KEY_BYTES + len(name) + _size_of_versions(key)
+        self._size += _KEY_BYTES * len(absent) + sum(map(len, absent))
         if self._rows is None:
             near.update([(name, Key()) for name in absent])
         elif absent:
@@ -182,8 +183,8 @@ class Keys:
                 if data is None:
                     near[name] = Key()
                 else:
-                    near[name] = self._load(name, data)
-                    self._size += len(data)
+                    near[name] = key = self._load(name, data)
+                    self._size += _size_of_versions(key)
 
     def make_room(self, size: int) -> None:
         """Forget the keys that were not used lately, if there are too many in memory.
@@ -353,9 +354,10 @@ class Keys:
             return kept
         rows.append((summary_name(name), dump_summary(key.top, key.reach, key.floor, key.chosen)))
         prefix = registers_prefix(name)
+        chosen = key.chosen if isinstance(key.chosen, range) else {*key.chosen}
         for ver, register in before.items():
             if ver >= key.floor:
-                data = dump_register(register, ver in key.chosen)
+                data = dump_register(register, ver in chosen)
                 rows.append((register_name(prefix, ver), data))
         if isinstance(before, _StoredRegisters) and not before.only:
             rows += [(register_name(prefix, ver), None) for ver in self._dropped(before, key)]
@@ -366,6 +368,12 @@ class Keys:
         if key.floor - before.floor <= _FEW:
             return range(before.floor, key.floor)
         return [ver for ver in before.below(key.floor) if ver not in before]
+
+
+def _size_of_versions(key: Key) -> int:
+    """Return how many bytes the values of a key and the numbers of its versions take in memory."""
+    numbers = 0 if isinstance(key.chosen, range) else len(key.chosen)
+    return _NUMBER_BYTES * numbers + sum(map(_size_of, key.registers.values()))
 
 
 def _size_of(register: Register | First) -> int:

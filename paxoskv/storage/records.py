@@ -7,6 +7,7 @@ They are packed, not CBOR: that takes less than half the time, and very many are
 from __future__ import annotations
 
 import struct
+from collections.abc import Sequence
 from typing import Final
 
 from ..identity import ID_BYTES
@@ -61,7 +62,7 @@ def version_of(name: bytes) -> int:
     return int.from_bytes(name[-8:], "big")
 
 
-def dump_summary(top: int, reach: int, floor: int, chosen: tuple[int, ...]) -> bytes:
+def dump_summary(top: int, reach: int, floor: int, chosen: Sequence[int]) -> bytes:
     """Return as bytes what is remembered of a key as a whole; see :class:`~.acceptor.Key`."""
     if not chosen:
         return _NONE.pack(b"s", top, reach, floor)
@@ -89,7 +90,7 @@ def register_of_only(data: bytes) -> bytes | None:
 _O: Final = ord("o")
 
 
-def load_summary(data: bytes) -> tuple[int, int, int, tuple[int, ...]]:
+def load_summary(data: bytes) -> tuple[int, int, int, Sequence[int]]:
     """Return the top, the reach, the floor and the chosen versions of a key from its row.
 
     Raises:
@@ -100,7 +101,7 @@ def load_summary(data: bytes) -> tuple[int, int, int, tuple[int, ...]]:
             case b"r":
                 _, top, reach, floor, first, count = _RUN.unpack(data)
                 if 0 < count <= MAX_KEEP:
-                    return top, reach, floor, tuple(range(first, first + count))
+                    return top, reach, floor, range(first, first + count)
             case b"o":
                 _, only, is_chosen = _ONLY.unpack_from(data)
                 return only, only, 0, (only,) if is_chosen else ()

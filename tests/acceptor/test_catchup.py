@@ -43,7 +43,21 @@ async def test_r8_who_was_away_learns_the_versions_between_as_well() -> None:
     host = Host(IDENTITY, Memory())
     host.acceptor.handle(Commit(Instance("foo", 0), versions[0].proposal.id, versions[0].proposal))
     await Learner(host, Others()).learn_all()  # type: ignore[arg-type]
-    assert host.acceptor.keys.get("foo").chosen == (0, 1, 2, 3, 4)
+    assert [*host.acceptor.keys.get("foo").chosen] == [0, 1, 2, 3, 4]
+
+
+async def test_r12_keys_that_it_looks_up_are_forgotten_though_no_client_comes(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("paxoskv.storage.keys.MAX_NEAR_BYTES", 10_000)
+    host = Host(IDENTITY, Memory())
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(host.tend)
+        for number in range(200):
+            host.known(f"key {number}")
+            await trio.sleep(0.1)
+        nursery.cancel_scope.cancel()
+    assert len(host.acceptor.keys.near) < 50
 
 
 def chosen(ver: int, value: bytes = b"x") -> Latest:
@@ -101,7 +115,7 @@ async def test_what_was_learned_in_part_is_learned_in_full_the_next_time() -> No
         await learner.learn_all()
     fails = False
     await learner.learn_all()
-    assert host.acceptor.keys.get("foo").chosen == (0, 1, 2, 3, 4)
+    assert [*host.acceptor.keys.get("foo").chosen] == [0, 1, 2, 3, 4]
 
 
 async def test_the_latest_is_learned_last(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -130,7 +144,7 @@ async def test_the_latest_is_learned_last(monkeypatch: pytest.MonkeyPatch) -> No
     with pytest.raises(StoreError):
         await learner.learn_all()
     await learner.learn_all()
-    assert host.acceptor.keys.get("foo").chosen == (0, 1, 2, 3, 4)
+    assert [*host.acceptor.keys.get("foo").chosen] == [0, 1, 2, 3, 4]
 
 
 async def test_where_a_page_cannot_be_read_it_goes_on_from_there(

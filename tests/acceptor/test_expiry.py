@@ -214,6 +214,19 @@ async def test_if_there_are_too_many_the_last_ones_wait_for_room(
     assert [*host.expiring.expired()] == [f"key {number}" for number in range(10, 15)]
 
 
+@pytest.mark.parametrize("ttl", [1000, None])
+async def test_r12_looking_at_all_keeps_a_limited_number_in_memory(
+    disk: Disk, monkeypatch: pytest.MonkeyPatch, ttl: int | None
+) -> None:
+    monkeypatch.setattr(_expiring, "MAX_EXPIRING", 10)
+    host = Host(IDENTITY, disk)
+    for ver, each in enumerate([1000, ttl]):
+        await host.learn([commit(f"key {number}", ver, each) for number in range(100)])
+    host = Host(IDENTITY, disk)
+    look_at_all(host)
+    assert len(host.expiring) + len(host.acceptor.keys.expiring) == 10
+
+
 @pytest.mark.parametrize(("owner", "name"), [(Host, "known"), (Keys, "may_expire")])
 async def test_expiry_goes_on_after_the_disk_has_failed(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, owner: type, name: str

@@ -67,7 +67,7 @@ class Acceptors:
     def _number(self, state: Acceptor) -> int:
         key, *rest = state
         registers = [(ver, key.register(ver)) for ver in range(key.floor, key.reach + 1)]
-        frozen = key.top, key.reach, key.floor, key.chosen, *registers, *rest
+        frozen = key.top, key.reach, key.floor, tuple(key.chosen), *registers, *rest
         return self._states.number(state, frozen)
 
     def epoch(self, acceptors: Sequence[int]) -> int:

@@ -51,7 +51,7 @@ def voted_for(proposal: Proposal) -> tuple[Acceptor, Keys]:
 
 def summary(key: Key) -> tuple[int, int, tuple[int, ...]]:
     """Return what is remembered of a key as a whole: its top, its floor, and what is chosen."""
-    return key.top, key.floor, key.chosen
+    return key.top, key.floor, tuple(key.chosen)
 
 
 # --- R8 ------------------------------------------------------------------------------------

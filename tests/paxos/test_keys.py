@@ -29,7 +29,7 @@ Ask: TypeAlias = Accept | Prepare | Commit
 
 def view(key: Key) -> State:
     """Return all that is remembered of a key."""
-    return key.top, key.reach, key.floor, key.chosen, *[key.register(ver) for ver in VERSIONS]
+    return key.top, key.reach, key.floor, tuple(key.chosen), *map(key.register, VERSIONS)
 
 
 def do(key: Key, request: Ask, keep: int, epoch: int) -> None:

@@ -10,6 +10,7 @@ import cbor2
 import pytest
 
 from paxoskv.errors import ProtocolError, StoreDamaged
+from paxoskv.limits import MAX_KEEP
 from paxoskv.paxos.acceptor import Acceptor
 from paxoskv.paxos.messages import (
     END,
@@ -29,7 +30,7 @@ from paxoskv.paxos.messages import (
 )
 from paxoskv.storage import keys as module
 from paxoskv.storage.keys import COUNT, JOURNAL, Keys
-from paxoskv.storage.records import register_name, registers_prefix, summary_name
+from paxoskv.storage.records import dump_summary, register_name, registers_prefix, summary_name
 
 from .disks import PAGE, Disk, Rows
 
@@ -133,6 +134,42 @@ def test_r12_what_is_in_memory_has_a_limit(monkeypatch: pytest.MonkeyPatch) -> N
                 assert keys.get(name).top == 0
 
     assert most_memory(read) < 1_200_000
+
+
+def rows_with_versions(names: list[str], versions: range) -> Rows:
+    rows = new_rows()
+    summary = dump_summary(versions[-1], versions[-1], 0, (*versions,))
+    rows.write([(summary_name(name), summary) for name in names])
+    return rows
+
+
+@pytest.mark.parametrize(
+    ("length", "versions"), [(1000, range(1)), (5, range(500)), (5, range(0, 1000, 2))]
+)
+def test_r12_long_names_and_many_versions_count_towards_that_limit(
+    length: int, versions: range, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(module, "MAX_NEAR_BYTES", 100_000)
+    keys = Keys(rows_with_versions([f"{number:{length}}" for number in range(500)], versions))
+
+    def read() -> None:
+        for number in range(500):
+            keys.make_room(0)
+            assert keys.get(f"{number:{length}}").latest == versions[-1]
+
+    assert most_memory(read) < 300_000
+
+
+def test_r12_a_changed_key_is_small_however_many_versions_are_kept() -> None:
+    names = [f"key {number}" for number in range(100)]
+    acceptor = Acceptor(Keys(rows_with_versions(names, range(MAX_KEEP))), MAX_KEEP)
+    proposal = Proposal(ProposalId(ME, 1), b"x")
+
+    def write() -> None:
+        for name in names:
+            acceptor.handle(Commit(Instance(name, MAX_KEEP), proposal.id, proposal))
+
+    assert most_memory(write) < 200_000
 
 
 def test_r12_a_small_change_does_not_keep_a_large_value_in_memory() -> None:
