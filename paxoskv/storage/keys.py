@@ -13,6 +13,7 @@ from collections.abc import Iterable, Iterator
 from heapq import merge
 from itertools import islice
 from operator import itemgetter
+from sys import getsizeof
 from typing import Final
 
 import cbor2
@@ -173,8 +174,8 @@ class Keys:
                 absent.append(name)
             else:
                 near[name] = key
-                self._size += _KEY_BYTES + len(name) + _size_of_versions(key)
-        self._size += _KEY_BYTES * len(absent) + sum(map(len, absent))
+                self._size += _KEY_BYTES + getsizeof(name) + _size_of_versions(key)
+        self._size += _KEY_BYTES * len(absent) + sum(map(getsizeof, absent))
         if self._rows is None:
             near.update([(name, Key()) for name in absent])
         elif absent:
@@ -300,6 +301,9 @@ class Keys:
         rows: list[tuple[bytes, bytes | None]] = []
         kept = [self._dump(name, key, rows) for name, key in keys]
         count = self._count + sum([key.top != NO_TOP and not _is_counted(key) for _, key in keys])
+        # A key is saved as it is now. The journal may never get the commit that lets it expire.
+        for news in filter(None, (self._saving_expiring, self.expiring)):
+            rows += [(expiring_name(name), b"") for name, _ in keys if news.get(name)]
         rows += [(COUNT, cbor2.dumps(count)), (STANDING, self.standing)]
         self._rows.write(rows)
         self._count = count
@@ -315,9 +319,13 @@ class Keys:
                 and the records before it have.
         """
         assert self._rows is not None
-        expiring = iter(self._saving_expiring.items())
+        expiring = (
+            (expiring_name(name), b"" if expires else None)
+            for name, expires in self._saving_expiring.items()
+            if expires or name not in self.expiring  # or it may be saved with a later value
+        )
         while some := [*islice(expiring, SAVED_VERSIONS)]:
-            self._rows.write([(expiring_name(name), b"" if new else None) for name, new in some])
+            self._rows.write(some)
         self._rows.write([(JOURNAL, number.to_bytes(8, "big")), (STANDING, self.standing)])
         self._rows.flush()
 

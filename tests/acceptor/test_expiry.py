@@ -20,9 +20,11 @@ from paxoskv.errors import StoreError
 from paxoskv.identity import Address, new_cluster
 from paxoskv.limits import EXPIRY_PAUSE
 from paxoskv.paxos.messages import FAST, Accept, Commit, Instance, Proposal, ProposalId
+from paxoskv.paxos.requests import to_array
 from paxoskv.storage.journal import Journal
 from paxoskv.storage.keys import COUNT, JOURNAL, Keys
 from paxoskv.values import encode_value
+from paxoskv.wire.frames import encode_requests
 
 from ..client.network import STRANGER
 from ..expiring import expiring
@@ -194,6 +196,24 @@ async def test_after_a_restart_the_time_begins_anew(autojump_clock: MockClock, d
         assert len(host.expiring) == 1
     await trio.sleep(20)
     assert [*host.expiring.expired()] == ["key 0"]
+
+
+@pytest.mark.parametrize("ttl_before", [None, 10])
+async def test_a_value_expires_that_was_saved_before_its_commit_reached_the_journal(
+    disk: Disk, ttl_before: int | None
+) -> None:
+    host = Host(IDENTITY, disk)
+    await host.learn([commit("foo", 0, ttl_before), commit("foo", 1, None)])
+    keys = host.acceptor.keys
+    keys.turn()
+    host.answer(STRANGER, encode_requests(0, [to_array(commit("foo", 2, 10), STRANGER)])[4:])
+    keys.save(100)
+    keys.finish(1)
+    disk.crash(power=True)
+    host = Host(IDENTITY, disk)
+    look_at_all(host)
+    assert host.known("foo") == 2
+    assert "foo" in host.expiring
 
 
 async def test_if_there_are_too_many_the_last_ones_wait_for_room(

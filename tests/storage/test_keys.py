@@ -150,12 +150,12 @@ def test_r12_long_names_and_many_versions_count_towards_that_limit(
     length: int, versions: range, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(module, "MAX_NEAR_BYTES", 100_000)
-    keys = Keys(rows_with_versions([f"{number:{length}}" for number in range(500)], versions))
+    keys = Keys(rows_with_versions([f"🔑{number:{length}}" for number in range(500)], versions))
 
     def read() -> None:
         for number in range(500):
             keys.make_room(0)
-            assert keys.get(f"{number:{length}}").latest == versions[-1]
+            assert keys.get(f"🔑{number:{length}}").latest == versions[-1]
 
     assert most_memory(read) < 300_000
 
