@@ -271,12 +271,12 @@ def test_killed_after_any_call_it_can_be_done_again(bundled: Path, expected: Any
         assert upgraded(put_back(files, bundled)) == expected
 
 
-def torn(data: bytes, rng: Random, synced: int = 0) -> bytes:
-    """Return a file of which all behind some bytes is not synced: any sectors of that are lost."""
-    left = bytearray(data[: rng.choice([len(data), rng.randint(synced, len(data))])])
+def torn(data: bytes, rng: Random) -> bytes:
+    """Return what is left of a file that was not synced: any sectors are lost."""
+    left = bytearray(data[: rng.choice([len(data), rng.randint(0, len(data))])])
     for start in range(0, len(left), SECTOR):
         if rng.random() < 0.5:
-            lost = slice(max(start, synced), start + SECTOR)
+            lost = slice(start, start + SECTOR)
             left[lost] = bytes(len(left[lost]))
     return bytes(left)
 
@@ -285,12 +285,14 @@ def cut_within(before: Files, after: Files, rng: Random) -> Files:
     """Return what a power cut within a call may leave.
 
     RocksDB is trusted to sync new files before its list of tables names them, and that list before
-    it deletes a file. So either new files are torn, or the end of that list is.
+    it deletes a file. So either new files are torn, or that list ends early.
     """
     new = {name: data for name, data in after.items() if name not in before and "/" in name}
     grown = [name for name in before if "MANIFEST" in name and after.get(name, b"") > before[name]]
     if grown and rng.random() < 0.5:
-        return before | new | {name: torn(after[name], rng, len(before[name])) for name in grown}
+        (name,) = grown
+        end = rng.randint(len(before[name]), len(after[name]))
+        return before | new | {name: after[name][:end]}
     return before | {name: torn(data, rng) for name, data in new.items() if rng.random() < 0.8}
 
 
