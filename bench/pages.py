@@ -40,7 +40,8 @@ compares paxoskv with etcd; below 1, etcd is better.
 
 First reads are measured with all tables in the system's cache, and with none. Without it, a key
 costs a read from the disk once the keys outgrow the acceptor's [own memory](storage.md#memory).
-Few keys add nothing on disk: they are still in the journal, whose size is fixed.
+The newest keys add nothing on disk: they are still in the journal, whose size is fixed. All these
+clusters run at once, so compare the columns with each other, and not with the table above.
 
 ## Replacing a member
 
