@@ -266,6 +266,16 @@ def test_the_files_are_made_whole_or_not_at_all(tmp_path: Path) -> None:
     assert {path.name for path in tmp_path.iterdir()} == {*NAMES}
 
 
+@pytest.mark.parametrize("name", NAMES)
+def test_a_file_that_was_used_is_never_made_anew(tmp_path: Path, name: str) -> None:
+    Journal.create(tmp_path)
+    with (tmp_path / name).open("r+b") as file:
+        file.write(b"something")
+    with pytest.raises(StoreDamaged, match=f"{name} has records"):
+        Journal.create(tmp_path)
+    assert (tmp_path / name).read_bytes().startswith(b"something")
+
+
 def test_errors_name_the_file_and_the_reason(tmp_path: Path) -> None:
     with pytest.raises(StoreError, match="nowhere/journal-1 cannot be made: No such file"):
         Journal.create(tmp_path / "nowhere")
