@@ -218,6 +218,17 @@ def test_rows_of_dropped_versions_are_deleted() -> None:
     ]
 
 
+def test_that_a_value_expires_is_saved_with_it_even_if_saving_is_never_finished() -> None:
+    rows = new_rows()
+    keys = Keys(rows)
+    proposal = Proposal(ProposalId(ME, 1), b"x")
+    Acceptor(keys).handle(Commit(Instance("a", 0), proposal.id, proposal))
+    keys.expiring["a"] = True
+    keys.turn()
+    keys.save(1)
+    assert Keys(rows).may_expire("", 10) == ["a"]
+
+
 def test_a_scan_sees_keys_that_came_since_the_last_one() -> None:
     keys = Keys()
     acceptor = Acceptor(keys)
