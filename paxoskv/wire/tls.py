@@ -236,7 +236,10 @@ class _Encrypted(Stream):
     def send_now(self, data: bytes | bytearray | memoryview) -> int:
         if self._rest:
             return 0
-        self._tls.write(data)
+        try:
+            self._tls.write(data)
+        except ssl.SSLError:  # OpenSSL refuses all I/O after an error, so `send_all` meets it too
+            return 0
         encrypted = self._leaving.read()
         self._rest = encrypted[self._stream.send_now(encrypted) :]
         self._ahead = len(data) if self._rest else 0
@@ -245,7 +248,10 @@ class _Encrypted(Stream):
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
         with memoryview(data) as whole:
             if len(whole) > self._ahead:
-                self._tls.write(whole[self._ahead :])
+                try:
+                    self._tls.write(whole[self._ahead :])
+                except ssl.SSLError as error:
+                    raise trio.BrokenResourceError("the connection broke") from error
         encrypted, self._rest, self._ahead = self._rest + self._leaving.read(), b"", 0
         await self._stream.send_all(encrypted)
 
