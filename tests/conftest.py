@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import signal
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
+from types import FrameType
 
 import pytest
+import trio
 from hypothesis import HealthCheck, settings
 
 # No test fails because the machine was busy for a moment.
@@ -13,6 +15,33 @@ settings.register_profile(
     "patient", settings(), deadline=None, suppress_health_check=[HealthCheck.too_slow]
 )
 settings.load_profile("patient")
+
+UNWIND_SECONDS = 30
+"""How long a test that has timed out may take to clean up, before it is interrupted again."""
+
+
+@pytest.hookimpl(wrapper=True, optionalhook=True)
+def pytest_timeout_set_timer() -> Generator[None, object, object]:
+    """Let a timeout cancel the tasks of trio, and repeat it if the clean-up hangs too.
+
+    An exception in trio's own loop would abandon all tasks, with their sockets and processes.
+    trio reports the timeout as the cause of a ``TrioInternalError``.
+    """
+    result = yield
+    fail = signal.getsignal(signal.SIGALRM)
+    if not callable(fail):  # the method is not "signal"
+        return result
+
+    def time_out(number: int, frame: FrameType | None) -> None:
+        signal.signal(signal.SIGALRM, fail)
+        signal.setitimer(signal.ITIMER_REAL, UNWIND_SECONDS, UNWIND_SECONDS)
+        if trio.lowlevel.in_trio_run():
+            trio.lowlevel.current_trio_token().run_sync_soon(fail, number, frame)
+        else:
+            fail(number, frame)
+
+    signal.signal(signal.SIGALRM, time_out)
+    return result
 
 
 @pytest.fixture

@@ -16,7 +16,8 @@ def main() -> int:
     with open_local_cluster() as cluster:
         os.environ["TOOZ_TEST_URL"] = f"paxoskv://{','.join(cluster.addresses)}"
         # Our own settings of pytest are too strict for others.
-        return pytest.main(["-c", os.devnull, "-rs", "--pyargs", *SUITE, *sys.argv[1:]])
+        options = ["-c", os.devnull, "-rs", "--timeout=600"]
+        return pytest.main([*options, "--pyargs", *SUITE, *sys.argv[1:]])
 
 
 if __name__ == "__main__":
