@@ -30,11 +30,6 @@ class Entry:
     ttl: float | None = None
     until: float | None = field(default=None, compare=False)
 
-    def __setstate__(self, state: list[Any]) -> None:
-        """Unpickle an entry. Those of release 0.1.0 lack ``ttl`` and ``until``."""
-        for each, value in zip_longest(fields(self), state):
-            object.__setattr__(self, each.name, value)
-
     def __repr__(self) -> str:
         """Leave out what only entries have that expire."""
         shown = f"key={self.key!r}, ver={self.ver!r}, val={self.val!r}, deleted={self.deleted!r}"
@@ -42,3 +37,13 @@ class Entry:
             if (value := getattr(self, name)) is not None:
                 shown += f", {name}={value!r}"
         return f"{type(self).__qualname__}({shown})"
+
+
+def _unpickle(entry: Entry, state: list[Any]) -> None:
+    """Set the fields of an entry. Those that release 0.1.0 pickled lack ``ttl`` and ``until``."""
+    for each, value in zip_longest(fields(entry), state):
+        object.__setattr__(entry, each.name, value)
+
+
+# Not in the class: before Python 3.11.4, `dataclass` replaces the `__setstate__` that it finds.
+Entry.__setstate__ = _unpickle  # type: ignore[attr-defined]
