@@ -203,6 +203,7 @@ class Rounds:
         if self.refusal is not None:
             raise _copy(self.refusal)
 
+    @trio.lowlevel.enable_ki_protection
     async def perform(self, call: Call) -> Done[Any] | None:
         """Carry a call to its end. If this is cancelled, the call asks nothing more.
 
@@ -297,6 +298,7 @@ class Rounds:
         except ProtocolError as error:
             self._end(call, Error(error))
 
+    @trio.lowlevel.enable_ki_protection
     def close(self) -> None:
         """End all calls. No new one can begin."""
         self._closed = True
@@ -468,6 +470,7 @@ class Rounds:
             self._tell_by = trio.current_time()
             self._wake_by(self._tell_by)
 
+    @trio.lowlevel.enable_ki_protection
     async def send_commits(self) -> None:
         """Tell the acceptors what is chosen. Wait ``COMMIT_PATIENCE`` at most until they know."""
         with trio.move_on_after(COMMIT_PATIENCE):
