@@ -92,7 +92,21 @@ def chaos(session: nox.Session) -> None:
 
 
 @nox.session
+def hosts(session: nox.Session) -> None:
+    """Test on real file systems and networks, as root; options after ``--`` go to pytest."""
+    session.install(".[test]")
+    session.run("python", "-m", "tests.hosts", *session.posargs)
+
+
+@nox.session
 def bench(session: nox.Session) -> None:
     """Run ``python -m bench`` with what follows ``--``, or else with ``quick``: two minutes."""
     session.install(".[bench]")
     session.run("python", "-m", "bench", *(session.posargs or ["quick"]))
+
+
+@nox.session
+def duel(session: nox.Session) -> None:
+    """Run ``python -m bench duel``; options after ``--`` go to it."""
+    session.install(".[bench]")
+    session.run("python", "-m", "bench", "duel", *session.posargs)
