@@ -4,14 +4,17 @@ Callers hand a frame to :meth:`Link.ask`, which never waits. It sends at once wh
 a task of the link sends the rest, so a caller that is cancelled never leaves half a frame behind.
 If the connection is lost before the answer has come, the frame is sent again on the next one. That
 is safe, because a request that arrives twice has no further effect.
+
+Whatever goes wrong with a connection ends that connection only. The one exception is an
+``AssertionError``: it means that the state of the client is wrong, and ends the client.
 """
 
 from __future__ import annotations
 
+import logging
 import math
 from collections import deque
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from random import Random
 from typing import Final, TypeAlias
 
@@ -45,13 +48,15 @@ from ..paxos.requests import (
     to_request,
     usual,
 )
-from ..tasks import take_arrivals
+from ..tasks import leaves, take_arrivals
 from ..wire.epochs import NOTICE, encode_notice, open_notice
 from ..wire.frames import FrameBuffer, encode_requests, open_replies
 from ..wire.greeting import Greeting, decode_greeting, encode_hello
 from ..wire.stream import Stream
 from ..wire.tls import Connect, refusal
 from ._dial import dial, why
+
+logger: Final = logging.getLogger(__name__)
 
 Welcome: TypeAlias = Callable[["Link", Greeting], bool]
 """Checks the acceptor that a link has reached, and returns whether the link is needed. It raises a
@@ -194,6 +199,7 @@ class Link:
         self._stream: Stream | None = None  # while it is up
         self._rest: deque[memoryview] = deque()  # what the system did not take at once
         self._writer = trio.lowlevel.ParkingLot()  # the task that sends this, while there is none
+        self._send_error: Exception | None = None  # see `_transmit`
 
     @property
     def up(self) -> bool:
@@ -291,9 +297,15 @@ class Link:
         self._transmit(data)
 
     def _transmit(self, data: bytes) -> None:
-        """Send what the system takes at once, and let a task send the rest."""
+        """Send what the system takes at once, and let a task send the rest.
+
+        This runs in the task of any caller. So an error is left to the writer, which raises it.
+        """
         assert self._stream is not None
-        sent = 0 if self._rest else self._stream.send_now(data)
+        try:
+            sent = 0 if self._rest else self._stream.send_now(data)
+        except Exception as error:  # noqa: BLE001 - raised by `_write`
+            sent, self._send_error = 0, error
         if sent < len(data):
             self._rest.append(memoryview(data)[sent:])
             self._writer.unpark()
@@ -323,11 +335,20 @@ class Link:
             reason: str | None = "is reached anew"
             with trio.CancelScope() as self._attempt:
                 try:
-                    reason = await self._connect_and_serve()
-                except PaxosKVError as error:
-                    refused, reason = error, str(error)
-                except OSError as error:
-                    reason, absent = why(error), True
+                    try:
+                        reason = await self._connect_and_serve()
+                    except PaxosKVError as error:
+                        refused, reason = error, str(error)
+                    except OSError as error:
+                        reason, absent = why(error), True
+                except* AssertionError:
+                    raise
+                except* (trio.BrokenResourceError, trio.ClosedResourceError):
+                    reason = "the connection broke"
+                except* Exception as group:
+                    reason = f"the connection failed unexpectedly: {next(leaves(group))!r}"
+                    if not self._failures or reason != self._lost:  # not for every retry
+                        logger.warning("%s: %s", self.reached, reason, exc_info=True)
             if reason is None:
                 return
             self._failures += 1
@@ -358,6 +379,7 @@ class Link:
             OSError: it cannot be opened, or was lost before the greeting.
             PaxosKVError: a wrong acceptor answers there, or none of this protocol and version, or
                 one side refuses the certificate of the other.
+            Exception: any other error of the stream, possibly in a group.
         """
         # After a connection that served, the likeliest address comes first again.
         address = self.addresses[max(self._failures - 1, 0) % len(self.addresses)]
@@ -376,20 +398,24 @@ class Link:
             return await self._serve(stream)
 
     async def _serve(self, stream: Stream) -> str:
-        """Send and receive on a connection until it is lost. Return why it was."""
+        """Send and receive on a connection until it is lost. Return why it was.
+
+        Raises:
+            ExceptionGroup: the errors of the stream.
+        """
         self._down = None
         self._tried.clear()
         self._last_heard = trio.current_time()
         self._silence = ""
         self._patience = None
         self._stream = stream
-        self._transmit(encode_hello(self._client))
-        if self._ours is not None:
-            self.tell(*self._ours)
-        self._send_more()
-        self._changed()
         reason = "the connection broke"
         try:
+            self._transmit(encode_hello(self._client))
+            if self._ours is not None:
+                self.tell(*self._ours)
+            self._send_more()
+            self._changed()
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._write, stream, nursery.cancel_scope)
                 nursery.start_soon(self._watch, nursery.cancel_scope)
@@ -398,7 +424,7 @@ class Link:
             reason = self._silence or reason
         finally:
             self._down = reason
-            self._stream = None
+            self._stream = self._send_error = None
             self._rest.clear()
             self._sent.clear()
             self._owed = self._owed_bytes = 0
@@ -412,19 +438,20 @@ class Link:
 
         Args:
             stream: the connection.
-            connection: is cancelled if the connection broke, or the acceptor does not read.
+            connection: is cancelled if the acceptor does not read.
         """
         while True:
             while not self._rest:
                 await self._writer.park()
+            if self._send_error is not None:
+                raise self._send_error
             data = self._rest[0]  # it stays there for now, so nothing can overtake it
             patience = SILENCE_TIMEOUT + len(data) / SLOWEST_LINK
-            with trio.move_on_after(patience) as sending, suppress(trio.BrokenResourceError):
+            with trio.move_on_after(patience):
                 await stream.send_all(data)
                 self._rest.popleft()
                 continue
-            if sending.cancelled_caught:
-                self._silence = f"did not take what it was sent within {patience:.1f} s"
+            self._silence = f"did not take what it was sent within {patience:.1f} s"
             connection.cancel()
             return
 
@@ -432,10 +459,7 @@ class Link:
         """Take answers until the connection is lost. Return why it was."""
         buffer = FrameBuffer()
         while True:
-            try:
-                data = await stream.receive()
-            except trio.BrokenResourceError:
-                return "the connection broke"
+            data = await stream.receive()
             if not data:
                 return "closed the connection"
             self._last_heard = trio.current_time()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import ssl
 import time
 from collections.abc import Awaitable, Callable
 from functools import partial
@@ -28,7 +29,9 @@ from paxoskv.limits import (
 from paxoskv.paxos.messages import NO_TOP, Found, Noted, Promise, Report, Told, Voted
 from paxoskv.paxos.requests import ACCEPT
 from paxoskv.storage.keys import Memory
+from paxoskv.tasks import leaves
 from paxoskv.wire.frames import FrameBuffer, encode_farewell, encode_replies, frame, open_requests
+from paxoskv.wire.stream import Stream
 
 from .network import ROUND_TRIP, Member, network
 from .together import together
@@ -318,3 +321,121 @@ async def test_calls_share_what_is_sent_in_order(autojump_clock: MockClock) -> N
         for member in members:
             numbers = [each.number for each in member.frames]
             assert numbers == sorted(numbers)
+
+
+class Faulty(Stream):
+    """A connection that calls ``before`` with the name of each operation. That may raise."""
+
+    def __init__(self, stream: Stream, before: Callable[[str], None]) -> None:
+        self.peer = stream.peer
+        self._stream = stream
+        self._before = before
+
+    def close(self) -> None:
+        self._stream.close()
+        self._before("close")
+
+    def send_now(self, data: bytes | bytearray | memoryview) -> int:
+        self._before("send_now")
+        return self._stream.send_now(data)
+
+    async def send_all(self, data: bytes | bytearray | memoryview) -> None:
+        self._before("send_all")
+        await self._stream.send_all(data)
+
+    async def receive(self) -> bytes:
+        self._before("receive")
+        return await self._stream.receive()
+
+
+def inject(
+    monkeypatch: pytest.MonkeyPatch, member: Member, operation: str, error: type[Exception]
+) -> list[bool]:
+    """Let an operation on the connections to a member fail, as the returned list says.
+
+    Each such operation takes the first item of the list, and fails if that is true.
+    """
+    plan: list[bool] = []
+    connect = member.connect
+
+    def before(name: str) -> None:
+        if name == operation and plan and plan.pop(0):
+            raise error("injected")
+
+    async def faulty() -> Stream:
+        before("dial")
+        return Faulty(await connect(), before)
+
+    monkeypatch.setattr(member, "connect", faulty)
+    return plan
+
+
+@pytest.mark.parametrize("operation", ["dial", "send_now", "send_all", "receive", "close"])
+@pytest.mark.parametrize(
+    "error", [trio.BrokenResourceError, trio.ClosedResourceError, ssl.SSLError, ZeroDivisionError]
+)
+async def test_an_error_of_a_connection_ends_that_connection_only(
+    operation: str,
+    error: type[Exception],
+    autojump_clock: MockClock,
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    """The error hits the first, second, third and fourth operation, so also the greetings."""
+    async with network(1) as (member,):
+        plan = inject(monkeypatch, member, operation, error)
+        for spared in range(4):
+            plan += [False] * spared + [True]
+            async with open_kv([member.address]) as kv:
+                for ver in range(8):
+                    assert (await kv.set(f"key {spared}", ver, ver)).val == ver
+                    if operation in {"dial", "close"}:
+                        member.cut()
+                assert not plan
+    if error is ZeroDivisionError:
+        assert caplog.text.count("ZeroDivisionError: injected") == 4, "each with its traceback"
+    elif error is not ssl.SSLError:
+        assert not caplog.records
+
+
+async def test_a_connection_that_another_task_closes_is_opened_again(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with network(1) as (member,):
+        streams: list[Stream] = []
+        connect = member.connect
+
+        async def noted() -> Stream:
+            streams.append(await connect())
+            return streams[-1]
+
+        monkeypatch.setattr(member, "connect", noted)
+        async with open_kv([member.address]) as kv:
+            for ver in range(3):
+                await kv.set("foo", ver, ver)
+                streams[-1].close()
+        assert len(streams) >= 3
+
+
+async def test_a_lasting_unexpected_error_is_retried_with_backoff_and_logged_once(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    async with network(1) as (member,):
+        inject(monkeypatch, member, "send_now", ZeroDivisionError).extend([True] * 1000)
+        async with open_kv([member.address], timeout=10) as kv:
+            with pytest.raises(Unavailable, match="failed unexpectedly: ZeroDivisionError"):
+                await kv.get("foo")
+        assert 10 < len(member.tried) < 30
+    assert len(caplog.records) == 1
+
+
+@pytest.mark.parametrize("operation", ["dial", "send_now", "receive"])
+async def test_a_failed_assertion_ends_the_client(
+    operation: str, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with network(1) as (member,):
+        inject(monkeypatch, member, operation, AssertionError).append(True)
+        with pytest.raises((AssertionError, ExceptionGroup)) as caught:
+            async with open_kv([member.address]):
+                await trio.sleep(10)
+        assert [str(leaf) for leaf in leaves(caught.value)] == ["injected"]
