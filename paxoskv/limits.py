@@ -266,11 +266,28 @@ MAX_NOTED_VOTES: Final = 64 * KIB
 """The most frames with votes, and votes, that an acceptor notes between two such looks."""
 
 EXPIRY_PAUSE: Final = 0.2
-"""How often an acceptor looks for values that have expired, on average."""
+"""An acceptor looks at least so often for values that have expired."""
+
+EXPIRY_BATCH: Final = 512
+"""How many of the oldest expired values an acceptor deletes before it looks again. If there are
+more, it adds as many of the newest, and as many that somebody watches."""
 
 MAX_EXPIRING: Final = 256 * KIB
-"""The most keys whose values an acceptor lets expire at a time. If there are more, those that would
-expire last are counted anew when there is room for them."""
+"""The most timers of values that an acceptor has in memory. If more values expire, it keeps the
+timers of the latest ones on disk, and scans these again and again. They expire late by up to two
+such scans."""
+
+EXPIRY_SCAN_REST: Final = 3.0
+"""Between two such scans, it rests so many times as long as one takes."""
+
+MAX_BACKGROUND_BACKOFF: Final = 2.0
+"""The longest backoff before an acceptor retries expiry, settling or catch-up after a failure."""
+
+WARNING_INTERVAL: Final = 60.0
+"""How often an acceptor repeats the warning about such a failure while it lasts."""
+
+PEER_CHECK_INTERVAL: Final = 1.0
+"""How often an acceptor checks which members it reaches, to log what has changed."""
 
 TURN_TIME: Final = 0.05
 """How long one client may keep the turn to write a key while others wait in line for it."""

@@ -7,6 +7,7 @@ from contextlib import AbstractAsyncContextManager, ExitStack, asynccontextmanag
 
 import trio
 
+from .acceptor.background import Background
 from .acceptor.expiry import expire
 from .acceptor.host import Host
 from .acceptor.listening import closed_at_the_end, listen
@@ -90,8 +91,7 @@ class LocalCluster:
                 host = Host(self._identities[index], self._stores[index])
                 async with trio.open_nursery() as nursery:
                     await nursery.start(Server(host).serve, listeners)
-                    nursery.start_soon(settle, host)
-                    nursery.start_soon(expire, host)
+                    nursery.start_soon(Background(host, [settle, expire]).run)
                     task_status.started(scope)
         finally:
             ended.set()

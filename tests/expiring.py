@@ -10,6 +10,7 @@ import pytest
 import trio
 
 from paxoskv import KV, leases, open_kv
+from paxoskv.acceptor.background import Background
 from paxoskv.acceptor.expiry import expire
 from paxoskv.limits import DEFAULT_TIMEOUT
 
@@ -29,6 +30,6 @@ async def expiring(
             trio.open_nursery() as nursery,
         ):
             for number, member in enumerate(members):
-                nursery.start_soon(expire, member.host, Random(number))
+                nursery.start_soon(Background(member.host, [expire], Random(number)).run)
             yield members, kv
             nursery.cancel_scope.cancel()

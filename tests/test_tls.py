@@ -9,7 +9,6 @@ import ssl
 import subprocess
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
-from functools import partial
 from pathlib import Path
 from shutil import copy, which
 
@@ -19,7 +18,7 @@ from trio.testing import memory_stream_pair, open_stream_to_socket_listener
 
 from bench.cluster import acceptor_processes
 from paxoskv import Entry, ProtocolError, open_kv, sync
-from paxoskv.acceptor.catchup import catch_up
+from paxoskv.acceptor.background import Background
 from paxoskv.acceptor.host import Host
 from paxoskv.acceptor.listening import listen
 from paxoskv.acceptor.server import Server
@@ -179,8 +178,8 @@ async def test_members_prove_themselves_to_each_other(folder: Path) -> None:
         async with open_kv(addresses(hosts), ssl_context=context) as kv:
             await kv.put("foo", 5)
         late = [Host(host.identity, Memory()) for host in hosts[:2]]
-        nursery.start_soon(partial(catch_up, late[0], encrypt=stranger.connect))
-        nursery.start_soon(partial(catch_up, late[1], encrypt=member.connect))
+        nursery.start_soon(Background(late[0], encrypt=stranger.connect).run)
+        nursery.start_soon(Background(late[1], encrypt=member.connect).run)
         await eventually(lambda: late[1].known("foo") == 0)
         assert late[0].known("foo") < 0
         nursery.cancel_scope.cancel()

@@ -7,6 +7,7 @@ which keys to look at.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator
 from typing import Final
 
@@ -92,12 +93,10 @@ class Expiring:
                 keys.expiring[name] = False
         return names[-1] if names else None
 
-    def expired(self) -> Iterator[str]:
-        """Yield the keys whose time is up, in that order."""
-        now = leases.now()
-        for due, name in self._due:
-            if due > now:
-                break
+    def expired(self, *, newest_first: bool = False) -> Iterator[str]:
+        """Yield the keys whose time is up, by default in the order in which they expired."""
+        later = (math.nextafter(leases.now(), math.inf), "")
+        for _, name in self._due.irange(maximum=later, reverse=newest_first):
             yield name
 
     def has_expired(self, name: str) -> bool:

@@ -16,15 +16,14 @@ from __future__ import annotations
 import logging
 import math
 from collections.abc import Mapping
-from contextlib import suppress
 from random import Random
 from time import time
 from typing import Final
 
 import trio
 
-from ..client.client import Client, open_client
-from ..errors import PaxosKVError, ProtocolError, StoreDamaged, StoreError
+from ..client.client import Client
+from ..errors import PaxosKVError, ProtocolError, StoreDamaged
 from ..limits import (
     AWAY,
     CATCH_UP_BATCH,
@@ -35,84 +34,45 @@ from ..limits import (
     CATCH_UP_PAUSE,
     CATCH_UP_REST,
     CATCH_UP_SPEED,
-    DEFAULT_TIMEOUT,
     MAX_BATCH_BYTES,
     MAX_VERSION,
 )
 from ..paxos.messages import Commit, Instance
 from ..paxos.operation import Latest
 from ..tasks import each_at_once
-from ..wire.tls import Connect
+from ._retry import repeat
 from .host import Host
 
 logger: Final = logging.getLogger(__name__)
 
 _OVERHEAD: Final = 1024  # a key in a page takes as much time as so many bytes of a value, roughly
 _SHORT: Final = 0.005  # so short pauses, in seconds, are put together: each takes longer than told
-_ANY: Final = "is anybody there?", MAX_VERSION  # nobody ever writes it
 
 
-async def catch_up(
-    host: Host, rng: Random | None = None, *, encrypt: Connect | None = None
-) -> None:
+async def catch_up(host: Host, client: Client, rng: Random) -> None:
     """Learn what this acceptor missed, again and again until cancelled.
 
-    If the acceptor cannot reach the others, it tries again later. The only one of a cluster asks
-    itself: it may have lost a commit in a crash, and then that value would never expire. It also
-    learns of the epochs that it missed.
+    The only acceptor of a cluster asks itself: it may have lost a commit in a crash, and then that
+    value would never expire.
 
     Args:
         host: the acceptor.
-        rng: the source of jitter; a test may seed it.
-        encrypt: encrypts connections to the others; None: they are not encrypted.
+        client: its client.
+        rng: the source of jitter.
     """
-    rng = rng or Random()  # noqa: S311 - jitter
-    async with open_client(host.addresses, DEFAULT_TIMEOUT, rng, encrypt=encrypt) as client:
-        client.cluster.leisure = CATCH_UP_PAUSE  # in a change, users are to connect first
-        learner = Learner(host, client)
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(learner.notice)
-            nursery.start_soon(_share_epochs, host, client)
-            while True:
-                for step in (learner.learn_missed, learner.learn_all):
-                    try:
-                        if learner.is_needed:
-                            await step()
-                    except StoreDamaged:
-                        raise
-                    except PaxosKVError as error:
-                        logger.debug("cannot catch up now: %s", error)
-                await trio.sleep(CATCH_UP_PAUSE)
+    learner = Learner(host, client)
+    async with trio.open_nursery() as nursery:
+        for step, what in (learner.notice, "probe the members"), (learner.learn, "catch up"):
+            nursery.start_soon(repeat, step, CATCH_UP_PAUSE, what, logger, rng)
 
 
-async def _share_epochs(host: Host, client: Client) -> None:
-    """Tell the acceptor of the epochs that its client hears of, and the other way round."""
-    cluster = client.cluster
-    while True:
-        cluster.enter(host.identity.cluster, host.standing.epoch)
-        epoch = cluster.epoch_of(host.identity.cluster)
-        if epoch is not None and epoch.number > host.standing.epoch.number:
-            with suppress(StoreError):  # then later
-                await host.room()
-                host.enter(epoch)
-        await trio.sleep(CATCH_UP_PAUSE)
+async def probe(client: Client) -> None:
+    """Wait until a quorum has answered in the client's epoch, or in a later one.
 
-
-async def until_spared(host: Host, *, encrypt: Connect | None = None) -> None:
-    """Wait until a quorum has answered in the epoch of a removed acceptor, or in a later one.
-
-    Perhaps only those who were removed have heard that the change is over. If they left before
-    they have told it, the others would wait for them for ever.
+    Raises:
+        PaxosKVError: it has not, within the client's timeout.
     """
-    rng = Random()  # noqa: S311 - jitter
-    async with open_client(host.addresses, DEFAULT_TIMEOUT, rng, encrypt=encrypt) as client:
-        await client.cluster.known()
-        client.cluster.enter(host.identity.cluster, host.standing.epoch)
-        while True:
-            with suppress(PaxosKVError):
-                await client.read(*_ANY)
-                return
-            await trio.sleep(CATCH_UP_PAUSE)
+    await client.read("is anybody there?", MAX_VERSION)  # nobody ever writes it
 
 
 class Learner:
@@ -158,12 +118,26 @@ class Learner:
             if max(asked - began, time() - told) > AWAY:
                 self.due = asked  # it was stopped
             try:
-                await self._client.read(*_ANY)
+                await probe(self._client)
                 cut_off = trio.current_time() - asked > AWAY
             except PaxosKVError:
                 cut_off = True
             if cut_off:  # or all others are slow, which may last: so not again too soon
                 self.due = max(trio.current_time(), self._began + CATCH_UP_LEAST)
+
+    async def learn(self) -> None:
+        """Learn what is due. A key that cannot be looked up does not hold up the others."""
+        failure = None
+        for step in (self.learn_missed, self.learn_all):
+            try:
+                if self.is_needed:
+                    await step()
+            except StoreDamaged:
+                raise
+            except PaxosKVError as error:
+                failure = error
+        if failure is not None:
+            raise failure
 
     async def learn_all(self) -> None:
         """Go through all keys if that is due. If it failed the last time, go on from there."""
@@ -212,7 +186,7 @@ class Learner:
             nonlocal size
             for key, latest in items:
                 if isinstance(latest, ProtocolError):
-                    logger.debug("cannot catch up on %r: %s", key, latest)
+                    logger.warning("cannot catch up on %r: %s", key, latest)
                     continue
                 size += _OVERHEAD + _size(key, latest)
                 await trio.lowlevel.checkpoint()  # others are served between look-ups on disk
@@ -244,7 +218,7 @@ class Learner:
                     await self._learn(key, latest)
                     await self._hand_over()
                     await self._pace(_size(key, latest))
-            except PaxosKVError:
+            except BaseException:
                 missed[key] = None  # at worst, this is one more than MAX_MISSED_KEYS
                 raise
 

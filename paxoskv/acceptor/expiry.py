@@ -8,94 +8,89 @@ value at that moment, Paxos decides between the two.
 from __future__ import annotations
 
 import logging
+from functools import partial
+from itertools import islice
 from random import Random
-from typing import Final, NoReturn
+from typing import Final
 
 import trio
 
-from ..client.client import Client, open_client
-from ..errors import PaxosKVError, StoreDamaged, StoreError
-from ..limits import DEFAULT_TIMEOUT, EXPIRY_PAUSE, MAX_EXPIRING, MAX_ROUND_CALLS
+from ..client.client import Client
+from ..limits import EXPIRY_BATCH, EXPIRY_PAUSE, EXPIRY_SCAN_REST
 from ..paxos.messages import Commit, Compacted, Instance
 from ..paxos.operation import to_latest
-from ..wire.tls import Connect
+from ._retry import repeat, try_each
 from .host import Host
 
 logger: Final = logging.getLogger(__name__)
 
 
-async def expire(
-    host: Host, rng: Random | None = None, *, encrypt: Connect | None = None
-) -> NoReturn:
-    """Delete what has expired, until cancelled. A client is open only while there is something.
+async def expire(host: Host, client: Client, rng: Random) -> None:
+    """Delete what has expired, until cancelled.
 
     Args:
         host: the acceptor.
-        rng: draws the pauses, so that the acceptors do not all propose at once.
-        encrypt: encrypts connections to the members; None: they are not encrypted.
+        client: its client.
+        rng: draws the jitter and the order of keys, so that the acceptors seldom duel.
     """
-    rng = rng or Random()  # noqa: S311 - jitter
-    while True:
-        await trio.sleep(EXPIRY_PAUSE * rng.uniform(0.5, 1.5))
-        if not host.standing.is_member:
-            continue
-        try:
-            await _look(host)
-            names = [*host.expiring.expired()]
-            if names:
-                rng.shuffle(names)
-                async with open_client(
-                    host.addresses, DEFAULT_TIMEOUT, rng, encrypt=encrypt
-                ) as client:
-                    await _delete_all(host, client, names)
-        except StoreDamaged:
-            raise
-        except PaxosKVError as error:
-            logger.debug("cannot delete what has expired: %s", error)
+    async with trio.open_nursery() as nursery:
+        for step, what in (
+            (partial(_scan, host), "find the values that expire"),
+            (partial(_delete_expired, host, client, rng), "delete expired values"),
+        ):
+            nursery.start_soon(repeat, step, EXPIRY_PAUSE, what, logger, rng)
 
 
-async def _look(host: Host) -> None:
-    """Look on the disk for values that expire, if some may be there that are not counted yet."""
+async def _scan(host: Host) -> None:
+    """Look on the disk for values that expire, if some may be there that have no timer."""
     expiring = host.expiring
-    if expiring.complete or len(expiring) > MAX_EXPIRING // 2:
+    if expiring.complete or not host.standing.is_member:
         return
+    began = trio.current_time()
     expiring.complete = True  # unless there are too many again
     after: str | None = ""
     try:
         while after is not None and expiring is host.expiring:  # else the disk was opened anew
             after = expiring.look(after)
             await trio.lowlevel.checkpoint()  # others are served in between
-    except StoreError:
+    except BaseException:
         expiring.complete = False
         raise
+    if not expiring.complete:
+        await trio.sleep(EXPIRY_SCAN_REST * (trio.current_time() - began))
 
 
-async def _delete_all(host: Host, client: Client, names: list[str]) -> None:
-    """Delete the values of these keys, as many at a time as share a round."""
-    left = iter(names)
+async def _delete_expired(host: Host, client: Client, rng: Random) -> None:
+    """Delete expired values, batch by batch, until none is left."""
+    while host.standing.is_member and (batch := _next_batch(host, rng)):
+        await try_each(partial(_delete, host, client), batch)
 
-    async def delete_some() -> None:
-        for name in left:
-            if host.expiring.has_expired(name):
-                await _delete(host, client, name)
 
-    async with trio.open_nursery() as nursery:
-        for _ in range(min(len(names), MAX_ROUND_CALLS)):
-            nursery.start_soon(delete_some)
+def _next_batch(host: Host, rng: Random) -> list[str]:
+    """Return the expired keys to delete next.
+
+    The lock of a dead holder must not wait behind a backlog. So a batch takes the keys that
+    somebody watches and those that expired last, and the oldest too, so that none starves.
+    """
+    expiring = host.expiring
+    batch = [*islice(expiring.expired(), EXPIRY_BATCH)]
+    watched = []
+    if len(batch) == EXPIRY_BATCH:
+        batch += islice(expiring.expired(newest_first=True), EXPIRY_BATCH)
+        watched = [*islice(filter(expiring.has_expired, host.watches), EXPIRY_BATCH)]
+    rng.shuffle(batch)
+    return [*dict.fromkeys(watched + batch)]
 
 
 async def _delete(host: Host, client: Client, name: str) -> None:
-    """Delete the value of a key, and learn what is chosen for the next version."""
-    try:
-        ver = host.known(name) + 1
-        chosen = await client.decide("delete", name, ver, None)
-        if isinstance(chosen, Compacted):
-            ver, proposal = chosen.latest, chosen.proposal
-        else:
-            ver, proposal = to_latest(chosen)
-        if host.known(name) < ver:
-            await host.learn([Commit(Instance(name, ver), proposal.id, proposal)])
-    except StoreDamaged:
-        raise
-    except PaxosKVError as error:
-        logger.debug("cannot delete %r, which has expired: %s", name, error)
+    """Delete the value of a key if it is still expired, and learn what is chosen after it."""
+    if not host.expiring.has_expired(name):
+        return
+    ver = host.known(name) + 1
+    chosen = await client.decide("delete", name, ver, None)
+    if isinstance(chosen, Compacted):
+        ver, proposal = chosen.latest, chosen.proposal
+    else:
+        ver, proposal = to_latest(chosen)
+    if host.known(name) < ver:
+        await host.learn([Commit(Instance(name, ver), proposal.id, proposal)])

@@ -19,7 +19,7 @@ from typing import Final, NoReturn, Protocol
 import trio
 
 from .._version import __version__
-from ..errors import StoreDamaged, StoreError
+from ..errors import PaxosKVError, StoreDamaged, StoreError
 from ..identity import Address, Epoch, Identity
 from ..leases import lease_of
 from ..limits import (
@@ -44,6 +44,10 @@ from ._lines import Lines
 from ._watches import Watches
 
 logger: Final = logging.getLogger(__name__)
+
+FATAL: Final = StoreDamaged, AssertionError, MemoryError
+"""The errors after which an acceptor must stop, because its state cannot be trusted. Any other
+error ends only the connection or the piece of background work in which it is raised."""
 
 _SMOOTHING: Final = 0.1  # the weight of the latest write in the expected time of the next
 
@@ -157,8 +161,9 @@ class Host:
         Raises:
             StoreError: the disk has failed.
         """
-        self._life.check()
-        if self._answers.enter(epoch):
+        with self._reading():
+            entered = self._answers.enter(epoch)
+        if entered:
             self.lines.clear()  # others keep them now
             for tell in self.on_enter:
                 tell()
@@ -281,6 +286,17 @@ class Host:
             yield
         except StoreError as error:
             raise self._fail(error) from None
+        except PaxosKVError:
+            raise
+        except Exception as error:  # noqa: BLE001 - raised again, as one that nobody contains
+            self._abort(error)
+
+    def _abort(self, error: Exception) -> NoReturn:
+        """Answer nothing more and raise a ``FATAL`` error: a bug has left the state in doubt."""
+        self._fail(StoreError(f"an internal error: {type(error).__name__}"))
+        if isinstance(error, FATAL):
+            raise error
+        raise AssertionError("a change of the acceptor's state was cut off") from error
 
     def _fail(self, error: StoreError) -> StoreError:
         """End this life, and return the error to raise."""
@@ -338,6 +354,8 @@ class Host:
             self._durable = number
         except StoreError as error:
             self._fail(error)
+        except Exception as error:  # noqa: BLE001 - raised again, as one that nobody contains
+            self._abort(error)
         finally:
             self._writing = False
             self._written.unpark_all()

@@ -12,17 +12,17 @@ chosen after all have looked. Phase 1 rules that out.
 from __future__ import annotations
 
 import logging
+from functools import partial
 from itertools import chain
 from random import Random
 from typing import Final, NoReturn
 
 import trio
 
-from ..client.client import Client, open_client
-from ..errors import PaxosKVError, StoreDamaged
-from ..limits import DEFAULT_TIMEOUT, MAX_MISSED_KEYS, SETTLE_PAUSE
+from ..client.client import Client
+from ..limits import MAX_MISSED_KEYS, SETTLE_PAUSE
 from ..paxos.messages import Commit, Compacted, Instance
-from ..wire.tls import Connect
+from ._retry import repeat, try_each
 from .host import Host
 
 logger: Final = logging.getLogger(__name__)
@@ -30,35 +30,22 @@ logger: Final = logging.getLogger(__name__)
 _VOTES: Final = 256  # that are looked at before others are served
 
 
-async def settle(
-    host: Host, rng: Random | None = None, *, encrypt: Connect | None = None
-) -> NoReturn:
-    """Settle versions, again and again until cancelled. A client is open only while there are some.
+async def settle(host: Host, client: Client, rng: Random) -> NoReturn:
+    """Settle versions, again and again until cancelled.
 
     Args:
         host: the acceptor.
-        rng: draws the pauses, so that the acceptors do not all begin at once.
-        encrypt: encrypts connections to the members; None: they are not encrypted.
+        client: its client.
+        rng: draws the jitter, so that the acceptors do not all begin at once.
     """
-    rng = rng or Random()  # noqa: S311 - jitter
     unsettled: dict[str, int] = {}  # keys, each with the version to settle
-    while True:
-        await trio.sleep(SETTLE_PAUSE * rng.uniform(0.5, 1.0))
-        if not host.standing.is_member:
-            continue
-        try:
+
+    async def step() -> None:
+        if host.standing.is_member:
             await _look(host, unsettled)
-            if unsettled:
-                async with (
-                    open_client(host.addresses, DEFAULT_TIMEOUT, rng, encrypt=encrypt) as client,
-                    trio.open_nursery() as nursery,
-                ):
-                    for key in unsettled:
-                        nursery.start_soon(_settle, host, client, unsettled, key)
-        except StoreDamaged:
-            raise
-        except PaxosKVError as error:
-            logger.debug("cannot settle now: %s", error)
+            await try_each(partial(_settle, host, client, unsettled), [*unsettled])
+
+    await repeat(step, SETTLE_PAUSE, "settle unfinished writes", logger, rng)
 
 
 async def _look(host: Host, unsettled: dict[str, int]) -> None:
@@ -79,14 +66,9 @@ async def _look(host: Host, unsettled: dict[str, int]) -> None:
 async def _settle(host: Host, client: Client, unsettled: dict[str, int], key: str) -> None:
     """Settle a version, and learn what is chosen. If that fails, the version stays unsettled."""
     ver = unsettled[key]
-    try:
-        decision = await client.settle(key, ver, None)
-        if isinstance(decision, Compacted):
-            ver, decision, _ = decision
-        if decision is not None and host.known(key) < ver:
-            await host.learn([Commit(Instance(key, ver), decision.id, decision)])
-        del unsettled[key]
-    except StoreDamaged:
-        raise
-    except PaxosKVError as error:
-        logger.debug("cannot settle %r now: %s", key, error)
+    decision = await client.settle(key, ver, None)
+    if isinstance(decision, Compacted):
+        ver, decision, _ = decision
+    if decision is not None and host.known(key) < ver:
+        await host.learn([Commit(Instance(key, ver), decision.id, decision)])
+    del unsettled[key]

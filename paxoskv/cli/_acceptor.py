@@ -9,7 +9,6 @@ import os
 import resource
 import signal
 from contextlib import closing, suppress
-from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -17,12 +16,10 @@ import click
 import trio
 
 from .._version import __version__
-from ..acceptor.catchup import catch_up, until_spared
-from ..acceptor.expiry import expire
+from ..acceptor.background import Background
 from ..acceptor.host import Host
 from ..acceptor.listening import closed_at_the_end, listen
 from ..acceptor.server import Server
-from ..acceptor.settling import settle
 from ..errors import DirectoryError, StoreError
 from ..identity import Address, Epoch, Identity, addresses_of, parse_address
 from ..limits import (
@@ -37,7 +34,7 @@ from ..storage.directory import Directory, hold_directory, init_cluster
 from ..storage.disk import Disk
 from ..storage.keys import Memory
 from ..tasks import unwrapped
-from ..wire.tls import Certificates, Connect
+from ..wire.tls import Certificates
 from ._garbage import collect_old_objects, look_at_young_objects_only
 from ._output import count
 from ._params import ADDRESS, LISTEN_ADDRESS, certificate_options, certificates
@@ -196,10 +193,9 @@ async def _serve(
             async with trio.open_nursery() as nursery:
                 server = Server(host, connections, proof.accept if proof else None)
                 bound = await nursery.start(server.serve, listeners)
-                encrypt = proof.connect if proof else None
-                for task in (catch_up, settle, expire):
-                    nursery.start_soon(partial(task, host, encrypt=encrypt))
-                nursery.start_soon(_report_epochs, host, encrypt)
+                background = Background(host, encrypt=proof.connect if proof else None)
+                nursery.start_soon(background.run)
+                nursery.start_soon(_report_epochs, host, background)
                 nursery.start_soon(collect_old_objects)
                 if not host.standing.is_removed:
                     click.echo(f"listening on {bound}", err=True)
@@ -212,7 +208,7 @@ async def _serve(
                 nursery.cancel_scope.cancel()
 
 
-async def _report_epochs(host: Host, encrypt: Connect | None) -> None:
+async def _report_epochs(host: Host, background: Background) -> None:
     """Log the epochs that the acceptor enters, until cancelled.
 
     One that is removed in a change that it has seen stays, to show clients the way.
@@ -238,7 +234,7 @@ async def _report_epochs(host: Host, encrypt: Connect | None) -> None:
     if not host.standing.is_removed:
         await gone.wait()
     logger.warning("this acceptor was removed, and ends once a quorum of the members knows that")
-    await until_spared(host, encrypt=encrypt)
+    await background.dismissed.wait()
     with suppress(StoreError):  # then it hears of it again
         await host.durable()
     raise DirectoryError(_removed(host.standing.epoch))

@@ -17,7 +17,7 @@ from typing import Any, Final, Literal, TypeAlias
 import trio
 
 from ..errors import ProtocolError, TooLarge, Unavailable
-from ..identity import Address
+from ..identity import Address, Epoch
 from ..leases import lease_of
 from ..limits import MAX_VERSION
 from ..paxos.appender import Appender
@@ -70,6 +70,7 @@ async def open_client(
     fast: bool = True,
     courtesy: bool = True,
     encrypt: Connect | None = None,
+    pinned: tuple[bytes, Epoch] | None = None,
 ) -> AsyncIterator[Client]:
     """Open a client for the time of an ``async with`` block. The arguments are :class:`Client`'s.
 
@@ -78,7 +79,14 @@ async def open_client(
     """
     async with background_nursery(lambda: client.close()) as nursery:
         client = Client(
-            addresses, timeout, rng, nursery, fast=fast, courtesy=courtesy, encrypt=encrypt
+            addresses,
+            timeout,
+            rng,
+            nursery,
+            fast=fast,
+            courtesy=courtesy,
+            encrypt=encrypt,
+            pinned=pinned,
         )
         try:
             yield client
@@ -102,6 +110,8 @@ class Client:
         fast: whether writes may begin at ballot 0.
         courtesy: whether the client waits in line to write a key that other clients write as well.
         encrypt: encrypts each new connection; None: they are not encrypted.
+        pinned: the id of the only cluster to talk to, and an epoch of it; None: the addresses
+            decide.
 
     Attributes:
         cluster: the acceptors, and the links to them.
@@ -119,8 +129,9 @@ class Client:
         fast: bool = True,
         courtesy: bool = True,
         encrypt: Connect | None = None,
+        pinned: tuple[bytes, Epoch] | None = None,
     ) -> None:
-        self.cluster = Cluster(addresses, nursery, rng, self._links_changed, encrypt)
+        self.cluster = Cluster(addresses, nursery, rng, self._links_changed, encrypt, pinned)
         self._ballots = Ballots(self.cluster.me)
         self.rounds = Rounds(self.cluster, self._ballots, rng, timeout, nursery, fast=fast)
         self._watching = Watching(self.cluster, self.rounds, timeout, nursery)

@@ -6,6 +6,8 @@ names in its greeting is a *candidate*, and the client opens links to its member
 given) and most of the given addresses belong to it. So a client that was given addresses of two
 clusters by mistake never writes to the wrong one. From then on each link is bound to one acceptor
 identity: another acceptor that answers there is a stranger, and counts as no answer.
+The client inside an acceptor knows its cluster beforehand. It is *pinned* to it: it adopts that
+one at once, and so never another.
 
 Rule R13. Whichever acceptor of the cluster tells of a later epoch, the client enters it, and tells
 the others. It keeps listening at given addresses that are no member's: they may show it the way.
@@ -34,11 +36,11 @@ from .link import Asked, Frame, Link, Welcome
 class _Candidate:
     """A cluster that may be the one that is meant: its members, and a link to each."""
 
-    def __init__(self, greeting: Greeting) -> None:
-        self.id = greeting.cluster
+    def __init__(self, cluster: bytes, epoch: Epoch) -> None:
+        self.id = cluster
         self.links: dict[AcceptorId, Link] = {}
         self.greeted: set[AcceptorId] = set()
-        self.enter(greeting.epoch)
+        self.enter(epoch)
 
     def enter(self, epoch: Epoch) -> None:
         self.epoch = epoch
@@ -58,6 +60,8 @@ class Cluster:
         rng: for the jitter of reconnects.
         changed: is called when the epoch or a link has changed: see :class:`.Link`.
         encrypt: encrypts each new connection; None: they are not encrypted.
+        pinned: the id of the only cluster to talk to, and an epoch of it; None: the addresses
+            decide.
 
     Attributes:
         me: the id of the client.
@@ -71,6 +75,7 @@ class Cluster:
         rng: Random,
         changed: Callable[[], None],
         encrypt: Connect | None = None,
+        pinned: tuple[bytes, Epoch] | None = None,
     ) -> None:
         self.me = new_id()
         self.leisure = 0.0
@@ -85,6 +90,10 @@ class Cluster:
         self._ours: _Candidate | None = None  # once it is adopted
         # The links to the given addresses, each with the id of the cluster that it has led to.
         self._given = {self._link(address): b"" for address in addresses}
+        if pinned is not None:
+            ours = _Candidate(*pinned)
+            self._find_members(ours)
+            self._commit_to(ours)
 
     def frame(self, requests: Sequence[Array], chosen: Sequence[Sequence[int]] = ()) -> Frame:
         """Make the next frame of the client. The arguments are those of :class:`.Frame`."""
@@ -158,10 +167,6 @@ class Cluster:
         """The quorums of that epoch. The members must be known already."""
         assert self._ours is not None
         return self._ours.quorums
-
-    def epoch_of(self, cluster: bytes) -> Epoch | None:
-        """Return the latest epoch that was heard of a cluster, adopted or not, or None."""
-        return self._candidates[cluster].epoch if cluster in self._candidates else None
 
     def enter(self, cluster: bytes, epoch: Epoch) -> None:
         """Enter an epoch of a cluster, if it is a later one."""
@@ -354,7 +359,7 @@ class Cluster:
         if candidate is None:
             if self._adopted.is_set():
                 raise _belongs_to(cluster)
-            candidate = _Candidate(greeting)
+            candidate = _Candidate(cluster, epoch)
         is_current = epoch.number == candidate.epoch.number
         if is_current and epoch.everybody.keys() != candidate.members.keys():
             raise WrongCluster("it has other members for the same cluster")
@@ -451,6 +456,10 @@ class Cluster:
         for other in self._candidates.values():
             if other is not candidate:
                 self._drop(other)
+        self._commit_to(candidate)
+
+    def _commit_to(self, candidate: _Candidate) -> None:
+        """Talk to this cluster from now on, and to no other."""
         self._ours = candidate
         self._take_members(candidate)
         self._candidates = {candidate.id: candidate}

@@ -10,6 +10,7 @@ from trio.testing import MockClock
 
 from paxoskv import ProtocolError, StoreError, Unavailable
 from paxoskv.acceptor import catchup
+from paxoskv.acceptor.background import Background
 from paxoskv.acceptor.catchup import Learner, catch_up
 from paxoskv.acceptor.host import Host
 from paxoskv.identity import Address, new_cluster
@@ -282,7 +283,7 @@ async def test_a_missed_key_that_cannot_be_looked_up_does_not_hold_up_the_others
     monkeypatch.setattr(Learner, "learn_all", learn_all)
     addresses = [Address("127.0.0.1", port) for port in (1, 2, 3)]
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(catch_up, Host(new_cluster(addresses)[0], Memory()))
+        nursery.start_soon(Background(Host(new_cluster(addresses)[0], Memory()), [catch_up]).run)
         with trio.fail_after(5):
             await passed.wait()
         nursery.cancel_scope.cancel()

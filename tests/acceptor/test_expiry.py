@@ -13,6 +13,7 @@ from trio.testing import MockClock
 
 from paxoskv import KV, Entry, VersionTaken, leases, open_kv
 from paxoskv.acceptor import _answers, _expiring
+from paxoskv.acceptor.background import Background
 from paxoskv.acceptor.catchup import catch_up
 from paxoskv.acceptor.host import Host
 from paxoskv.acceptor.settling import settle
@@ -272,7 +273,7 @@ async def test_a_value_expires_though_its_frame_is_forgotten_and_no_commit_comes
     async with expiring(1) as ((member,), kv), trio.open_nursery() as nursery:
         instance, _, proposal = commit("foo", 0, 1)
         await member.ask(Accept(instance, FAST, proposal))
-        nursery.start_soon(task, member.host, Random(1))
+        nursery.start_soon(Background(member.host, [task], Random(1)).run)
         await trio.sleep(5)
         assert await kv.get("foo") is None
         nursery.cancel_scope.cancel()

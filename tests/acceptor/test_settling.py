@@ -10,6 +10,7 @@ import trio
 from trio.testing import MockClock
 
 from paxoskv import KV, Entry, open_kv
+from paxoskv.acceptor.background import Background
 from paxoskv.acceptor.settling import settle
 from paxoskv.leases import leased
 from paxoskv.limits import SETTLE_PAUSE
@@ -24,7 +25,7 @@ from paxoskv.paxos.messages import (
     Refusal,
     Voted,
 )
-from paxoskv.paxos.requests import ACCEPT, to_array
+from paxoskv.paxos.requests import ACCEPT, PREPARE, to_array
 from paxoskv.values import encode_value
 from paxoskv.wire.frames import encode_requests
 from paxoskv.wire.greeting import encode_hello
@@ -44,8 +45,12 @@ async def follow(kv: KV) -> None:
 
 
 def clients(members: list[Member]) -> set[bytes]:
-    """Return who has asked the members something. Whoever settles does so as a new client."""
+    """Return who has asked the members something. Each acceptor settles by a client of its own."""
     return {frame.client for member in members for frame in member.frames}
+
+
+def prepares(members: list[Member]) -> int:
+    return sum(request[0] == PREPARE for member in members for request in member.requests)
 
 
 @asynccontextmanager
@@ -59,7 +64,7 @@ async def settling(n: int) -> AsyncIterator[tuple[list[Member], KV, AsyncIterato
         async with trio.open_nursery() as nursery:
             nursery.start_soon(follow, kv)
             for member in members:
-                nursery.start_soon(settle, member.host)
+                nursery.start_soon(Background(member.host, [settle]).run)
             yield members, kv, watch
             nursery.cancel_scope.cancel()
 
@@ -95,9 +100,9 @@ async def test_what_is_settled_is_settled_once(autojump_clock: MockClock) -> Non
     async with settling(3) as (members, _, _):
         assert isinstance((await members[0].ask(VOTE))[0], Voted)
         await trio.sleep(IN_TIME)
-        before = clients(members)
+        before = prepares(members)
         await trio.sleep(100)
-        assert clients(members) == before
+        assert prepares(members) == before > 0
 
 
 async def test_without_a_quorum_it_tries_again(autojump_clock: MockClock) -> None:

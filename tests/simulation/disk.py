@@ -24,7 +24,7 @@ MAX_RECORD_BYTES = FILE_BYTES // 4
 SEED = b"of checksums"
 
 
-class Killed(Exception):  # noqa: N818 - no error of the code
+class Killed(BaseException):
     """The process was killed in the middle of an access to its disk."""
 
 

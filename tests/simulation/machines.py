@@ -8,11 +8,9 @@ from random import Random
 import trio
 
 from paxoskv.acceptor import _answers
-from paxoskv.acceptor.catchup import catch_up, until_spared
-from paxoskv.acceptor.expiry import expire
+from paxoskv.acceptor.background import Background
 from paxoskv.acceptor.host import Host
 from paxoskv.acceptor.server import Server
-from paxoskv.acceptor.settling import settle
 from paxoskv.errors import StoreDamaged, StoreError
 from paxoskv.identity import Identity
 
@@ -110,10 +108,10 @@ class Machine:
                 listener = self._network.listen(self.address)
                 async with trio.open_nursery() as nursery:
                     await nursery.start(Server(self.host).serve, [listener])
-                    for task in (catch_up, settle, expire):
-                        nursery.start_soon(task, self.host, self._rng)
+                    background = Background(self.host, rng=self._rng)
+                    nursery.start_soon(background.run)
                     if self.host.standing.is_removed:
-                        await until_spared(self.host)
+                        await background.dismissed.wait()
                         self.crash(power=False)
         except* Killed:
             pass

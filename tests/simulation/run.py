@@ -278,13 +278,15 @@ def _uncollected() -> Iterator[None]:
 
 @contextmanager
 def _logged(world: _World) -> Iterator[None]:
-    """Write what the real code logs to the trace. A client that broke the protocol is one
-    violation more."""
+    """Write what the real code logs to the trace. A client that broke the protocol is a
+    violation, and so is an unexpected error that was contained."""
 
     class Handler(logging.Handler):
         def emit(self, record: logging.LogRecord) -> None:
             text = record.getMessage()
             world.trace.note(record.name, record.levelname.lower(), text)
+            if record.exc_info:
+                world.violations.append(self.format(record))
             if text.startswith("closed the connection from") and not (
                 "it stalled" in text or STRANGER in text
             ):

@@ -19,7 +19,7 @@ import trio
 
 import paxoskv.identity
 from paxoskv import leases
-from paxoskv.acceptor import _answers, _trail, _watches, catchup, host
+from paxoskv.acceptor import _answers, _trail, _watches, host
 from paxoskv.client import link
 from paxoskv.identity import Address
 from paxoskv.members import _copier
@@ -60,7 +60,6 @@ def simulated(network: Network, processes: Processes, seed: str, keep: int) -> I
     with ExitStack() as stack:
         for owner, name, double in (
             (link, "dial", dial),
-            (catchup, "Random", lambda: rng),
             (stream.Stream, "over", lambda accepted: accepted),
             (trio.to_thread, "run_sync", run_sync),
             (paxoskv.identity, "secrets", SimpleNamespace(token_bytes=ids.randbytes)),
