@@ -219,7 +219,7 @@ def _options() -> Options:
 
 def _size(path: Path) -> int:
     try:
-        return path.stat().st_size
+        return path.lstat().st_size
     except FileNotFoundError:  # RocksDB removes files in the background
         return 0
 

@@ -193,7 +193,8 @@ def _check_logs(store: Path) -> bool:
     if not re.fullmatch("MANIFEST-[0-9]+", manifest.name) or not is_there(manifest):
         raise StoreDamaged(f"{current} is damaged: there is no file {manifest.name!r}")
     _check_log(manifest, None, numbered=False)
-    logs = sorted(store.glob("*.log"), key=lambda log: int(log.stem))
+    logs = [log for log in store.glob("*.log") if re.fullmatch("[0-9]+", log.stem)]
+    logs.sort(key=lambda log: int(log.stem))
     if not logs and _needs_log(store):
         raise StoreDamaged(f"{store} is damaged: its write-ahead log is gone")
     logs = [log for log in logs if log.stat().st_size]

@@ -13,14 +13,14 @@ import secrets
 import shutil
 import tomllib
 from collections.abc import Iterator, Sequence
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, BinaryIO, Final
 
 from ..errors import DirectoryError, StoreError
 from ..identity import ID_BYTES, Address, Epoch, Identity, Member, new_cluster, parse_address
-from .disk import Disk
-from .files import is_there, sync_directory
+from .disk import STORE, Disk
+from .files import is_there, sync_all, sync_directory
 from .keys import Memory
 
 FORMAT: Final = 1
@@ -84,15 +84,18 @@ class Directory:
 
 @contextmanager
 def hold_directory(path: Path) -> Iterator[Directory]:
-    """Hold a data directory, so that no other process can.
+    """Hold a data directory, so that no other process can, and make all of it durable.
+
+    It may be a copy that is only in the page cache so far. No answer may depend on that (R1).
 
     Raises:
         DirectoryError: ``init`` did not make the directory, it is in use, its identity is damaged,
             another version of paxoskv made it, or it was served with ``--memory``.
+        StoreError: it cannot be synced.
     """
     file = path / IDENTITY_FILE
     try:
-        lock = file.open("rb")
+        lock = _open_for_lock(file)
     except (FileNotFoundError, NotADirectoryError):
         first = path / "1"
         cluster = (first / IDENTITY_FILE).exists()
@@ -109,6 +112,11 @@ def hold_directory(path: Path) -> Iterator[Directory]:
             raise DirectoryError(
                 f"{path} is in use by another process; stop that one first"
             ) from None
+        except OSError as error:
+            raise DirectoryError(
+                f"cannot lock {file}: {error.strerror}; make it writable, or move the directory "
+                "to a file system that has locks"
+            ) from None
         try:
             identity = _read_identity(file, lock.read())
         except (ValueError, KeyError, TypeError, RecursionError) as error:
@@ -122,7 +130,21 @@ def hold_directory(path: Path) -> Iterator[Directory]:
                 "it promised then; make a new cluster with `paxoskv init`, or replace it with "
                 "`paxoskv join`"
             )
+        try:
+            sync_all(path)
+            if (path / STORE).is_dir():  # opening it tells if it is gone
+                sync_all(path / STORE)
+        except OSError as error:
+            raise StoreError(f"{error.filename} cannot be synced: {error.strerror}") from None
         yield Directory(path, identity)
+
+
+def _open_for_lock(file: Path) -> BinaryIO:
+    """Open a file for writing if that is allowed: NFS grants an exclusive lock only then."""
+    try:
+        return file.open("r+b")
+    except OSError:
+        return file.open("rb")
 
 
 def init_cluster(base: Path, addresses: Sequence[Address]) -> list[Path]:
@@ -169,7 +191,7 @@ def init_newcomer(path: Path, address: Address, cluster: bytes, epoch: Epoch) ->
     path = Path(os.path.abspath(path))  # noqa: PTH100 - keeps a symbolic link as it is
     with _making(path, "join") as aside:
         _fill(aside, alone._replace(cluster=cluster), "A further acceptor", epoch)
-        if path.exists():
+        with suppress(FileNotFoundError, PermissionError):  # a volume may have another owner
             path.chmod(_PRIVATE)
 
 
@@ -179,6 +201,7 @@ def _fill(directory: Path, identity: Identity, title: str, joins: Epoch | None =
     command = "init" if joins is None else "join"
     _write_file(directory / IDENTITY_FILE, _identity_text(title, command, identity))
     Disk.create(directory, identity, joins)
+    (directory / STORE).chmod(_PRIVATE)  # it may be moved into a volume that others can read
     sync_directory(directory)
 
 

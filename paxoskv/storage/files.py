@@ -3,14 +3,19 @@
 from __future__ import annotations
 
 import errno
+import fcntl
 import os
 import sys
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 from ..limits import MIB
 
 _ZEROS: Final = bytes(MIB)
+
+_UNSUPPORTED: Final = {errno.ENOTSUP, errno.EOPNOTSUPP, errno.EINVAL, errno.ENOTTY}
+"""How a file system says that it has no such operation."""
 
 
 class File:
@@ -50,6 +55,8 @@ class File:
             return cls(path, descriptor)
         except BaseException:
             os.close(descriptor)
+            with suppress(OSError):
+                unfinished.unlink()  # it may be what fills the disk
             raise
 
     def read(self, offset: int, size: int) -> bytes:
@@ -99,9 +106,38 @@ def sync_directory(path: Path) -> None:
     Raises:
         OSError: the directory cannot be synced.
     """
-    descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
+    _sync_path(path, os.O_DIRECTORY)
+
+
+def sync_all(directory: Path) -> None:
+    """Make a directory durable, whoever wrote it: its files, their names, and the path to it.
+
+    Subdirectories are left out, and so is what this process may not open: it does not use that.
+
+    Raises:
+        OSError: something cannot be synced; ``filename`` says what.
+    """
+    directory = directory.resolve()
+    device = directory.stat().st_dev
+    for file in directory.iterdir():
+        with suppress(PermissionError, FileNotFoundError):
+            if file.is_file():
+                _sync_path(file)
+    sync_directory(directory)
+    for parent in directory.parents:
+        if parent.stat().st_dev != device:
+            break
+        with suppress(PermissionError):
+            sync_directory(parent)
+
+
+def _sync_path(path: Path, flags: int = 0) -> None:
+    descriptor = os.open(path, os.O_RDONLY | flags)
     try:
-        _sync(descriptor)
+        _sync(descriptor, metadata=True)
+    except OSError as error:
+        error.filename = str(path)
+        raise
     finally:
         os.close(descriptor)
 
@@ -112,15 +148,16 @@ def _write(descriptor: int, data: bytes, offset: int) -> None:
         written += os.pwrite(descriptor, memoryview(data)[written:], offset + written)
 
 
-if sys.platform == "darwin":
-    import fcntl
-
-    def _sync(descriptor: int) -> None:
-        """Sync a file or a directory. ``fsync`` leaves it in the memory of the disk there."""
-        fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
-
-else:
-
-    def _sync(descriptor: int) -> None:
-        """Sync a file or a directory, without times that nobody needs."""
+def _sync(descriptor: int, *, metadata: bool = False) -> None:
+    """Sync a file or a directory; its owner, mode and times only if ``metadata`` is true."""
+    if sys.platform == "darwin":
+        try:
+            fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)  # fsync leaves it in the cache of the drive
+        except OSError as error:
+            if error.errno not in _UNSUPPORTED:  # a second sync would hide a failed one
+                raise
+            os.fsync(descriptor)
+    elif metadata:
+        os.fsync(descriptor)
+    else:
         os.fdatasync(descriptor)

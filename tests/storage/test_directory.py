@@ -3,20 +3,24 @@
 from __future__ import annotations
 
 import errno
+import fcntl
 import os
 import shutil
+from contextlib import closing
 from pathlib import Path
+from typing import BinaryIO
 
 import pytest
 
 from paxoskv.errors import DirectoryError, StoreError
-from paxoskv.identity import Address
-from paxoskv.storage import directory
+from paxoskv.identity import Address, new_cluster
+from paxoskv.storage import directory, files
 from paxoskv.storage.directory import (
     IDENTITY_FILE,
     MEMORY_MARK,
     hold_directory,
     init_cluster,
+    init_newcomer,
 )
 from paxoskv.storage.disk import STORE
 
@@ -247,3 +251,85 @@ def test_r10_an_acceptor_that_forgot_its_promises_never_comes_back(
     assert (directories[0] / MEMORY_MARK).read_text()
     with pytest.raises(DirectoryError, match="make a new cluster"), hold_directory(directories[0]):
         pass
+
+
+def test_r1_a_copy_is_synced_with_the_path_to_it(
+    directories: list[Path], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    copy = shutil.copytree(directories[0], tmp_path / "new" / "parents" / "copy")
+    (tmp_path / "link").symlink_to(copy)
+    synced = set[int]()
+    monkeypatch.setattr(files, "_sync", lambda each, **_: synced.add(os.fstat(each).st_ino))
+    with hold_directory(tmp_path / "link"):
+        needed = *copy.rglob("*"), copy, *copy.parents[:3]
+        assert [path for path in needed if path.stat().st_ino not in synced] == []
+
+
+def test_r1_a_directory_that_cannot_be_synced_is_refused(
+    directories: list[Path], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def sync(descriptor: int, **_: bool) -> None:
+        if os.fstat(descriptor).st_ino == table.stat().st_ino:
+            raise OSError(errno.EIO, "Input/output error")
+
+    (table,) = (directories[0] / STORE).glob("*.sst")
+    monkeypatch.setattr(files, "_sync", sync)
+    with (
+        pytest.raises(StoreError, match=f"{table.name} cannot be synced: Input/output error"),
+        hold_directory(directories[0]),
+    ):
+        pass
+
+
+def test_stray_files_are_ignored(directories: list[Path]) -> None:
+    for folder in directories[0], directories[0] / STORE:
+        for name in [f"._{file.name}" for file in folder.iterdir()] + ["serve.log", "².log"]:
+            (folder / name).write_text("stray")
+        (folder / "lost+found").mkdir()
+        (folder / "dangling").symlink_to("nowhere")
+        (folder / "loop").symlink_to("loop")
+        os.mkfifo(folder / "pipe")
+    with hold_directory(directories[0]) as held, closing(held.disk()) as disk:
+        keys, _ = disk.open()
+        assert keys.statistics()[0] == 0
+
+
+def test_a_directory_is_held_where_a_lock_needs_write_access(
+    directories: list[Path], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def flock_of_nfs(file: BinaryIO, operation: int) -> None:
+        fcntl.lockf(file, operation)
+
+    monkeypatch.setattr(fcntl, "flock", flock_of_nfs)
+    with hold_directory(directories[0]):
+        pass
+
+
+def test_a_file_system_without_locks_is_refused(
+    directories: list[Path], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def flock(file: BinaryIO, operation: int) -> None:
+        raise OSError(errno.ENOLCK, "No locks available")
+
+    monkeypatch.setattr(fcntl, "flock", flock)
+    with (
+        pytest.raises(DirectoryError, match=r"cannot lock .*toml: No locks available; make"),
+        hold_directory(directories[0]),
+    ):
+        pass
+
+
+def test_a_newcomer_keeps_its_values_private_on_a_volume_of_another_owner(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def chmod(self: Path, mode: int) -> None:
+        if self == tmp_path:
+            raise PermissionError(errno.EPERM, "Operation not permitted")
+        os.chmod(self, mode)  # noqa: PTH101
+
+    monkeypatch.setattr(Path, "chmod", chmod)
+    (first,) = new_cluster(ADDRESSES[:1])
+    init_newcomer(tmp_path, ADDRESSES[1], first.cluster, first.first_epoch)
+    assert (tmp_path / STORE).stat().st_mode & 0o077 == 0
+    with hold_directory(tmp_path) as held:
+        assert held.identity.cluster == first.cluster

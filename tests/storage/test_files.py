@@ -1,0 +1,40 @@
+"""Files and syncs, where the file system refuses something."""
+
+from __future__ import annotations
+
+import errno
+import os
+from pathlib import Path
+from types import SimpleNamespace
+from unittest.mock import Mock
+
+import pytest
+
+from paxoskv.storage import files
+from paxoskv.storage.files import File, sync_directory
+
+
+def test_a_file_that_does_not_fit_leaves_nothing_behind(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(os, "pwrite", Mock(side_effect=OSError(errno.ENOSPC, "No space left")))
+    with pytest.raises(OSError, match="No space left"):
+        File.create(tmp_path / "journal-2", 4096)
+    assert [*tmp_path.iterdir()] == []
+
+
+def test_r1_on_macos_only_an_unsupported_full_sync_falls_back_to_fsync(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    full_sync, fsync = Mock(), Mock()
+    monkeypatch.setattr(files, "sys", SimpleNamespace(platform="darwin"))
+    monkeypatch.setattr(files, "fcntl", SimpleNamespace(fcntl=full_sync, F_FULLFSYNC=51))
+    monkeypatch.setattr(os, "fsync", fsync)
+    sync_directory(tmp_path)
+    full_sync.side_effect = OSError(errno.EIO, "Input/output error")
+    with pytest.raises(OSError, match="Input/output error"):
+        sync_directory(tmp_path)
+    fsync.assert_not_called()
+    full_sync.side_effect = OSError(errno.ENOTSUP, "Operation not supported")
+    sync_directory(tmp_path)
+    fsync.assert_called_once()
