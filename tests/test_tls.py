@@ -124,19 +124,6 @@ async def test_what_the_system_does_not_take_at_once_is_sent_later(folder: Path)
     assert heard == b"".join(pieces[: sent + 2])
 
 
-async def test_sending_after_the_end_was_read_breaks_only_the_connection(folder: Path) -> None:
-    proof = Certificates(*files(folder, "one"))
-    ours, theirs = map(Stream.over, memory_stream_pair())
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(proof.accept, theirs)
-        encrypted = await proof.connect(ours, "127.0.0.1")
-    theirs.close()
-    assert await encrypted.receive() == b""
-    assert encrypted.send_now(b"too late") == 0
-    with pytest.raises(trio.BrokenResourceError):
-        await encrypted.send_all(b"too late")
-
-
 @pytest.mark.parametrize(
     ("server", "client", "heard", "logged"),
     [

@@ -31,7 +31,8 @@ else:
 class Stream(ABC):
     """A connection. At the end of a ``with`` block it is closed, without waiting for anything.
 
-    One task at a time may send, and one may receive.
+    One task at a time may send, and one may receive. Whatever happens to the connection, the
+    methods of every kind of stream raise only the errors that are listed here.
 
     Attributes:
         peer: the other end, as text for a log.
@@ -47,10 +48,13 @@ class Stream(ABC):
         """Take over a connection that trio opened or accepted. It cannot be used any more.
 
         Args:
-            stream: a TCP connection, TLS over one, or a pair of streams in memory. TLS must be
-                ``https_compatible``, for it is closed without a farewell: frames tell their length.
+            stream: a TCP connection, or one end of a connection in memory.
         """
-        return _Direct(stream) if isinstance(stream, trio.SocketStream) else _Plain(stream)
+        if isinstance(stream, trio.SocketStream):
+            return _Direct(stream)
+        if isinstance(stream, trio.StapledStream):
+            return _InMemory(stream)
+        raise TypeError(f"cannot take over a {type(stream).__name__}")
 
     def __enter__(self) -> Self:
         return self
@@ -66,8 +70,10 @@ class Stream(ABC):
     def send_now(self, data: bytes | bytearray | memoryview) -> int:
         """Send as much as the system takes at once, and return how many bytes that were.
 
-        This returns 0 if the connection is broken, and :meth:`send_all` raises the error. It always
-        returns 0 if this kind of connection cannot send without waiting.
+        Whatever is sent next must begin with the rest of the data: TLS may have encrypted it.
+
+        This never raises. It returns 0 if the connection is broken or closed, and :meth:`send_all`
+        raises the error. It always returns 0 if this kind of stream cannot send without waiting.
         """
 
     @abstractmethod
@@ -121,8 +127,9 @@ class _Direct(Stream):
             sent = 0
             while sent < len(rest):
                 self._check_open()
-                await trio.lowlevel.wait_writable(self._socket)
                 try:
+                    await trio.lowlevel.wait_writable(self._socket)
+                    self._check_open()  # it may have been closed after this task was woken
                     sent += self._socket.send(rest[sent:])
                 except BlockingIOError:
                     continue
@@ -132,8 +139,9 @@ class _Direct(Stream):
     async def receive(self) -> bytes:
         while True:
             self._check_open()
-            await trio.lowlevel.wait_readable(self._socket)
             try:
+                await trio.lowlevel.wait_readable(self._socket)
+                self._check_open()  # it may have been closed after this task was woken
                 return self._socket.recv(RECEIVE_BYTES)
             except BlockingIOError:
                 continue
@@ -145,28 +153,18 @@ class _Direct(Stream):
             raise trio.ClosedResourceError("the connection was closed")
 
 
-class _Plain(Stream):
-    """Any other connection, used by trio's calls."""
+class _InMemory(Stream):
+    """A connection made of two of trio's streams in memory, one for each direction."""
 
-    __slots__ = ("_stream", "_transport")
+    __slots__ = ("_stream",)
 
-    def __init__(self, stream: trio.abc.Stream) -> None:
-        self._stream = stream
-        self._transport: Any = stream
-        while isinstance(self._transport, trio.SSLStream):
-            self._transport = self._transport.transport_stream
+    def __init__(self, stream: trio.StapledStream[Any, Any]) -> None:
         self.peer = "memory"
-        if isinstance(self._transport, trio.SocketStream):
-            self.peer = _peer(self._transport.socket)
-            _keep_alive(self._transport.socket)
+        self._stream = stream
 
     def close(self) -> None:
-        match self._transport:  # its aclose() would wait
-            case trio.SocketStream(socket=connected):
-                connected.close()
-            case trio.StapledStream(send_stream=there, receive_stream=back):
-                there.close()
-                back.close()
+        self._stream.send_stream.close()  # aclose() would wait
+        self._stream.receive_stream.close()
 
     def send_now(self, data: bytes | bytearray | memoryview) -> int:
         return 0

@@ -35,9 +35,6 @@ _HANDSHAKE: Final = b"\x16"
 _ALERT: Final = b"\x15"
 """How the first record of each side begins. No greeting begins so, for it would be too long."""
 
-_CLOSED: Final = ssl.SSLEOFError, ssl.SSLSyscallError, ssl.SSLZeroReturnError
-"""How the end of a connection shows, depending on the releases of Python and OpenSSL."""
-
 
 class Certificates:
     """The certificates of an acceptor, which it shows to clients and to other members.
@@ -127,8 +124,12 @@ async def connect(context: ssl.SSLContext, stream: Stream, host: str) -> Stream:
         ProtocolError: the acceptor does not speak TLS, or one side refuses the certificate of the
             other. In TLS 1.3, a client may hear of that only later: see :func:`refusal`.
         OSError: the connection was lost.
+        trio.ClosedResourceError: it was closed here.
     """
-    encrypted = _Encrypted(stream, context, host)
+    try:
+        encrypted = _Encrypted(stream, context, host)
+    except (ValueError, ssl.SSLError) as error:
+        raise ProtocolError(f"TLS cannot be used with the name {host!r}: {error}") from None
     try:
         await encrypted.take_step()
         first = await stream.receive()
@@ -153,6 +154,7 @@ async def accept(context: ssl.SSLContext, stream: Stream) -> Stream:
         ProtocolError: the client does not speak TLS, or one side refuses the certificate of the
             other.
         trio.BrokenResourceError: the connection was lost.
+        trio.ClosedResourceError: it was closed here.
     """
     with trio.move_on_after(_PATIENCE) as waiting:
         first = await stream.receive()
@@ -182,7 +184,14 @@ def _why(error: ssl.SSLError) -> str:
 
 
 class _Encrypted(Stream):
-    """TLS over another connection. It is closed without a farewell: frames tell their length.
+    """TLS over another connection. It is closed without close_notify: frames tell their length.
+
+    This is not ``trio.SSLStream``, which cannot send without waiting and takes a lock for each
+    operation. With that class, a cluster makes about a third fewer calls per second, with 1 caller
+    or with 64, and each call takes about 1.5 times the CPU time.
+
+    OpenSSL allows no I/O after an error, and counts the end of the connection as one. So it is
+    never told of the end, and not called again after an error.
 
     Args:
         stream: the other connection.
@@ -190,7 +199,7 @@ class _Encrypted(Stream):
         host: the host that must be at the other end; None: that is a client.
     """
 
-    __slots__ = ("_ahead", "_arrived", "_leaving", "_rest", "_stream", "_tls")
+    __slots__ = ("_ahead", "_arrived", "_failure", "_leaving", "_rest", "_stream", "_tls")
 
     def __init__(self, stream: Stream, context: ssl.SSLContext, host: str | None = None) -> None:
         self.peer = stream.peer
@@ -202,6 +211,7 @@ class _Encrypted(Stream):
         )
         self._rest = b""  # what is encrypted, but was not sent
         self._ahead = 0  # how many bytes it is of the data that the caller still has
+        self._failure: type[Exception] | None = None  # what all further operations raise
 
     async def shake_hands(self, arrived: bytes) -> None:
         """Go through the handshake, of which some data has arrived already.
@@ -212,7 +222,8 @@ class _Encrypted(Stream):
         """
         self._arrived.write(arrived)
         while not await self.take_step():
-            await self._receive()
+            if not await self._receive():
+                raise trio.BrokenResourceError("the connection was lost")
 
     async def take_step(self) -> bool:
         """Send the next part of the handshake. Return whether that was the last one."""
@@ -221,7 +232,7 @@ class _Encrypted(Stream):
             self._tls.do_handshake()
         except ssl.SSLWantReadError:
             ended = False
-        except _CLOSED as error:
+        except (ssl.SSLZeroReturnError, ssl.SSLEOFError) as error:  # the peer sent close_notify
             raise trio.BrokenResourceError("the connection was lost") from error
         except ssl.SSLError as error:
             with suppress(trio.BrokenResourceError):
@@ -231,14 +242,21 @@ class _Encrypted(Stream):
         return ended
 
     def close(self) -> None:
+        self._failure = trio.ClosedResourceError
+        self._stream.close()
+
+    def abort(self) -> None:
+        """Close the connection so that its owner sees it break, as after a reset."""
+        self._failure = self._failure or trio.BrokenResourceError
         self._stream.close()
 
     def send_now(self, data: bytes | bytearray | memoryview) -> int:
-        if self._rest:
+        if self._rest or self._failure:
             return 0
         try:
             self._tls.write(data)
-        except ssl.SSLError:  # OpenSSL refuses all I/O after an error, so `send_all` meets it too
+        except ssl.SSLError:
+            self.abort()
             return 0
         encrypted = self._leaving.read()
         self._rest = encrypted[self._stream.send_now(encrypted) :]
@@ -246,27 +264,46 @@ class _Encrypted(Stream):
         return len(data) - self._ahead
 
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
-        with memoryview(data) as whole:
-            if len(whole) > self._ahead:
-                try:
+        self._check_usable()
+        try:
+            with memoryview(data) as whole:
+                if len(whole) > self._ahead:
                     self._tls.write(whole[self._ahead :])
-                except ssl.SSLError as error:
-                    raise trio.BrokenResourceError("the connection broke") from error
+        except ssl.SSLError as error:
+            self.abort()
+            raise trio.BrokenResourceError("the connection broke") from error
         encrypted, self._rest, self._ahead = self._rest + self._leaving.read(), b"", 0
-        await self._stream.send_all(encrypted)
+        try:
+            await self._stream.send_all(encrypted)
+        except trio.ClosedResourceError:
+            self._check_usable()
+            raise
 
     async def receive(self) -> bytes:
         while True:
+            self._check_usable()
             try:
                 return self._tls.read(RECEIVE_BYTES)
             except ssl.SSLWantReadError:
-                await self._receive()
-            except _CLOSED:
+                pass
+            except ssl.SSLZeroReturnError:  # the peer sent close_notify
                 return b""
             except ssl.SSLError as error:
+                self.abort()
                 raise trio.BrokenResourceError("the connection broke") from error
+            if not await self._receive():
+                return b""
 
-    async def _receive(self) -> None:
-        """Wait for encrypted data, or for the end of the connection."""
-        data = await self._stream.receive()
-        self._arrived.write(data) if data else self._arrived.write_eof()
+    async def _receive(self) -> bool:
+        """Wait for encrypted data. Return False at the end of the connection."""
+        try:
+            data = await self._stream.receive()
+        except trio.ClosedResourceError:
+            self._check_usable()
+            raise
+        self._arrived.write(data)
+        return bool(data)
+
+    def _check_usable(self) -> None:
+        if self._failure:
+            raise self._failure("the connection has ended") from None

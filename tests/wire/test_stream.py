@@ -1,4 +1,4 @@
-"""Streams over TCP, over TLS and in memory, whose other end reads slowly, or is gone."""
+"""The contract of a Stream: every kind behaves alike, whenever and however its connection fails."""
 
 from __future__ import annotations
 
@@ -7,145 +7,384 @@ import os
 import socket
 import ssl
 import struct
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager
-from typing import TypeAlias
+from collections.abc import AsyncIterator, Awaitable
+from contextlib import asynccontextmanager, suppress
+from typing import NamedTuple
 
 import pytest
 import trio
-from trio.testing import memory_stream_pair, open_stream_to_socket_listener, wait_all_tasks_blocked
+from trio.testing import (
+    lockstep_stream_pair,
+    open_stream_to_socket_listener,
+    wait_all_tasks_blocked,
+)
 
+from paxoskv import ProtocolError
 from paxoskv.wire.stream import Stream
+from paxoskv.wire.tls import Certificates, client_context, connect
+from tests.certificates import Files, certify, make_ca, needs_openssl
 
-LARGE = bytes(range(256)) * 16 * 1024  # more than a socket takes at once
+pytestmark = needs_openssl
+
+LARGE = bytes(range(256)) * 4096  # more than the sockets of these tests take at once
 KEEP_IDLE: int = getattr(socket, "TCP_KEEPIDLE", 0x10)  # on macOS it is TCP_KEEPALIVE
+BAD_RECORD = b"\x17\x03\x03\x00\x20" + bytes(32)  # application data that cannot be decrypted
+HOST = "127.0.0.1"
 
-Pair: TypeAlias = tuple[trio.abc.Stream, trio.abc.Stream]
+Broken, Closed = trio.BrokenResourceError, trio.ClosedResourceError
+
+KINDS = "tcp", "tls client", "tls server", "memory"
+FAULTS = [
+    *[(kind, fault) for kind in KINDS for fault in ("end", "close")],
+    *[(kind, "reset") for kind in KINDS if kind != "memory"],
+    *[(kind, "corrupt") for kind in KINDS if "tls" in kind],
+]
+
+RECEIVED = {"end": b"", "reset": Broken, "corrupt": Broken, "close": Closed}
+"""The outcome of the first ``receive`` after each fault."""
+
+SENT = {"end": Broken, "reset": Broken, "corrupt": Broken, "close": Closed}
+"""The outcome of ``send_all`` after each fault."""
+
+every_kind = pytest.mark.parametrize("kind", KINDS)
+every_fault = pytest.mark.parametrize(("kind", "fault"), FAULTS)
+
+
+@pytest.fixture(scope="module")
+def files(tmp_path_factory: pytest.TempPathFactory) -> Files:
+    return certify(make_ca(tmp_path_factory.mktemp("certificates"), "ca"), "member")
 
 
 async def tcp() -> tuple[trio.SocketStream, trio.SocketStream]:
-    (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
+    (listener,) = await trio.open_tcp_listeners(0, host=HOST)
     async with listener:
-        return await open_stream_to_socket_listener(listener), await listener.accept()
+        ends = await open_stream_to_socket_listener(listener), await listener.accept()
+    for end in ends:
+        end.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 65536)
+    return ends
 
 
-async def tls() -> Pair:
-    """Return two ends that have shaken hands. They have no certificates, so nobody needs a file."""
-    ends = []
-    sides = ssl.PROTOCOL_TLS_CLIENT, ssl.PROTOCOL_TLS_SERVER
-    for stream, side in zip(await tcp(), sides, strict=True):
-        context = ssl.SSLContext(side)
-        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
-        context.maximum_version = ssl.TLSVersion.TLSv1_2  # later ones need certificates
-        context.set_ciphers("aNULL:@SECLEVEL=0")
-        server = side is ssl.PROTOCOL_TLS_SERVER
-        ends.append(trio.SSLStream(stream, context, server_side=server, https_compatible=True))
-    async with trio.open_nursery() as nursery:
-        for end in ends:
-            nursery.start_soon(end.do_handshake)
-    return ends[0], ends[1]
+class Pair(NamedTuple):
+    """The two ends of a connection, and the socket below the far one."""
 
+    ours: Stream
+    theirs: Stream
+    wire: socket.socket | None
 
-async def memory() -> Pair:
-    return memory_stream_pair()
-
-
-every_kind = pytest.mark.parametrize("kind", [tcp, tls, memory])
+    def inject(self, fault: str) -> None:
+        """Let a fault happen to our end."""
+        if fault == "close":
+            self.ours.close()
+        elif self.wire is None:
+            self.theirs.close()
+        elif fault == "corrupt":
+            self.wire.send(BAD_RECORD)
+        else:
+            if fault == "reset":
+                self.wire.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+            else:  # with unread data, closing alone would be a reset
+                with suppress(OSError):  # our end may have reset it already
+                    self.wire.shutdown(socket.SHUT_WR)
+            self.theirs.close()
+            self.wire.close()
 
 
 @asynccontextmanager
-async def pair(kind: Callable[[], Awaitable[Pair]]) -> AsyncIterator[tuple[Stream, Stream]]:
-    ours, theirs = await kind()
-    with trio.fail_after(10), Stream.over(ours) as stream, Stream.over(theirs) as other:
-        yield stream, other
+async def pair(kind: str, files: Files | None = None) -> AsyncIterator[Pair]:
+    if kind == "memory":
+        ours, theirs = map(Stream.over, lockstep_stream_pair())
+        with trio.fail_after(20), ours, theirs:
+            yield Pair(ours, theirs, None)
+        return
+    near, far = await tcp()
+    with (
+        trio.fail_after(20),
+        socket.socket(fileno=os.dup(far.socket.fileno())) as wire,
+        Stream.over(near) as ours,
+        Stream.over(far) as theirs,
+    ):
+        ends = {"ours": ours, "theirs": theirs}
+
+        async def encrypt(name: str, as_client: bool) -> None:
+            assert files
+            ends[name] = await handshake(files, ends[name], as_client)
+
+        if kind != "tcp":
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(encrypt, "ours", kind == "tls client")
+                nursery.start_soon(encrypt, "theirs", kind == "tls server")
+        yield Pair(ends["ours"], ends["theirs"], wire)
+
+
+async def handshake(files: Files, stream: Stream, as_client: bool) -> Stream:
+    certificates = Certificates(*files)
+    return await (certificates.connect(stream, HOST) if as_client else certificates.accept(stream))
+
+
+async def outcome(operation: Awaitable[object]) -> object:
+    """Return the result, or the type of an error that the contract allows. Others are raised."""
+    try:
+        return await operation
+    except (Broken, Closed) as error:
+        return type(error)
 
 
 async def received(stream: Stream, size: int) -> bytes:
     data = b""
     while len(data) < size:
-        data += await stream.receive()
+        more = await stream.receive()
+        assert more, "the connection has ended"
+        data += more
     return data
 
 
 async def send_until_it_fails(stream: Stream) -> None:
     while True:  # the system learns of the end only from the answer to the first data
-        await stream.send_all(b"too late")
+        await stream.send_all(LARGE[stream.send_now(LARGE) :])
+
+
+async def check_that_it_stays_dead(stream: Stream, fault: str) -> None:
+    for _ in range(2):
+        assert await outcome(send_until_it_fails(stream)) is SENT[fault]
+        assert stream.send_now(b"too late") == 0
+        # The system reports a reset once, to whichever call comes first, and then only the end.
+        allowed = (b"", Broken) if fault in {"end", "reset"} else (RECEIVED[fault],)
+        assert await outcome(stream.receive()) in allowed
+    stream.close()
+    stream.close()
+    assert stream.send_now(b"too late") == 0
+    assert await outcome(stream.send_all(b"too late")) is Closed
+    assert await outcome(stream.receive()) is Closed
+
+
+# --- Without faults ------------------------------------------------------------------------
 
 
 @every_kind
-async def test_what_is_not_sent_at_once_is_sent_later(kind: Callable[[], Awaitable[Pair]]) -> None:
-    async with pair(kind) as (ours, theirs), trio.open_nursery() as nursery:
-        sent = ours.send_now(LARGE)
-        if kind is tcp:
-            assert 0 < sent < len(LARGE), "a socket takes some of it"
-            while more := ours.send_now(LARGE[sent:]):
-                sent += more
-        else:
-            assert sent == 0
+async def test_what_is_not_sent_at_once_is_sent_later(kind: str, files: Files) -> None:
+    async with pair(kind, files) as (ours, theirs, _), trio.open_nursery() as nursery:
+        sent = 0
+        while more := ours.send_now(LARGE[sent : sent + 10_000]):
+            sent += more
+        assert sent == 0 if kind == "memory" else 0 < sent < len(LARGE)
         nursery.start_soon(ours.send_all, memoryview(LARGE)[sent:])
         assert await received(theirs, len(LARGE)) == LARGE
-        await theirs.send_all(bytearray(b"thanks"))
+        nursery.start_soon(theirs.send_all, bytearray(b"thanks"))
         assert await ours.receive() == b"thanks"
 
 
 @every_kind
-async def test_the_end_of_a_connection_is_told(kind: Callable[[], Awaitable[Pair]]) -> None:
-    async with pair(kind) as (ours, theirs):
-        theirs.close()
-        assert await ours.receive() == b""
-        with pytest.raises(trio.BrokenResourceError):
-            await send_until_it_fails(ours)
-        assert ours.send_now(b"too late") == 0, "send_all raises the error"
+async def test_a_cancelled_receive_loses_nothing(kind: str, files: Files) -> None:
+    async with pair(kind, files) as (ours, theirs, _), trio.open_nursery() as nursery:
+        nursery.start_soon(theirs.send_all, LARGE)
+        data = b""
+        while len(data) < len(LARGE):
+            with trio.move_on_after(0):
+                data += await ours.receive()
+            with trio.move_on_after(0.001):
+                data += await ours.receive()
+        assert data == LARGE
 
 
-async def test_a_reset_is_told() -> None:
-    ours, theirs = await tcp()
-    with trio.fail_after(10), Stream.over(ours) as stream:
-        theirs.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
-        await theirs.aclose()
-        with pytest.raises(trio.BrokenResourceError):
-            await stream.receive()
+# --- A fault before, during and after each operation ---------------------------------------
 
 
-@every_kind
-async def test_who_waits_is_told_that_the_stream_was_closed(
-    kind: Callable[[], Awaitable[Pair]],
+@every_fault
+async def test_a_fault_before_receiving(kind: str, fault: str, files: Files) -> None:
+    async with pair(kind, files) as ends:
+        ends.inject(fault)
+        assert await outcome(ends.ours.receive()) == RECEIVED[fault]
+        await check_that_it_stays_dead(ends.ours, fault)
+
+
+@every_fault
+async def test_a_fault_while_receiving(kind: str, fault: str, files: Files) -> None:
+    async def receive() -> None:
+        assert await outcome(ends.ours.receive()) == RECEIVED[fault]
+
+    async with pair(kind, files) as ends:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(receive)
+            await wait_all_tasks_blocked()
+            ends.inject(fault)
+        await check_that_it_stays_dead(ends.ours, fault)
+
+
+@every_fault
+@pytest.mark.parametrize("when", ["before", "while"])
+async def test_a_fault_when_sending(kind: str, fault: str, when: str, files: Files) -> None:
+    async def send() -> None:
+        assert await outcome(send_until_it_fails(ends.ours)) is SENT[fault]
+
+    async with pair(kind, files) as ends:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(send)
+            if when == "while":
+                await wait_all_tasks_blocked()
+            ends.inject(fault)
+            if fault == "corrupt":  # only a receiver can notice it
+                assert await outcome(ends.ours.receive()) is Broken
+        await check_that_it_stays_dead(ends.ours, fault)
+
+
+@every_fault
+async def test_a_fault_after_data(kind: str, fault: str, files: Files) -> None:
+    """What has arrived before is delivered, unless the stream was closed here or reset."""
+    data = LARGE[:40_000]  # several records of TLS
+
+    async def send() -> None:
+        with suppress(Broken):
+            await ends.theirs.send_all(data)
+        if fault != "close":
+            ends.inject(fault)
+
+    async with pair(kind, files) as ends:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(send)
+            heard = await ends.ours.receive()
+            if fault == "close":
+                ends.inject(fault)
+                assert await outcome(ends.ours.receive()) is Closed
+            while (last := await outcome(ends.ours.receive())) and isinstance(last, bytes):
+                heard += last
+        assert last == RECEIVED[fault]
+        assert data.startswith(heard) if fault in {"close", "reset"} else heard == data
+        await check_that_it_stays_dead(ends.ours, fault)
+
+
+@pytest.mark.parametrize("kind", KINDS[:3])
+async def test_a_peer_that_has_stopped_sending_can_still_be_answered(
+    kind: str, files: Files
 ) -> None:
-    async def wait(stream: Stream) -> None:
-        with pytest.raises(trio.ClosedResourceError):
-            await stream.receive()
+    async with pair(kind, files) as (ours, theirs, wire):
+        assert wire
+        if "tls" in kind:
+            wire.send(BAD_RECORD[:9])  # the end comes in the middle of a record
+        wire.shutdown(socket.SHUT_WR)
+        assert await ours.receive() == b""
+        assert ours.send_now(b"last ") == 5
+        await ours.send_all(b"words")
+        assert await received(theirs, 10) == b"last words"
 
-    async with pair(kind) as (ours, _), trio.open_nursery() as nursery:
-        nursery.start_soon(wait, ours)
-        await wait_all_tasks_blocked()
-        ours.close()
-    for use in (ours.receive(), ours.send_all(b"more")):
-        with pytest.raises(trio.ClosedResourceError):
-            await use
+
+@pytest.mark.parametrize("kind", KINDS[:3])
+async def test_a_stream_is_closed_just_as_data_arrives(kind: str, files: Files) -> None:
+    async def receive() -> None:
+        assert await outcome(ours.receive()) in (b"data", Closed)
+
+    for _ in range(20):  # both tasks run in one pass of the scheduler, in a random order
+        async with pair(kind, files) as (ours, theirs, _), trio.open_nursery() as nursery:
+            nursery.start_soon(receive)
+            await wait_all_tasks_blocked()
+            theirs.send_now(b"data")
+            await trio.lowlevel.checkpoint()
+            ours.close()
+
+
+@pytest.mark.parametrize("kind", KINDS[:3])
+async def test_the_system_cannot_wait_for_a_socket(
+    kind: str, files: Files, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def refuse(_: object) -> None:
+        raise OSError(errno.ENOSPC, "epoll has too many watches")
+
+    async with pair(kind, files) as (ours, _, _):
+        monkeypatch.setattr(trio.lowlevel, "wait_readable", refuse)
+        monkeypatch.setattr(trio.lowlevel, "wait_writable", refuse)
+        assert await outcome(ours.receive()) is Broken
+        assert await outcome(ours.send_all(b"data")) is Broken
+
+
+# --- A fault in the handshake --------------------------------------------------------------
+
+
+@pytest.mark.parametrize("fault", RECEIVED)
+@pytest.mark.parametrize("as_client", [True, False])
+async def test_a_fault_at_each_point_of_the_handshake(
+    fault: str, as_client: bool, files: Files
+) -> None:
+    """The peer's part of the handshake is cut off before, within and after each of its flights."""
+    lost = OSError if as_client else Broken
+    expected = {
+        "end": {lost},
+        "reset": {lost},
+        "corrupt": {ProtocolError, lost},  # it may look like the start of a long record
+        "close": {Closed},
+    }[fault]
+    flights = 1 if as_client else 2
+    for flight in range(flights):
+        for share in (0.0, 0.001, 0.5, 0.999):
+            found = await interrupted_handshake(files, as_client, fault, flight + share)
+            assert found in expected, (flight, share)
+    # All that it needs has arrived. It may succeed, and then the stream reports the fault.
+    assert await interrupted_handshake(files, as_client, fault, flights) in {*expected, None}
+
+
+async def interrupted_handshake(
+    files: Files, as_client: bool, fault: str, flights: float
+) -> type[Exception] | None:
+    """Inject a fault after so many flights of the peer. Return the type of our error, if any."""
+    context = client_context(*files)
+    if as_client:
+        context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+        context.load_cert_chain(files.cert, files.key)
+        context.num_tickets = 0
+    arrived, leaving = ssl.MemoryBIO(), ssl.MemoryBIO()
+    peer = context.wrap_bio(arrived, leaving, as_client, None if as_client else HOST)
+
+    async def play_the_peer(ends: Pair) -> None:
+        left = flights
+        while left > 0:
+            with suppress(ssl.SSLWantReadError):
+                peer.do_handshake()
+            if flight := leaving.read():
+                await ends.theirs.send_all(flight[: int(min(left, 1) * len(flight)) or 1])
+                left -= 1
+            else:
+                arrived.write(await ends.theirs.receive())
+        if flights:
+            await wait_all_tasks_blocked()
+        ends.inject(fault)
+        if fault == "corrupt":
+            await ends.theirs.send_all(BAD_RECORD * 100)  # enough to fill any record
+            ends.inject("end")
+
+    async with pair("tcp") as ends, trio.open_nursery() as nursery:
+        nursery.start_soon(outcome, play_the_peer(ends))
+        try:
+            encrypted = await handshake(files, ends.ours, as_client)
+        except (OSError, Broken, Closed, ProtocolError) as error:
+            return type(error)
+        assert await outcome(encrypted.receive()) == RECEIVED[fault]
+    return None
+
+
+@pytest.mark.parametrize("host", [".example", "a" * 64 + ".example", "a." * 200 + "example"])
+async def test_a_name_that_tls_cannot_carry(host: str, files: Files) -> None:
+    async with pair("tcp") as ends:
+        with pytest.raises(ProtocolError, match="cannot be used with the name"):
+            await connect(client_context(*files), ends.ours, host)
+
+
+# --- Sockets -------------------------------------------------------------------------------
 
 
 async def test_the_system_asks_whether_an_idle_peer_is_there() -> None:
-    for kind in (tcp, tls):
-        ours, theirs = await kind()
-        transport = ours.transport_stream if isinstance(ours, trio.SSLStream) else ours
-        assert isinstance(transport, trio.SocketStream)
-        with (
-            socket.socket(fileno=os.dup(transport.socket.fileno())) as same,
-            Stream.over(ours),
-            Stream.over(theirs),
-        ):
-            assert same.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
-            assert same.getsockopt(socket.IPPROTO_TCP, KEEP_IDLE) < 350
-            assert same.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
+    async with pair("tcp") as (_, _, wire):
+        assert wire
+        assert wire.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
+        assert wire.getsockopt(socket.IPPROTO_TCP, KEEP_IDLE) < 350
+        assert wire.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
 
 
-async def test_a_log_can_name_the_peer() -> None:
-    for kind in (tcp, tls):
-        async with pair(kind) as (ours, theirs):
+@every_kind
+async def test_a_log_can_name_the_peer(kind: str, files: Files) -> None:
+    async with pair(kind, files) as (ours, theirs, _):
+        if kind == "memory":
+            assert ours.peer
+        else:
             assert ours.peer.startswith("127.0.0.1:")
             assert ours.peer != theirs.peer
-    async with pair(memory) as (ours, _):
-        assert ours.peer
 
 
 async def test_macos_knows_nothing_of_a_connection_that_was_reset(

@@ -1,0 +1,90 @@
+"""Certificates for tests, made by the ``openssl`` command."""
+
+from __future__ import annotations
+
+import subprocess
+import time
+from pathlib import Path
+from shutil import which
+from typing import NamedTuple
+
+import pytest
+
+needs_openssl = pytest.mark.skipif(not which("openssl"), reason="openssl makes the certificates")
+
+DAY = 86400.0
+
+_CA = "basicConstraints=critical,CA:TRUE", "keyUsage=critical,keyCertSign"
+
+# Of the commands of OpenSSL 3.0, only `ca` can set both dates. It needs this configuration.
+_CONFIG = """
+[ca]
+default_ca = it
+[it]
+database = {name}.index
+new_certs_dir = .
+rand_serial = yes
+default_md = sha256
+policy = policy
+[policy]
+commonName = supplied
+[extensions]
+subjectKeyIdentifier = hash
+authorityKeyIdentifier = keyid
+"""
+
+
+class Files(NamedTuple):
+    """The files for --ca, --cert and --key."""
+
+    ca: Path
+    cert: Path
+    key: Path
+
+    @property
+    def options(self) -> tuple[str, ...]:
+        return "--ca", str(self.ca), "--cert", str(self.cert), "--key", str(self.key)
+
+
+def make_ca(
+    folder: Path, name: str, signer: Files | None = None, days: tuple[float, float] = (-1, 999)
+) -> Files:
+    """Make a root CA, or an intermediate one if it has a signer."""
+    return _issue(folder, name, signer, _CA, days)
+
+
+def certify(
+    signer: Files,
+    name: str,
+    *extensions: str,
+    address: str = "IP:127.0.0.1",
+    days: tuple[float, float] = (-1, 365),
+) -> Files:
+    """Make a certificate that is valid from ``days[0]`` to ``days[1]``, counted from now."""
+    return _issue(signer.key.parent, name, signer, (f"subjectAltName={address}", *extensions), days)
+
+
+def _issue(
+    folder: Path,
+    name: str,
+    signer: Files | None,
+    extensions: tuple[str, ...],
+    days: tuple[float, float],
+) -> Files:
+    cert, key = folder / f"{name}.pem", folder / f"{name}.key"
+    (folder / f"{name}.index").write_text("")
+    (folder / f"{name}.cnf").write_text(_CONFIG.format(name=name) + "\n".join(extensions))
+    start, end = (time.strftime("%y%m%d%H%M%SZ", time.gmtime(time.time() + DAY * n)) for n in days)
+    request = f"req -new -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN={name}"
+    sign = f"ca -batch -notext -config {name}.cnf -extensions extensions -in {name}.csr"
+    by = (
+        ["-cert", signer.cert, "-keyfile", signer.key] if signer else ["-selfsign", "-keyfile", key]
+    )
+    for command in (
+        ["openssl", *request.split(), "-keyout", key, "-out", f"{name}.csr"],
+        ["openssl", *sign.split(), *by, "-startdate", start, "-enddate", end, "-out", cert],
+    ):
+        subprocess.run(list(map(str, command)), cwd=folder, capture_output=True, check=True)
+    if signer and signer.cert != signer.ca:  # intermediate CAs follow the certificate
+        cert.write_text(cert.read_text() + signer.cert.read_text())
+    return Files(signer.ca if signer else cert, cert, key)
