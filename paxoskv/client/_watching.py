@@ -90,6 +90,10 @@ class Watching:
         def question(acceptor: AcceptorId) -> Array:
             return FOLLOW, prefix, *places.get(acceptor, (b"", 0))
 
+        if not self._cluster.links:  # any call waits until they are known, or says why they are not
+            request = FIND, prefix or "any", END, MAX_VERSION
+            deadline = trio.current_time() + self._pause + self._patience
+            await self._rounds.perform(Call("watch_prefix", request, None, deadline, writes=False))
         while True:
             # Nothing is newer than the highest version, so a look only shows whether all is well.
             wait = _Wait(self._cluster, question, prefix or "any", MAX_VERSION)

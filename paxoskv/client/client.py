@@ -6,7 +6,7 @@ the calls to the acceptors.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Coroutine, Mapping
+from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import asynccontextmanager
 from enum import Enum
 from functools import partial
@@ -24,8 +24,6 @@ from ..paxos.appender import Appender
 from ..paxos.messages import (
     END,
     NO_TOP,
-    AcceptorId,
-    Changes,
     Compacted,
     Instance,
     Proposal,
@@ -116,6 +114,7 @@ class Client:
     Attributes:
         cluster: the acceptors, and the links to them.
         rounds: carries the calls.
+        watching: waits for news.
         timeout: the argument.
     """
 
@@ -134,7 +133,7 @@ class Client:
         self.cluster = Cluster(addresses, nursery, rng, self._links_changed, encrypt, pinned)
         self._ballots = Ballots(self.cluster.me)
         self.rounds = Rounds(self.cluster, self._ballots, rng, timeout, nursery, fast=fast)
-        self._watching = Watching(self.cluster, self.rounds, timeout, nursery)
+        self.watching = Watching(self.cluster, self.rounds, timeout, nursery)
         self.timeout = timeout
         self._thread = get_ident()  # a thread has one `trio.run`, and closes the client in it
         self._clock = trio.lowlevel.current_clock()  # kept, for each call asks it
@@ -154,13 +153,13 @@ class Client:
 
     def _links_changed(self) -> None:
         self.rounds.links_changed()
-        self._watching.links_changed()
+        self.watching.links_changed()
         self._turns.links_changed()
 
     def close(self) -> None:
         """End the calls that still wait. No new one can begin."""
         self.rounds.close()
-        self._watching.end()
+        self.watching.end()
         self._turns.close()
 
     def begin(self) -> float:
@@ -391,19 +390,9 @@ class Client:
         if known is not None and known[0] > ver:
             await trio.lowlevel.checkpoint()
             return known
-        news = await self._watching.newer(key, ver)
+        news = await self.watching.newer(key, ver)
         self._remembered.keep(key, news)
         return news
-
-    async def changes(
-        self, prefix: str, places: Mapping[AcceptorId, tuple[bytes, int]]
-    ) -> dict[AcceptorId, Changes]:
-        """Wait until acceptors tell which keys have changed; see :meth:`.Watching.changes`."""
-        deadline = self.begin()
-        if not self.cluster.links:  # any call waits until they are known, or says why they are not
-            request = FIND, prefix or "any", END, MAX_VERSION
-            await self.rounds.perform(Call("watch_prefix", request, None, deadline, writes=False))
-        return await self._watching.changes(prefix, places)
 
     async def find(self, key: str, below: int = END, name: str = "get") -> Latest | None:
         """Find the latest version of a key, or the highest below ``below`` that is kept (rule R6).

@@ -80,7 +80,7 @@ class Following:
     async def _follow(self) -> list[tuple[str, Latest | ProtocolError]]:
         """Wait until feeds tell of changes, or until all keys must be read."""
         news: list[tuple[str, Latest | ProtocolError]] = []
-        changes = await self._client.changes(self._prefix, self._places)
+        changes = await self._client.watching.changes(self._prefix, self._places)
         for acceptor, (life, place, items) in changes.items():
             self._places[acceptor] = life, place
             if items is None:
