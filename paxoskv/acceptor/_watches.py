@@ -61,10 +61,9 @@ class Watches(dict[str, dict[_Place, int]]):
             if latest > known:
                 news.end(number)
         if self.feed is not None and key != MEMBERS and self.feed.note(key, latest):
-            before = self.feed.place - 1  # they have seen all that concerns them up to here
             for end in range(len(key) + 1):
                 for news, number in [*self._followers.get(key[:end], ())]:
-                    news.end(number, before)
+                    news.end(number, unseen=1)
 
     def changes(self, follow: Follow, keys: Keys) -> Changes:
         """Return what has changed, as much as a page may hold."""
@@ -99,12 +98,13 @@ class News:
         watches: all watches at the acceptor.
     """
 
-    __slots__ = ("_all", "_due", "_idle", "_waiting")
+    __slots__ = ("_all", "_closed", "_due", "_idle", "_waiting")
 
     def __init__(self, watches: Watches) -> None:
         self._all = watches
         self._waiting: dict[int, Watch | Follow] = {}  # by the number of the frame
         self._due: deque[tuple[int, Watch | Follow]] = deque()
+        self._closed = False
         self._idle = trio.lowlevel.ParkingLot()
 
     def begin(self, number: int, request: Watch | Follow) -> bool:
@@ -114,26 +114,27 @@ class News:
             number: the number of its frame.
             request: what to watch. There is no news of it yet.
         """
-        if self._all.count >= MAX_WATCHES or number in self._waiting:
+        if self._closed or self._all.count >= MAX_WATCHES or number in self._waiting:
             return False
         self._all.count += 1
         self._all.add((self, number), request)
         self._waiting[number] = request
         return True
 
-    def end(self, number: int, seen: int | None = None) -> None:
+    def end(self, number: int, unseen: int = 0) -> None:
         """End a watch, so that it is answered. If there is none with this number, do nothing.
 
         Args:
             number: the number of its frame.
-            seen: for a Follow, the place in the feed up to which there was no news for it.
+            unseen: for a Follow, how many of the latest changes in the feed may be news for it.
         """
         request = self._waiting.pop(number, None)
         if request is None:
             return
         self._all.remove((self, number), request)
-        if isinstance(request, Follow) and seen is not None:
-            request = request._replace(place=seen)
+        if isinstance(request, Follow) and self._all.feed is not None:
+            # No earlier change concerns it, or it would have ended then.
+            request = request._replace(place=self._all.feed.place - unseen)
         self._due.append((number, request))
         self._idle.unpark()
 
@@ -145,7 +146,8 @@ class News:
         return self._due.popleft()
 
     def close(self) -> None:
-        """Forget all watches, for the connection has ended."""
+        """Forget all watches, for the connection has ended. Frames may still be under way."""
+        self._closed = True
         for number in [*self._waiting]:
             self.end(number)
         self._all.count -= len(self._due)

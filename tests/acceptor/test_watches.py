@@ -10,13 +10,16 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
+from paxoskv.acceptor._watches import News
 from paxoskv.acceptor.host import Host
 from paxoskv.acceptor.server import Server
 from paxoskv.identity import Address, new_cluster
 from paxoskv.limits import KIB, MIB
 from paxoskv.paxos.messages import (
     NO_TOP,
+    Changes,
     Commit,
+    Follow,
     Forget,
     Instance,
     Proposal,
@@ -113,6 +116,31 @@ async def test_a_client_that_is_gone_watches_nothing(host: Host) -> None:
         await host.learn([commit("key 0", 0)])
     assert not host.watches
     assert host.watches.count == 0
+
+
+async def test_a_frame_that_is_taken_while_its_connection_ends_leaves_no_watch(host: Host) -> None:
+    """The task that tells the news may end before the one that takes the frames."""
+    news = News(host.watches)
+    news.close()
+    assert not news.begin(0, Watch("foo", NO_TOP))
+    assert host.watches.count == 0
+
+
+async def test_a_follow_that_is_forgotten_has_no_gap_however_busy_other_keys_were(
+    host: Host, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("paxoskv.acceptor._feed.MAX_FEED_KEYS", 4)
+    async with connected(host) as client:
+        await client.say(0, Follow("a/", b"", 0))
+        _, first = await client.hear()
+        assert isinstance(first, Changes)
+        await client.say(1, Follow("a/", first.life, first.place))
+        await client.say(2)
+        await client.hear()
+        await host.learn([commit(f"b/{number}", 0) for number in range(10)])
+        await client.say(3, Forget(1))
+        answers = dict([await client.hear() for _ in range(2)])
+        assert answers[1] == Changes(first.life, first.place + 10, ())
 
 
 async def test_r12_if_there_are_too_many_the_next_is_answered_at_once(
