@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import AsyncIterator
+from functools import partial
 
 import trio
 
@@ -40,7 +41,9 @@ class Watch(AsyncIterator[Entry]):
             if self._begun:
                 known = await self._client.newer(self._key, self._ver)
             else:
-                known = await self._client.get(self._key)
+                self._client.begin()
+                get = partial(self._client.get, self._key)
+                known = await self._client.watching.read(f"watch {self._key!r}", self._key, get)
                 self._begun = True
             if known is not None and known[0] > self._ver:  # else another task was first
                 self._ver = known[0]

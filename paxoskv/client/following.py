@@ -9,6 +9,7 @@ read again. New changes do not have to wait for that.
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Final
 
 import trio
@@ -16,6 +17,7 @@ import trio
 from ..errors import ProtocolError
 from ..paxos.messages import NO_TOP, AcceptorId
 from ..paxos.operation import Latest
+from ._waits import FeedWait
 from .client import Client
 
 _MOMENT: Final = 0.005  # for so many seconds it waits for changes before it reads on
@@ -40,7 +42,7 @@ class Following:
         self._there: set[str] = set()
         self._after: str | None = None  # the key after which to read on; None: all are read
         self._feeds_first = False  # whether to ask for changes before the next page of keys
-        self._places: dict[AcceptorId, tuple[bytes, int]] = {}  # up to where feeds were read
+        self._feeds = FeedWait(client.cluster, prefix)
         self._complete: set[AcceptorId] = set()  # whose feeds have no gap since all keys were read
 
     async def news(self) -> list[tuple[str, Latest | ProtocolError]]:
@@ -57,7 +59,9 @@ class Following:
                     news = await self._follow()
                 self._feeds_first = False
             else:
-                page, self._after = await self._client.page(self._prefix, self._after)
+                read = partial(self._client.page, self._prefix, self._after)
+                what = f"watch_prefix {self._prefix!r}"
+                page, self._after = await self._client.watching.read(what, self._feeds.key, read)
                 news = [item for item in page.items() if self._is_new(*item)]
                 self._feeds_first = True
             if news:
@@ -80,20 +84,19 @@ class Following:
     async def _follow(self) -> list[tuple[str, Latest | ProtocolError]]:
         """Wait until feeds tell of changes, or until all keys must be read."""
         news: list[tuple[str, Latest | ProtocolError]] = []
-        changes = await self._client.watching.changes(self._prefix, self._places)
-        for acceptor, (life, place, items) in changes.items():
-            self._places[acceptor] = life, place
+        changes = await self._client.watching.changes(self._feeds)
+        for acceptor, (_, _, items) in changes.items():
             if items is None:
                 self._complete.discard(acceptor)
             for key, ver, proposal in items or ():
                 latest = Latest(ver, proposal)
                 if self._is_new(key, latest):
                     news.append((key, latest))
-        cluster = self._client.cluster
-        for former in self._places.keys() - cluster.links:
-            del self._places[former]
+        cluster, places = self._client.cluster, self._feeds.places
+        for former in places.keys() - cluster.links:
+            del places[former]
             self._complete.discard(former)
-        if cluster.quorums.reached(self._places) and not cluster.quorums.reached(self._complete):
-            self._complete = {*self._places}
+        if cluster.quorums.reached(places) and not cluster.quorums.reached(self._complete):
+            self._complete = {*places}
             self._after = ""
         return news

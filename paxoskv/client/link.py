@@ -5,6 +5,12 @@ a task of the link sends the rest, so a caller that is cancelled never leaves ha
 If the connection is lost before the answer has come, the frame is sent again on the next one. That
 is safe, because a request that arrives twice has no further effect.
 
+An acceptor keeps a Watch or a Follow until it has news, so these go through :meth:`Link.subscribe`.
+Each one that a connection has carried is either still wanted, or answered, or followed by a Forget.
+These frames and their Forgets are *paced*: only a window of them is on its way at a time, so calls
+never queue behind thousands. An acceptor takes frames in order, so any answer acknowledges all
+frames before that one. If the window is full, an empty frame, the *probe*, asks for such an answer.
+
 Whatever goes wrong with a connection ends that connection only. The one exception is an
 ``AssertionError``: it means that the state of the client is wrong, and ends the client.
 """
@@ -13,8 +19,9 @@ from __future__ import annotations
 
 import logging
 import math
-from collections import deque
+from collections import OrderedDict, deque
 from collections.abc import Callable, Sequence
+from itertools import count
 from random import Random
 from typing import Final, TypeAlias
 
@@ -26,6 +33,7 @@ from ..limits import (
     CONNECT_TIMEOUT,
     MAX_GREETING_BYTES,
     MAX_LINK_ADDRESSES,
+    MAX_NUMBER,
     MAX_UNANSWERED_BYTES,
     MAX_UNANSWERED_FRAMES,
     RECONNECT_FIRST,
@@ -38,6 +46,7 @@ from ..paxos.messages import AcceptorId, Reply, answers
 from ..paxos.requests import (
     FETCH,
     FOLLOW,
+    FORGET,
     SCAN,
     STATUS,
     SURVEY,
@@ -65,6 +74,12 @@ Welcome: TypeAlias = Callable[["Link", Greeting], bool]
 
 _UNUSUAL: Final = frozenset({FETCH, FOLLOW, SCAN, STATUS, SURVEY, TRACE, TURN, WATCH})
 """The kinds of requests that have no usual answer. Each must be replied to."""
+
+WINDOW: Final = 256
+"""The most paced frames on a connection that the acceptor has not acknowledged."""
+
+GRACE: Final = 0.1
+"""A Forget is held back for once to twice so many seconds if the answer is expected anyway."""
 
 
 class Frame:
@@ -103,6 +118,7 @@ class Asked:
 
     Attributes:
         frame: the frame.
+        position: how many paced frames the connection had carried when it was sent, with itself.
         again: whether it was sent more than once, so that the acceptor may have had it before.
         sent: when it was sent last, on trio's clock; ``-inf``: it was not sent yet.
         waits: whether the answer may take as long as it likes: it comes with a turn or a new
@@ -113,10 +129,20 @@ class Asked:
             the usual ones.
     """
 
-    __slots__ = ("again", "answered", "frame", "replies", "sent", "turned_away", "waits")
+    __slots__ = (
+        "again",
+        "answered",
+        "frame",
+        "position",
+        "replies",
+        "sent",
+        "turned_away",
+        "waits",
+    )
 
     def __init__(self, frame: Frame, *, waits: bool) -> None:
         self.frame = frame
+        self.position = 0
         self.again = False
         self.sent = -math.inf
         self.waits = waits
@@ -136,6 +162,26 @@ class Asked:
     def missed(self) -> bool:
         """Whether it is certain that the acceptor has not taken the frame so far."""
         return self.sent == -math.inf or (self.turned_away and not self.again)
+
+
+class Subscription(Asked):
+    """A frame with a Watch or a Follow for one acceptor, and the answer.
+
+    Args:
+        frame: the frame.
+        on_answer: is called with the subscription when it is answered or turned away.
+
+    Attributes:
+        on_answer: the argument.
+        forgotten: whether a Forget was sent after it, so that the answer may have no news.
+    """
+
+    __slots__ = ("forgotten", "on_answer")
+
+    def __init__(self, frame: Frame, on_answer: Callable[[Subscription], None]) -> None:
+        super().__init__(frame, waits=True)
+        self.on_answer = on_answer
+        self.forgotten = False
 
 
 class Link:
@@ -158,6 +204,7 @@ class Link:
         alone: returns whether no other link of the client is up.
         greeting: that of the last acceptor that was welcome, with the latest epoch that it knows.
         closed: whether it has ended, or is about to.
+        served: when the acceptor last answered a frame of :meth:`ask` that does not wait.
     """
 
     def __init__(
@@ -175,6 +222,7 @@ class Link:
         self.acceptor: AcceptorId | None = None
         self.greeting: Greeting | None = None
         self.closed = False
+        self.served = -math.inf
         self.alone: Callable[[], bool] = lambda: False
         self._client = client
         self._moved = moved
@@ -200,6 +248,15 @@ class Link:
         self._rest: deque[memoryview] = deque()  # what the system did not take at once
         self._writer = trio.lowlevel.ParkingLot()  # the task that sends this, while there is none
         self._send_error: Exception | None = None  # see `_transmit`
+        self._subscribed: dict[int, Subscription] = {}  # what is wanted, by number
+        self._numbers = count(MAX_NUMBER, -1)  # of its own frames; those of the client count up
+        # All that follows belongs to one connection.
+        self._to_subscribe: OrderedDict[int, Subscription] = OrderedDict()  # waits for the window
+        self._to_forget: OrderedDict[int, None] = OrderedDict()  # likewise
+        self._to_forget_later: list[int] = []
+        self._forgetter = trio.lowlevel.ParkingLot()  # the task for those, while there are none
+        self._paced = self._acknowledged = 0  # counts of paced frames
+        self._probe: Asked | None = None  # until it is answered
 
     @property
     def up(self) -> bool:
@@ -259,12 +316,16 @@ class Link:
             waits: whether the answer may take as long as it likes.
         """
         asked = Asked(frame, waits=waits)
-        if self.closed and self._ours is not None and frame.epoch > self._ours[1].number:
-            return asked  # a former member, which is not told of that epoch any more
+        if self._is_too_late(frame):
+            return asked
         self._asked[frame.number] = asked
         if self._stream is not None and not self._behind:
             self._send(asked)
         return asked
+
+    def _is_too_late(self, frame: Frame) -> bool:
+        """Return whether this is a former member that is not told of the epoch of a frame."""
+        return self.closed and self._ours is not None and frame.epoch > self._ours[1].number
 
     def tell(self, cluster: bytes, epoch: Epoch) -> None:
         """See to it that an acceptor of this cluster hears of an epoch before any further frame."""
@@ -290,6 +351,7 @@ class Link:
         asked.again = asked.sent > -math.inf
         asked.replies.clear()  # a part of the answer may have come on the last connection
         asked.sent = trio.current_time()
+        asked.position = self._paced
         self._sent[asked.frame.number] = asked
         if not asked.waits:
             self._owed += 1
@@ -317,6 +379,92 @@ class Link:
                 break
             if number not in self._sent:
                 self._send(asked)
+
+    # --- subscriptions ---------------------------------------------------------------
+
+    def subscribe(self, subscription: Subscription) -> None:
+        """Keep a subscription at the acceptor until it is answered, or until :meth:`unsubscribe`.
+
+        It may have been given up before. If its answer is still to come, it is not sent again.
+        """
+        number = subscription.frame.number
+        if self._is_too_late(subscription.frame):
+            return
+        self._subscribed[number] = subscription
+        if self._stream is not None and number not in self._sent:
+            self._to_subscribe[number] = subscription
+            self._send_paced()
+
+    def unsubscribe(self, subscription: Subscription, *, expected: bool) -> None:
+        """See to it that the acceptor does not keep a subscription.
+
+        If it was sent, its answer still comes, unless the connection is lost.
+
+        Args:
+            subscription: the subscription.
+            expected: whether the answer will probably come soon, which would save the Forget.
+        """
+        number = subscription.frame.number
+        self._subscribed.pop(number, None)
+        self._to_subscribe.pop(number, None)
+        if number not in self._sent:
+            return
+        if expected:
+            self._to_forget_later.append(number)
+            self._forgetter.unpark()
+        else:
+            self._to_forget[number] = None
+            self._send_paced()
+
+    @trio.lowlevel.enable_ki_protection
+    async def _forget_later(self) -> None:
+        """Forget the subscriptions whose answers were expected, and have not come."""
+        while True:
+            if not self._to_forget_later:
+                await self._forgetter.park()
+            numbers, self._to_forget_later = self._to_forget_later, []
+            await trio.sleep(GRACE)
+            self._to_forget.update((number, None) for number in numbers if number in self._sent)
+            self._send_paced()
+
+    def _send_paced(self) -> None:
+        """Send as much as the window allows. Forgets go first, because they make room."""
+        while self._to_forget or self._to_subscribe:
+            if self._paced - self._acknowledged >= WINDOW:
+                if self._probe is None:
+                    self._probe = Asked(self._own_frame(), waits=False)
+                    self._send(self._probe)
+                return
+            if self._to_forget:
+                self._send_forget(self._to_forget.popitem(last=False)[0])
+            else:
+                _, subscription = self._to_subscribe.popitem(last=False)
+                subscription.forgotten = False
+                self._paced += 1
+                self._send(subscription)
+
+    def _send_forget(self, number: int) -> None:
+        """Send the Forget for a subscription, if it still needs one."""
+        subscription = self._sent.get(number)
+        if not isinstance(subscription, Subscription):
+            return
+        if not subscription.forgotten and number not in self._subscribed:
+            subscription.forgotten = True
+            self._paced += 1
+            # It counts as a wait, so that many Forgets do not put the link behind.
+            self._send(Asked(self._own_frame((FORGET, number)), waits=True))
+
+    def _forget_again(self, number: int) -> None:
+        """Repeat a Forget that was turned away: the subscription has outlived its epoch."""
+        subscription = self._sent.get(number)
+        if isinstance(subscription, Subscription):
+            subscription.forgotten = False
+            self._to_forget[number] = None
+
+    def _own_frame(self, *requests: Array) -> Frame:
+        """Make a frame for this acceptor alone, in the latest epoch that it knows."""
+        assert self.greeting is not None
+        return Frame(next(self._numbers), requests, (), self.greeting.epoch.number)
 
     # --- the connection --------------------------------------------------------------
 
@@ -356,7 +504,8 @@ class Link:
             self._down, self._tried[self.reached] = reason, refused
             self._changed()
             pause = min(RECONNECT_FIRST * 2.0 ** min(self._failures - 1, 16), RECONNECT_MAX)
-            if absent and self.alone() and any(each.waits for each in self._asked.values()):
+            awaited = self._subscribed or any(each.waits for each in self._asked.values())
+            if absent and awaited and self.alone():
                 pause = min(pause, RECONNECT_URGENT)
             await trio.sleep(pause * self._rng.uniform(0.5, 1.0))
 
@@ -415,10 +564,13 @@ class Link:
             if self._ours is not None:
                 self.tell(*self._ours)
             self._send_more()
+            self._to_subscribe.update(self._subscribed)
+            self._send_paced()
             self._changed()
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._write, stream, nursery.cancel_scope)
                 nursery.start_soon(self._watch, nursery.cancel_scope)
+                nursery.start_soon(self._forget_later)
                 reason = await self._read(stream)
                 nursery.cancel_scope.cancel()
             reason = self._silence or reason
@@ -428,6 +580,11 @@ class Link:
             self._rest.clear()
             self._sent.clear()
             self._owed = self._owed_bytes = 0
+            self._to_subscribe.clear()
+            self._to_forget.clear()
+            self._to_forget_later.clear()
+            self._paced = self._acknowledged = 0
+            self._probe = None
         return reason
 
     @trio.lowlevel.enable_ki_protection
@@ -493,6 +650,10 @@ class Link:
         asked.again |= bool(asked.replies)  # it had begun to answer
         asked.replies.clear()
         asked.turned_away = True
+        match asked.frame.requests:
+            # A former member turns everything away. Its link is about to be closed.
+            case [(kind, forgotten)] if kind == FORGET and is_member:
+                self._forget_again(forgotten)
         self._answered(asked)
 
     def _take(self, number: int, replies: dict[int, Reply], more: bool) -> None:
@@ -528,6 +689,15 @@ class Link:
         asked.answered.set()
         if behind and not self._behind:
             self._send_more()
+        if asked is self._probe:
+            self._probe = None
+        elif not (asked.waits or asked.turned_away):
+            self.served = self._last_heard
+        self._acknowledged = max(self._acknowledged, asked.position)
+        self._send_paced()
+        if isinstance(asked, Subscription):
+            self._subscribed.pop(number, None)
+            asked.on_answer(asked)
         if self._failures:
             self._failures = 0
             self._changed()

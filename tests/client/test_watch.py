@@ -16,7 +16,7 @@ import trio
 from trio.testing import MockClock
 
 from paxoskv import KV, Entry, ProtocolError, TooLarge, Unavailable, open_kv
-from paxoskv.limits import COMMIT_DELAY
+from paxoskv.limits import COMMIT_DELAY, MAX_WATCHES
 from paxoskv.paxos.messages import FAST, Accept, Commit, Instance, Proposal, ProposalId
 from paxoskv.paxos.requests import FIND, FORGET, WATCH
 from paxoskv.tasks import unwrapped
@@ -260,6 +260,52 @@ async def test_if_acceptors_have_no_room_it_looks_now_and_then(
         entry, took = await during(watch, partial(other.put, "foo", 1))
         assert entry.ver == 1
         assert took <= TIMEOUT / 3 + SOON
+
+
+async def test_one_acceptor_without_room_delays_no_entry(autojump_clock: MockClock) -> None:
+    async with watched() as (members, kv, other):
+        members[0].host.watches.count = MAX_WATCHES
+        entry, took = await during(kv.watch("foo", 0), partial(other.put, "foo", 1))
+        assert entry.ver == 1
+        assert took <= SOON
+
+
+async def test_news_that_all_acceptors_tell_costs_one_frame_for_each(
+    autojump_clock: MockClock,
+) -> None:
+    async with watched() as (members, kv, other):
+        members[2].delay = 10 * ROUND_TRIP
+        watch = kv.watch("foo", 0)
+        for val in range(1, 6):
+            await during(watch, partial(other.put, "foo", val))
+        await trio.sleep(1)
+        for member in members:
+            assert len(requests_of(member, WATCH)) == 5
+            assert not requests_of(member, FORGET)
+
+
+async def test_a_look_that_is_late_ends_no_watch_while_a_quorum_answers(
+    autojump_clock: MockClock,
+) -> None:
+    """For a while, each answer takes longer than a look may, but not as long as a call may."""
+    async with watched() as (members, kv, other), trio.open_nursery() as nursery:
+
+        async def slow_down() -> None:
+            for member in members:
+                member.delay = 0.75 * TIMEOUT
+            for _ in range(20):
+                nursery.start_soon(kv.get, "bar")
+                await trio.sleep(1)
+            for member in members:
+                member.delay = ROUND_TRIP
+            await other.put("foo", 1)
+
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr("paxoskv.client.link.SILENCE_TIMEOUT", 2 * TIMEOUT)
+            patch.setattr("paxoskv.client._rounds.MAX_OPEN_ROUNDS", 20)
+            async with open_kv([members[0].address], timeout=TIMEOUT) as kv:
+                entry, _ = await during(kv.watch("foo", 0), slow_down)
+        assert entry.ver == 1
 
 
 async def test_many_watches_share_the_rounds_in_which_they_look(autojump_clock: MockClock) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from itertools import count
 from random import Random
 from typing import TypeAlias
 
@@ -13,13 +14,17 @@ import trio
 from trio.testing import MockClock
 
 from paxoskv import KV, Entry, TooLarge, Unavailable, open_kv
-from paxoskv.limits import COMMIT_DELAY
+from paxoskv.limits import COMMIT_DELAY, RECONNECT_MAX
+from paxoskv.paxos.messages import Commit, Instance, Proposal, ProposalId
 from paxoskv.paxos.requests import FOLLOW, SCAN
+from paxoskv.values import encode_value
 
-from .network import ROUND_TRIP, Member, network
+from ..members.world import at, world_of
+from .network import ROUND_TRIP, STRANGER, Member, network
 
 SOON = COMMIT_DELAY + 0.002 + 4 * ROUND_TRIP
 TIMEOUT = 6.0
+FAR = 0.06  # the round trip to a member that is far away
 
 Followed: TypeAlias = tuple[list[Member], KV, AsyncIterator[Entry]]
 
@@ -155,6 +160,82 @@ async def test_new_entries_do_not_wait_until_all_keys_are_read(
         seen = [(await anext(watch)).key for _ in range(102)]
         assert seen.index("a/z") < 20
         assert len({*seen}) == 102
+
+
+@pytest.mark.parametrize("far", [FAR, 0.5])
+@pytest.mark.parametrize("trouble", ["none", "down", "restarted", "replaced"])
+async def test_keys_that_exist_come_although_a_near_member_always_has_news(
+    autojump_clock: MockClock, far: float, trouble: str
+) -> None:
+    """All keys must be read at first, and again when two feeds are new. That takes far members."""
+    async with world_of("abc") as world, open_kv(at("abc")) as kv, trio.open_nursery() as nursery:
+
+        async def keep_busy() -> None:
+            for ver in count():
+                await commit([world["a"]], "a/busy", ver)
+                await trio.sleep(far / 10)
+
+        async def comes(key: str) -> None:
+            for letter, member in world.items():
+                member.delay = ROUND_TRIP if letter == "a" else far
+            with trio.fail_after(RECONNECT_MAX + 10 * far):
+                while (await anext(watch)).key != key:
+                    pass
+
+        await kv.put("a/first", 0)
+        await trio.sleep(SOON)
+        if trouble == "down":
+            world.stop("c")
+        nursery.start_soon(keep_busy)
+        watch = kv.watch_prefix("a/")
+        await comes("a/first")
+        if trouble in {"restarted", "replaced"}:
+            if trouble == "replaced":
+                await world.change("abc", "ade")
+            others = "de" if trouble == "replaced" else "bc"
+            await commit([world[letter] for letter in others], "a/second", 0)
+            for letter in others:
+                world[letter].host.watches.feed = None
+                world[letter].cut()
+            await comes("a/second")
+        nursery.cancel_scope.cancel()
+
+
+async def commit(members: list[Member], key: str, ver: int) -> None:
+    """Tell only these members that a version is chosen."""
+    proposal = Proposal(ProposalId(STRANGER, ver + 1), encode_value(ver))
+    for member in members:
+        await member.host.learn([Commit(Instance(key, ver), proposal.id, proposal)])
+
+
+async def test_what_only_a_far_member_knows_comes_although_a_near_one_always_has_news(
+    autojump_clock: MockClock,
+) -> None:
+    async with followed() as (members, _, watch):
+        await rest(watch)
+        members[2].delay = FAR
+        await commit(members[2:], "a/far", 0)
+        keys = []
+        for ver in range(30):
+            await commit(members[:2], "a/busy", ver)
+            keys.append((await anext(watch)).key)
+            await trio.sleep(FAR / 10)
+        assert "a/far" in keys
+
+
+async def test_waits_that_are_shorter_than_a_round_trip_lose_no_answer(
+    autojump_clock: MockClock,
+) -> None:
+    async with followed() as (members, kv, watch):
+        await rest(watch)
+        written = await kv.put("a/1", "new")
+        for member in members:
+            member.delay = FAR
+        found = []
+        for _ in range(20):
+            with trio.move_on_after(FAR / 4):
+                found.append(await anext(watch))
+        assert found == [written]
 
 
 @pytest.mark.parametrize("seed", range(4))
