@@ -6,20 +6,23 @@ client watches. While a client does not read its answers, the server reads nothi
 a connection takes a bounded amount of memory, and cannot hold up another one. The memory of all
 connections together has a limit as well. No answer leaves before what it rests on is on disk:
 :mod:`.host` waits for that.
+
+Whatever goes wrong with a connection ends that connection only, unless the error is in ``FATAL``.
 """
 
 from __future__ import annotations
 
+import errno
 import logging
 import math
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Final, NoReturn
+from typing import Final, NamedTuple, NoReturn
 
 import trio
 
-from ..errors import ProtocolError, StoreDamaged, StoreError
+from ..errors import ProtocolError, StoreError
 from ..identity import Address, Identity
 from ..limits import (
     COMPLAINT_PAUSE,
@@ -47,9 +50,12 @@ from ..wire.tls import Accept, begins_tls
 from ._answers import Answer
 from ._lines import Place
 from ._watches import News
-from .host import Host, Storage
+from .host import FATAL, Host, Storage
 
 logger: Final = logging.getLogger(__name__)
+
+_ACCEPT_BACKOFF: Final = 0.1
+"""Seconds until a listener is tried again after it failed to accept a connection."""
 
 
 async def serve(
@@ -74,9 +80,23 @@ async def serve(
 
     Raises:
         StoreDamaged: what is on disk is not what was written there. The acceptor must not go on.
-            The error comes in an exception group.
+            The error comes in an exception group, as do the others in ``FATAL``.
     """
     await Server(Host(identity, storage, keep)).serve(listeners, task_status=task_status)
+
+
+class ServerStatistics(NamedTuple):
+    """What a server holds for its clients at one moment.
+
+    Attributes:
+        connections: how many connections it serves.
+        held_bytes: the size of their unfinished frames and unsent answers.
+        watches: how many watches of keys and prefixes are not answered yet.
+    """
+
+    connections: int
+    held_bytes: int
+    watches: int
 
 
 class Server:
@@ -96,8 +116,12 @@ class Server:
         self._most = connections
         self._connections: dict[Connection, None] = {}  # without those that were given up
         self._held = 0  # bytes that all connections hold in memory
-        self._complained = -COMPLAINT_PAUSE  # when it last logged a complaint
-        self._unsaid = 0  # complaints that it has left out since then
+        self._complaints = _ThrottledLog(logging.WARNING)
+        self._bugs = _ThrottledLog(logging.ERROR)  # apart, so that complaints cannot hide a bug
+
+    def statistics(self) -> ServerStatistics:
+        """Return what the server holds for its clients now."""
+        return ServerStatistics(len(self._connections), self._held, self.host.watches.count)
 
     async def serve(
         self,
@@ -108,29 +132,51 @@ class Server:
         """Serve until cancelled. The arguments and errors are those of :func:`serve`."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.host.tend)
-            await nursery.start(trio.serve_listeners, self.handle, list(listeners))
+            retrying = [_RetryingListener(each, self.complain) for each in listeners]
+            await nursery.start(trio.serve_listeners, self.handle, retrying)
             host, port = listeners[0].socket.getsockname()[:2]
             task_status.started(str(Address(host, port)))
         raise AssertionError("trio.serve_listeners never returns")
 
     async def handle(self, accepted: trio.abc.Stream) -> None:
-        """Serve one connection until it ends. If cancelled, close it without a farewell."""
-        with Stream.over(accepted) as stream:
-            if len(self._connections) >= self._most:
-                self.complain(
-                    f"all {self._most} connections are in use; a higher limit of open files "
-                    f"(ulimit -n) allows more, up to {MAX_CONNECTIONS}"
-                )
-                longest = min(self._connections, key=lambda each: each.idle_since)
-                if trio.current_time() - longest.idle_since < LEAST_IDLE:
-                    return
-                self._give_up(longest)  # its client will connect again
-            connection = Connection(self, stream)
-            self._connections[connection] = None
-            try:
-                await connection.serve()
-            finally:
-                self._give_up(connection)
+        """Serve one connection until it ends. If cancelled, close it without a farewell.
+
+        Raises:
+            BaseExceptionGroup: of errors in ``FATAL``. Any other error is logged.
+        """
+        peer = "an unknown peer"
+        try:
+            with Stream.over(accepted) as stream:
+                peer = stream.peer
+                if self._make_room():
+                    await self._serve_connection(Connection(self, stream))
+        except* FATAL:
+            raise
+        except* (trio.BrokenResourceError, trio.ClosedResourceError):
+            logger.debug("the connection from %s broke", peer)
+        except* Exception as group:  # noqa: BLE001 - it must not end the other connections
+            self._bugs.log(f"closed the connection from {peer} after an unexpected error", group)
+
+    def _make_room(self) -> bool:
+        """Return whether one more connection can be served, if need be in place of an idle one."""
+        if len(self._connections) < self._most:
+            return True
+        self.complain(
+            f"all {self._most} connections are in use; a higher limit of open files "
+            f"(ulimit -n) allows more, up to {MAX_CONNECTIONS}"
+        )
+        longest = min(self._connections, key=lambda each: each.idle_since)
+        if trio.current_time() - longest.idle_since < LEAST_IDLE:
+            return False
+        self._give_up(longest)  # its client will connect again
+        return True
+
+    async def _serve_connection(self, connection: Connection) -> None:
+        self._connections[connection] = None
+        try:
+            await connection.serve()
+        finally:
+            self._give_up(connection)
 
     def hold(self, connection: Connection, size: int) -> None:
         """Take note that a connection holds ``size`` bytes more in memory, or less if negative.
@@ -159,13 +205,50 @@ class Server:
 
     def complain(self, what: str) -> None:
         """Log what a client did wrong, but only now and then: clients could fill the log."""
+        self._complaints.log(what)
+
+
+class _ThrottledLog:
+    """Logs at most one message per ``COMPLAINT_PAUSE``, which says how many were left out."""
+
+    def __init__(self, level: int) -> None:
+        self._level = level
+        self._last = -math.inf  # when it last logged
+        self._skipped = 0  # messages that it has left out since then
+
+    def log(self, what: str, error: BaseException | None = None) -> None:
+        """Log a message, with the traceback of the error if there is one."""
         now = trio.current_time()
-        if now - self._complained < COMPLAINT_PAUSE:
-            self._unsaid += 1
+        if now - self._last < COMPLAINT_PAUSE:
+            self._skipped += 1
             return
-        unsaid = f", and {self._unsaid} more of such" if self._unsaid else ""
-        logger.warning("%s%s", what, unsaid)
-        self._complained, self._unsaid = now, 0
+        skipped = f", and {self._skipped} more of such" if self._skipped else ""
+        logger.log(self._level, "%s%s", what, skipped, exc_info=error)
+        self._last, self._skipped = now, 0
+
+
+class _RetryingListener(trio.abc.Listener[trio.SocketStream]):
+    """A listener that outlasts errors of single connections, and a shortage of files or memory.
+
+    ``trio.serve_listeners`` would end at any error that it does not know.
+    """
+
+    def __init__(self, listener: trio.SocketListener, complain: Callable[[str], None]) -> None:
+        self._listener = listener
+        self._complain = complain
+
+    async def accept(self) -> trio.SocketStream:
+        while True:
+            try:
+                return await self._listener.accept()
+            except OSError as error:
+                if error.errno == errno.EINVAL:  # the socket has stopped listening, for good
+                    raise
+                self._complain(f"cannot accept a connection, and tries again: {error}")
+            await trio.sleep(_ACCEPT_BACKOFF)
+
+    async def aclose(self) -> None:
+        await self._listener.aclose()
 
 
 class Connection:
@@ -205,13 +288,17 @@ class Connection:
         return self.held * (now - self.holds_since)
 
     async def serve(self) -> None:
-        """Serve the client until it disconnects or does something wrong, or the disk fails."""
+        """Serve the client until it disconnects or does something wrong, or the disk fails.
+
+        Raises:
+            Exception: an error of the stream, or one that is not expected; possibly in a group.
+        """
         farewell = ""
         try:
             with self.scope:
                 await self._converse()
         # Several tasks of the connection may fail, so errors come in a group.
-        except* StoreDamaged:
+        except* FATAL:
             raise
         except* StoreError as group:
             farewell = str(next(leaves(group)))
@@ -220,13 +307,8 @@ class Connection:
             self._closed(farewell)
         except* trio.TooSlowError:
             self._closed("it stalled")
-        except* trio.BrokenResourceError:
-            logger.debug("the connection from %s broke", self.peer)
         if farewell:
-            with (
-                trio.move_on_after(FAREWELL_PATIENCE) as self.scope,
-                suppress(trio.BrokenResourceError, trio.TooSlowError),
-            ):
+            with trio.move_on_after(FAREWELL_PATIENCE) as self.scope, suppress(trio.TooSlowError):
                 await self._sender.send(encode_farewell(farewell))
 
     def _closed(self, why: str) -> None:
@@ -248,6 +330,8 @@ class Connection:
                     pass
             finally:
                 del self._host.on_enter[notify]
+                if self._news is not None:  # not in its own task, which may end before this one
+                    self._news.close()
             nursery.cancel_scope.cancel()
 
     def _notify(self, nursery: trio.Nursery) -> None:
@@ -396,11 +480,8 @@ class Connection:
 
     async def _give_news(self, news: News) -> None:
         """Tell a client of newer versions, and of keys that have changed."""
-        try:
-            while True:
-                await self._tell(*await news.next())
-        finally:
-            news.close()
+        while True:
+            await self._tell(*await news.next())
 
     async def _tell(self, number: int, request: Watch | Follow) -> None:
         """Answer a watch that has ended. This need not wait for the disk either."""

@@ -10,14 +10,16 @@ import os
 import signal
 import sys
 import traceback
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
+from typing import Final
 
 import click
 
 from .._version import __version__
 from ..errors import Compacted, LockTimeout, PaxosKVError, Unavailable, VersionTaken
-from ..tasks import unwrapped
+from ..tasks import leaves, unwrapped
 from ._acceptor import init, serve
 from ._client import delete, get, history, propose, put, scan, set_, status, watch
 from ._demo import demo
@@ -33,6 +35,8 @@ from ._exits import (
 from ._lock import lock
 from ._members import join, members
 from ._output import drop, heard_or_not
+
+_EXPECTED: Final = PaxosKVError, click.ClickException, MemoryError, KeyboardInterrupt
 
 
 @click.group(context_settings={"help_option_names": ["-h", "--help"]})
@@ -92,7 +96,7 @@ def main() -> None:
 
 def _run() -> int:
     try:
-        with unwrapped():  # Ctrl-C may arrive in a group of a nursery
+        with _first_error(), unwrapped():  # Ctrl-C may arrive in a group of a nursery
             result = cli.main(standalone_mode=False, prog_name="paxoskv")
         sys.stdout.flush()
     except click.ClickException as error:
@@ -123,11 +127,28 @@ def _run() -> int:
         return _fail("the memory of this process is used up", EXIT_OURS)
     except KeyboardInterrupt:
         return EXIT_INTERRUPTED
-    except Exception:  # noqa: BLE001 - all that is expected was caught above: this is a bug
+    except (Exception, BaseExceptionGroup):  # noqa: BLE001 - all that is expected was caught above
         with heard_or_not():
             traceback.print_exc()
         return _fail("this is a bug in paxoskv; please report the lines above", EXIT_BUG)
     return result if isinstance(result, int) else 0
+
+
+@contextmanager
+def _first_error() -> Iterator[None]:
+    """Of several errors that are all expected, raise one: Ctrl-C, or else the first.
+
+    One cause, such as a damaged file, often fails several tasks. A group with any other error
+    stays whole, and is reported as a bug.
+    """
+    try:
+        yield
+    except BaseExceptionGroup as group:
+        errors = [*leaves(group)]
+        if not all(isinstance(each, _EXPECTED) for each in errors):
+            raise
+        interrupts = [each for each in errors if isinstance(each, KeyboardInterrupt)]
+        raise (interrupts or errors)[0] from None
 
 
 def _die_of_sigint() -> None:

@@ -8,7 +8,8 @@ import mmap
 import os
 import resource
 import signal
-from contextlib import closing, suppress
+from collections.abc import Iterator
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
@@ -190,22 +191,37 @@ async def _serve(
         # Only now that it can listen: with --memory, this marks the directory for ever.
         with closed_at_the_end(listeners), closing(_storage(directory, memory)) as storage:
             host = _open(directory.identity, storage, keep, memory)
-            async with trio.open_nursery() as nursery:
-                server = Server(host, connections, proof.accept if proof else None)
-                bound = await nursery.start(server.serve, listeners)
-                background = Background(host, encrypt=proof.connect if proof else None)
-                nursery.start_soon(background.run)
-                nursery.start_soon(_report_epochs, host, background)
-                nursery.start_soon(collect_old_objects)
-                if not host.standing.is_removed:
-                    click.echo(f"listening on {bound}", err=True)
-                async for number in signals:
-                    if number != signal.SIGHUP or proof is None:
-                        break
-                    _read_again(proof)
-                with suppress(StoreError):  # only hints are left (rule R8)
-                    await host.durable()
-                nursery.cancel_scope.cancel()
+            with _os_errors_are_bugs():
+                async with trio.open_nursery() as nursery:
+                    server = Server(host, connections, proof.accept if proof else None)
+                    bound = await nursery.start(server.serve, listeners)
+                    background = Background(host, encrypt=proof.connect if proof else None)
+                    nursery.start_soon(background.run)
+                    nursery.start_soon(_report_epochs, host, background)
+                    nursery.start_soon(collect_old_objects)
+                    if not host.standing.is_removed:
+                        click.echo(f"listening on {bound}", err=True)
+                    async for number in signals:
+                        if number != signal.SIGHUP or proof is None:
+                            break
+                        _read_again(proof)
+                    with suppress(StoreError):  # only hints are left (rule R8)
+                        await host.durable()
+                    nursery.cancel_scope.cancel()
+
+
+@contextmanager
+def _os_errors_are_bugs() -> Iterator[None]:
+    """Report an ``OSError`` of a running acceptor as a bug, and not like a damaged disk.
+
+    Its disk and its connections each handle their own errors, so none should get this far.
+    """
+    try:
+        yield
+    except BaseExceptionGroup as group:
+        if group.subgroup(OSError) is None:
+            raise
+        raise AssertionError("an error of the system was not handled") from group
 
 
 async def _report_epochs(host: Host, background: Background) -> None:

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import errno
 import gc
+import ssl
 import tracemalloc
-import weakref
 from collections.abc import Callable
 from random import Random
 from typing import Any
@@ -12,10 +13,12 @@ from typing import Any
 import cbor2
 import pytest
 import trio
-from trio.testing import MockClock, wait_all_tasks_blocked
+from trio.testing import MockClock, open_stream_to_socket_listener, wait_all_tasks_blocked
 
 from paxoskv.acceptor import _answers, server
 from paxoskv.acceptor.host import Host
+from paxoskv.acceptor.server import Server
+from paxoskv.errors import StoreDamaged
 from paxoskv.limits import (
     COMPLAINT_PAUSE,
     GREETING_TIMEOUT,
@@ -45,14 +48,19 @@ from paxoskv.paxos.messages import (
     Turn,
     Vote,
     Voted,
+    Watch,
 )
 from paxoskv.paxos.requests import to_array
 from paxoskv.storage import journal
+from paxoskv.storage.keys import Memory
+from paxoskv.tasks import leaves
 from paxoskv.wire.frames import encode_requests, frame
-from paxoskv.wire.greeting import encode_hello
+from paxoskv.wire.greeting import decode_greeting, encode_hello
+from paxoskv.wire.stream import Stream
 from tests.storage.disks import PAGE
+from tests.waiting import eventually
 
-from .serving import ME, Peer, SlowDisk, accept, serving
+from .serving import IDENTITY, ME, Peer, SlowDisk, accept, serving
 
 FOO = Instance("foo", 0)
 READ = Read(FOO)
@@ -145,6 +153,150 @@ async def test_strangers_do_not_fill_the_log(
     assert caplog.records[1].message.endswith(", and 19 more of such")
 
 
+# --- Errors are contained ------------------------------------------------------------------
+
+
+class Failing(Stream):
+    """A connection on which one method raises an error."""
+
+    def __init__(self, stream: Stream, method: str, error: Exception) -> None:
+        self.peer = stream.peer
+        self._stream, self._method, self._error = stream, method, error
+
+    def use(self, method: str) -> Stream:
+        if method == self._method:
+            raise self._error
+        return self._stream
+
+    def close(self) -> None:
+        self._stream.close()
+        self.use("close")
+
+    def send_now(self, data: bytes | bytearray | memoryview) -> int:
+        return self.use("send_now").send_now(data)
+
+    async def send_all(self, data: bytes | bytearray | memoryview) -> None:
+        await self.use("send_all").send_all(data)
+
+    async def receive(self) -> bytes:
+        return await self.use("receive").receive()
+
+
+@pytest.mark.parametrize("method", ["over", "encrypt", "send_now", "send_all", "receive", "close"])
+@pytest.mark.parametrize(
+    "kind", [trio.BrokenResourceError, trio.ClosedResourceError, OSError, ssl.SSLEOFError, KeyError]
+)
+async def test_an_error_of_one_connection_ends_only_that(
+    method: str,
+    kind: type[Exception],
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
+    autojump_clock: MockClock,
+) -> None:
+    over = Stream.over
+
+    def failing(accepted: trio.abc.Stream) -> Stream:
+        stream = Failing(over(accepted), method, kind("planted"))
+        stream.use("over")
+        return stream
+
+    async def encrypt(stream: Stream) -> Stream:
+        assert isinstance(stream, Failing)
+        stream.use("encrypt")
+        return stream
+
+    async with serving() as acceptor:
+        friend = await acceptor.connect()
+        monkeypatch.setattr(Stream, "over", failing)
+        acceptor.server.encrypt = encrypt
+        acceptor.server.complain("a complaint must not hide a bug")
+        for _ in range(5):
+            await acceptor.open().send_eof()
+        await wait_all_tasks_blocked()
+        assert acceptor.server.statistics() == (1, 0, 0)
+        assert await friend.ask(accept("foo")) == [Voted(0)]
+        monkeypatch.undo()
+        await friend.stream.aclose()
+    is_expected = kind in {trio.BrokenResourceError, trio.ClosedResourceError}
+    assert caplog.text.count("after an unexpected error") == (0 if is_expected else 1)
+    assert ("planted" in caplog.text) != is_expected, "the traceback"
+
+
+@pytest.mark.parametrize(
+    ("error", "fatal"),
+    [
+        (StoreDamaged("planted"), StoreDamaged),
+        (AssertionError("planted"), AssertionError),
+        (OSError("planted"), AssertionError),
+        (trio.BrokenResourceError("planted"), AssertionError),
+    ],
+)
+async def test_r1_an_error_in_the_state_of_the_acceptor_stops_it(
+    error: Exception, fatal: type[Exception], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail(*_: object) -> None:
+        raise error
+
+    async def ask() -> None:
+        async with serving() as acceptor:
+            client = await acceptor.connect()
+            await client.send(READ)
+            await wait_all_tasks_blocked()
+
+    monkeypatch.setattr(_answers.Answers, "to", fail)
+    with pytest.raises(BaseExceptionGroup) as stopped:
+        await ask()
+    assert [type(each) for each in leaves(stopped.value)] == [fatal]
+
+
+@pytest.mark.parametrize("number", [errno.EMFILE, errno.ECONNRESET, errno.ETIMEDOUT])
+async def test_a_server_goes_on_after_it_could_not_accept(
+    number: int, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    errors, really = [OSError(number, "planted")], trio.SocketListener.accept
+
+    async def accept_or_fail(listener: trio.SocketListener) -> trio.SocketStream:
+        if errors:
+            raise errors.pop()
+        return await really(listener)
+
+    monkeypatch.setattr(trio.SocketListener, "accept", accept_or_fail)
+    listeners = await trio.open_tcp_listeners(0, host="127.0.0.1")
+    async with trio.open_nursery() as nursery:
+        await nursery.start(Server(Host(IDENTITY, Memory())).serve, listeners)
+        stream: Any = await open_stream_to_socket_listener(listeners[0])
+        async with stream:
+            assert decode_greeting(await Peer(stream, ME).receive()).cluster == IDENTITY.cluster
+        nursery.cancel_scope.cancel()
+    assert "cannot accept a connection" in caplog.text
+
+
+async def test_a_connection_that_is_closed_during_a_write_leaves_no_watch(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """The write cannot be cancelled, so the frames behind it are still taken."""
+    monkeypatch.setattr(journal, "MAX_RECORD_BYTES", 15 * PAGE)
+    monkeypatch.setattr("paxoskv.acceptor.host.MAX_GATHERED_BYTES", 1)
+    requests = Watch("one", -1), accept("foo"), Watch("two", -1)
+    frames = [encode_requests(at, [to_array(each, ME)]) for at, each in enumerate(requests)]
+    disk = SlowDisk()
+    with disk.used():
+        async with serving(disk) as acceptor:
+            client, other = await acceptor.connect(socket=True), await acceptor.connect(b"o" * 16)
+            disk.hold()
+            await client.stream.send_all(b"".join(frames))
+            await eventually(lambda: acceptor.server.statistics().watches == 1)
+            await wait_all_tasks_blocked()
+            monkeypatch.setattr(server, "MAX_HELD_BYTES", acceptor.server.statistics().held_bytes)
+            await other.stream.send_all(GOOD[:3])  # over the limit: the writer has held for longer
+            await wait_all_tasks_blocked()
+            assert acceptor.server.statistics().connections == 1
+            disk.go_on()
+            await wait_all_tasks_blocked()
+            assert acceptor.server.statistics().watches == 0
+            await client.stream.aclose()
+
+
 # --- Time ----------------------------------------------------------------------------------
 
 
@@ -198,7 +350,7 @@ async def test_a_farewell_that_nobody_takes_ends(autojump_clock: MockClock) -> N
         await peer.receive()
         await peer.stream.send_all(b"nonsense")
         await trio.sleep(5)
-        assert not acceptor.server._connections
+        assert acceptor.server.statistics().connections == 0
 
 
 # --- Fairness ------------------------------------------------------------------------------
@@ -255,7 +407,7 @@ async def test_r12_an_answer_is_cut_at_a_size() -> None:
         parts = await client.parts()
         assert [[*part] for part in parts] == [[at] for at in range(20)] + [[]]
         await wait_all_tasks_blocked()
-        assert acceptor.server._held == 0
+        assert acceptor.server.statistics().held_bytes == 0
 
 
 async def test_r12_small_answers_are_sent_before_they_are_large_together() -> None:
@@ -264,7 +416,7 @@ async def test_r12_small_answers_are_sent_before_they_are_large_together() -> No
         await writer.ask(accept("foo", value=bytes(MAX_BATCH_BYTES // 2)))
         await reader.stream.send_all(GOOD * 100)
         await wait_all_tasks_blocked()
-        assert acceptor.server._held < 2 * MAX_BATCH_BYTES
+        assert acceptor.server.statistics().held_bytes < 2 * MAX_BATCH_BYTES
 
 
 async def test_r12_large_refusals_are_made_as_they_are_sent() -> None:
@@ -346,13 +498,13 @@ async def test_r12_answers_that_nobody_takes_count() -> None:
     async with serving() as acceptor:
         writer, reader = await acceptor.connect(), await acceptor.connect(reads=False)
         await writer.ask(accept("foo", value=bytes(MIB)))
-        assert acceptor.server._held == 0
+        assert acceptor.server.statistics().held_bytes == 0
         await reader.send(*[READ] * 40, *[accept("foo", value=bytes(MIB // 4))] * 8)
         await wait_all_tasks_blocked()
-        assert 3 * MIB < acceptor.server._held < 5 * MIB
+        assert 3 * MIB < acceptor.server.statistics().held_bytes < 5 * MIB
         reader.stream.receive_stream.close()
         await wait_all_tasks_blocked()
-        assert acceptor.server._held == 0
+        assert acceptor.server.statistics().held_bytes == 0
 
 
 async def test_r12_who_is_idle_holds_nothing() -> None:
@@ -374,17 +526,22 @@ async def test_r12_who_is_idle_holds_nothing() -> None:
 
 async def test_r12_who_is_gone_holds_nothing() -> None:
     """What a connection held must not wait for the garbage collector, which may take long."""
+
+    def connections() -> int:
+        return sum(type(each) is server.Connection for each in gc.get_objects())
+
     async with serving() as acceptor:
         gc.collect()
         gc.disable()
+        before = connections()
         try:
             client = await acceptor.connect()
             await client.ask(READ)
-            (connection,) = map(weakref.ref, acceptor.server._connections)
+            assert connections() == before + 1
             await client.stream.send_all(MAX_FRAME_BYTES.to_bytes(4, "big") + bytes(MIB))
             await client.stream.aclose()
             await wait_all_tasks_blocked()
-            assert connection() is None
+            assert connections() == before
         finally:
             gc.enable()
 
