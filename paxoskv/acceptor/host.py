@@ -6,12 +6,14 @@ follow later. When enough has changed, the files of the journal turn, and the ke
 by then are saved, a few at a time, while others are served.
 
 A disk that fails ends a *life* of the acceptor. It forgets all, opens its storage anew, and goes on
-from what is there.
+from what is there. A checkpoint that is merely late ends no life, since the compaction that it
+waits for would have to start again. Either way, log and clients are told the current reason.
 """
 
 from __future__ import annotations
 
 import logging
+import math
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import Final, NoReturn, Protocol
@@ -49,6 +51,14 @@ FATAL: Final = StoreDamaged, AssertionError, MemoryError
 """The errors after which an acceptor must stop, because its state cannot be trusted. Any other
 error ends only the connection or the piece of background work in which it is raised."""
 
+CHECKPOINT_TIMEOUT: Final = 2.0
+"""How long a full journal holds up clients, in seconds, before they are refused with the reason.
+It is shorter than the silence after which a client gives up a connection."""
+
+_BACKLOG_POLL: Final = 0.1  # seconds between two looks at whether compaction has caught up
+_NOT_SERVING: Final = "cannot serve"
+_NOT_SAVING: Final = "cannot save, and tries again"
+_SLOW_CHECKPOINT: Final = "the journal waits for a checkpoint: the machine or its disk is too busy"
 _SMOOTHING: Final = 0.1  # the weight of the latest write in the expected time of the next
 
 
@@ -68,20 +78,54 @@ class Storage(Protocol):
 
 
 class _Life:
-    """The time from one opening of the storage to its failure."""
+    """The time from one opening of the storage to its failure.
+
+    Attributes:
+        why: why it has ended, and later why the next one cannot begin.
+    """
 
     def __init__(self) -> None:
         self.ended = trio.Event()
-        self._why = ""
+        self.why = ""
 
     def end(self, why: str) -> None:
-        self._why = self._why or why
+        self.why = self.why or why
         self.ended.set()
 
     def check(self) -> None:
         """Raise :class:`StoreError` if it has ended."""
-        if self._why:
-            raise StoreError(self._why)
+        if self.why:
+            raise StoreError(self.why)
+
+
+class _Trouble:
+    """What is wrong with the disk. It is logged when it begins, has another cause, and ends."""
+
+    def __init__(self) -> None:
+        self._reasons: dict[str, str] = {}
+
+    def note(self, effect: str, reason: str) -> None:
+        before, self._reasons[effect] = self._reasons.get(effect, ""), reason
+        # The cause comes last. What precedes it, such as a table's name, differs at each attempt.
+        if reason.rpartition(": ")[2] != before.rpartition(": ")[2]:
+            level = logging.ERROR if effect == _NOT_SERVING else logging.WARNING
+            logger.log(level, "%s: %s", effect, reason)
+
+    def reason(self, effect: str) -> str | None:
+        return self._reasons.get(effect)
+
+    def end(self) -> None:
+        if self._reasons:
+            logger.warning("serves again" if _NOT_SERVING in self._reasons else "saves again")
+        self._reasons.clear()
+
+
+def _checkpoint(keys: Keys, number: int) -> None:
+    """Save all keys of the last turn at once. They contain the journal up to this record."""
+    while keys.save(SAVED_VERSIONS):
+        pass
+    keys.finish(number)
+    keys.saved()
 
 
 class Host:
@@ -120,6 +164,7 @@ class Host:
         self._client = b""  # the last one that waited for a write
         self._alone = False  # whether it was the one before, too
         self._writing = False
+        self._trouble = _Trouble()
         self._open()
 
     def _open(self) -> None:
@@ -134,10 +179,7 @@ class Host:
             for body in journal.replay(keys.recorded):
                 answers.replay(body)
             keys.turn()
-            while keys.save(SAVED_VERSIONS):
-                pass
-            keys.finish(journal.number)
-            keys.saved()
+            _checkpoint(keys, journal.number)
             journal.turn()
             answers.turn()
             self._durable = journal.number
@@ -146,7 +188,27 @@ class Host:
         self.standing = standing
         self._keys, self._journal, self._answers = keys, journal, answers
         self._saving = trio.Event()  # set while keys are to be saved
+        self._refuse_at = math.inf  # when clients have waited for that long enough
         self._life = _Life()  # last, for this may run in a thread
+
+    def stop(self) -> None:
+        """Save all keys, and answer nothing more. No task may use the host any longer.
+
+        Then the store has every vote without the journal, which a tool that copies only changed
+        files may take for unchanged.
+
+        Raises:
+            StoreError: the disk has failed. Nothing is lost, but the journal is still needed.
+        """
+        self._life.check()
+        self._life.end("it is stopping")
+        if self._journal is None:
+            return
+        if self._saving.is_set():
+            self._keys.save_again()
+            _checkpoint(self._keys, self._last)
+        self._keys.turn()
+        _checkpoint(self._keys, self._journal.number)
 
     # --- its epoch ---------------------------------------------------------------------
 
@@ -269,14 +331,24 @@ class Host:
         """Wait until a frame can be answered.
 
         Raises:
-            StoreError: the disk has failed.
+            StoreError: the disk has failed, or a checkpoint takes too long.
         """
         while self.full:
             self._life.check()
             if self._answers.record:
                 await self.durable()
-            else:  # the keys of the last turn are not saved yet
-                await self._room.park()
+            else:
+                await self._wait_for_checkpoint()
+
+    async def _wait_for_checkpoint(self) -> None:
+        """Wait until the keys of the last turn are saved. All who wait share one deadline."""
+        self._refuse_at = min(self._refuse_at, trio.current_time() + CHECKPOINT_TIMEOUT)
+        with trio.move_on_at(self._refuse_at):
+            await self._room.park()
+        if trio.current_time() >= self._refuse_at and not self._life.ended.is_set():
+            reason = self._trouble.reason(_NOT_SAVING) or _SLOW_CHECKPOINT
+            self._trouble.note(_NOT_SERVING, reason)
+            raise StoreError(reason)
 
     @contextmanager
     def _reading(self) -> Iterator[None]:
@@ -301,7 +373,7 @@ class Host:
     def _fail(self, error: StoreError) -> StoreError:
         """End this life, and return the error to raise."""
         if not isinstance(error, StoreDamaged) and not self._life.ended.is_set():
-            logger.error("cannot serve: %s", error)
+            self._trouble.note(_NOT_SERVING, str(error))
         self._life.end(str(error))
         self._written.unpark_all()
         self._room.unpark_all()
@@ -407,8 +479,9 @@ class Host:
                 except StoreDamaged:
                     raise
                 except StoreError as error:
-                    logger.debug("still cannot serve: %s", error)
-            logger.warning("serves again")
+                    self._life.why = str(error)
+                    self._trouble.note(_NOT_SERVING, str(error))
+            self._trouble.end()
             # Nobody repeats what it was told of chosen proposals, so it has to catch up.
             self.acceptor.missed_unnamed = True
 
@@ -418,10 +491,12 @@ class Host:
         If that fails, because the disk is full for example, the journal has all that is not saved.
         So the acceptor goes on until the journal is full as well.
         """
-        failed = False
         while True:
             await self._saving.wait()
             try:
+                while reason := self._keys.backlog():
+                    self._trouble.note(_NOT_SAVING, reason)
+                    await trio.sleep(_BACKLOG_POLL)
                 await self._save_all()
             except StoreDamaged as error:
                 raise self._fail(error) from None
@@ -429,15 +504,14 @@ class Host:
                 if self.full:
                     self._fail(error)
                     return
-                if not failed:
-                    logger.warning("cannot save, and tries again: %s", error)
-                failed = True
+                self._trouble.note(_NOT_SAVING, str(error))
                 self._keys.save_again()
                 await trio.sleep(MEND_PAUSE)
                 continue
-            if failed:
-                logger.warning("saves again")
-            failed = False
+            if self._trouble.reason(_NOT_SERVING):  # it has refused commits, too
+                self.acceptor.missed_unnamed = True
+            self._trouble.end()
+            self._refuse_at = math.inf
             self._keys.saved()
             self._saving = trio.Event()
             self._turn()

@@ -1,15 +1,23 @@
 """The store of rows: RocksDB without a log of its own, and our errors in place of its own.
 
 Rows are durable after a flush. What was written since the last one is in the journal, too.
+
+RocksDB never makes a write or a flush wait for compaction here: that wait has no limit, cannot be
+cancelled, and gives no reason. Writers ask :meth:`Rows.backlog` instead, and do their own waiting.
 """
 
 from __future__ import annotations
 
+import os
+import re
+import shutil
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+from functools import cache
 from pathlib import Path
 from sys import platform
-from typing import Any, Protocol
+from threading import Thread
+from typing import Any, Final, Protocol
 
 from rocksdict import (
     BlockBasedIndexType,
@@ -33,11 +41,24 @@ from ..limits import (
     MAX_OPEN_TABLES,
     MAX_WRITE_BUFFERS,
     MERGED_TABLES,
+    MIB,
     TABLE_BYTES,
     TABLE_SYNC_BYTES,
     WRITE_BUFFER_BYTES,
 )
-from .files import is_there, sync_directory
+from .files import is_there, read_error, sync_directory
+
+MAX_UNCOMPACTED_TABLES: Final = 20
+"""With so many tables in level 0, writers must wait for compaction. A look-up asks each of them."""
+
+_NEVER: Final = 2**20  # a number of tables in level 0 that is never reached
+
+_COMPACTION_BYTES: Final = 1024 * MIB
+"""About the most that one compaction writes before it deletes anything: all of level 0, and the
+level below it."""
+
+_COMPACTION_NICENESS: Final = 10
+"""With this, compaction gets a tenth of the CPU time of a thread that competes with it."""
 
 Row = tuple[bytes, bytes]
 """The name and the content of a row."""
@@ -63,6 +84,9 @@ class Rows(Protocol):
 
     def flush(self) -> None:
         """Make all durable that was written before. It may run in another thread."""
+
+    def backlog(self) -> str | None:
+        """Return why further writes should wait for compaction, or None if they need not."""
 
     def rows(self, start: bytes, *, backwards: bool = False) -> Iterator[Row]:
         """Yield the rows as they are now, from the name ``start`` on, or back from it."""
@@ -150,6 +174,23 @@ class Database:
             if platform == "darwin":
                 sync_directory(self._path)
 
+    def backlog(self) -> str | None:
+        """Return why further writes should wait for compaction, or None if they need not."""
+        with _told(self._path):
+            tables = int(self._rocks.property_value("rocksdb.num-files-at-level0") or 0)
+            if tables < MAX_UNCOMPACTED_TABLES:
+                return None
+            self._rocks.write(WriteBatch(raw_mode=True))  # raises if compaction has failed for good
+            free = shutil.disk_usage(self._path).free
+        needed = min(self.size(), _COMPACTION_BYTES) + WRITE_BUFFER_BYTES
+        waiting = f"{self._path} has {tables} tables that wait for compaction"
+        if free >= needed:
+            return f"{waiting}: the machine or its disk is too busy"
+        return (
+            f"{waiting}, which needs up to {needed // MIB} MiB, and {free // MIB} MiB are free: "
+            "the disk is too full"
+        )
+
     def rows(self, start: bytes, *, backwards: bool = False) -> Iterator[Row]:
         """Yield the rows as they are now, from the name ``start`` on, or back from it."""
         found: Any = None
@@ -179,10 +220,11 @@ def _options() -> Options:
     """Return the options with which a store is opened."""
     options = Options(raw_mode=True)
     options.create_if_missing(False)
-    # Merging tables can take most of a second, so it yields the processor to all else.
-    env = Env()
-    env.lower_thread_pool_cpu_priority()
-    options.set_env(env)
+    _start_compaction_thread()
+    options.set_level_zero_slowdown_writes_trigger(_NEVER)
+    options.set_level_zero_stop_writes_trigger(_NEVER)
+    options.set_soft_pending_compaction_bytes_limit(0)  # none
+    options.set_hard_pending_compaction_bytes_limit(0)
     # A sync of the journal waits for whatever else the disk is doing, so that comes in small parts.
     options.set_target_file_size_base(TABLE_BYTES)
     options.set_bytes_per_sync(TABLE_SYNC_BYTES)
@@ -217,6 +259,27 @@ def _options() -> Options:
     return options
 
 
+@cache
+def _start_compaction_thread() -> None:
+    """Start the thread in which all stores of this process compact, with a low priority.
+
+    A compaction can take most of a second, and requests should not wait for it. But RocksDB's own
+    low priority is ``SCHED_IDLE``: on a busy machine such a thread hardly runs, and holds up
+    whoever needs its locks or closes the store. On Linux, each thread has a niceness of its own,
+    and inherits it from the thread that starts it.
+    """
+
+    def start() -> None:
+        with suppress(OSError):
+            os.nice(_COMPACTION_NICENESS)
+        Env().set_low_priority_background_threads(1)
+
+    if platform == "linux":
+        starter = Thread(target=start)
+        starter.start()
+        starter.join()
+
+
 def _size(path: Path) -> int:
     try:
         return path.lstat().st_size
@@ -242,4 +305,6 @@ def _told(path: Path) -> Iterator[None]:
             ) from None
         if text.startswith("Corruption"):
             raise StoreDamaged(f"{path} is damaged: {text}") from None
+        if read := re.search(r"While (?:pread|read|prefetch).*/([\w.-]+): ([^:]+)$", text):
+            raise read_error(path / read[1], read[2]) from None
         raise StoreError(f"{path} cannot be used: {text}") from None

@@ -24,7 +24,7 @@ from ..identity import Identity
 from ..limits import MAX_OPEN_TABLES
 from ..paxos.messages import NO_TOP
 from ._rocks import Database
-from .files import is_there
+from .files import is_there, read_error
 from .journal import Journal
 from .records import (
     dump_register,
@@ -189,7 +189,7 @@ def _check_logs(store: Path) -> bool:
         StoreDamaged: a log is damaged; the message names it.
     """
     current = store / "CURRENT"
-    manifest = store / current.read_bytes().decode("ascii", "replace").removesuffix("\n")
+    manifest = store / _read(current).decode("ascii", "replace").removesuffix("\n")
     if not re.fullmatch("MANIFEST-[0-9]+", manifest.name) or not is_there(manifest):
         raise StoreDamaged(f"{current} is damaged: there is no file {manifest.name!r}")
     _check_log(manifest, None, numbered=False)
@@ -208,6 +208,13 @@ def _check_logs(store: Path) -> bool:
     return bool(logs)
 
 
+def _read(file: Path) -> bytes:
+    try:
+        return file.read_bytes()
+    except OSError as error:
+        raise read_error(file, error.strerror or str(error)) from None
+
+
 def _check_log(log: Path, number: int | None, *, numbered: bool) -> tuple[int, int | None]:
     """Check that a log is sound, but for a last record that a crash may have torn.
 
@@ -222,7 +229,7 @@ def _check_log(log: Path, number: int | None, *, numbered: bool) -> tuple[int, i
     Raises:
         StoreDamaged: the log is damaged.
     """
-    data = log.read_bytes()
+    data = _read(log)
     end = at = 0
     begins: bytes | None = None  # how the current record begins; None between two records
     while at < len(data):

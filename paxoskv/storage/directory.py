@@ -7,20 +7,23 @@ served again: the acceptor has forgotten the promises that it made in memory.
 
 from __future__ import annotations
 
+import errno
 import fcntl
 import os
 import secrets
 import shutil
+import time
 import tomllib
 from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
-from typing import Any, BinaryIO, Final
+from typing import IO, Any, Final
 
 from ..errors import DirectoryError, StoreError
 from ..identity import ID_BYTES, Address, Epoch, Identity, Member, new_cluster, parse_address
 from .disk import STORE, Disk
 from .files import is_there, sync_all, sync_directory
+from .journal import NAMES
 from .keys import Memory
 
 FORMAT: Final = 1
@@ -56,6 +59,16 @@ class Directory:
     def disk(self) -> Disk:
         """Return what the acceptor has on disk, which is not open yet. The caller must close it."""
         return Disk(self.path, self.identity)
+
+    def touch_journal(self) -> None:
+        """Give the journal a later modification time than any copy of it has. This takes a second.
+
+        Its files never change their size, and ``rsync`` compares only sizes and whole seconds.
+        """
+        time.sleep(1.1)  # the clock of a file system may lag by a tick
+        for name in NAMES:
+            with suppress(OSError):  # a read-only disk, for example
+                os.utime(self.path / name)
 
     def mark_memory(self) -> Memory:
         """Mark the directory, and return where the acceptor may then make promises in memory.
@@ -95,7 +108,7 @@ def hold_directory(path: Path) -> Iterator[Directory]:
     """
     file = path / IDENTITY_FILE
     try:
-        lock = _open_for_lock(file)
+        lock = _locked(file)
     except (FileNotFoundError, NotADirectoryError):
         first = path / "1"
         cluster = (first / IDENTITY_FILE).exists()
@@ -106,17 +119,6 @@ def hold_directory(path: Path) -> Iterator[Directory]:
     except OSError as error:
         raise DirectoryError(f"cannot read {file}: {os.strerror(error.errno or 0)}") from None
     with lock:
-        try:
-            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            raise DirectoryError(
-                f"{path} is in use by another process; stop that one first"
-            ) from None
-        except OSError as error:
-            raise DirectoryError(
-                f"cannot lock {file}: {error.strerror}; make it writable, or move the directory "
-                "to a file system that has locks"
-            ) from None
         try:
             identity = _read_identity(file, lock.read())
         except (ValueError, KeyError, TypeError, RecursionError) as error:
@@ -139,12 +141,31 @@ def hold_directory(path: Path) -> Iterator[Directory]:
         yield Directory(path, identity)
 
 
-def _open_for_lock(file: Path) -> BinaryIO:
-    """Open a file for writing if that is allowed: NFS grants an exclusive lock only then."""
+def _locked(file: Path, mode: str = "rb") -> IO[bytes]:
+    """Open a file, and lock it until it is closed.
+
+    NFS grants the lock only with write access. Elsewhere that is avoided: the file may be
+    read-only, and an open writer keeps a volume from being remounted read-only.
+
+    Raises:
+        DirectoryError: it cannot be locked.
+        OSError: it cannot be opened.
+    """
+    opened = file.open(mode)
     try:
-        return file.open("r+b")
-    except OSError:
-        return file.open("rb")
+        fcntl.flock(opened, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except OSError as error:
+        opened.close()
+        if error.errno == errno.EBADF and mode == "rb":
+            return _locked(file, "r+b")
+        if isinstance(error, BlockingIOError):
+            raise DirectoryError(
+                f"{file.parent} is in use by another process; stop that one first"
+            ) from None
+        raise DirectoryError(
+            f"cannot lock {file}: {error.strerror}; use a file system that has locks"
+        ) from None
+    return opened
 
 
 def init_cluster(base: Path, addresses: Sequence[Address]) -> list[Path]:

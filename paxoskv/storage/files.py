@@ -6,13 +6,18 @@ import errno
 import fcntl
 import os
 import sys
+import time
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from ..errors import StoreDamaged, StoreError
 from ..limits import MIB
 
 _ZEROS: Final = bytes(MIB)
+
+_REREAD_PAUSES: Final = 0.0, 0.5, 0.5
+"""The seconds before each further attempt to read a file, until it counts as damaged."""
 
 _UNSUPPORTED: Final = {errno.ENOTSUP, errno.EOPNOTSUPP, errno.EINVAL, errno.ENOTTY}
 """How a file system says that it has no such operation."""
@@ -94,6 +99,35 @@ def is_there(path: Path) -> bool:
     try:
         path.stat()
     except (FileNotFoundError, NotADirectoryError):
+        return False
+    return True
+
+
+def read_error(path: Path, reason: str) -> StoreError:
+    """Return the error for a failed read: :class:`StoreDamaged` if the file stays unreadable.
+
+    That is no damage if the whole volume fails, for it may come back. This blocks while it reads
+    the file again, for about a second if that keeps failing.
+    """
+    text = f"{path} cannot be read: {reason}"
+    try:
+        with path.open("rb", buffering=0) as file:
+            for pause in _REREAD_PAUSES:
+                time.sleep(pause)
+                if _is_readable(file.fileno()):
+                    return StoreError(text)
+                sync_directory(path.parent)  # fails if the volume does
+    except OSError:
+        return StoreError(text)
+    return StoreDamaged(text)
+
+
+def _is_readable(descriptor: int) -> bool:
+    offset = 0
+    try:
+        while data := os.pread(descriptor, MIB, offset):
+            offset += len(data)
+    except OSError:
         return False
     return True
 

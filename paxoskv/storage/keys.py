@@ -280,6 +280,11 @@ class Keys:
         self._saving_expiring, self.expiring = self.expiring, SortedDict()
         self.save_again()
 
+    def backlog(self) -> str | None:
+        """Return why saving should wait for compaction of the store, or None if it need not."""
+        assert self._rows is not None
+        return self._rows.backlog()
+
     def save_again(self) -> None:
         """Begin to save the same keys from the start, after that has failed."""
         self._unsaved = iter(self._saving.items())

@@ -275,13 +275,14 @@ async def test_a_disk_that_cannot_be_opened_is_tried_again(
     with pytest.raises(StoreError):
         await client.ask(ACCEPT)
     await trio.sleep(100.0)
-    with pytest.raises(StoreError):
+    with pytest.raises(StoreError, match="no room"):
         await (await acceptor.connect()).ask(ACCEPT)
     disk.mend()
     await trio.sleep(1.5 * MEND_PAUSE)
     assert await (await acceptor.connect()).ask(ACCEPT) == [Voted(0)]
     assert [each.message for each in caplog.records] == [
         "cannot serve: journal-2 cannot be written: Input/output error",
+        "cannot serve: no room",
         "serves again",
     ]
 

@@ -39,6 +39,9 @@ class Disk:
             "sync" (of the journal), "save" and "flush" (of the rows). If it raises ``OSError``,
             that is what the disk says. Any other exception ends the access there, and comes out of
             the code under test: so a test can crash the process at any point.
+
+    Attributes:
+        backlog: why writes to the rows should wait for compaction, or None.
     """
 
     def __init__(
@@ -46,6 +49,7 @@ class Disk:
     ) -> None:
         self.rng = rng
         self.interrupt = interrupt
+        self.backlog: str | None = None
         self._contents = _Content(file_bytes), _Content(file_bytes)
         self.newest = self._contents[0], 0  # where the last record of the journal begins
         self._files: list[File] = []
@@ -230,6 +234,10 @@ class Rows:
         self._interrupt("flush")
         self._disk._flushed = self._rows.copy()
         self._disk._batches = []
+
+    def backlog(self) -> str | None:
+        self._check()
+        return self._disk.backlog
 
     def rows(self, start: bytes, *, backwards: bool = False) -> Iterator[tuple[bytes, bytes]]:
         self._check()

@@ -313,7 +313,7 @@ def test_a_file_system_without_locks_is_refused(
 
     monkeypatch.setattr(fcntl, "flock", flock)
     with (
-        pytest.raises(DirectoryError, match=r"cannot lock .*toml: No locks available; make"),
+        pytest.raises(DirectoryError, match=r"cannot lock .*toml: No locks available; use"),
         hold_directory(directories[0]),
     ):
         pass

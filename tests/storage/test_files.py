@@ -10,8 +10,9 @@ from unittest.mock import Mock
 
 import pytest
 
+from paxoskv.errors import StoreDamaged, StoreError
 from paxoskv.storage import files
-from paxoskv.storage.files import File, sync_directory
+from paxoskv.storage.files import File, read_error, sync_directory
 
 
 def test_a_file_that_does_not_fit_leaves_nothing_behind(
@@ -38,3 +39,27 @@ def test_r1_on_macos_only_an_unsupported_full_sync_falls_back_to_fsync(
     full_sync.side_effect = OSError(errno.ENOTSUP, "Operation not supported")
     sync_directory(tmp_path)
     fsync.assert_called_once()
+
+
+EIO = OSError(errno.EIO, "Input/output error")
+
+
+@pytest.mark.parametrize(
+    ("reads", "volume", "expected"),
+    [
+        pytest.param([b"first", EIO] * 3, None, StoreDamaged, id="a block stays unreadable"),
+        pytest.param([EIO, EIO, b"all", b""], None, StoreError, id="it can be read again"),
+        pytest.param(EIO, EIO, StoreError, id="the whole volume fails"),
+    ],
+)
+def test_only_a_block_that_stays_unreadable_is_damage(
+    reads: object, volume: object, expected: type, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    table = tmp_path / "000012.sst"
+    table.touch()
+    monkeypatch.setattr(files, "time", Mock())
+    monkeypatch.setattr(files, "_sync", Mock(side_effect=volume))
+    monkeypatch.setattr(os, "pread", Mock(side_effect=reads))
+    error = read_error(table, "Input/output error")
+    assert type(error) is expected
+    assert f"{table} cannot be read: Input/output error" in str(error)

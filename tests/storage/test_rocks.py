@@ -2,17 +2,23 @@
 
 from __future__ import annotations
 
+import errno
+import os
 import re
+import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import closing, suppress
 from pathlib import Path
+from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
+import trio
 
 from paxoskv.errors import DirectoryError, StoreDamaged, StoreError
-from paxoskv.storage import _rocks
+from paxoskv.storage import _rocks, files
 from paxoskv.storage._rocks import Database
 
 from ..waiting import eventually
@@ -166,6 +172,71 @@ async def test_a_full_disk_is_waited_out(database: Database, path: Path) -> None
     await eventually(flushes)  # to ask all the time does not keep it from going on
     database.write([(b"c", b"3")])
     assert database.get([b"a", b"c"]) == [b"1", b"3"]
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="it finds RocksDB's open table in /proc")
+def test_a_table_that_stays_unreadable_is_damage(
+    database: Database, path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (table,) = path.resolve().glob("*.sst")
+    (held,) = [each for each in Path("/proc/self/fd").iterdir() if each.resolve() == table]
+    with table.open("ab") as write_only:
+        os.dup2(write_only.fileno(), int(held.name))
+    with pytest.raises(StoreError, match=f"{table.name} cannot be read") as caught:
+        database.get([b"b"])
+    assert not isinstance(caught.value, StoreDamaged), "the file itself can be read"
+    monkeypatch.setattr(files, "time", Mock())
+    monkeypatch.setattr(os, "pread", Mock(side_effect=OSError(errno.EIO, "Input/output error")))
+    with pytest.raises(StoreDamaged, match=f"{table.name} cannot be read"):
+        database.get([b"b"])
+    with pytest.raises(StoreDamaged, match=f"{table.name} cannot be read"):
+        [*database.rows(b"")]
+
+
+_WITHOUT_COMPACTION = """
+import os, sys
+from pathlib import Path
+from rocksdict import Env
+from paxoskv.storage._rocks import Database
+
+database = Database.open(Path(sys.argv[1]))
+Env().set_low_priority_background_threads(0)
+for number in range(50):
+    database.write([(b"b", b"%d" % number)])
+    database.flush()
+print(database.backlog(), flush=True)
+os._exit(0)  # closing waits for that thread
+"""
+
+
+async def test_r12_no_write_waits_for_compaction(path: Path) -> None:
+    command = [sys.executable, "-c", _WITHOUT_COMPACTION, path]
+    with trio.fail_after(60):
+        done = await trio.run_process(command, capture_stdout=True)
+    assert b"51 tables that wait for compaction: the machine or its disk is too" in done.stdout
+    with closing(Database.open(path)) as database:
+        await eventually(lambda: database.backlog() is None)
+        assert database.get([b"b"]) == [b"49"]
+
+
+def test_a_backlog_on_a_nearly_full_disk_says_how_much_room_it_needs(
+    database: Database, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    assert database.backlog() is None
+    monkeypatch.setattr(_rocks, "MAX_UNCOMPACTED_TABLES", 1)
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=3 * 2**20))
+    assert "up to 32 MiB, and 3 MiB are free: the disk is too full" in str(database.backlog())
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only there does a thread have a priority")
+def test_compaction_has_a_low_priority_but_cannot_starve(database: Database) -> None:
+    (thread,) = [
+        int(name.parent.name)
+        for name in Path("/proc/self/task").glob("*/comm")
+        if name.read_text() == "rocksdb:low\n"
+    ]
+    assert os.sched_getscheduler(thread) == os.sched_getscheduler(0)
+    assert os.getpriority(os.PRIO_PROCESS, thread) == min(os.nice(0) + 10, 19)
 
 
 def _names(path: Path) -> list[str]:
