@@ -5,7 +5,7 @@ from __future__ import annotations
 import subprocess
 import time
 from pathlib import Path
-from shutil import which
+from shutil import copy, which
 from typing import NamedTuple
 
 import pytest
@@ -62,6 +62,16 @@ def certify(
 ) -> Files:
     """Make a certificate that is valid from ``days[0]`` to ``days[1]``, counted from now."""
     return _issue(signer.key.parent, name, signer, (f"subjectAltName={address}", *extensions), days)
+
+
+def install(folder: Path, own: Files, *also_trusted: Files) -> Files:
+    """Put files where an acceptor reads them, with the CAs of others next to its own one."""
+    folder.mkdir(exist_ok=True)
+    live = Files(folder / "ca.pem", folder / "cert.pem", folder / "key.pem")
+    live.ca.write_text("".join(each.ca.read_text() for each in (own, *also_trusted)))
+    copy(own.cert, live.cert)
+    copy(own.key, live.key)
+    return live
 
 
 def _issue(

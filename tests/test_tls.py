@@ -4,19 +4,17 @@ from __future__ import annotations
 
 import math
 import re
-import signal
 import ssl
 import subprocess
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
-from shutil import copy, which
+from shutil import copy
 
 import pytest
 import trio
 from trio.testing import memory_stream_pair, open_stream_to_socket_listener
 
-from bench.cluster import acceptor_processes
 from paxoskv import Entry, ProtocolError, open_kv, sync
 from paxoskv.acceptor.background import Background
 from paxoskv.acceptor.host import Host
@@ -28,9 +26,10 @@ from paxoskv.storage.keys import Memory
 from paxoskv.wire.stream import Stream
 from paxoskv.wire.tls import Certificates, client_context, connect
 
+from .certificates import needs_openssl
 from .waiting import eventually
 
-pytestmark = pytest.mark.skipif(which("openssl") is None, reason="openssl makes the certificates")
+pytestmark = needs_openssl
 
 OPERATIONS = Path(__file__).parents[1] / "docs/operations.md"
 
@@ -73,7 +72,7 @@ def addresses(hosts: list[Host]) -> list[str]:
 async def test_a_client_with_a_certificate_is_served(folder: Path) -> None:
     context = ssl.create_default_context(cafile=folder / "ca.pem")
     context.load_cert_chain(folder / "app.pem", folder / "app.key")
-    proof = Certificates(*files(folder, "one"))
+    proof = Certificates(*files(folder, "one"), "127.0.0.1")
     large = b"x" * (MAX_VALUE_BYTES - 1)  # more than the system takes at once
     async with acceptors(*[proof] * 3) as hosts:
         async with open_kv(addresses(hosts), ssl_context=context) as kv:
@@ -170,38 +169,6 @@ async def test_members_prove_themselves_to_each_other(folder: Path) -> None:
         await eventually(lambda: late[1].known("foo") == 0)
         assert late[0].known("foo") < 0
         nursery.cancel_scope.cancel()
-
-
-async def test_certificates_are_read_again_on_sighup(folder: Path, tmp_path: Path) -> None:
-    names = "ca.pem", "one.pem", "one.key"
-    for name in names:
-        copy(folder / name, tmp_path)
-    ca, cert, key = (str(tmp_path / name) for name in names)
-    old, new = (client_context(*files(each, "app")) for each in (folder, folder / "other"))
-    options = "--memory", "--ca", ca, "--cert", cert, "--key", key
-    async with acceptor_processes(1, *options) as (acceptor,):
-
-        async def served(context: ssl.SSLContext) -> bool:
-            async with open_kv([acceptor.address], ssl_context=context) as kv:
-                try:
-                    await kv.get("foo")
-                except ProtocolError:
-                    return False
-                return True
-
-        log = acceptor.directory.with_name("1.log")
-        assert await served(old)
-        assert not await served(new)
-        (tmp_path / "one.key").write_text("nothing")
-        acceptor.signal(signal.SIGHUP)
-        await eventually(lambda: "the certificates are those from before" in log.read_text())
-        assert await served(old)
-        for name in names:
-            copy(folder / "other" / name, tmp_path)
-        acceptor.signal(signal.SIGHUP)
-        await eventually(lambda: "read the certificates again" in log.read_text())
-        assert await served(new)
-        assert not await served(old)
 
 
 async def test_a_client_that_ends_during_the_handshake_has_done_nothing_wrong(folder: Path) -> None:

@@ -10,6 +10,7 @@ import resource
 import signal
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -38,7 +39,13 @@ from ..tasks import unwrapped
 from ..wire.tls import Certificates
 from ._garbage import collect_old_objects, look_at_young_objects_only
 from ._output import count
-from ._params import ADDRESS, LISTEN_ADDRESS, certificate_options, certificates
+from ._params import (
+    ADDRESS,
+    LISTEN_ADDRESS,
+    certificate_options,
+    certificate_variables,
+    certificates,
+)
 
 logger: Final = logging.getLogger(__name__)
 
@@ -113,17 +120,23 @@ def serve(
     What it promised and voted for is on disk before anybody hears of it. When it is ready,
     a line on standard error says `listening on HOST:PORT`.
 
-    With --ca, --cert and --key, it serves only clients that have a certificate as well, and shows
-    its own one to them and to the other acceptors. On SIGHUP, it reads these files again.
+    With --ca, --cert and --key (mutual TLS), it serves only clients with a certificate of that CA,
+    and each of those has full rights. It refuses to start with a certificate that the other
+    acceptors would not accept. On SIGHUP, it reads these files again.
     """
-    proof = certificates(Certificates, ca_file, cert_file, key_file)
     logging.basicConfig(format="%(asctime)s %(levelname)s %(message)s", level=logging.INFO)
     look_at_young_objects_only()
     connections = _make_room_for_connections()
     check_address_space()
     with hold_directory(directory) as held, unwrapped():
-        address = listen_on or held.identity.address
-        trio.run(_serve, held, address, memory, keep, connections, proof)
+        own = held.identity.address
+        proof = certificates(partial(Certificates, host=own.host), ca_file, cert_file, key_file)
+        if proof is None and (ignored := certificate_variables()):
+            logger.warning(
+                "serves WITHOUT TLS, to anybody: only clients read %s; give --ca, --cert and --key",
+                ", ".join(ignored),
+            )
+        trio.run(_serve, held, listen_on or own, memory, keep, connections, proof)
 
 
 def check_address_space() -> None:
@@ -171,12 +184,10 @@ async def _serve(
     connections: int,
     proof: Certificates | None,
 ) -> None:
-    heard: list[int] = [signal.SIGTERM]
+    heard: list[int] = [signal.SIGTERM, signal.SIGHUP]
     # Scripts start background jobs with SIGINT ignored: there, Ctrl-C is meant for other commands.
     if signal.getsignal(signal.SIGINT) is not signal.SIG_IGN:
         heard.append(signal.SIGINT)
-    if proof:
-        heard.append(signal.SIGHUP)
     for number in heard:
         # trio restores this handler at the end of the block: from then on, signals are ignored.
         signal.signal(number, signal.SIG_IGN)
@@ -199,10 +210,12 @@ async def _serve(
                     nursery.start_soon(background.run)
                     nursery.start_soon(_report_epochs, host, background)
                     nursery.start_soon(collect_old_objects)
+                    if proof:
+                        nursery.start_soon(proof.watch_expiry)
                     if not host.standing.is_removed:
                         click.echo(f"listening on {bound}", err=True)
                     async for number in signals:
-                        if number != signal.SIGHUP or proof is None:
+                        if number != signal.SIGHUP:
                             break
                         _read_again(proof)
                     with suppress(StoreError):  # only hints are left (rule R8)
@@ -271,13 +284,19 @@ def _removed(epoch: Epoch) -> str:
     )
 
 
-def _read_again(proof: Certificates) -> None:
+def _read_again(proof: Certificates | None) -> None:
+    """Act on SIGHUP."""
+    if proof is None:
+        logger.info("ignores SIGHUP: without TLS, there is nothing to read again")
+        return
     try:
-        proof.read()
+        removed = proof.read()
     except ValueError as error:
         logger.warning("the certificates are those from before: %s", error)
     else:
-        logger.info("read the certificates again")
+        closed = "; a CA was removed, so all clients and members must connect again"
+        logger.info("read the certificates again%s", closed if removed else "")
+    proof.warn_of_expiry()
 
 
 def _storage(directory: Directory, memory: bool) -> Disk | Memory:

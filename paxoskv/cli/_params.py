@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import sys
 from collections.abc import Callable
@@ -23,6 +24,12 @@ from ._values import may_be_option
 
 _T = TypeVar("_T")
 _CommandT = TypeVar("_CommandT", bound=Callable[..., Any])
+
+_CERTIFICATE_OPTIONS: Final = {
+    "ca": "CA certificates used to verify peers (mutual TLS).",
+    "cert": "Certificate shown to peers, signed by that CA.",
+    "key": "Private key of that certificate, without a password.",
+}
 
 
 class _Checked(click.ParamType[_T]):
@@ -65,26 +72,28 @@ def certificate_options(*, variables: bool) -> Callable[[_CommandT], _CommandT]:
     """
 
     def add(command: _CommandT) -> _CommandT:
-        for name, what in (
-            ("key", "The key of the own certificate, without a password."),
-            ("cert", "The own certificate, signed by that CA."),
-            (
-                "ca",
-                "The certificate of the CA. With it, only those are trusted whom it has signed.",
-            ),
-        ):
+        for name, what in reversed(_CERTIFICATE_OPTIONS.items()):
             command = click.option(
                 f"--{name}",
                 f"{name}_file",
                 type=click.Path(path_type=Path),
                 metavar="FILE",
                 help=what,
-                envvar=f"PAXOSKV_{name.upper()}" if variables else None,
+                envvar=_variable(name) if variables else None,
                 show_envvar=variables,
             )(command)
         return command
 
     return add
+
+
+def certificate_variables() -> list[str]:
+    """Return the names of the variables for --ca, --cert and --key that are set."""
+    return [each for each in map(_variable, _CERTIFICATE_OPTIONS) if os.environ.get(each)]
+
+
+def _variable(option: str) -> str:
+    return f"PAXOSKV_{option.upper()}"
 
 
 def certificates(make: Callable[[Path, Path, Path], _T], *files: Path | None) -> _T | None:

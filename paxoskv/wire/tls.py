@@ -6,18 +6,36 @@ speak TLS at all. Then everything goes on as without TLS.
 
 from __future__ import annotations
 
+import logging
+import math
 import ssl
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import Final, TypeAlias
+from typing import Final, NoReturn, TypeAlias
+from weakref import WeakSet
 
 import trio
 
 from ..errors import ProtocolError
 from ..limits import RECEIVE_BYTES
+from .certificates import Credentials, client_context
 from .stream import Stream
+
+__all__ = [
+    "Accept",
+    "Certificates",
+    "Connect",
+    "accept",
+    "begins_tls",
+    "client_context",
+    "connect",
+    "connecting",
+    "refusal",
+]
+
+logger: Final = logging.getLogger(__name__)
 
 Connect: TypeAlias = Callable[[Stream, str], Awaitable[Stream]]
 """Encrypts a new connection to a host, as :func:`connect` does."""
@@ -35,65 +53,81 @@ _HANDSHAKE: Final = b"\x16"
 _ALERT: Final = b"\x15"
 """How the first record of each side begins. No greeting begins so, for it would be too long."""
 
+_EXPIRY_CHECK: Final = 60.0
+_EXPIRY_REMINDER: Final = 3600.0
+"""Seconds between two checks of when certificates expire, and between two equal warnings."""
+
 
 class Certificates:
     """The certificates of an acceptor, which it shows to clients and to other members.
 
-    Args:
-        ca: the file with the certificate of the CA. Only certificates that it signed are trusted.
-        cert: the file with the acceptor's own certificate. Those between it and the CA follow.
-        key: the file with the key of that certificate, without a password.
-
-    Raises:
-        ValueError: a file cannot be used; the message names it.
+    The arguments and errors are those of :class:`.Credentials`.
     """
 
-    def __init__(self, ca: Path, cert: Path, key: Path) -> None:
-        self._files = ca, cert, key
-        self.read()
+    def __init__(self, ca: Path, cert: Path, key: Path, host: str | None = None) -> None:
+        self._load = partial(Credentials, ca, cert, key, host)
+        self._credentials = self._load()
+        self._admitted: WeakSet[_Encrypted] = WeakSet()  # since a CA was last removed
+        self._warned: tuple[list[str], float] = [], -math.inf  # of what, and when
 
-    def read(self) -> None:
+    def read(self) -> bool:
         """Read the files again, for all connections from now on.
+
+        If a CA is no longer among those trusted, all connections made so far are broken, in both
+        directions. Peers that are still trusted connect again.
+
+        Returns:
+            Whether a CA was removed.
 
         Raises:
             ValueError: a file cannot be used. Then all stays as it is.
         """
-        server = _context(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), *self._files)
-        server.verify_mode = ssl.CERT_REQUIRED
-        server.num_tickets = 0  # nobody resumes a session
-        self._client, self._server = client_context(*self._files), server
+        before, self._credentials = self._credentials, self._load()
+        if before.trusted <= self._credentials.trusted:
+            return False
+        admitted, self._admitted = self._admitted, WeakSet()
+        for stream in admitted:
+            stream.abort()
+        return True
+
+    def warn_of_expiry(self, *, repeat_after: float = 0.0) -> None:
+        """Log which certificates have expired or soon will.
+
+        Args:
+            repeat_after: the seconds that must have passed before the same is logged again.
+        """
+        warnings, now = self._credentials.warnings(), trio.current_time()
+        before, when = self._warned
+        if warnings != before or now - when >= repeat_after:
+            self._warned = warnings, now
+            for warning in warnings:
+                logger.warning("%s", warning)
+
+    async def watch_expiry(self) -> NoReturn:
+        """Warn of expiry now and regularly, until cancelled."""
+        while True:
+            self.warn_of_expiry(repeat_after=_EXPIRY_REMINDER)
+            await trio.sleep(_EXPIRY_CHECK)
 
     async def connect(self, stream: Stream, host: str) -> Stream:
-        """Encrypt a new connection to another member."""
-        return await connect(self._client, stream, host)
+        """Encrypt a new connection to another member. The errors are those of :func:`connect`."""
+        admitted = self._admitted
+        encrypted = await connect(self._credentials.client, stream, host)
+        return self._admit(encrypted, admitted)
 
     async def accept(self, stream: Stream) -> Stream:
-        """Encrypt a new connection from a client."""
-        return await accept(self._server, stream)
+        """Encrypt a new connection from a client. The errors are those of :func:`accept`."""
+        admitted = self._admitted
+        encrypted = await accept(self._credentials.server, stream)
+        return self._admit(encrypted, admitted)
 
-
-def client_context(ca: Path, cert: Path, key: Path) -> ssl.SSLContext:
-    """Return the context of a client. The arguments and errors are those of `Certificates`."""
-    return _context(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), ca, cert, key)
-
-
-def _context(context: ssl.SSLContext, ca: Path, cert: Path, key: Path) -> ssl.SSLContext:
-    for file in (ca, cert, key):
-        try:
-            file.open("rb").close()  # the errors below do not name it
-        except OSError as error:
-            raise ValueError(f"cannot read {file}: {error.strerror}") from None
-    try:
-        context.load_verify_locations(ca)
-    except ssl.SSLError:
-        raise ValueError(f"{ca} holds no certificate") from None
-    try:
-        context.load_cert_chain(cert, key, password="")  # so that OpenSSL asks for none
-    except ssl.SSLError:
-        raise ValueError(
-            f"{cert} and {key} are no certificate and its key, or the key has a password"
-        ) from None
-    return context
+    def _admit(self, stream: _Encrypted, admitted: WeakSet[_Encrypted]) -> Stream:
+        """Keep track of a connection, whose handshake began while ``admitted`` was current."""
+        if admitted is self._admitted:
+            admitted.add(stream)
+        else:  # a CA was removed meanwhile
+            stream.abort()
+        return stream
 
 
 def connecting(context: ssl.SSLContext | None) -> Connect | None:
@@ -112,7 +146,7 @@ def connecting(context: ssl.SSLContext | None) -> Connect | None:
     return partial(connect, context)
 
 
-async def connect(context: ssl.SSLContext, stream: Stream, host: str) -> Stream:
+async def connect(context: ssl.SSLContext, stream: Stream, host: str) -> _Encrypted:
     """Encrypt a new connection to an acceptor.
 
     Args:
@@ -143,7 +177,7 @@ async def connect(context: ssl.SSLContext, stream: Stream, host: str) -> Stream:
     return encrypted
 
 
-async def accept(context: ssl.SSLContext, stream: Stream) -> Stream:
+async def accept(context: ssl.SSLContext, stream: Stream) -> _Encrypted:
     """Encrypt a new connection from a client.
 
     Args:
@@ -199,7 +233,16 @@ class _Encrypted(Stream):
         host: the host that must be at the other end; None: that is a client.
     """
 
-    __slots__ = ("_ahead", "_arrived", "_failure", "_leaving", "_rest", "_stream", "_tls")
+    __slots__ = (
+        "__weakref__",
+        "_ahead",
+        "_arrived",
+        "_failure",
+        "_leaving",
+        "_rest",
+        "_stream",
+        "_tls",
+    )
 
     def __init__(self, stream: Stream, context: ssl.SSLContext, host: str | None = None) -> None:
         self.peer = stream.peer
