@@ -456,11 +456,14 @@ class Client:
         """Try one version after the other, until the own proposal wins one."""
         beaten = False  # whether another proposal has won the last one
         sure = False  # whether `known` was the latest version at some moment during the call
+        known = None  # kept here, because other calls may push it out of the cache
         while True:
             turn = None
             if key in self._turns.contended:
                 turn = await self._wait_in_line(name, key, deadline)
-            known = self._remembered.known(key)
+            cached = self._remembered.known(key)
+            if known is None or (cached is not None and cached[0] > known[0]):
+                known = cached
             if known is None and not sure and not (blind and self._creating):
                 known, sure = await self._look_up(name, key, deadline, writes=True), True
                 self._creating = known is None
@@ -476,8 +479,7 @@ class Client:
                 self._turns.end(key, turn, None)
                 if sure:
                     return None
-                await self._look_up(name, key, deadline, writes=True)
-                sure = True
+                known, sure = await self._look_up(name, key, deadline, writes=True), True
                 continue
             ver = 0 if known is None else known[0] + 1
             if ver > MAX_VERSION:
@@ -498,8 +500,7 @@ class Client:
                     self.rounds.tell_now()
                 return chosen
             if chosen is not None and chosen[0] < call.top:  # perhaps there are many more
-                await self._look_up(name, key, deadline, writes=True)
-                sure = True
+                known, sure = await self._look_up(name, key, deadline, writes=True), True
             beaten = True
             self._creating = self._creating and ver > 0  # otherwise it was a bet, and lost
 

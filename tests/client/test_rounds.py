@@ -136,6 +136,26 @@ async def test_r12_a_client_forgets_the_values_that_it_has_not_used_for_longest(
             assert (member.answered - before < size) == known
 
 
+async def test_an_update_keeps_what_it_has_looked_up_though_the_cache_forgets_it(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    seen = []
+
+    def increment(old: int | None) -> int:
+        seen.append(old)
+        if old != 2:
+            monkeypatch.setattr("paxoskv.client._remembered.Remembered.known", lambda *_: None)
+            raise ValueError("not the latest value")
+        return old + 1
+
+    async with network(1) as (member,), open_kv([member.address]) as kv:
+        await kv.put("foo", 1)
+        async with open_kv([member.address]) as other:
+            await other.put("foo", 2)
+        assert (await kv.update("foo", increment)).val == 3
+    assert seen == [1, 2]
+
+
 # --- what calls share --------------------------------------------------------------------------
 
 
