@@ -147,6 +147,7 @@ class Keys:
         self._saving = _Changed()  # had changed when the files turned
         self._unsaved: Iterator[tuple[str, Key]] = iter(())  # those of them that are not saved yet
         self._saving_expiring: SortedDict[str, bool] = SortedDict()
+        self._timers: dict[str, bytes] = {}  # only if there are no rows
         self._count = self.recorded = 0  # of the keys on disk that have more than promises
         self.standing: bytes | None = None
         if rows is not None:
@@ -242,6 +243,19 @@ class Keys:
             if not name.startswith(EXPIRING):
                 break
             yield name[1:].decode()
+
+    def timers(self, names: list[str]) -> list[bytes | None]:
+        """Return what :meth:`save_timers` has saved for each of these keys, or None."""
+        if self._rows is None:
+            return [self._timers.get(name) for name in names]
+        return self._rows.get([expiring_name(name) for name in names])
+
+    def save_timers(self, timers: dict[str, bytes]) -> None:
+        """Note something in the rows that say that values expire. It may get lost at any time."""
+        if self._rows is None:
+            self._timers |= timers
+        elif timers:
+            self._rows.write([(expiring_name(name), data) for name, data in timers.items()])
 
     def statistics(self) -> tuple[int, int]:
         """Return how many keys have more than promises, and how many bytes are on disk."""

@@ -12,7 +12,7 @@ import trio
 from trio.testing import MockClock
 
 from paxoskv import KV, Entry, VersionTaken, leases, open_kv
-from paxoskv.acceptor import _answers, _expiring
+from paxoskv.acceptor import _answers, _expiring, expiry
 from paxoskv.acceptor.background import Background
 from paxoskv.acceptor.catchup import catch_up
 from paxoskv.acceptor.host import Host
@@ -27,7 +27,7 @@ from paxoskv.storage.keys import COUNT, JOURNAL, Keys
 from paxoskv.values import encode_value
 from paxoskv.wire.frames import encode_requests
 
-from ..client.network import STRANGER
+from ..client.network import STRANGER, in_memory
 from ..expiring import expiring
 from ..storage import disks
 
@@ -129,6 +129,7 @@ async def test_without_a_quorum_a_value_stays_until_there_is_one(autojump_clock:
         members[1].stop()
         members[2].stop()
         await trio.sleep(60)
+        assert members[0].host.known("foo") < 1
         members[1].start()
         with trio.fail_after(10):
             await deleted(kv, "foo")
@@ -233,6 +234,69 @@ async def test_if_there_are_too_many_the_last_ones_wait_for_room(
     look_at_all(host)
     await trio.sleep(20)
     assert [*host.expiring.expired()] == [f"key {number}" for number in range(10, 15)]
+
+
+@pytest.mark.parametrize("on_disk", [True, False])
+async def test_every_value_expires_though_too_many_others_are_renewed(
+    autojump_clock: MockClock, disk: Disk, monkeypatch: pytest.MonkeyPatch, on_disk: bool
+) -> None:
+    """The renewed ones are always due sooner, and so would always have the room."""
+    monkeypatch.setattr(_expiring, "MAX_EXPIRING", 10)
+    async with in_memory() as everybody, trio.open_nursery() as nursery:
+        member = everybody.run(IDENTITY, storage=disk if on_disk else None)
+        nursery.start_soon(member.host.tend)
+        nursery.start_soon(Background(member.host, [expiry.expire]).run)
+        async with open_kv([member.address]) as kv:
+            await kv.put("stays", 5, ttl=1000)
+            for second in range(25):
+                for number in range(20):
+                    entry = await kv.put(f"renewed/{number}", 5, ttl=3)
+                    assert entry.ver == second, "it was deleted, though it was renewed in time"
+                    if not second:
+                        await kv.put(f"abandoned/{number}", 5, ttl=20)
+                await trio.sleep(1)
+                left = len([entry async for entry in kv.scan("abandoned/")])
+                assert left == 20 or trio.current_time() >= 20
+                assert len(member.host.expiring) <= 10
+            assert left == 0
+            assert await kv.get("stays")
+        nursery.cancel_scope.cancel()
+
+
+async def test_a_saved_timer_does_not_count_after_a_restart(
+    autojump_clock: MockClock, disk: Disk, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The clock of leases begins anew with the machine, so it may show anything."""
+    monkeypatch.setattr(_expiring, "MAX_EXPIRING", 2)
+    host = Host(IDENTITY, disk)
+    await host.learn([commit(f"key {number}", 0, 10) for number in range(5)])
+    for _ in range(3):
+        host = Host(IDENTITY, disk)
+        look_at_all(host)
+        look_at_all(host)
+        await trio.sleep(9)
+        assert not [*host.expiring.expired()]
+        assert all(host.acceptor.keys.timers([f"key {number}" for number in range(5)]))
+        host.acceptor.keys.finish(0)
+
+
+@pytest.mark.parametrize(("ttl", "watched"), [(11, False), (9.9, True)])
+async def test_a_lock_does_not_wait_behind_a_backlog(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, ttl: float, watched: bool
+) -> None:
+    """It expires after all the others, or among them while somebody waits for it."""
+    monkeypatch.setattr(expiry, "EXPIRY_BATCH", 2)
+    async with expiring(1) as ((member,), kv), trio.open_nursery() as nursery:
+        member.delay = 0.05
+        backlog = [commit(f"key {number}", 0, 9.8 + number / 1000) for number in range(400)]
+        await member.host.learn([*backlog, commit("lock", 0, ttl)])
+        if watched:
+            nursery.start_soon(deleted, kv, "lock")
+        await trio.sleep(ttl + 0.7)
+        assert member.host.known("lock") == 1
+        assert len(member.host.expiring) > 200
+        await trio.sleep(60)
+        assert not member.host.expiring
 
 
 @pytest.mark.parametrize("ttl", [1000, None])

@@ -172,8 +172,8 @@ class _History:
         if lease := leases.lease_of(proposal.value):
             for pause in (0, lease.ttl / FAST + 1e-9):
                 await trio.sleep(pause)
-                while names := [*self._host.expiring.expired()]:
-                    await expiry._delete_all(self._host, _Client(self, "A", ()), names)
+                while [*self._host.expiring.expired()]:
+                    await expiry._delete(self._host, _Client(self, "A", ()), LOCK)
 
     def _check(self) -> Iterator[str]:
         found = holds(self._events)
