@@ -45,6 +45,9 @@ QUICK: Final = Scale(
 LONG: Final = ("stalls", "growth", "members")
 """The workloads that `quick` leaves out, if nobody asks for them."""
 
+ALIASES: Final = {"latency": "calls", "throughput": "calls", "recovery": "growth"}
+"""Other names that ``--only`` accepts, each with the workload that measures it."""
+
 MOST_KEYS: Final = 10_000_000
 """The most keys that `growth` goes up to. A member then needs a few GB on disk."""
 
@@ -105,8 +108,10 @@ def run(scale: Scale, names: Sequence[str]) -> None:
 only: Final = click.option(
     "--only",
     multiple=True,
-    type=click.Choice(list(WORKLOADS)),
-    help="Only this workload; may be given several times.",
+    type=click.Choice([*WORKLOADS, *ALIASES]),
+    callback=lambda _context, _option, names: tuple(ALIASES.get(name, name) for name in names),
+    help="Only this workload; may be given several times. `latency` and `throughput` mean `calls`, "
+    "and `recovery` means `growth`.",
 )
 
 
@@ -136,6 +141,11 @@ def quick(only: tuple[str, ...]) -> None:
     help="Up to how many keys `growth` and `members` go, in powers of ten.",
 )
 @click.option(
+    "--most-keys",
+    type=click.IntRange(min=1_000),
+    help="Like --keys, but the last step has exactly this many. It overrides --keys.",
+)
+@click.option(
     "--stall-seconds",
     type=click.FloatRange(min=1),
     default=120.0,
@@ -149,9 +159,15 @@ def quick(only: tuple[str, ...]) -> None:
     show_default=True,
     help="How often `calls`, `duel`, `lock` and `failover` are measured.",
 )
-def full(only: tuple[str, ...], keys: int, stall_seconds: float, repetitions: int) -> None:
+def full(
+    only: tuple[str, ...], keys: int, most_keys: int | None, stall_seconds: float, repetitions: int
+) -> None:
     """Measure everything, most of it five times. It says beforehand how long this takes."""
-    sizes = tuple(10**power for power in range(4, 8) if 10**power <= keys)
+    powers = [10**power for power in range(4, 8)]
+    if most_keys is None:
+        sizes = tuple(size for size in powers if size <= keys)
+    else:
+        sizes = (*(size for size in powers if size < most_keys), most_keys)
     scale = Scale(repetitions=repetitions, keys=sizes, stall_seconds=stall_seconds)
     run(scale, only or list(WORKLOADS))
 
@@ -164,7 +180,13 @@ def full(only: tuple[str, ...], keys: int, stall_seconds: float, repetitions: in
     type=click.Path(path_type=Path, exists=True, dir_okay=False),
     help="Take this result, and not those in bench/results; may be given several times.",
 )
-def readme(results: tuple[Path, ...]) -> None:
+@click.option(
+    "--pictures",
+    "directory",
+    type=click.Path(path_type=Path, file_okay=False),
+    help="Draw the pictures in this directory too.",
+)
+def readme(results: tuple[Path, ...], directory: Path | None) -> None:
     """Write docs/figures.md, its pictures, and the figures in the README.
 
     Each workload is taken from the newest result that has it, or from the last --result that does.
@@ -180,6 +202,8 @@ def readme(results: tuple[Path, ...]) -> None:
     for workload, path in sources.items():
         say(f"{workload} is from {path}")
     drawn = pictures.draw(records, page.with_name("pictures"))
+    if directory is not None:
+        drawn += pictures.draw(records, directory)
     page.write_text(pages.figures(machine, records), encoding="utf-8")
     front.write_text(text, encoding="utf-8")
     for file in (front, page, *drawn):

@@ -327,7 +327,7 @@ def test_the_documents_get_the_newest_result_of_each_workload(readme: Path, tmp_
     report.save(tmp_path / "1.json", MACHINE, recorded())
     locks = [{**each, "median": 7.0} for each in recorded() if each["workload"] == "lock"]
     report.save(tmp_path / "2.json", MACHINE, 3 * locks)
-    done = bench("readme")
+    done = bench("readme", "--pictures", str(tmp_path / "copy" / "pictures"))
     assert done.exit_code == 0, done.output
     front, page = readme.read_text(), (tmp_path / "docs" / "figures.md").read_text()
     assert front.startswith(f"before\n{pages.BEGIN}")
@@ -340,6 +340,7 @@ def test_the_documents_get_the_newest_result_of_each_workload(readme: Path, tmp_
     for name in "pictures/duel.svg", "pictures/throughput.svg":
         assert f"({name})" in page
         assert (tmp_path / "docs" / name).stat().st_size > 1000
+        assert (tmp_path / "copy" / name).stat().st_size > 1000
 
 
 def test_no_document_is_written_unless_all_is_there(readme: Path, tmp_path: Path) -> None:
@@ -362,6 +363,24 @@ def test_one_workload_runs_by_itself(tmp_path: Path, monkeypatch: pytest.MonkeyP
     assert "| set, 64 callers | paxoskv |" in done.stdout
     (result,) = tmp_path.glob("*.json")
     assert [record["workload"] for record in report.load(result)[1]] == ["stalls"]
+
+
+@pytest.mark.parametrize(
+    ("arguments", "names", "keys"),
+    [
+        ("quick --only latency --only throughput", {"calls"}, (10_000, 100_000)),
+        ("full --only recovery --most-keys 30000", {"growth"}, (10_000, 30_000)),
+        ("full --only growth --most-keys 1000", {"growth"}, (1_000,)),
+        ("full --only members --keys 300000", {"members"}, (10_000, 100_000)),
+    ],
+)
+def test_aliases_select_workloads_and_sizes(
+    arguments: str, names: set[str], keys: tuple[int, ...], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    runs = []
+    monkeypatch.setattr(cli, "run", lambda scale, only: runs.append(({*only}, scale.keys)))
+    assert bench(*arguments.split()).exit_code == 0
+    assert runs == [(names, keys)]
 
 
 @pytest.mark.parametrize(
