@@ -13,6 +13,7 @@ import trio
 import paxoskv
 
 from . import pages, pictures, report
+from .duel.command import duel
 from .machine import describe, sentence
 from .progress import say
 from .summary import summary
@@ -23,9 +24,6 @@ from .systems.paxoskv import PaxosKV
 from .systems.pysyncobj import PySyncObj
 from .systems.zookeeper import ZooKeeper
 from .workloads import WORKLOADS, Part, Record, Scale
-
-ROOT: Final = Path(__file__).parents[1]
-"""Where the README and `docs/` are."""
 
 PEERS: Final[tuple[System, ...]] = (Etcd(), ZooKeeper(), PySyncObj(), Echo())
 """What paxoskv is measured beside."""
@@ -120,6 +118,9 @@ def main() -> None:
     """Measure paxoskv beside etcd, ZooKeeper, PySyncObj, and a mere echo."""
 
 
+main.add_command(duel)
+
+
 @main.command()
 @only
 def quick(only: tuple[str, ...]) -> None:
@@ -191,7 +192,7 @@ def readme(results: tuple[Path, ...], directory: Path | None) -> None:
 
     Each workload is taken from the newest result that has it, or from the last --result that does.
     """
-    front, page = ROOT / "README.md", ROOT / "docs" / "figures.md"
+    front, page = pages.ROOT / "README.md", pages.ROOT / "docs" / "figures.md"
     try:
         machine, records, sources = report.combine(results or sorted(report.RESULTS.glob("*.json")))
         if lacking := [f"--only {name}" for name in WORKLOADS if name not in sources]:
@@ -204,7 +205,8 @@ def readme(results: tuple[Path, ...], directory: Path | None) -> None:
     drawn = pictures.draw(records, page.with_name("pictures"))
     if directory is not None:
         drawn += pictures.draw(records, directory)
-    page.write_text(pages.figures(machine, records), encoding="utf-8")
+    old = page.read_text(encoding="utf-8") if page.exists() else ""
+    page.write_text(pages.figures(machine, records, old), encoding="utf-8")
     front.write_text(text, encoding="utf-8")
     for file in (front, page, *drawn):
         say(f"wrote {file}")

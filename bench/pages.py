@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
+from pathlib import Path
 from statistics import median
 from textwrap import fill
 from typing import Final
@@ -12,16 +13,34 @@ from .machine import sentence, versions
 from .report import COLUMNS, OURS, Record, growth_table, head, row, what
 from .summary import HEADLINES, LINES, PEER, SYSTEMS, table
 
+ROOT: Final = Path(__file__).parents[1]
+"""Where the README and `docs/` are."""
+
 BEGIN: Final = "<!-- figures: written by `python -m bench readme` -->\n"
 END: Final = "<!-- end of figures -->\n"
 """The figures of the README stand between these two lines."""
 
-_WIDTH: Final = 100
+DUEL_BEGIN: Final = "<!-- duel: written by `python -m bench duel --docs` -->\n"
+DUEL_END: Final = "<!-- end of duel -->\n"
+"""The figures of the duel stand between these two lines, on both pages."""
+
+WIDTH: Final = 100
+"""The length of a line of text."""
 
 _PAGE: Final = """\
 # Figures
 
 <!-- Written by `python -m bench readme`. The text is in bench/pages.py. -->
+
+## Duelling proposers
+
+Proposer processes compete for the next version of one key. A *round* is one fan-out to the
+acceptors, or one compare-and-set request to etcd; a *decision* is a version that is chosen.
+`python -m bench duel` measures this in about a minute; the strategies and the columns are defined
+in [bench/README.md](../bench/README.md#the-duel).
+
+{duel}
+## Beside other systems
 
 Three members and their clients share one machine. Values have 100 bytes, and a write is on the
 disks of a majority before it counts, except with PySyncObj, which never flushes. The echo has no
@@ -66,14 +85,23 @@ rates and times say. [bench/README.md](../bench/README.md) has the method, and w
 """
 
 
-def figures(machine: dict[str, str], records: Sequence[Record]) -> str:
-    """Return the page of figures, from records of all workloads."""
+def split_duel(page: str) -> tuple[str, str, str] | None:
+    """Return the text before, between and after the duel's two lines; None: they are not there."""
+    before, _, rest = page.partition(DUEL_BEGIN)
+    between, end, after = rest.partition(DUEL_END)
+    return (before, between, after) if end else None
+
+
+def figures(machine: dict[str, str], records: Sequence[Record], old: str) -> str:
+    """Return the page of figures, from records of all workloads and the duel of the old page."""
+    _, duel, _ = split_duel(old) or ("", "", "")
     return _PAGE.format(
+        duel=f"{DUEL_BEGIN}{duel}{DUEL_END}",
         table=table(records, LINES, SYSTEMS[2:]),
         growth=growth_table([record for record in records if record["workload"] == "growth"]),
         members=_own_table("members", records),
         doors=_own_table("doors", records),
-        machine=fill(f"{sentence(machine)}; {versions(machine)}.", _WIDTH),
+        machine=fill(f"{sentence(machine)}; {versions(machine)}.", WIDTH),
         runs=_runs(records),
     )
 
@@ -115,6 +143,6 @@ def with_headlines(readme: str, machine: dict[str, str], records: Sequence[Recor
     text = fill(
         f"Beside {PEER}, with three members and their clients on one machine of {machine['cores']} "
         "cores, and values of 100 bytes, on disk ([all figures](docs/figures.md)):",
-        _WIDTH,
+        WIDTH,
     )
     return f"{before}{BEGIN}\n{text}\n\n{table(records, HEADLINES)}\n\n{END}{after}"

@@ -316,7 +316,7 @@ def test_tables() -> None:
 @pytest.fixture
 def readme(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """A README with old figures. Results are looked for beside it."""
-    monkeypatch.setattr(cli, "ROOT", tmp_path)
+    monkeypatch.setattr(pages, "ROOT", tmp_path)
     monkeypatch.setattr(report, "RESULTS", tmp_path)
     (tmp_path / "README.md").write_text(f"before\n{pages.BEGIN}stale\n{pages.END}after\n")
     return tmp_path / "README.md"

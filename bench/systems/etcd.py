@@ -16,6 +16,7 @@ import trio
 
 from ..cluster import free_addresses
 from ..load import Load, Operation
+from ..relay import Link, relays
 from . import Processes, processes_in_scratch, start_process
 
 SOURCE = Path(__file__).parents[1] / "peers" / "etcd_load"
@@ -28,15 +29,22 @@ START_TIMEOUT = 60.0
 
 
 class EtcdCluster(Processes):
-    """Members of etcd."""
+    """Members of etcd.
 
-    def __init__(self, processes: list[trio.Process], urls: list[str]) -> None:
+    Attributes:
+        client_urls: where clients reach them. With a delay, these lead through relays.
+    """
+
+    def __init__(
+        self, processes: list[trio.Process], urls: list[str], client_urls: list[str]
+    ) -> None:
         super().__init__(processes)
         self._urls = urls
+        self.client_urls = client_urls
 
     def client(self, load: Load) -> list[str]:
         """Return the command of the client in Go."""
-        return [str(BUILT), f"--addresses={','.join(self._urls)}"]
+        return [str(BUILT), f"--addresses={','.join(self.client_urls)}"]
 
     async def leader(self) -> int:
         """Return the number of the leader, once all members know it."""
@@ -96,32 +104,42 @@ class Etcd:
         return ""
 
     @asynccontextmanager
-    async def start(self) -> AsyncIterator[EtcdCluster]:
-        """Start the members, and wait until they have a leader."""
-        urls = [f"http://{address}" for address in free_addresses(6)]
-        clients, peers = urls[:3], urls[3:]
-        cluster = ",".join(f"m{number}={url}" for number, url in enumerate(peers))
-        async with processes_in_scratch() as (scratch, processes):
-            for number in range(3):
+    async def start(self, members: int = 3, delay: float = 0.0) -> AsyncIterator[EtcdCluster]:
+        """Start the members, and wait until they have a leader.
+
+        Args:
+            members: how many.
+            delay: the one-way delay on every link, in seconds: to clients, and between members.
+        """
+        listening = free_addresses(2 * members)
+        advertised = free_addresses(2 * members) if delay else listening
+        routes = dict(zip(advertised, listening, strict=True)) if delay else {}
+        own, public = ([f"http://{each}" for each in side] for side in (listening, advertised))
+        cluster = ",".join(f"m{number}={url}" for number, url in enumerate(public[members:]))
+        async with (
+            relays(routes, lambda _: Link(delay)),
+            processes_in_scratch() as (scratch, processes),
+        ):
+            for number in range(members):
                 command = [
                     "etcd",
                     f"--name=m{number}",
                     f"--data-dir={scratch / str(number)}",
-                    f"--listen-client-urls={clients[number]}",
-                    f"--advertise-client-urls={clients[number]}",
-                    f"--listen-peer-urls={peers[number]}",
-                    f"--initial-advertise-peer-urls={peers[number]}",
+                    f"--listen-client-urls={own[number]}",
+                    f"--advertise-client-urls={public[number]}",
+                    f"--listen-peer-urls={own[members + number]}",
+                    f"--initial-advertise-peer-urls={public[members + number]}",
                     f"--initial-cluster={cluster}",
                     f"--initial-cluster-token={scratch.name}",
                     "--quota-backend-bytes=8000000000",
                     "--log-level=error",
                 ]
                 processes.append(await start_process(command, scratch / "log"))
-            running = EtcdCluster(processes, clients)
+            running = EtcdCluster(processes, own[:members], public[:members])
             await running.leader()
             yield running
 
 
 def _is_built() -> bool:
-    source = SOURCE / "main.go"
-    return BUILT.exists() and BUILT.stat().st_mtime > source.stat().st_mtime
+    changed = max(source.stat().st_mtime for source in SOURCE.glob("*.go"))
+    return BUILT.exists() and BUILT.stat().st_mtime > changed

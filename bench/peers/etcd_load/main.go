@@ -34,7 +34,7 @@ const hold = 20 * time.Millisecond
 
 var (
 	addresses = flag.String("addresses", "", "comma-separated client URLs")
-	operation = flag.String("operation", "put", "put, get, duel or lock")
+	operation = flag.String("operation", "put", "put, get, duel, lock or propose")
 	callers   = flag.Int("callers", 1, "concurrent callers")
 	seconds   = flag.Float64("seconds", 1, "how long")
 	size      = flag.Int("size", 100, "bytes of a value")
@@ -164,6 +164,10 @@ func connect(endpoints []string) *clientv3.Client {
 
 func main() {
 	flag.Parse()
+	if *operation == "propose" {
+		serveJobs()
+		return
+	}
 	list := strings.Split(*addresses, ",")
 	value := strings.Repeat("v", *size)
 	shared := connect(list)

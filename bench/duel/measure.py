@@ -1,0 +1,285 @@
+"""Runs duels between proposer processes, checks their winners, and sums them up."""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+import sys
+from collections import Counter
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from dataclasses import asdict, dataclass
+from pathlib import Path
+from typing import Final
+
+import trio
+
+from paxoskv import open_kv
+from paxoskv.tasks import each_at_once
+
+from ..cluster import Address, acceptor_processes
+from ..progress import say, shown
+from ..relay import Link, relays
+from ..statistics import jain, percentile
+from ..systems.etcd import BUILT, Etcd
+from ..usage import usage
+from .proposer import Job, Tally, create
+
+ETCD: Final = "etcd"
+"""The name of the strategy that stands for etcd's compare-and-set."""
+
+PROPOSER: Final = (sys.executable, "-m", "bench.duel.proposer")
+"""The command of a proposer process."""
+
+GRACE: Final = 0.2
+"""For how many seconds after the end a call may go on, besides ``GRACE_DELAYS``."""
+
+GRACE_DELAYS: Final = 6
+"""Enough one-way delays for a call that meets no other proposer."""
+
+REPLY_TIMEOUT: Final = 60.0
+"""Seconds that a proposer process may take to get ready, and to report after the end."""
+
+
+class DuelError(Exception):
+    """A duel has no valid result."""
+
+
+@dataclass(frozen=True)
+class Plan:
+    """Which duels to run: one for each number of proposers and each strategy.
+
+    Attributes:
+        proposers: the numbers of proposers.
+        strategies: the names of the strategies, which may include ``ETCD``.
+        acceptors: how many members a cluster has.
+        seconds: how long each duel lasts.
+        keys: over how many keys the proposers are spread. Each proposer keeps to one.
+        delay_ms: the one-way delay on every link.
+    """
+
+    proposers: Sequence[int]
+    strategies: Sequence[str]
+    acceptors: int
+    seconds: float
+    keys: int
+    delay_ms: float
+
+
+@dataclass(frozen=True)
+class Result:
+    """The figures of one duel; ``bench/README.md`` defines them. None: it is not defined."""
+
+    strategy: str
+    proposers: int
+    rounds_per_second: float
+    decisions_per_second: float
+    rounds_per_decision: float | None
+    ballots_per_decision: float | None
+    median_ms: float | None
+    p99_ms: float | None
+    longest_wait_ms: float
+    fairness: float | None
+    rounds: int
+    decisions: int
+    seconds: float
+    acceptors: int
+    keys: int
+    delay_ms: float
+    other_cpu_percent: float
+
+
+def winners(keys: Sequence[str], tallies: Sequence[Tally]) -> list[int]:
+    """Return the winner of each version that was decided.
+
+    Args:
+        keys: the key of each proposer.
+        tallies: what each proposer has learned.
+
+    Raises:
+        DuelError: two proposers disagree about the winner of a version.
+    """
+    found: dict[tuple[str, int], int] = {}
+    for key, tally in zip(keys, tallies, strict=True):
+        for ver, winner in tally.winners:
+            if (other := found.setdefault((key, ver), winner)) != winner:
+                raise DuelError(
+                    f"version {ver} of {key!r} had two winners: proposers {other} and {winner}"
+                )
+    return list(found.values())
+
+
+def summarize(plan: Plan, jobs: Sequence[Job], tallies: Sequence[Tally], others: float) -> Result:
+    """Sum up a duel. ``others`` is the CPU share of unrelated processes, in percent.
+
+    Raises:
+        DuelError: a version had two winners.
+    """
+    wins = Counter(winners([job.key for job in jobs], tallies))
+    decisions = wins.total()
+    seconds = max(each.ended for each in tallies) - min(each.began for each in tallies)
+    rounds = sum(each.rounds for each in tallies)
+    ballots = [each.ballots for each in tallies if each.ballots is not None]
+    latencies = [latency for each in tallies for latency in each.latencies]
+    # A proposer that starves has no latency to show, so the waits without an end count here.
+    unfinished = [each.ended - each.began - sum(each.latencies) for each in tallies]
+    return Result(
+        strategy=jobs[0].strategy,
+        proposers=len(jobs),
+        rounds_per_second=rounds / seconds,
+        decisions_per_second=decisions / seconds,
+        rounds_per_decision=rounds / decisions if decisions else None,
+        ballots_per_decision=sum(ballots) / decisions if decisions and ballots else None,
+        median_ms=percentile(latencies, 50) * 1e3 if latencies else None,
+        p99_ms=percentile(latencies, 99) * 1e3 if latencies else None,
+        longest_wait_ms=max(latencies + unfinished) * 1e3,
+        fairness=jain([wins[job.proposer] for job in jobs]) if decisions else None,
+        rounds=rounds,
+        decisions=decisions,
+        seconds=seconds,
+        acceptors=plan.acceptors,
+        keys=plan.keys,
+        delay_ms=plan.delay_ms,
+        other_cpu_percent=others,
+    )
+
+
+def other_cpu_percent(results: Sequence[Result]) -> float:
+    """Return how busy the machine was with other work during a run."""
+    return percentile([result.other_cpu_percent for result in results], 50)
+
+
+@asynccontextmanager
+async def acceptors(
+    count: int, new_link: Callable[[int], Link] | None
+) -> AsyncIterator[tuple[list[str], list[int]]]:
+    """Run acceptor processes, and yield their addresses and process ids.
+
+    Args:
+        count: how many.
+        new_link: makes the link of each connection from the index of its acceptor; None: there are
+            no relays. The relays have the members' addresses, so no connection can avoid them.
+    """
+    options = () if new_link is None else ("--listen", "127.0.0.1:0")
+    async with acceptor_processes(count, *options) as running, AsyncExitStack() as stack:
+        addresses = [each.address for each in running]
+        if new_link is not None:
+            behind = map(_address, addresses)
+            async with open_kv(addresses, timeout=REPLY_TIMEOUT) as kv:
+                addresses = await kv.members()
+            routes = dict(zip(map(_address, addresses), behind, strict=True))
+            await stack.enter_async_context(
+                relays(routes, lambda front: new_link(addresses.index(str(front))))
+            )
+        yield addresses, [each.process.pid for each in running]
+
+
+def _address(text: str) -> Address:
+    host, port = text.split(":")
+    return Address(host, int(port))
+
+
+@dataclass(frozen=True)
+class _Arena:
+    """A cluster, and the proposer processes that all duels on it share."""
+
+    addresses: Sequence[str]
+    pids: Sequence[int]
+    proposers: Sequence[trio.Process]
+
+
+@asynccontextmanager
+async def _arena(plan: Plan, *, etcd: bool) -> AsyncIterator[_Arena]:
+    delay = plan.delay_ms / 1e3
+    async with AsyncExitStack() as stack:
+        if etcd:
+            cluster = await stack.enter_async_context(Etcd().start(plan.acceptors, delay))
+            addresses, pids = cluster.client_urls, cluster.pids
+        else:
+            new_link = (lambda _: Link(delay)) if delay else None
+            addresses, pids = await stack.enter_async_context(acceptors(plan.acceptors, new_link))
+        command = (str(BUILT), "--operation=propose") if etcd else PROPOSER
+        processes = []
+        for _ in range(max(plan.proposers)):
+            process = await trio.lowlevel.open_process(
+                command,
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                cwd=Path(__file__).parents[2],
+                start_new_session=True,  # Ctrl-C is for this process, which then ends the others
+            )
+            stack.push_async_callback(_kill, process)
+            processes.append(process)
+        yield _Arena(addresses, pids, processes)
+
+
+async def _kill(process: trio.Process) -> None:
+    assert process.stdio is not None
+    process.kill()
+    with trio.CancelScope(shield=True):
+        await process.wait()
+        await process.stdio.aclose()
+
+
+async def _ask_all(
+    processes: Sequence[trio.Process], lines: Sequence[str], wait: float
+) -> list[bytes]:
+    """Send a line to each process, and return the line with which each replies.
+
+    Raises:
+        DuelError: one has ended, or has not replied in ``wait`` seconds.
+    """
+
+    async def ask(number: int) -> bytes:
+        stdio = processes[number].stdio
+        assert stdio is not None
+        with suppress(trio.BrokenResourceError):  # its exit code says more
+            await stdio.send_all(f"{lines[number]}\n".encode())
+        reply = bytearray()
+        async for data in stdio:
+            reply += data
+            if reply.endswith(b"\n"):
+                return bytes(reply)
+        raise DuelError(f"proposer {number} ended with code {await processes[number].wait()}")
+
+    with trio.move_on_after(wait):
+        return await each_at_once(ask, range(len(processes)))
+    raise DuelError(f"a proposer did not reply within {wait:.0f} s; is its cluster running?")
+
+
+async def _duel(plan: Plan, arena: _Arena, strategy: str, count: int) -> Result:
+    grace = GRACE + GRACE_DELAYS * plan.delay_ms / 1e3
+    keys = [f"{strategy}-{count}-{number % plan.keys}" for number in range(count)]
+    jobs = [
+        Job(arena.addresses, strategy, key, number, plan.seconds, grace)
+        for number, key in enumerate(keys)
+    ]
+    if strategy != ETCD:
+        await create(arena.addresses, set(keys))
+    processes = arena.proposers[:count]
+    await _ask_all(processes, [json.dumps(asdict(job)) for job in jobs], REPLY_TIMEOUT)
+    pids = [os.getpid(), *(process.pid for process in processes)]  # the relays run here
+    began, before = trio.current_time(), usage(arena.pids, pids)
+    async with shown(lambda: f"{trio.current_time() - began:.0f} of {plan.seconds:g} s"):
+        replies = await _ask_all(processes, ["go"] * count, plan.seconds + REPLY_TIMEOUT)
+    others = (usage(arena.pids, pids) - before).others(trio.current_time() - began)
+    return summarize(plan, jobs, [Tally(**json.loads(each)) for each in replies], max(others, 0.0))
+
+
+async def measure(plan: Plan, report: Callable[[Result], None]) -> None:
+    """Run the duels of a plan one after the other, and report each result as it comes.
+
+    The strategies take turns, so that a change in the machine's load affects all of them.
+
+    Raises:
+        DuelError: a version had two winners, or a proposer failed.
+    """
+    async with AsyncExitStack() as stack:
+        arenas = {}
+        for etcd in sorted({strategy == ETCD for strategy in plan.strategies}):
+            say(f"starting {'etcd' if etcd else 'acceptors'} and proposers")
+            arenas[etcd] = await stack.enter_async_context(_arena(plan, etcd=etcd))
+        for count in plan.proposers:
+            for strategy in plan.strategies:
+                report(await _duel(plan, arenas[strategy == ETCD], strategy, count))
