@@ -5,15 +5,15 @@ Each break replaces one function of the real code. Its name begins with the rule
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager, suppress
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import AbstractContextManager, asynccontextmanager, contextmanager, suppress
 from typing import Any, NamedTuple
 
 import cbor2
 import trio
 
 from paxoskv import KV, Unavailable, VersionTaken, members
-from paxoskv.acceptor import _answers
+from paxoskv.acceptor import _answers, background
 from paxoskv.acceptor._answers import Answers
 from paxoskv.acceptor._trail import Trail
 from paxoskv.acceptor.host import Host
@@ -301,6 +301,17 @@ def r10_an_acceptor_that_has_forgotten_its_journal_votes(right: Any) -> object:
 @_breaks(Round, "hear")
 def r10_votes_are_counted_by_their_order(right: Any) -> object:
     return lambda self, who, *rest: right(self, bytes([len(self.heard)]), *rest)
+
+
+@_breaks(background, "open_client", "stray")
+def r10_an_acceptor_adopts_the_cluster_that_most_addresses_lead_to(right: Any) -> object:
+    @asynccontextmanager
+    async def broken(*args: object, pinned: object, **options: object) -> AsyncIterator[Client]:
+        async with right(*args, **options) as client:
+            await client.cluster.known()
+            yield client
+
+    return broken
 
 
 @_breaks(KV, "set")

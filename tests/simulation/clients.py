@@ -211,7 +211,7 @@ class Clients:
     async def _contend(self, host: str) -> None:
         async with self._open(host, self._cluster.addresses, PATIENCE) as workload:
             written = self.written
-            far = self._network.fair.latency >= FAR
+            far = self._network.fair.latency >= FAR or self._network.distances
             while (written[host] if far else min(written.values())) < CONTENDED:
                 # The outcome is unknown if the version was dropped meanwhile.
                 write = self._rng.choice((workload.put, workload.update))

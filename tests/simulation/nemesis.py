@@ -21,6 +21,7 @@ from .clock import Clock
 from .machines import Machine
 from .network import Network
 from .processes import Processes
+from .strays import Strays
 
 Mend = Callable[[], None]
 
@@ -31,7 +32,7 @@ STRANGER = "another client.."
 FAULTS = (
     "kill", "kill", "power cut", "power cut", "partition", "one way", "freeze", "lost connections",
     "stall", "slow disk", "full disk", "failing disk", "bad weather", "clock jump", "nonsense",
-    "stop",
+    "stop", "silent drop", "stray",
 )  # fmt: skip
 """What may happen. What is named twice is twice as likely."""
 
@@ -49,6 +50,7 @@ class Nemesis:
         machines: the machines, which crash, and whose disks fail. They may come and go.
         clients: returns the hosts of the clients, which may be cut off as well.
         processes: stops acceptors and clients.
+        strays: starts acceptors of another cluster.
         nursery: where acceptors run that are started again.
         faults: which of the ``FAULTS`` there are; None: the seed decides.
     """
@@ -61,6 +63,7 @@ class Nemesis:
         machines: Mapping[str, Machine],
         clients: Callable[[], list[str]],
         processes: Processes,
+        strays: Strays,
         nursery: trio.Nursery,
         faults: Sequence[str] | None = None,
     ) -> None:
@@ -70,6 +73,7 @@ class Nemesis:
         self._by_name = machines
         self._clients = clients
         self._processes = processes
+        self._strays = strays
         self._nursery = nursery
         kinds = [each for each in FAULTS if rng.random() < 0.6] if faults is None else faults
         self._kinds = [getattr(self, "_" + kind.replace(" ", "_")) for kind in kinds]
@@ -206,6 +210,31 @@ class Nemesis:
         for stream in self._network.streams():
             if host in {stream.host, stream.peer_host} or (not host and self._rng.random() < 0.3):
                 stream.break_off()
+
+    def _silent_drop(self) -> None:
+        """Let a firewall forget some connections. Neither end is told, and new ones work."""
+        for stream in self._network.streams():
+            if self._rng.random() < 0.3:
+                stream.incoming.sever()
+                stream.outgoing.sever()
+
+    def _stray(self) -> Mend:
+        """Crash some machines, and let acceptors of another cluster answer at their addresses."""
+        machines = self._some()
+        for machine in machines:
+            machine.crash(power=False)
+        end = self._strays.start(machines, self._nursery)
+        if self._rng.random() < 0.5:  # then a member starts while most addresses may be wrong
+            other = self._rng.choice(self._machines)
+            other.crash(power=False)
+            self._nursery.start_soon(other.start, self._nursery)
+
+        def mend() -> None:
+            end()
+            for machine in machines:
+                self._nursery.start_soon(machine.start, self._nursery)
+
+        return mend
 
     def _stall(self) -> None:
         for stream in self._network.streams():

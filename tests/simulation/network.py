@@ -65,6 +65,8 @@ class Network:
 
     Attributes:
         watch: is called with each end of a connection that sends, and the bytes.
+        distances: for some hosts, how many seconds longer everything takes to and from them.
+        detours: for some hosts and addresses, where a connection ends up instead.
     """
 
     def __init__(self, clock: Clock, rng: Random, weather: Weather, trace: Trace) -> None:
@@ -73,6 +75,8 @@ class Network:
         self.fair = self.weather = weather
         self.trace = trace
         self.watch: Callable[[Stream, bytes], None] = lambda end, data: None
+        self.distances: dict[str, float] = {}
+        self.detours: dict[tuple[str, Address], Address] = {}
         self._listeners: dict[Address, Listener] = {}
         self._streams: dict[Stream, None] = {}  # whose owners live
         self._dark: set[str] = set()  # hosts without power
@@ -94,9 +98,10 @@ class Network:
         Raises:
             OSError: nothing listens there, or nothing answers.
         """
+        address = self.detours.get((host, address), address)
         there, end = address.host, trio.current_time() + CONNECT_TIMEOUT
         while trio.current_time() < end:
-            await trio.sleep(self.latency() + self.latency())
+            await trio.sleep(self.latency() + self.latency() + 2 * self.distance(host, there))
             if there in self._dark or {(host, there), (there, host)} & self._blocked:
                 await trio.sleep(SYN_RETRY)
                 continue
@@ -124,6 +129,18 @@ class Network:
         if draw() < weather.spikes:
             latency += draw() * weather.spike
         return latency
+
+    def distance(self, source: str, target: str) -> float:
+        """Return how many seconds the way between two hosts adds to the latency."""
+        if source == target:
+            return 0.0
+        return max(self.distances.get(source, 0.0), self.distances.get(target, 0.0))
+
+    def keep_alive(self) -> None:
+        """Let each end learn if its connection is dead, as TCP's keepalive does after minutes."""
+        for stream in [*self._streams]:
+            if stream.incoming.is_severed:
+                stream.lose()
 
     def streams(self) -> list[Stream]:
         """Return the connecting ends of the connections that these ends believe to be open."""
@@ -197,6 +214,7 @@ class Pipe:
         source: the end that sends.
         path: the hosts at its two ends.
         lost_bytes: whether something arrived after the other end was closed or gone.
+        is_severed: whether nothing will ever arrive again.
     """
 
     def __init__(self, network: Network, source: Stream, target: Stream) -> None:
@@ -209,7 +227,7 @@ class Pipe:
         self._bytes = 0  # under way
         self._last = 0.0  # when the latest of it is due
         self._stalled = 0.0  # until when nothing moves
-        self._broken = False
+        self.is_severed = False
 
     @property
     def room(self) -> int:
@@ -218,10 +236,11 @@ class Pipe:
 
     def send(self, data: bytes) -> None:
         """Send bytes; b"" marks the end."""
-        if self._broken:
+        if self.is_severed:
             return
         network = self._network
-        self._last = due = max(self._last, network.clock.now + network.latency())
+        latency = network.latency() + network.distance(*self.path)
+        self._last = due = max(self._last, network.clock.now + latency)
         self._under_way.append((due, data))
         self._bytes += len(data)
         if len(self._under_way) == 1:
@@ -241,7 +260,7 @@ class Pipe:
 
     def sever(self) -> None:
         """Lose what is under way, and all that will be sent."""
-        self._broken = True
+        self.is_severed = True
         self._bytes = 0
         self._under_way.clear()
 

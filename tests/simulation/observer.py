@@ -20,6 +20,7 @@ import trio
 
 from paxoskv.errors import PaxosKVError, ProtocolError
 from paxoskv.identity import Epoch
+from paxoskv.limits import MAX_NUMBER
 from paxoskv.paxos.messages import (
     FAST,
     MEMBERS,
@@ -132,7 +133,7 @@ class Observer:
         self._note = note
         self._buffers: dict[Stream, FrameBuffer] = defaultdict(FrameBuffer)  # of what they send
         self._clients: dict[Stream, bytes] = {}  # the ids of those that have greeted
-        self._frames: dict[tuple[bytes, int], _Frame] = {}  # by client and number
+        self._frames: dict[tuple[object, ...], _Frame] = {}  # see `_name`
         self._parts: dict[tuple[Stream, int], dict[int, Reply]] = defaultdict(dict)
         self._proposed: dict[tuple[Instance, Ballot], Proposal] = {}
         self._voters: dict[tuple[Instance, Ballot, Proposal], set[Machine]] = {}
@@ -151,7 +152,7 @@ class Observer:
                 self._hear_acceptor(end, payload)
             elif end in self._clients:
                 with suppress(ProtocolError):  # the acceptor will say so
-                    self._hear_client(self._clients[end], payload)
+                    self._hear_client(end, payload)
             else:
                 self._clients[end] = decode_hello(payload)
 
@@ -164,7 +165,7 @@ class Observer:
             if not epoch.coming:
                 self._check_handover(epoch.number)
         if number is not None:
-            self._bind(end, self._frames[self._clients[end.incoming.source], number], epoch.number)
+            self._bind(end, self._frames[self._name(end.incoming.source, number)], epoch.number)
 
     def _bind(self, end: Stream, frame: _Frame, epoch: int) -> None:
         """Take note of the epoch in which an acceptor has answered."""
@@ -184,16 +185,21 @@ class Observer:
             if chosen.ballot < zero(stable) and not self.epochs.is_quorum(knowing, stable):
                 self.violated(f"epoch {stable} begins without a handover", instance)
 
-    def _hear_client(self, client: bytes, payload: bytes) -> None:
+    def _name(self, end: Stream, number: int) -> tuple[object, ...]:
+        """Name a frame of a client. Each link numbers its own frames, from the top down."""
+        return self._clients[end], number, end.peer_host if number > MAX_NUMBER // 2 else None
+
+    def _hear_client(self, end: Stream, payload: bytes) -> None:
         epoch, number, arrays, chosen = open_requests(payload)
-        if (client, number) in self._frames:
-            if self._frames[client, number].payload != payload:
+        client, name = self._clients[end], self._name(end, number)
+        if name in self._frames:
+            if self._frames[name].payload != payload:
                 self.violated(f"two frames of one client have the number {number}")
             return  # it is sent again
         pairs = [(read_request(each, client), usual(each)) for each in arrays]
         binds = any(isinstance(request, BINDING) for request, _ in pairs)
         gone = [who for who, entered in self._entered.items() if entered > epoch]
-        self._frames[client, number] = _Frame(payload, epoch, pairs, gone, binds)
+        self._frames[name] = _Frame(payload, epoch, pairs, gone, binds)
         for request, _ in pairs:
             if isinstance(request, Accept) and request.instance.key == MEMBERS:
                 self.epochs.moves.unpark_all()
@@ -208,7 +214,7 @@ class Observer:
             elif isinstance(request, Commit):
                 self._believe("a client", request.instance, request.id)
         for earlier, *parted in chosen:
-            for index, (request, _) in enumerate(self._frames[client, earlier].asked):
+            for index, (request, _) in enumerate(self._frames[self._name(end, earlier)].asked):
                 if isinstance(request, Accept) and index not in parted:
                     self._believe("a client", request.instance, request.proposal.id)
 
@@ -221,10 +227,10 @@ class Observer:
         if more:
             return
         replies = self._parts.pop((end, number))
-        machine, client = self._machines[end.host], self._clients[end.incoming.source]
+        machine = self._machines[end.host]
         if self._opened[machine] != machine.disk.opened:  # after a failure
             self.check_memory(machine)
-        frame = self._frames[client, number]
+        frame = self._frames[self._name(end.incoming.source, number)]
         if machine in frame.gone:
             self.violated(f"{machine} answers in epoch {frame.epoch}, which it has left")
         self._bind(end, frame, frame.epoch)

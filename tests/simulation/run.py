@@ -14,24 +14,25 @@ from random import Random
 import trio
 
 from paxoskv.tasks import unwrapped
-from tests.chaos.holder import Skew
+from tests.chaos.holder import LOCK, Skew
 from tests.chaos.workload import HOT
 from tests.linearizability.history import Event, operations
 from tests.linearizability.holds import holds
 from tests.linearizability.versions import check
 
 from .checks import check_calls
-from .clients import COLD, CONTENDED, PATIENCE, Clients
+from .clients import CONTENDED, PATIENCE, Clients
 from .clock import Clock
 from .cluster import Cluster
 from .holders import Holders
 from .machines import Machine
 from .nemesis import STRANGER, Nemesis
-from .network import Network, Weather
+from .network import Network, Stream, Weather
 from .observer import Observer
 from .operators import Operators
 from .processes import FAST, SLOW, Processes
 from .seams import simulated
+from .strays import Strays
 from .trace import Trace
 from .watchers import SETTLED, Watcher
 
@@ -45,8 +46,8 @@ UNFAIR = 10
 """How many times as often one client may write a key as another one that writes it as well."""
 
 WORKS = "calls", "locks", "calls+changes", "locks+changes"
-"""What the clients of a run do: they call and watch; or they hold locks and keep values. And
-whether the members change meanwhile."""
+"""What the clients of a run do: they call; or they hold locks and keep values. And whether the
+members change meanwhile. Others always watch a key, and all keys."""
 
 
 @dataclass
@@ -122,6 +123,9 @@ class _World:
             crumbs=rng.choice((0.0, 0.1)),
         )
         self.network = Network(clock, Random(f"{seed} network"), weather, self.trace)
+        if rng.random() < 0.3:
+            distances = {f"a{number}": rng.choice((0.0, 0.01, 0.03)) for number in range(1, 20)}
+            self.network.distances = distances
         self.processes = Processes(clock, self._skew)
         self._held: Counter[str] = Counter()
         self._seconds = seconds
@@ -132,6 +136,9 @@ class _World:
         self.cluster = Cluster(seed, self.network, self._check_memory)
         self._machines = self.cluster.machines
         self._observer = Observer(self._machines, self.trace.note)
+        self._strays = Strays(
+            Random(f"{seed} strays"), self.network, self._machines, self._observer.violated
+        )
 
     def _skew(self, host: str) -> Skew:
         rng = Random(f"{self.seed} clock of {host}")
@@ -140,12 +147,32 @@ class _World:
     def _check_memory(self, machine: Machine) -> None:
         self._observer.check_memory(machine)
 
-    def _make_watchers(self) -> list[Watcher]:
+    def _hear(self, end: Stream, data: bytes) -> None:
+        if not self._strays.intercept(end):
+            self._observer.hear(end, data)
+
+    def _start_watchers(self, keys: list[str], nursery: trio.Nursery) -> list[Watcher]:
+        """Let one host watch one of these keys, and another host all keys."""
         rng = Random(f"{self.seed} watchers")
-        return [
-            Watcher(f"w{number}", keys, rng, self.cluster, self.network, self._observer)
-            for number, keys in enumerate([[rng.choice(HOT)], HOT + COLD], start=1)
+        watchers = [
+            Watcher(f"w{number}", key, rng, self.cluster, self.network, self._observer)
+            for number, key in enumerate([rng.choice(keys), None], start=1)
         ]
+        for watcher in watchers:
+            nursery.start_soon(watcher.run)
+        return watchers
+
+    async def _check_watchers(self, watchers: list[Watcher]) -> None:
+        """Check that all watches catch up, and leave nothing behind when they end."""
+        await trio.sleep(SETTLED)
+        for watcher in watchers:
+            self.violations += watcher.check()
+            watcher.stop()
+        self.network.keep_alive()
+        await trio.sleep(1)
+        for machine in self.cluster.members:
+            if left := machine.host.watches.count:
+                self.violations.append(f"{machine} still has {left} watches")
 
     def _write(self, event: Event) -> None:
         self._events.append(event)
@@ -154,7 +181,7 @@ class _World:
     async def run(self, brief: bool) -> None:
         """Run the cluster, its clients and the nemesis, and check how that ends."""
         self._observer.epochs.begin(self.cluster.init())
-        self.network.watch = self._observer.hear
+        self.network.watch = self._hear
         async with trio.open_nursery() as nursery:
             if brief:
                 nursery.cancel_scope.deadline = self._seconds
@@ -180,6 +207,7 @@ class _World:
             self._machines,
             lambda: [*clients, *hosts],
             self.processes,
+            self._strays,
             nursery,
             self._faults,
         )
@@ -207,9 +235,7 @@ class _World:
             self._seconds,
         )
         nursery.start_soon(clients.crowd, self._observer.epochs.moves)
-        watchers = self._make_watchers()
-        for watcher in watchers:
-            nursery.start_soon(watcher.run)
+        watchers = self._start_watchers(HOT, nursery)
         async with trio.open_nursery() as calling:
             calling.start_soon(clients.run)
             if "changes" in self._work:
@@ -223,9 +249,7 @@ class _World:
         for watcher in watchers:
             watcher.calm()
         await clients.leave_untold()
-        await trio.sleep(SETTLED)
-        for watcher in watchers:
-            self.violations += watcher.check()
+        await self._check_watchers(watchers)
         with trio.move_on_after(10 * PATIENCE) as finishing:
             await clients.finish()
         if finishing.cancelled_caught:
@@ -241,12 +265,16 @@ class _World:
         rng = Random(f"{self.seed} holders")
         holders = Holders(rng, self.cluster, self.network, self.processes)
         nursery.start_soon(holders.run, nursery, self._seconds)
+        watchers = self._start_watchers([LOCK], nursery)
         await self._fail(holders.hosts, nursery)
         await trio.sleep(CALM)
+        for watcher in watchers:
+            watcher.calm()
         with trio.move_on_after(PATIENCE):
             while holders.check(self._observer):  # noqa: ASYNC110 - some have not expired yet
                 await trio.sleep(1)
         self.violations += holders.check(self._observer)
+        await self._check_watchers(watchers)
         self._held["held"] = len(holds(holders.events))
 
     async def _end_early(self, run: trio.CancelScope) -> None:

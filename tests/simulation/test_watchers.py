@@ -8,6 +8,7 @@ import pytest
 
 from paxoskv.acceptor import settling
 from paxoskv.client.following import Following
+from paxoskv.client.link import Link
 
 from .run import simulate
 
@@ -42,3 +43,8 @@ def test_what_is_broken_is_found(
     monkeypatch.setattr(owner, name, broken)
     found = (simulate(seed, seconds=3.0).violations for seed in range(MAX_SEEDS))
     assert any(found)
+
+
+def test_a_watch_that_stays_at_an_acceptor_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Link, "unsubscribe", lambda *_, **__: None)
+    assert any("still has" in each for each in simulate(0, 1.0, [], "locks").violations)

@@ -9,7 +9,7 @@ from random import Random
 import trio
 
 from paxoskv import KV, Entry, Unavailable
-from paxoskv.paxos.messages import Instance
+from paxoskv.paxos.messages import MEMBERS, Instance
 from paxoskv.values import to_entry
 
 from .cluster import Cluster
@@ -28,7 +28,7 @@ class Watcher:
 
     Args:
         host: its name.
-        keys: a key, or all of them.
+        key: the key; None: all keys, by a prefix.
         rng: draws how it behaves.
         cluster: the acceptors.
         network: the network that connects it.
@@ -41,7 +41,7 @@ class Watcher:
     def __init__(
         self,
         host: str,
-        keys: list[str],
+        key: str | None,
         rng: Random,
         cluster: Cluster,
         network: Network,
@@ -49,7 +49,7 @@ class Watcher:
     ) -> None:
         self.violations: list[str] = []
         self._host = host
-        self._keys = keys
+        self._key = key
         self._rng = rng
         self._cluster = cluster
         self._network = network
@@ -59,11 +59,16 @@ class Watcher:
         self._seen: dict[str, Entry] = {}  # the last entry of each key
         self._client = trio.CancelScope()  # its deadline is when the client is killed
         self._calm = False
+        self._watching = trio.CancelScope()
 
     def calm(self) -> None:
         """Kill no more clients, and watch without pauses."""
         self._calm = True
         self._client.deadline = math.inf
+
+    def stop(self) -> None:
+        """Watch no more, but stay connected: to close would end the watches anyway."""
+        self._watching.cancel()
 
     async def run(self) -> None:
         """Watch until cancelled."""
@@ -73,16 +78,17 @@ class Watcher:
             life = math.inf if self._calm else self._rng.expovariate(1.0) * self._life
             with trio.move_on_after(life) as self._client:
                 async with self._cluster.client(self._cluster.addresses, self._timeout, rng) as kv:
-                    await self._follow(self._watch(kv))
+                    with trio.CancelScope() as self._watching:
+                        await self._follow(self._watch(kv))
+                    await trio.sleep_forever()
             self._network.trace.note(self._host, "is killed")
             self._network.kill(self._host)
 
     def _watch(self, kv: KV) -> AsyncIterator[Entry]:
-        if len(self._keys) > 1:
+        if self._key is None:
             self._seen.clear()
             return kv.watch_prefix("")
-        (key,) = self._keys
-        return kv.watch(key, self._seen[key].ver if self._seen else None)
+        return kv.watch(self._key, self._seen[self._key].ver if self._seen else None)
 
     async def _follow(self, watch: AsyncIterator[Entry]) -> None:
         rng = self._rng
@@ -109,10 +115,11 @@ class Watcher:
         """Return what is wrong, also that a newest version was not seen."""
         for key, ver in dict(sorted(self._observer.chosen)).items():
             seen = self._seen.get(key)
-            if key not in self._keys or (seen is not None and seen.ver == ver):
+            is_watched = key != MEMBERS and self._key in {key, None}
+            if not is_watched or (seen is not None and seen.ver == ver):
                 continue
             deleted = self._observer.chosen[Instance(key, ver)].proposal.value is None
-            if deleted and len(self._keys) > 1 and (seen is None or seen.deleted):
+            if deleted and self._key is None and (seen is None or seen.deleted):
                 continue  # that is no news to who follows many keys, and has not seen the value
             self.violations.append(f"{self._host} does not see version {ver} of {key!r}")
         return self.violations
