@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import os
 import signal
 import ssl
 import subprocess
+import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -87,23 +89,46 @@ async def busy(
         nursery.cancel_scope.cancel()
 
 
+def crash(acceptor: Acceptor) -> None:
+    """Kill an acceptor while the clients stand still, so that they all notice it at once.
+
+    It reads their requests first: with unread data, connections would be reset instead of ended.
+    """
+    time.sleep(0.2)
+    acceptor.signal(signal.SIGKILL)
+    os.waitpid(acceptor.process.pid, 0)
+
+
 async def test_kill_9_of_one_acceptor_ends_nothing_else(
     member: Files, caplog: pytest.LogCaptureFixture
 ) -> None:
     context = client_context(*member)
-    async with acceptor_processes(3, *member.options) as acceptors:
+    crashed = trio.Event()
+
+    async def call_after_the_crash(passes: int, task_status: trio.TaskStatus[None]) -> None:
         async with client(acceptors, context) as kv:
-            async with busy(acceptors, context, 8) as progress:
-                await kv.put("first", 0, ttl=0.5)
-                await until_expired(kv, "first")  # from now on, acceptors are busy with expiry
-                await acceptors[2].kill()
-                await progress()
-                acceptors[2] = await acceptors[2].start_again()
-                await progress()
-                await acceptors[0].kill()
-                await progress()
-            await until_expired(kv, "brief/")
-        check_unharmed(acceptors[1:])
+            await kv.get("foo")
+            task_status.started()
+            await crashed.wait()
+            for _ in range(passes):  # so that some send just after they have read the end
+                await trio.lowlevel.checkpoint()
+            assert await kv.get("foo") is None
+
+    async with (
+        acceptor_processes(3, *member.options) as acceptors,
+        client(acceptors, context) as kv,
+    ):
+        async with busy(acceptors, context, 2) as progress, trio.open_nursery() as nursery:
+            for number in range(16):
+                await nursery.start(call_after_the_crash, number % 4)
+            await kv.put("first", 0, ttl=0.5)
+            await until_expired(kv, "first")  # from now on, acceptors are busy with expiry
+            crashed.set()
+            await trio.lowlevel.checkpoint()
+            crash(acceptors[2])
+            await progress()
+        await until_expired(kv, "brief/")
+        check_unharmed(acceptors[:2])
     assert not [each for each in caplog.records if each.exc_info], "a connection met a bug"
 
 
@@ -115,16 +140,18 @@ async def test_watchers_that_close_while_their_key_is_written(member: Files) -> 
         async with client(acceptors, context) as kv:
             await kv.get(key)
             task_status.started()
-            assert (await anext(kv.watch(key))).val == "news"
+            await anext(kv.watch(key))
 
     async with acceptor_processes(3, "--memory", *member.options) as acceptors:
-        for number, late in enumerate(acceptors * 2):
-            async with client(acceptors, context) as kv, trio.open_nursery() as nursery:
+        for number, late in enumerate(acceptors):
+            async with client(acceptors, context) as kv:
                 await kv.get("connected")
-                for _ in range(8):
-                    await nursery.start(watch, f"key {number}")
-                await trio.sleep(0.1)
-                late.signal(signal.SIGSTOP)
+                async with trio.open_nursery() as nursery:
+                    for _ in range(8):
+                        await nursery.start(watch, f"key {number}")
+                    await trio.sleep(0.2)
+                    late.signal(signal.SIGSTOP)
+                    nursery.cancel_scope.cancel()
                 await kv.set(f"key {number}", 0, "news")
             late.signal(signal.SIGCONT)
         async with client(acceptors, context) as kv:

@@ -218,7 +218,8 @@ async def test_an_error_of_one_connection_ends_only_that(
         monkeypatch.undo()
         await friend.stream.aclose()
     is_expected = kind in {trio.BrokenResourceError, trio.ClosedResourceError}
-    assert caplog.text.count("after an unexpected error") == (0 if is_expected else 1)
+    bugs = [each for each in caplog.messages if "after an unexpected error" in each]
+    assert len(bugs) == (0 if is_expected else 1)
     assert ("planted" in caplog.text) != is_expected, "the traceback"
 
 
