@@ -330,7 +330,16 @@ class Cluster:
         self, address: Address, acceptor: AcceptorId | None = None, welcome: Welcome | None = None
     ) -> Link:
         welcome = welcome or self._welcome
-        link = Link(self.me, address, welcome, self.enter, self._changed, self._rng, self._encrypt)
+        link = Link(
+            self.me,
+            self._numbers,
+            address,
+            welcome,
+            self.enter,
+            self._changed,
+            self._rng,
+            self._encrypt,
+        )
         link.acceptor = acceptor
         link.alone = lambda: not any(each.up for each in self._links.values())
         self._nursery.start_soon(link.run, 0.0 if self._ours is None else self.leisure)

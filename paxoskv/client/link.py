@@ -20,8 +20,7 @@ from __future__ import annotations
 import logging
 import math
 from collections import OrderedDict, deque
-from collections.abc import Callable, Sequence
-from itertools import count
+from collections.abc import Callable, Iterator, Sequence
 from random import Random
 from typing import Final, TypeAlias
 
@@ -33,7 +32,6 @@ from ..limits import (
     CONNECT_TIMEOUT,
     MAX_GREETING_BYTES,
     MAX_LINK_ADDRESSES,
-    MAX_NUMBER,
     MAX_UNANSWERED_BYTES,
     MAX_UNANSWERED_FRAMES,
     RECONNECT_FIRST,
@@ -189,6 +187,7 @@ class Link:
 
     Args:
         client: the id of the client.
+        numbers: yields the numbers of the client's frames. The link takes some for its own.
         address: where to look for the acceptor.
         welcome: checks the acceptor that answers, on each new connection.
         moved: called with the id of its cluster and an epoch, when the acceptor tells of one.
@@ -210,6 +209,7 @@ class Link:
     def __init__(
         self,
         client: bytes,
+        numbers: Iterator[int],
         address: Address,
         welcome: Welcome,
         moved: Callable[[bytes, Epoch], None],
@@ -225,6 +225,7 @@ class Link:
         self.served = -math.inf
         self.alone: Callable[[], bool] = lambda: False
         self._client = client
+        self._numbers = numbers
         self._moved = moved
         self._ours: tuple[bytes, Epoch] | None = None  # see `tell`
         self._tried: dict[Address, PaxosKVError | None] = {}  # why what answers there was refused
@@ -249,7 +250,6 @@ class Link:
         self._writer = trio.lowlevel.ParkingLot()  # the task that sends this, while there is none
         self._send_error: Exception | None = None  # see `_transmit`
         self._subscribed: dict[int, Subscription] = {}  # what is wanted, by number
-        self._numbers = count(MAX_NUMBER, -1)  # of its own frames; those of the client count up
         # All that follows belongs to one connection.
         self._to_subscribe: OrderedDict[int, Subscription] = OrderedDict()  # waits for the window
         self._to_forget: OrderedDict[int, None] = OrderedDict()  # likewise
