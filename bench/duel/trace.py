@@ -99,7 +99,6 @@ class Trace:
         strategy: its name.
         proposers, acceptors: how many there were.
         clients: the index of the proposer for each client id.
-        complete: whether each proposer won a version before ``MAX_ROUNDS`` ended the duel.
     """
 
     strategy: str
@@ -110,7 +109,11 @@ class Trace:
     round_ends: list[RoundEnd] = field(default_factory=list)
     backoffs: list[Backoff] = field(default_factory=list)
     outcomes: list[Outcome] = field(default_factory=list)
-    complete: bool = False
+
+    @property
+    def complete(self) -> bool:
+        """Whether each proposer won a version before ``MAX_ROUNDS`` ended the duel."""
+        return sum(each.winner == each.proposer for each in self.outcomes) >= self.proposers
 
     def link_delay_ms(self, proposer: int, acceptor: int) -> float:
         """Return the one-way delay between a proposer and an acceptor.
@@ -285,7 +288,6 @@ async def record(strategy: str, proposers: int, members: int) -> Trace:
                 async with trio.open_nursery() as nursery:
                     for number, proposer in enumerate(rivals):
                         nursery.start_soon(win_once, number, proposer)
-                trace.complete = True
         if waiting.cancelled_caught:
             raise DuelError(f"the traced duel did not end within {REPLY_TIMEOUT:.0f} s")
         ended = trio.current_time()
