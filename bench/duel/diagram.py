@@ -255,9 +255,7 @@ class _Diagram:
                 self._draw_event(picture, event)
         if not trace.complete:
             chosen = any(event.lane is None for event in self._events)
-            end = (
-                "Not every proposer has won yet." if chosen else "Nothing is chosen yet: livelock."
-            )
+            end = "Not every proposer has won yet." if chosen else "Nothing is chosen yet."
             end = f"The recording ends after {len(trace.round_ends)} rounds. {end}"
             picture.text(width / 2, bottom + 14, end, "middle", fill=_RED, font_weight="bold")
         self._draw_legend(picture, width / 2 - 380, bottom + 44)
