@@ -2,6 +2,10 @@
 
 A :class:`Call` begins there, and tells its caller what it wants on the way, and at last its
 outcome. So a part of it can run where the caller is: the function of an update, or a whole block.
+
+In the main thread, a signal handler may raise an exception after almost any step. So a caller never
+changes shared state in two steps that belong together, and takes no lock that is written in Python.
+Whatever goes wrong between the beginning of a call and its outcome, it cancels the call.
 """
 
 from __future__ import annotations
@@ -40,10 +44,10 @@ class Portal:
 
     def __init__(self) -> None:
         self._process = os.getpid()
-        # What the thread shall do, and whether it has been told to look. To tell it costs most, so
-        # that is done once for all that comes until it looks.
         self._to_do: deque[tuple[Callable[..., object], tuple[Any, ...]]] = deque()
-        self._told = True  # it looks when it begins, and when it ends
+        # To wake the thread costs most, so that is done once for all that comes until it looks.
+        self._looks = 0  # how often it has begun to look at what to do
+        self._woken_at = 0  # equal to that if it will look again, as it does when it begins
         self._ended = False
         self._failure: Exception | None = None  # what has ended it
         self._calls: deque[Call[Any]] = deque()  # that no task has taken yet
@@ -57,7 +61,7 @@ class Portal:
         try:
             self._thread.start()
         except BaseException:  # Ctrl-C
-            self.soon(self._end)
+            self.end()
             raise
         return self
 
@@ -67,11 +71,15 @@ class Portal:
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
+        self.end()
         if not self.out_of_reach():
-            self.soon(self._end)
             self._thread.join()
             if self._failure not in (None, error):
                 raise self._failure
+
+    def end(self) -> None:
+        """Let the thread end, without waiting for that. This may be repeated."""
+        self.post(self._end)
 
     def out_of_reach(self) -> str:
         """Return why nobody can wait for the thread here; "" if one can."""
@@ -95,17 +103,32 @@ class Portal:
         """
         if reason := self.out_of_reach():
             raise RuntimeError(reason)
+        self._submit(function, args)
+
+    def post(self, function: Callable[..., object], *args: Any) -> None:
+        """Like :meth:`soon`, for a clean-up that nobody waits for. This never raises.
+
+        It works in the thread itself too, where the garbage collector may end a block.
+        """
+        if os.getpid() == self._process and not sys.is_finalizing():
+            self._submit(function, args)
+
+    def _submit(self, function: Callable[..., object], args: tuple[Any, ...]) -> None:
         self._to_do.append((function, args))
         if self._ended:
-            self._look()  # callers must hear of it
-        elif not self._told:
-            self._told = True
+            try:
+                self._to_do.remove((function, args))
+            except ValueError:  # the thread has taken it with its last look
+                return
+            function(*args)  # the caller must hear of the end
+        elif (looks := self._looks) != self._woken_at:
             with suppress(trio.RunFinishedError):  # it is about to end
                 self._token.run_sync_soon(self._look)
+            self._woken_at = looks  # only now that it is true
 
     def _look(self) -> None:
         """Do what the thread was told to do."""
-        self._told = False  # before it looks, so that nothing is missed
+        self._looks += 1  # before it looks, so that nothing is missed
         while True:
             try:
                 function, args = self._to_do.popleft()
@@ -192,8 +215,8 @@ class Call(Generic[T]):
         self._portal.soon(self._portal.begin, self)
 
     def cancel(self) -> None:
-        """Cancel the call."""
-        self._portal.soon(self._portal.cancel, self)
+        """Cancel the call. If it has not begun, or has ended, this does nothing."""
+        self._portal.post(self._portal.cancel, self)
 
     def answer(self, answer: Outcome[Any]) -> None:
         """Answer what the call has asked."""
@@ -206,9 +229,6 @@ class Call(Generic[T]):
             answer: Outcome[Any] = Value(function())
         except Exception as error:  # noqa: BLE001 - the call raises it, or asks again
             answer = Error(error)
-        except BaseException:  # Ctrl-C
-            self.cancel()
-            raise
         self.answer(answer)
 
     # --- for the thread ------------------------------------------------------------------

@@ -11,6 +11,7 @@ its own.
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from functools import partial
@@ -49,14 +50,17 @@ class _Call(Call[T]):
         super().__init__(portal)
         self._block: asyncio.Timeout | None = None  # what it cancels if it ends
         self._loop = asyncio.get_running_loop()
-        self._told: asyncio.Queue[Any] = asyncio.Queue()
+        self._told: deque[Any] = deque()
+        self._arrived: asyncio.Future[None] | None = None  # what `hear` waits for
 
     def tell(self, message: object) -> None:
+        self._told.append(message)  # not in the loop, where Ctrl-C could drop it
         with suppress(RuntimeError):  # the loop is closed, so nobody waits
-            self._loop.call_soon_threadsafe(self._arrive, message)
+            self._loop.call_soon_threadsafe(self._arrive)
 
-    def _arrive(self, message: object) -> None:
-        self._told.put_nowait(message)
+    def _arrive(self) -> None:
+        if self._arrived is not None and not self._arrived.done():
+            self._arrived.set_result(None)
         self.guard(self._block)
 
     def guard(self, block: asyncio.Timeout | None) -> None:
@@ -65,22 +69,28 @@ class _Call(Call[T]):
         No task waits for that: whoever cancels all tasks would end the call before the block.
         """
         self._block = block
-        if block is not None and not self._told.empty():
+        if block is not None and self._told:
             with suppress(RuntimeError):  # the block has ended
                 block.reschedule(0)
 
     async def hear(self) -> Any:
-        """Wait for what the call asks, or for its outcome. A cancellation ends the call as well."""
+        """Wait for what the call asks, or for its outcome."""
+        if self._told:
+            await asyncio.sleep(0)  # every call lets other tasks run
+        while not self._told:
+            self._arrived = self._loop.create_future()
+            await self._arrived
+        return self._told.popleft()
+
+    async def wait_for(self, function: Callable[[], Awaitable[T]]) -> T:
+        """Call a function, and wait for its end. What it asks for runs here."""
         try:
-            return await self._told.get()
-        except BaseException:
+            self.begin(function)
+            while callable(heard := await self.hear()):
+                self.run(heard)
+        except BaseException:  # a cancellation, or Ctrl-C
             self.cancel()
             raise
-
-    async def result(self) -> T:
-        """Wait for the end of the call. What it asks for runs here."""
-        while callable(heard := await self.hear()):
-            self.run(heard)
         return heard.unwrap()  # type: ignore[no-any-return]
 
 
@@ -91,30 +101,36 @@ async def _held(portal: Portal, manager: AbstractAsyncContextManager[T]) -> Asyn
     If it fails meanwhile, the block is cancelled, as on trio.
     """
     call = _Call[None](portal)
-    call.begin(partial(call.hold, manager))
-    opened = await call.hear()
-    if isinstance(opened, Error):
-        opened.unwrap()
 
     async def end(answer: Outcome[None]) -> Outcome[None]:
         if portal.out_of_reach():  # for example, in a forked process
+            call.cancel()
             return Value(None)
         call.answer(answer)
         outcome: Outcome[None] = await call.hear()
         return outcome
 
     try:
-        async with asyncio.timeout(None) as limit:
-            call.guard(limit)
-            yield opened
-    except BaseException as error:
-        outcome = await end(Error(BlockFailed()))
-        if isinstance(outcome, Error):
-            if limit.expired() and isinstance(error, TimeoutError):
-                raise outcome.error from None
-            error.add_note(f"Besides: {outcome.error!r}")
+        call.begin(partial(call.hold, manager))
+        opened = await call.hear()
+        if isinstance(opened, Error):
+            opened.unwrap()
+        limit = asyncio.timeout(None)
+        try:
+            async with limit:
+                call.guard(limit)
+                yield opened
+        except BaseException as error:
+            outcome = await end(Error(BlockFailed()))
+            if isinstance(outcome, Error):
+                if limit.expired() and isinstance(error, TimeoutError):
+                    raise outcome.error from None
+                error.add_note(f"Besides: {outcome.error!r}")
+            raise
+        (await end(Value(None))).unwrap()
+    except BaseException:  # a cancellation or Ctrl-C may have come before the block, or after it
+        call.cancel()
         raise
-    (await end(Value(None))).unwrap()
 
 
 async def _call(
@@ -125,8 +141,7 @@ async def _call(
 ) -> T:
     """Call a method of what is behind a door, and wait for it."""
     call = _Call[T](door._portal)
-    call.begin(partial(function, door._inner, *args, **kwargs))
-    return await call.result()
+    return await call.wait_for(partial(function, door._inner, *args, **kwargs))
 
 
 def _awaiting(
@@ -184,9 +199,13 @@ def _opening(
 
     @asynccontextmanager
     async def opened(manager: AbstractAsyncContextManager[InnerT]) -> AsyncIterator[DoorT]:
-        with Portal() as portal:
-            async with _held(portal, manager) as inner:
-                yield door(portal, inner)
+        portal = Portal()
+        try:
+            with portal:
+                async with _held(portal, manager) as inner:
+                    yield door(portal, inner)
+        finally:
+            portal.end()  # Ctrl-C may have cut its `__exit__` short
 
     @like(function)
     def call(*args: ArgsT.args, **kwargs: ArgsT.kwargs) -> AbstractAsyncContextManager[DoorT]:
@@ -228,8 +247,8 @@ class KV(ClientDoor):
     ) -> Entry:
         compute = on_trio.computing(function, ttl=ttl, renew=renew)
         call = _Call[Entry](self._portal)
-        call.begin(partial(on_trio.update, self._inner, key, call.elsewhere(compute)))
-        return await call.result()
+        update = partial(on_trio.update, self._inner, key, call.elsewhere(compute))
+        return await call.wait_for(update)
 
 
 class LocalCluster(ClusterDoor):

@@ -10,6 +10,8 @@ So a scan goes first. It goes from the head of one item to the next, counts the 
 the keys, but builds nothing. It is slow, for it is written in Python, and is left out where it
 could find nothing: data of at most ``max_items`` bytes cannot hold more items than that, and where
 only str and bytes may be keys, cbor2 refuses other keys before it hashes them.
+
+Encode with :func:`encode_one`, because ``cbor2.dumps`` can lose a Ctrl-C.
 """
 
 from __future__ import annotations
@@ -21,6 +23,7 @@ from math import isnan
 from typing import Any, Final, NoReturn
 
 import cbor2
+import trio
 
 from .errors import ProtocolError
 from .limits import MAX_ENVELOPE_ITEMS
@@ -48,6 +51,16 @@ class AllowedTags(dict[int, Callable[[Any, bool], Any]]):
 
 
 NO_TAGS: Final = AllowedTags()
+
+
+@trio.lowlevel.enable_ki_protection
+def encode_one(item: object) -> bytes:
+    """Encode an item, on trio, without losing a Ctrl-C.
+
+    For each list and tuple cbor2 asks whether it is a ``Mapping``. That runs Python code, and so
+    signal handlers, and cbor2 discards what they raise.
+    """
+    return cbor2.dumps(item)
 
 
 def decode_one(
@@ -88,10 +101,22 @@ def decode_one(
         )
     except cbor2.CBORDecodeError as error:
         reason = error if error.__cause__ is None else error.__cause__
+        if _is_interrupt(reason):
+            raise reason from None
         raise ProtocolError(f"bad CBOR: {reason}") from error
     if file.tell() < len(data):
         raise ProtocolError("bad CBOR: more bytes follow the item")
     return item
+
+
+def _is_interrupt(error: BaseException) -> bool:
+    """Return whether an error that cbor2 blames on the data came from a signal handler.
+
+    Valid data runs no Python code but the look-up of tags, which raises no error of its own.
+    """
+    trace = error.__traceback__
+    in_look_up = trace is not None and trace.tb_frame.f_code is AllowedTags.__missing__.__code__
+    return in_look_up or not isinstance(error, Exception)
 
 
 def _is_scalar(data: bytes) -> bool:

@@ -57,33 +57,30 @@ class _Call(Call[T]):
     def tell(self, message: object) -> None:
         self._told.put(message)
 
-    def hear(self) -> Any:
-        """Wait for what the call asks, or for its outcome. Ctrl-C ends the call as well."""
-        try:
-            return self._told.get()
-        except BaseException:
-            self.cancel()
-            raise
-
     def wait_for(self, function: Callable[[], Awaitable[T]]) -> T:
         """Call a function, and wait for its end. What it asks for runs here."""
-        self.begin(function)
-        while callable(heard := self.hear()):
-            self.run(heard)
+        try:
+            self.begin(function)
+            while callable(heard := self._told.get()):
+                self.run(heard)
+        except BaseException:  # Ctrl-C
+            self.cancel()
+            raise
         return heard.unwrap()  # type: ignore[no-any-return]
 
     def open(self, manager: AbstractAsyncContextManager[InnerT]) -> InnerT:
-        """Open a context manager, and hold it open until :meth:`end`."""
+        """Open a context manager, and hold it open until :meth:`end` or :meth:`cancel`."""
         self.begin(partial(self.hold, manager))  # type: ignore[arg-type]
-        opened = self.hear()
+        opened = self._told.get()
         return opened.unwrap() if isinstance(opened, Error) else opened  # type: ignore[no-any-return]
 
     def end(self, answer: Outcome[None]) -> Outcome[None]:
         """End a block for which the call holds a context manager, and wait until that is closed."""
         if self._portal.out_of_reach():  # for example, in a forked process
+            self.cancel()
             return Value(None)
         self.answer(answer)
-        outcome: Outcome[None] = self.hear()
+        outcome: Outcome[None] = self._told.get()
         return outcome
 
 
@@ -99,15 +96,19 @@ def _held(
         call: the call that does so, if it shall be a special one.
     """
     call = call or _Call[None](portal)
-    opened = _in_blocks(call, partial(call.open, manager))
     try:
-        yield opened
-    except BaseException as error:
-        outcome = call.end(Error(BlockFailed()))
-        if isinstance(outcome, Error) and repr(outcome.error) != repr(error):
-            error.add_note(f"Besides: {outcome.error!r}")
+        opened = _in_blocks(call, partial(call.open, manager))
+        try:
+            yield opened
+        except BaseException as error:
+            outcome = call.end(Error(BlockFailed()))
+            if isinstance(outcome, Error) and repr(outcome.error) != repr(error):
+                error.add_note(f"Besides: {outcome.error!r}")
+            raise
+        call.end(Value(None)).unwrap()
+    except BaseException:  # Ctrl-C may have come before the block, or after it
+        call.cancel()
         raise
-    call.end(Value(None)).unwrap()
 
 
 class _Hold(_Call[None]):
@@ -152,8 +153,8 @@ def _hold(portal: Portal, manager: AbstractAsyncContextManager[Held]) -> Iterato
     hold = _Hold(portal)
     with _held(portal, manager, hold) as hold.held:
         holds = _here.holds  # another thread may end the block
-        holds.append(hold)
         try:
+            holds.append(hold)
             yield hold.held
         finally:
             holds.remove(hold)
@@ -251,8 +252,12 @@ def _opening(
 
     @contextmanager
     def opened(manager: AbstractAsyncContextManager[InnerT]) -> Iterator[DoorT]:
-        with Portal() as portal, _held(portal, manager) as inner:
-            yield door(portal, inner)
+        portal = Portal()
+        try:
+            with portal, _held(portal, manager) as inner:
+                yield door(portal, inner)
+        finally:
+            portal.end()  # Ctrl-C may have cut its `__exit__` short
 
     @like(function, blocking=True)
     def call(*args: ArgsT.args, **kwargs: ArgsT.kwargs) -> AbstractContextManager[DoorT]:

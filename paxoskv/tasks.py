@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
+from types import TracebackType
 from typing import TypeVar
 
 import trio
@@ -41,6 +42,7 @@ async def background_nursery(
     ready = trio.Event()
     lifetime = trio.CancelScope(shield=True)
 
+    @trio.lowlevel.enable_ki_protection
     async def serve() -> None:
         with lifetime:
             async with trio.open_nursery() as nursery:
@@ -78,6 +80,30 @@ async def background_nursery(
         raise only
 
 
+class Protected(AbstractAsyncContextManager[_ResultT]):
+    """A context manager whose entry and exit Ctrl-C interrupts only where they wait.
+
+    One made by ``asynccontextmanager`` cannot see to that: Ctrl-C may come in ``contextlib``, and
+    leave the generator with its nurseries open. The block itself is not protected.
+    """
+
+    def __init__(self, manager: AbstractAsyncContextManager[_ResultT]) -> None:
+        self._manager = manager
+
+    @trio.lowlevel.enable_ki_protection
+    async def __aenter__(self) -> _ResultT:
+        return await self._manager.__aenter__()
+
+    @trio.lowlevel.enable_ki_protection
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> bool | None:
+        return await self._manager.__aexit__(kind, error, traceback)
+
+
 async def each_at_once(
     function: Callable[[_ItemT], Awaitable[_ResultT]], items: Iterable[_ItemT]
 ) -> list[_ResultT]:
@@ -89,6 +115,7 @@ async def each_at_once(
     results: dict[int, _ResultT] = {}
     failed: list[Exception] = []
 
+    @trio.lowlevel.enable_ki_protection  # or Ctrl-C would come out in a group
     async def call(index: int, item: _ItemT) -> None:
         try:
             results[index] = await function(item)

@@ -7,14 +7,16 @@ values are the same if these bytes are equal: ``1``, ``True`` and ``1.0`` are th
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sized
+from collections.abc import Callable, Iterable, Sized
 from datetime import datetime
 from itertools import chain
 from math import isnan
 from reprlib import repr as shortened
+from threading import current_thread, main_thread
 from typing import Any, Final
 
 import cbor2
+import trio
 
 from .entry import Entry
 from .errors import ProtocolError, TooLarge
@@ -51,6 +53,7 @@ def to_entry(key: str, ver: int, value: bytes | None) -> Entry:
         raise ProtocolError(f"{key!r} version {ver}: {error}") from None
 
 
+@trio.lowlevel.enable_ki_protection  # see `strictcbor.encode_one`
 def encode_value(value: object) -> bytes:
     """Encode a value as canonical CBOR, from which :func:`decode_value` makes an equal one.
 
@@ -61,9 +64,14 @@ def encode_value(value: object) -> bytes:
             more than ``MAX_VALUE_DEPTH`` deep.
         TooLarge: it is larger than ``MAX_VALUE_BYTES``.
     """
-    doubtful = type(value) not in PLAIN and _Check().check(value, "the value", MAX_VALUE_DEPTH)
+    doubtful, encoders = False, None
+    if type(value) not in PLAIN:
+        check = _Check()
+        doubtful = check.check(value, "the value", MAX_VALUE_DEPTH)
+        if not trio.lowlevel.in_trio_run() and current_thread() is main_thread():
+            encoders = check.encoders  # slower, but nothing else protects from signal handlers here
     try:
-        data = cbor2.dumps(value, canonical=True)
+        data = cbor2.dumps(value, canonical=True, encoders=encoders)
         if doubtful:
             decode_value(data)
     except UnicodeEncodeError:
@@ -89,15 +97,25 @@ PLAIN: Final = frozenset({type(None), bool, int, float, str, bytes})
 
 _VALUE_TAGS: Final = AllowedTags(0, 2, 3)  # datetimes, and integers beyond 64 bits
 
+_ENCODERS: Final[dict[type, Callable[[cbor2.CBOREncoder, Any], Any]]] = {
+    list: cbor2.CBOREncoder.encode_array,
+    datetime: cbor2.CBOREncoder.encode_datetime,
+}
+
 
 class _Check:
     """Refuses a value that is too large, or would not be read back equal.
 
     It runs before cbor2 encodes the value. cbor2 has no limit for the depth of a value, nor for
     the size of a list that holds the same list or string many times.
+
+    Attributes:
+        encoders: cbor2's own encoder for each type of list and datetime in the value. With these,
+            cbor2 runs no Python code whose exceptions it would discard.
     """
 
     def __init__(self) -> None:
+        self.encoders = _ENCODERS
         self._left = MAX_ENCODED_VALUE_BYTES  # the limit, less what the parts so far take at least
 
     def check(self, value: object, where: str, depth: int) -> bool:
@@ -122,6 +140,8 @@ class _Check:
                 raise ValueError(f"the value is nested more than {MAX_VALUE_DEPTH} deep")
             case list():
                 doubtful = type(value) is not list
+                if type(value) not in self.encoders:
+                    self.encoders = {**self.encoders, type(value): _ENCODERS[list]}
                 self._count(value, value)
                 for index, item in enumerate(value):
                     if type(item) not in PLAIN:
@@ -181,7 +201,7 @@ def _check_datetime(value: datetime, where: str) -> None:
     if type(value) is not datetime:
         raise TypeError(f"{where} is a {type(value).__name__}; make it a plain datetime")
     try:
-        again = decode_value(cbor2.dumps(value))
+        again = decode_value(cbor2.dumps(value, encoders=_ENCODERS))
     except ProtocolError:
         again = None
     if again != value:

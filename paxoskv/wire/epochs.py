@@ -7,13 +7,11 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-import cbor2
-
 from ..errors import ProtocolError
 from ..identity import Epoch, Member, parse_address
 from ..limits import MAX_ACCEPTORS, MAX_ENVELOPE_DEPTH, MAX_EPOCH, MAX_NUMBER
 from ..paxos.eras import is_change
-from ..strictcbor import NO_TAGS, decode_one
+from ..strictcbor import NO_TAGS, decode_one, encode_one
 from .frames import frame
 from .messages import array_of, identifier, integer
 
@@ -23,7 +21,7 @@ NOTICE: Final = b"\x82"
 
 def encode_notice(epoch: Epoch, number: int | None = None) -> bytes:
     """Return a notice of an epoch. ``number``: that of the frame which it answers, if any."""
-    return frame(cbor2.dumps((number, epoch_array(epoch))))
+    return frame(encode_one((number, epoch_array(epoch))))
 
 
 def open_notice(payload: bytes) -> tuple[Epoch, int | None]:

@@ -14,8 +14,6 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final
 
-import cbor2
-
 from ..errors import ProtocolError, StoreError
 from ..limits import (
     MAX_ENVELOPE_DEPTH,
@@ -27,7 +25,7 @@ from ..limits import (
 )
 from ..paxos.messages import Reply
 from ..paxos.requests import Array
-from ..strictcbor import NO_TAGS, decode_one
+from ..strictcbor import NO_TAGS, decode_one, encode_one
 from .messages import integer, read_reply, reply_array, shown, text
 
 _HEADER_BYTES: Final = 4
@@ -113,7 +111,7 @@ def encode_requests(
             the indexes of the exceptions.
         epoch: the number of the epoch that the requests belong to.
     """
-    return frame(cbor2.dumps((epoch, number, requests, chosen)))
+    return frame(encode_one((epoch, number, requests, chosen)))
 
 
 def open_requests(payload: bytes) -> tuple[int, int, list[Any], list[list[int]]]:
@@ -150,7 +148,7 @@ def encode_replies(number: int, replies: Iterable[tuple[int, Reply]], *, more: b
         more: whether another part follows.
     """
     arrays = [(index, reply_array(reply)) for index, reply in replies]
-    return frame(cbor2.dumps((number, arrays, more)))
+    return frame(encode_one((number, arrays, more)))
 
 
 def open_replies(payload: bytes) -> tuple[int, dict[int, Reply], bool]:
@@ -180,4 +178,4 @@ def open_replies(payload: bytes) -> tuple[int, dict[int, Reply], bool]:
 def encode_farewell(reason: str) -> bytes:
     """Return the frame in which an acceptor says why it closes the connection."""
     printable = "".join(each if each.isprintable() else "?" for each in reason)
-    return frame(cbor2.dumps([printable[:MAX_REASON_LENGTH]]))
+    return frame(encode_one([printable[:MAX_REASON_LENGTH]]))

@@ -10,12 +10,10 @@ from __future__ import annotations
 
 from typing import Any, Final, NamedTuple
 
-import cbor2
-
 from ..errors import ProtocolError
 from ..identity import Epoch, Identity
 from ..limits import MAX_ENVELOPE_DEPTH, MAX_REASON_LENGTH
-from ..strictcbor import NO_TAGS, decode_one
+from ..strictcbor import NO_TAGS, decode_one, encode_one
 from .epochs import epoch_array, read_epoch
 from .frames import frame
 from .messages import identifier, shown, text
@@ -37,7 +35,7 @@ class Greeting(NamedTuple):
 def encode_greeting(identity: Identity, epoch: Epoch | None = None) -> bytes:
     """Return the frame that an acceptor sends first on each connection; by default, in epoch 0."""
     items = [PROTOCOL, [LOWEST, HIGHEST], identity.cluster, identity.acceptor]
-    return frame(cbor2.dumps([*items, *epoch_array(epoch or identity.first_epoch)]))
+    return frame(encode_one([*items, *epoch_array(epoch or identity.first_epoch)]))
 
 
 def decode_greeting(payload: bytes) -> Greeting:
@@ -58,7 +56,7 @@ def decode_greeting(payload: bytes) -> Greeting:
 
 def encode_hello(client: bytes) -> bytes:
     """Return the frame with which a client answers the greeting. ``client``: its id."""
-    return frame(cbor2.dumps([PROTOCOL, [LOWEST, HIGHEST], client]))
+    return frame(encode_one([PROTOCOL, [LOWEST, HIGHEST], client]))
 
 
 def decode_hello(payload: bytes) -> bytes:

@@ -1,0 +1,210 @@
+"""Ctrl-C is never lost, wherever it comes, and leaves no client hanging."""
+
+from __future__ import annotations
+
+import asyncio
+import signal
+import threading
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
+from datetime import UTC, datetime
+from types import FrameType
+from typing import Any, NoReturn
+
+import pytest
+import trio
+
+from paxoskv import aio, sync
+from paxoskv.values import decode_value, encode_value
+from paxoskv.wire.frames import encode_requests
+
+from .interrupts import AlarmError, Interrupts
+
+PATIENCE = 20
+
+
+class Rows(list[Any]):
+    """A subclass of list, which cbor2 treats differently."""
+
+
+VALUE = {"a": [1, Rows([2**80]), datetime(2020, 1, 2, tzinfo=UTC)]}
+
+
+def ctrl_c(_: FrameType) -> NoReturn:
+    raise KeyboardInterrupt
+
+
+def alarm(_: FrameType) -> NoReturn:
+    raise AlarmError
+
+
+def sigint(frame: FrameType) -> None:
+    """Call the handler that is installed, which on trio may put the interrupt off."""
+    handler = signal.getsignal(signal.SIGINT)
+    assert callable(handler)
+    handler(signal.SIGINT, frame)
+
+
+@contextmanager
+def raised(interrupts: Interrupts, kind: type[BaseException] = KeyboardInterrupt) -> Iterator[None]:
+    """Check that a block raises the interrupt itself if it was interrupted, and else nothing."""
+    try:
+        yield
+    except kind:
+        assert interrupts.at
+    except BaseException as error:
+        error.add_note(f"interrupted at {interrupts.at}")
+        raise
+    else:
+        assert not interrupts.at, "the interrupt was lost"
+
+
+def returns(function: Callable[[], object], at: str) -> None:
+    """Check that a function returns in another thread, whatever the timeout of the client does."""
+    done: list[object] = []
+    thread = threading.Thread(target=lambda: done.append(function()), daemon=True)
+    thread.start()
+    thread.join(PATIENCE)
+    assert done, f"it hangs after an interrupt at {at}"
+
+
+@pytest.fixture(scope="module")
+def addresses() -> Iterator[list[str]]:
+    with sync.open_local_cluster(1) as cluster:
+        with sync.open_kv(cluster.addresses) as kv:
+            kv.put("a", 0)
+        yield cluster.addresses
+
+
+# --- CBOR --------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(("handler", "kind"), [(ctrl_c, KeyboardInterrupt), (alarm, AlarmError)])
+def test_encoding_and_decoding_a_value_lose_no_interrupt(
+    handler: Callable[[FrameType], None], kind: type[BaseException]
+) -> None:
+    assert decode_value(encode_value(VALUE)) == VALUE
+    for _ in (interrupts := Interrupts(handler)):
+        with raised(interrupts, kind), interrupts.armed():
+            decode_value(encode_value(VALUE))
+
+
+def test_a_value_has_the_same_bytes_on_trio_and_elsewhere() -> None:
+    async def encode() -> bytes:
+        return encode_value(VALUE)
+
+    assert trio.run(encode) == encode_value(VALUE)
+
+
+@pytest.mark.usefixtures("ctrl_c")
+def test_encoding_on_trio_loses_no_ctrl_c() -> None:
+    async def encode() -> None:
+        with interrupts.armed():
+            encode_requests(1, [(0, "key", encode_value([[1]]))])
+
+    for _ in (interrupts := Interrupts(sigint)):
+        with raised(interrupts):
+            trio.run(encode)
+
+
+# --- threads -----------------------------------------------------------------------------
+
+
+def hold_a_lock(kv: sync.KV) -> None:
+    with kv.lock("lock", ttl=3 * PATIENCE):
+        kv.get("a")
+
+
+def keep_a_value(kv: sync.KV) -> None:
+    with kv.keep("a", [1]):
+        pass
+
+
+@pytest.mark.parametrize(
+    "use",
+    [
+        pytest.param(lambda kv: kv.put("a", 1), id="put"),
+        pytest.param(lambda kv: kv.update("a", lambda _: [1]), id="update"),
+        pytest.param(lambda kv: [*kv.scan("a")], id="scan"),
+        pytest.param(lambda kv: next(kv.watch("a")), id="watch"),
+        hold_a_lock,
+        keep_a_value,
+    ],
+)
+def test_a_client_for_threads_goes_on(addresses: list[str], use: Callable[[sync.KV], Any]) -> None:
+    def go_on() -> None:
+        kv.put("a", 2)
+        if use is hold_a_lock:
+            hold_a_lock(kv)
+
+    with sync.open_kv(addresses, timeout=PATIENCE) as kv:
+        use(kv)
+        for _ in (interrupts := Interrupts(ctrl_c)):
+            with raised(interrupts), interrupts.armed():
+                use(kv)
+            returns(go_on, interrupts.at)
+            kv.get("a")  # this thread is in no block any more
+
+
+def no_new_threads(before: list[threading.Thread], at: str) -> None:
+    for thread in {*threading.enumerate()} - {*before}:
+        thread.join(PATIENCE)
+        assert not thread.is_alive(), f"a thread is left after an interrupt at {at}"
+
+
+def test_opening_and_closing_leave_no_thread(addresses: list[str]) -> None:
+    before = threading.enumerate()
+    for _ in (interrupts := Interrupts(ctrl_c)):
+        opening = [sync.open_kv(addresses)]  # `with` alone refers to it, as it usually does
+        with raised(interrupts), interrupts.armed(), opening.pop():
+            pass
+        no_new_threads(before, interrupts.at)
+
+
+# --- asyncio -----------------------------------------------------------------------------
+
+
+async def lock_on_asyncio(kv: Any) -> None:
+    async with kv.lock("lock", ttl=3 * PATIENCE):
+        pass
+
+
+def in_a_task(_: FrameType) -> bool:
+    return asyncio.current_task() is not None
+
+
+@pytest.mark.parametrize(
+    "use",
+    [
+        pytest.param(lambda kv: kv.update("a", lambda _: 1), id="update"),
+        pytest.param(lambda kv: anext(kv.watch("a")), id="watch"),
+        lock_on_asyncio,
+    ],
+)
+def test_a_client_for_asyncio_goes_on(
+    addresses: list[str], use: Callable[[aio.KV], Awaitable[object]]
+) -> None:
+    async def main() -> None:
+        async with aio.open_kv(addresses, timeout=PATIENCE) as kv:
+            await use(kv)
+            for _ in (interrupts := Interrupts(ctrl_c, in_a_task)):
+                with raised(interrupts), interrupts.armed():
+                    await use(kv)
+                async with asyncio.timeout(PATIENCE):
+                    await use(kv)
+
+    asyncio.run(main())
+
+
+def test_asyncio_run_ends_and_leaves_no_thread(addresses: list[str]) -> None:
+    async def main() -> None:
+        opening = [aio.open_kv(addresses)]
+        with interrupts.armed():
+            async with opening.pop():
+                pass
+
+    before = threading.enumerate()
+    for _ in (interrupts := Interrupts(ctrl_c)):
+        with raised(interrupts):
+            asyncio.run(main())
+        no_new_threads(before, interrupts.at)
