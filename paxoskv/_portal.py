@@ -122,9 +122,20 @@ class Portal:
                 return
             function(*args)  # the caller must hear of the end
         elif (looks := self._looks) != self._woken_at:
-            with suppress(trio.RunFinishedError):  # it is about to end
-                self._token.run_sync_soon(self._look)
+            self._wake()
             self._woken_at = looks  # only now that it is true
+
+    def _wake(self) -> None:
+        try:
+            self._token.run_sync_soon(self._look)
+        except trio.RunFinishedError:
+            pass  # it is about to end, and looks then
+        except BaseException:
+            # Python 3.14 runs signal handlers between the `__enter__` of a lock and its block. Then
+            # this thread still has trio's lock, and no other one could ever wake trio again.
+            with suppress(RuntimeError, AttributeError):  # it has not; or trio has changed
+                self._token._reentry_queue.lock.release()
+            raise
 
     def _look(self) -> None:
         """Do what the thread was told to do."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import signal
 import threading
 from collections.abc import Awaitable, Callable, Iterator
@@ -57,6 +58,12 @@ def raised(interrupts: Interrupts, kind: type[BaseException] = KeyboardInterrupt
         raise
     else:
         assert not interrupts.at, "the interrupt was lost"
+
+
+def collect(interrupts: Interrupts) -> None:
+    """End a block that ``contextlib`` was entering or leaving. Only the garbage collector can."""
+    if "GeneratorContextManager" in interrupts.at:
+        gc.collect()
 
 
 def returns(function: Callable[[], object], at: str) -> None:
@@ -142,6 +149,7 @@ def test_a_client_for_threads_goes_on(addresses: list[str], use: Callable[[sync.
         for _ in (interrupts := Interrupts(ctrl_c)):
             with raised(interrupts), interrupts.armed():
                 use(kv)
+            collect(interrupts)
             returns(go_on, interrupts.at)
             kv.get("a")  # this thread is in no block any more
 
@@ -158,6 +166,7 @@ def test_opening_and_closing_leave_no_thread(addresses: list[str]) -> None:
         opening = [sync.open_kv(addresses)]  # `with` alone refers to it, as it usually does
         with raised(interrupts), interrupts.armed(), opening.pop():
             pass
+        collect(interrupts)
         no_new_threads(before, interrupts.at)
 
 
@@ -190,6 +199,7 @@ def test_a_client_for_asyncio_goes_on(
             for _ in (interrupts := Interrupts(ctrl_c, in_a_task)):
                 with raised(interrupts), interrupts.armed():
                     await use(kv)
+                collect(interrupts)
                 async with asyncio.timeout(PATIENCE):
                     await use(kv)
 
