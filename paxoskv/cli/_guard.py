@@ -212,27 +212,29 @@ def _kill_all() -> None:
 
 def _below(process: int) -> set[int]:
     """Return the processes that this one, and those below it, have started and that are alive."""
-    parents = {each: parent for each, state, parent in _processes() if state[0] not in "ZX"}
+    parents = {each: parent for each, alive, parent in _processes() if alive}
     found = {process}
     while more := {each for each, parent in parents.items() if parent in found} - found:
         found |= more
     return found - {process}
 
 
-def _processes() -> Iterator[tuple[int, str, int]]:
-    """Yield the ids of all processes, each with its state and the id of its parent."""
+def _processes() -> Iterator[tuple[int, bool, int]]:
+    """Yield the ids of all processes, each with whether it is alive and the id of its parent."""
     if sys.platform != "linux":
         command = ["/bin/ps", "-A", "-o", "pid=,state=,ppid="]
         ps = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)  # noqa: S603
         for line in ps.communicate()[0].splitlines():
             process, state, parent = line.split()
             if int(process) != ps.pid:  # or there would always be one more to kill
-                yield int(process), state, int(parent)
+                yield int(process), state[0] not in "ZX", int(parent)
         return
     for file in Path("/proc").glob("[0-9]*/stat"):
         with suppress(OSError):  # it has just ended
-            state, parent = file.read_text(errors="replace").rpartition(")")[2].split()[:2]
-            yield int(file.parent.name), state, int(parent)
+            fields = file.read_text(errors="replace").rpartition(")")[2].split()
+            state, parent, threads = fields[0], int(fields[1]), int(fields[17])
+            # The state is that of the first thread, which may have ended before the others.
+            yield int(file.parent.name), state not in "ZX" or threads > 1, parent
 
 
 def _send(process: int, number: int) -> None:
