@@ -11,9 +11,11 @@ a lock, and a key that says who it is.
 
 from __future__ import annotations
 
+import logging
 import math
+import ssl
 from collections.abc import AsyncIterator, Callable, Iterator
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import (
     AbstractAsyncContextManager,
     AbstractContextManager,
@@ -23,7 +25,8 @@ from contextlib import (
 )
 from functools import partial
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from queue import SimpleQueue
+from typing import Any, Final, Self, TypeVar
 from urllib.parse import quote_from_bytes, unquote_to_bytes
 
 import tooz
@@ -34,7 +37,7 @@ from . import kv as on_trio
 from . import sync
 from ._portal import Call, Portal
 from .entry import Entry
-from .errors import LockTimeout, PaxosKVError, Unavailable, VersionTaken
+from .errors import Compacted, LockTimeout, PaxosKVError, Unavailable, VersionTaken
 from .locks import Held
 from .wire.tls import client_context
 
@@ -42,6 +45,8 @@ ResultT = TypeVar("ResultT")
 
 TIMEOUT: Final = 30.0
 """After how many seconds others see that a process is gone, unless the URL says otherwise."""
+
+_log: Final = logging.getLogger(__name__)
 
 
 class PaxosKVDriver(coordination.CoordinationDriverCachedRunWatchers):
@@ -52,11 +57,11 @@ class PaxosKVDriver(coordination.CoordinationDriverCachedRunWatchers):
     - ``timeout``: after how many seconds a member, a leader or the holder of a lock is taken for
       gone if its process has died or cannot reach the cluster; 30 by default.
     - ``namespace``: what all keys begin with; ``tooz`` by default.
-    - ``ca``, ``cert``, ``key``: the files for TLS, as for the command ``paxoskv``.
+    - ``ca``, ``cert``, ``key``: the files for TLS, as for the command ``paxoskv``. They are read
+      again for each new connection, so they may be renewed while a service runs.
     """
 
     CHARACTERISTICS = (
-        coordination.Characteristics.NON_TIMEOUT_BASED,
         coordination.Characteristics.DISTRIBUTED_ACROSS_THREADS,
         coordination.Characteristics.DISTRIBUTED_ACROSS_PROCESSES,
         coordination.Characteristics.DISTRIBUTED_ACROSS_HOSTS,
@@ -98,7 +103,7 @@ class PaxosKVDriver(coordination.CoordinationDriverCachedRunWatchers):
             return None
         if not all(files):
             raise tooz.ToozError("TLS needs the options ca, cert and key")
-        return client_context(*map(Path, files))
+        return _RenewedContext(*map(Path, files))
 
     def _stop(self) -> None:
         self._executor.shutdown()
@@ -148,9 +153,9 @@ class PaxosKVDriver(coordination.CoordinationDriverCachedRunWatchers):
                 group = self._group(group_id)
                 if any(True for _ in self._members(group_id)):
                     raise coordination.GroupNotEmpty(group_id)
-                with suppress(VersionTaken):  # somebody has joined meanwhile
-                    self._kv.delete(group.key, group.ver + 1)
-                    return
+                with suppress(VersionTaken, Compacted):  # somebody has joined meanwhile
+                    if self._kv.delete(group.key, group.ver + 1):  # else another one has deleted it
+                        return
 
         return self._later(delete)
 
@@ -165,29 +170,26 @@ class PaxosKVDriver(coordination.CoordinationDriverCachedRunWatchers):
     def join_group(self, group_id: bytes, capabilities: Any = None) -> Any:
         """Join a group."""
 
-        def join() -> None:
-            self._group(group_id)
-            key = self._name("members", group_id, self._member_id)
-            if self._kv.get(key) is not None:
+        def check(there: Any) -> None:
+            if there is not None:
                 raise coordination.MemberAlreadyExist(group_id, self._member_id)
-            self._be_member(key, group_id, capabilities)
+
+        def join() -> None:
+            group = self._group(group_id)
+            key = self._name("members", group_id, self._member_id)
+            value = utils.dumps(capabilities)
+            kept = _CheckedKV(self._kv._inner, check).keep(key, value, ttl=self._ttl)
+            try:
+                self._be_member(key, _joining(self._kv._inner, group.key, kept))
+            except LookupError:
+                raise coordination.GroupNotCreated(group_id) from None
             self._joined_groups.add(group_id)
 
         return self._later(join)
 
-    def _be_member(self, key: str, group_id: bytes, capabilities: Any) -> None:
-        """Let the key of a member exist. One that was there before is replaced."""
-        member = _member(
-            self._kv._inner,
-            self._name("groups", group_id),
-            key,
-            utils.dumps(capabilities),
-            self._ttl,
-        )
-        try:
-            hold = self.hold(member)
-        except LookupError:
-            raise coordination.GroupNotCreated(group_id) from None
+    def _be_member(self, key: str, kept: AbstractAsyncContextManager[Held]) -> None:
+        """Keep the key of a member, in place of what has kept it so far."""
+        hold = self.hold(kept)
         before = self._held.pop(key, None)
         self._held[key] = hold
         if before is not None:
@@ -209,12 +211,21 @@ class PaxosKVDriver(coordination.CoordinationDriverCachedRunWatchers):
     def update_capabilities(self, group_id: bytes, capabilities: Any) -> Any:
         """Replace the capabilities of this member."""
 
+        def check(there: Any) -> None:
+            if there is None:
+                raise coordination.MemberNotJoined(group_id, self._member_id)
+
         def update() -> None:
             self._group(group_id)
             key = self._name("members", group_id, self._member_id)
-            if key not in self._held:
+            member = self._kv.get(key)
+            if member is None or key not in self._held or self._held[key].held.lost:
                 raise coordination.MemberNotJoined(group_id, self._member_id)
-            self._be_member(key, group_id, capabilities)
+            value = utils.dumps(capabilities)
+            # The old keep would take an equal value for its own renewal, and delete it at its end.
+            if value != member.val:
+                kv = _CheckedKV(self._kv._inner, check)
+                self._be_member(key, kv.keep(key, value, ttl=self._ttl))
 
         return self._later(update)
 
@@ -346,37 +357,79 @@ class _Hold(Call[None]):
 
     def __init__(self, portal: Portal, manager: AbstractAsyncContextManager[Held]) -> None:
         super().__init__(portal)
-        self._opened: Future[Held] = Future()
-        self._ended: Future[bool] = Future()
-        self.begin(partial(super().hold, manager))
+        self._told: SimpleQueue[Any] = SimpleQueue()  # Ctrl-C could leave a `Future` locked
+        opened = self._reply(partial(self.begin, partial(super().hold, manager)))
+        self.held: Held = opened.unwrap() if isinstance(opened, Error) else opened
+
+    def tell(self, message: object) -> None:
+        self._told.put(message)
+
+    def end(self) -> bool:
+        """Close it, once, and return whether all was held to the end."""
+        return isinstance(self._reply(partial(self.answer, Value(None))), Value)
+
+    def _reply(self, request: Callable[[], None]) -> Any:
+        """Make a request to the portal, and wait for what the call tells next."""
         try:
-            self.held = self._opened.result()
-        except BaseException:  # after Ctrl-C, it would take the lock for nobody, and keep it
+            request()
+            return self._told.get()
+        except BaseException:  # after Ctrl-C, it would hold the lock for nobody
             self.cancel()
             raise
 
-    def tell(self, message: object) -> None:
-        if isinstance(message, Value):
-            self._ended.set_result(True)
-        elif not isinstance(message, Error):
-            self._opened.set_result(message)  # type: ignore[arg-type]
-        elif self._opened.done():
-            self._ended.set_result(False)
-        else:
-            self._opened.set_exception(message.error)
 
-    def end(self) -> bool:
-        """Close it, and return whether all was held to the end."""
-        if not self._ended.done():
-            self.answer(Value(None))
-        return self._ended.result()
+class _CheckedKV(on_trio.KV):
+    """A view of a client for one ``keep``, which begins only if the key's value passes a check.
+
+    Args:
+        kv: the client.
+        check: raises if the latest value must not be replaced. The check and the write are atomic.
+    """
+
+    def __init__(self, kv: on_trio.KV, check: Callable[[Any], None]) -> None:
+        super().__init__(kv._client)
+        self._check = check
+        self._written = False
+
+    async def put(self, key: str, val: Any, *, ttl: float | None = None) -> Entry:
+        def replace(there: Any) -> Any:
+            self._check(there)
+            return val
+
+        if self._written:  # `keep` tries again, and the check would meet its own value
+            raise Unavailable(f"writing {key!r} took nearly as long as the option timeout allows")
+        entry = await self.update(key, replace, ttl=ttl)
+        self._written = True
+        return entry
+
+
+class _RenewedContext(ssl.SSLContext):
+    """A client's context that reads its files again for each connection.
+
+    Raises:
+        ValueError: a file cannot be used now. Later, the last usable ones are used in that case.
+    """
+
+    def __new__(cls, *_: Path) -> Self:
+        return super().__new__(cls, ssl.PROTOCOL_TLS_CLIENT)
+
+    def __init__(self, *files: Path) -> None:
+        self._files = files
+        self._current = client_context(*files)
+
+    def wrap_bio(self, *args: Any, **kwargs: Any) -> ssl.SSLObject:
+        try:
+            self._current = client_context(*self._files)
+        except ValueError as error:  # for example, one of them was replaced and the other not yet
+            _log.warning("using the certificates that were read before: %s", error)
+        return self._current.wrap_bio(*args, **kwargs)
 
 
 @asynccontextmanager
-async def _member(
-    kv: on_trio.KV, group: str, key: str, capabilities: bytes, ttl: float
+async def _joining(
+    kv: on_trio.KV, group: str, kept: AbstractAsyncContextManager[Held]
 ) -> AsyncIterator[Held]:
-    """Be a member of a group, whose key gets another version: so nobody deletes it by mistake.
+    """Keep a member of a group, whose key gets another version: so nobody deletes it by mistake.
 
     Raises:
         LookupError: there is no such group.
@@ -387,7 +440,7 @@ async def _member(
             raise LookupError(group)
         return True
 
-    async with kv.keep(key, capabilities, ttl=ttl) as held:
+    async with kept as held:
         await kv.update(group, touch)
         yield held
 

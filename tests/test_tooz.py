@@ -3,18 +3,24 @@
 from __future__ import annotations
 
 import signal
+import subprocess
+import sys
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from typing import Any
 
 import pytest
 
 from paxoskv.sync import LocalCluster, open_kv
 
+from .interrupts import Interrupts
+from .test_interrupts import ctrl_c as press_ctrl_c
+from .test_interrupts import raised, returns
+
 coordination = pytest.importorskip("tooz.coordination")
 
-Start = Callable[[bytes], Any]
+Start = Callable[..., Any]
 
 
 @pytest.fixture
@@ -22,8 +28,8 @@ def start(paxoskv_cluster: LocalCluster) -> Iterator[Start]:
     """Start a coordinator with this id."""
     with ExitStack() as stack:
 
-        def start(member: bytes) -> Any:
-            url = f"paxoskv://{','.join(paxoskv_cluster.addresses)}?timeout=2"
+        def start(member: bytes, timeout: float = 2) -> Any:
+            url = f"paxoskv://{','.join(paxoskv_cluster.addresses)}?timeout={timeout}"
             coordinator = coordination.get_coordinator(url, member)
             coordinator.start()
             stack.callback(lambda: coordinator.is_started and coordinator.stop())
@@ -46,6 +52,66 @@ def test_members_come_and_go(start: Start) -> None:
     two.leave_group(b"group").get()
     two.delete_group(b"group").get()
     assert two.get_groups().get() == []
+
+
+def successes(results: list[Any], refusal: type[Exception]) -> int:
+    """Return how many calls have succeeded. All others must have raised this error."""
+    count = 0
+    for result in results:
+        with suppress(refusal):
+            result.get()
+            count += 1
+    return count
+
+
+def test_of_equal_calls_at_once_only_one_succeeds(start: Start) -> None:
+    twins = [start(b"same", timeout=60) for _ in range(3)]
+    for number in range(10):
+        group = b"%d" % number
+        created = [each.create_group(group) for each in twins]
+        assert successes(created, coordination.GroupAlreadyExist) == 1
+        joined = [each.join_group(group) for each in twins]
+        assert successes(joined, coordination.MemberAlreadyExist) == 1
+        left = [each.leave_group(group) for each in twins]
+        assert successes(left, coordination.MemberNotJoined) == 1
+        deleted = [each.delete_group(group) for each in twins]
+        assert successes(deleted, coordination.GroupNotCreated) == 1
+
+
+def test_new_capabilities_bring_no_member_back(start: Start) -> None:
+    one, twin = start(b"same", timeout=60), start(b"same", timeout=60)
+    one.join_group_create(b"group")
+    twin.leave_group(b"group").get()
+    with pytest.raises(coordination.MemberNotJoined):
+        one.update_capabilities(b"group", {"weight": 6}).get()
+    assert one.get_members(b"group").get() == set()
+
+
+def test_equal_capabilities_are_not_written(start: Start, paxoskv_cluster: LocalCluster) -> None:
+    one = start(b"one", timeout=600)
+    one.join_group_create(b"group", {"weight": 5})
+    one.update_capabilities(b"group", {"weight": 5}).get()
+    with open_kv(paxoskv_cluster.addresses) as kv:
+        assert [entry.ver for entry in kv.scan("tooz/members/")] == [0]
+
+
+def test_a_member_that_dies_is_gone_after_the_timeout(
+    start: Start, paxoskv_cluster: LocalCluster
+) -> None:
+    one = start(b"one")
+    assert coordination.Characteristics.NON_TIMEOUT_BASED not in one.CHARACTERISTICS
+    script = f"""
+import os, tooz.coordination
+url = "paxoskv://{",".join(paxoskv_cluster.addresses)}?timeout=2"
+two = tooz.coordination.get_coordinator(url, b"two")
+two.start()
+two.join_group_create(b"group")
+os._exit(0)
+"""
+    subprocess.run([sys.executable, "-c", script], check=True)
+    with open_kv(paxoskv_cluster.addresses) as kv:
+        next(entry for entry in kv.watch("tooz/members/group/two") if entry.deleted)
+    assert one.get_members(b"group").get() == set()
 
 
 def test_one_leads_and_then_another_one(start: Start) -> None:
@@ -89,3 +155,13 @@ def test_who_is_interrupted_waits_no_more(start: Start, paxoskv_cluster: LocalCl
             two.acquire()
         thread.join()
     assert one.acquire(timeout=5)
+
+
+def test_a_coordinator_goes_on_wherever_a_lock_is_interrupted(start: Start) -> None:
+    one = start(b"one", timeout=60)
+    for number in (interrupts := Interrupts(press_ctrl_c)):
+        lock = one.get_lock(b"%d" % number)
+        with raised(interrupts), interrupts.armed():
+            lock.acquire()
+            lock.release()
+        returns(lambda: one.get_groups().get(), interrupts.at)
