@@ -8,12 +8,16 @@ import sys
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, suppress
+from pathlib import Path
 from typing import Any
 
 import pytest
+import trio
 
+from bench.cluster import acceptor_processes, start_acceptor
 from paxoskv.sync import LocalCluster, open_kv
 
+from .certificates import certify, install, make_ca, needs_openssl
 from .interrupts import Interrupts
 from .test_interrupts import ctrl_c as press_ctrl_c
 from .test_interrupts import raised, returns
@@ -165,3 +169,26 @@ def test_a_coordinator_goes_on_wherever_a_lock_is_interrupted(start: Start) -> N
             lock.acquire()
             lock.release()
         returns(lambda: one.get_groups().get(), interrupts.at)
+
+
+@needs_openssl
+async def test_renewed_certificates_are_used_for_new_connections(tmp_path: Path) -> None:
+    old, new = (certify(make_ca(tmp_path, f"ca-{name}"), name) for name in ("old", "new"))
+    live = install(tmp_path / "live", old)
+    async with acceptor_processes(1, *old.options) as acceptors:
+
+        async def restart_and_ask() -> None:
+            await acceptors[0].kill()
+            acceptors[0] = await start_acceptor(acceptors[0].directory, *new.options)
+            assert await trio.to_thread.run_sync(lambda: one.get_groups().get()) == []
+
+        url = f"paxoskv://{acceptors[0].address}?ca={live.ca}&cert={live.cert}&key={live.key}"
+        one = coordination.get_coordinator(url, b"one")
+        await trio.to_thread.run_sync(one.start)
+        try:
+            install(tmp_path / "live", new)
+            await restart_and_ask()
+            live.key.unlink()  # it goes on with the last files that it could use
+            await restart_and_ask()
+        finally:
+            await trio.to_thread.run_sync(one.stop)
