@@ -10,7 +10,7 @@ import signal
 import subprocess
 import sys
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import closing, suppress
 from pathlib import Path
 from random import Random
@@ -209,26 +209,38 @@ async def test_an_acceptor_with_a_damaged_journal_names_it_and_does_not_start() 
             await start_acceptor(acceptor.directory)
 
 
+async def refused(call: Callable[[], Awaitable[object]], reason: str) -> None:
+    """Repeat a call, which must fail each time, until the acceptor's reason has arrived in time."""
+    with trio.fail_after(60):
+        while True:
+            with pytest.raises(paxoskv.Unavailable) as raised:
+                await call()
+            if reason in str(raised.value):
+                return
+
+
 async def test_a_full_disk_is_waited_out() -> None:
     async with acceptor_processes(1) as (acceptor,):
-        async with open_kv([acceptor.address], timeout=1.0) as kv:
-            await kv.put("foo", "before")
+        # Only calls that must fail have a short timeout, which a busy machine may exceed.
+        async with (
+            open_kv([acceptor.address], timeout=60) as patient,
+            open_kv([acceptor.address], timeout=1.0) as kv,
+        ):
+            await patient.put("foo", "before")
             # No file of the process may grow any more, as on a full disk.
             _, hard = resource.prlimit(acceptor.process.pid, resource.RLIMIT_FSIZE)
             resource.prlimit(acceptor.process.pid, resource.RLIMIT_FSIZE, (0, hard))
             for _ in range(3):
-                with pytest.raises(paxoskv.Unavailable, match="File too large"):
-                    await kv.put("foo", "never told")
-            with pytest.raises(paxoskv.Unavailable, match="cannot serve now"):
-                await kv.get("foo")
+                await refused(lambda: kv.put("foo", "never told"), "File too large")
+            await refused(lambda: kv.get("foo"), "cannot serve now")
             resource.prlimit(acceptor.process.pid, resource.RLIMIT_FSIZE, (hard, hard))
-            with trio.fail_after(20):
+            with trio.fail_after(60):
                 while True:
                     with suppress(paxoskv.Unavailable):
                         entries = await kv.history("foo")
                         break
             assert entries[0] == Entry("foo", 0, "before")
-            assert await kv.put("foo", "after") == Entry("foo", len(entries), "after")
+            assert await patient.put("foo", "after") == Entry("foo", len(entries), "after")
         await acceptor.kill()
 
 

@@ -569,7 +569,11 @@ async def test_r7_a_put_is_above_all_that_was_chosen_before_beside_sets_with_gap
                             assert entry.ver >= before
                         case kind:
                             ver = before + (rng.randrange(2, 6) if kind == "gap" else 1)
-                            entry = await kv.propose("foo", max(ver, 0), [seed, step])
+                            try:
+                                entry = await kv.propose("foo", max(ver, 0), [seed, step])
+                            except paxoskv.Compacted as dropped:  # the others were far faster
+                                entry = dropped.latest
+                                assert entry.ver >= ver + DEFAULT_KEEP
                     done = max(done, entry.ver)
 
         with trio.fail_after(60):

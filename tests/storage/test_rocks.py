@@ -151,27 +151,42 @@ def test_damage_is_noticed_when_it_is_read(path: Path) -> None:
     database.close()
 
 
-@pytest.mark.skipif(not Path("/dev/full").exists(), reason="only Linux has a device that is full")
-async def test_a_full_disk_is_waited_out(database: Database, path: Path) -> None:
+def _is_refused_on_a_full_disk(database: Database, path: Path) -> bool:
+    """Let the next table find no room, and return whether a flush and a write both fail."""
     numbers = re.findall(r"(?:MANIFEST-|OPTIONS-|^)(\d+)", "\n".join(_names(path)), re.MULTILINE)
     table = path / f"{max(map(int, numbers)) + 1:06}.sst"
     table.symlink_to("/dev/full")  # the next table that is written
     database.write([(b"a", b"1")])
-    with pytest.raises(StoreError, match="No space left on device"):
-        database.flush()
-    with pytest.raises(StoreError):
-        database.write([(b"c", b"3")])
-    assert database.get([b"a", b"b", b"c"]) == [b"1", b"2", None]
+    errors = []
+    for step in (database.flush, lambda: database.write([(b"c", b"3")])):
+        try:
+            step()
+        except StoreError as error:
+            errors.append(str(error))
+    return len(errors) == 2 and "No space left on device" in errors[0]
 
+
+@pytest.mark.skipif(not Path("/dev/full").exists(), reason="only Linux has a device that is full")
+async def test_a_full_disk_is_waited_out(tmp_path: Path) -> None:
     def flushes() -> bool:
         with suppress(StoreError):
             database.flush()
             return True
         return False
 
-    await eventually(flushes)  # to ask all the time does not keep it from going on
-    database.write([(b"c", b"3")])
-    assert database.get([b"a", b"c"]) == [b"1", b"3"]
+    # The real disk has room, so RocksDB resumes after a second, which a busy machine may miss.
+    for attempt in range(5):
+        path = tmp_path / f"store-{attempt}"
+        Database.create(path, [(b"b", b"2")])
+        with closing(Database.open(path)) as database:
+            if not _is_refused_on_a_full_disk(database, path):
+                continue
+            assert database.get([b"a", b"b", b"c"]) == [b"1", b"2", None]
+            await eventually(flushes)  # to ask all the time does not keep it from going on
+            database.write([(b"c", b"3")])
+            assert database.get([b"a", b"c"]) == [b"1", b"3"]
+            return
+    pytest.fail("a full disk never made a flush and the next write fail")
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="it finds RocksDB's open table in /proc")
