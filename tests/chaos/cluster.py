@@ -2,20 +2,32 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Iterator
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from itertools import cycle
 from pathlib import Path
+from random import Random
+from statistics import median
 
 import trio
 
+from paxoskv import KV, open_kv
 from paxoskv.identity import Address
 from paxoskv.storage.directory import init_cluster
 
-from .machines import Acceptor, Command, ending
+from .features import Feature, Features
+from .machines import PATIENCE, Acceptor, Command, ending, start_all
 from .proxy import Proxy, open_proxy
+from .strays import Strays
+from .tls import Tls
 
-MAX_TRIES = 20
-"""How often a command is tried."""
+STARTUP = 1.0
+"""Seconds within which an acceptor starts on an idle machine."""
+
+MAX_SLOWNESS = 10.0
+
+LATENCIES = 0.002, 0.01, 0.03, 0.03
+"""Seconds one way to an acceptor that is not near, if links have latency."""
 
 
 class Cluster:
@@ -27,22 +39,43 @@ class Cluster:
         addresses: where clients look for them. Both lists are changed in place.
         made: all acceptors that there ever were.
         command: runs ``paxoskv join`` and ``paxoskv members``.
+        tls: the certificates.
+        strays: the other cluster. It has run only if the features include strays.
     """
 
-    def __init__(self, scratch: Path, nursery: trio.Nursery) -> None:
+    def __init__(self, scratch: Path, features: Features, seed: int, nursery: trio.Nursery) -> None:
         self.nursery = nursery
         self.acceptors: list[Acceptor] = []
         self.addresses: list[str] = []
         self.made: list[Acceptor] = []
         self.command = Command(scratch / "members.log", nursery)
+        self.tls = Tls.create(scratch / "tls") if Feature.TLS in features else Tls()
+        self.strays = Strays(scratch, self.tls, nursery)
         self._scratch = scratch
+        self._features = features
+        far = Random(f"{seed} latencies").sample(LATENCIES, 2)
+        self._latencies: Iterator[float] = cycle([0, *far] if Feature.LATENCY in features else [0])
+
+    @property
+    def slowness(self) -> float:
+        """How many times slower than an idle one the machine is, judged by the latest starts.
+
+        The run slows down by as much. At full speed, a busy machine would do nothing but time out.
+        """
+        startup = median(acceptor.startup for acceptor in self.acceptors)
+        return min(max(1.0, startup / STARTUP), MAX_SLOWNESS)
+
+    def open_kv(self) -> AbstractAsyncContextManager[KV]:
+        """Open a patient client. No stray may run meanwhile."""
+        return open_kv(self.addresses, timeout=PATIENCE, ssl_context=self.tls.context())
 
     async def init(self, count: int) -> None:
         """Make the first members, and start them."""
         proxies = [await self._proxy() for _ in range(count)]
+        if Feature.STRAYS in self._features:
+            await self.strays.init(proxies)
         init_cluster(self._scratch / "cluster", [Address(*proxy.address) for proxy in proxies])
-        for proxy in proxies:
-            await self._start(self._make(proxy))
+        await self._start(*map(self._make, proxies))
 
     async def replace(self, old: Acceptor, *, is_lost: bool) -> None:
         """Replace a member as an operator would. Each command is repeated until it succeeds.
@@ -66,13 +99,12 @@ class Cluster:
         self.addresses.remove(old.address)
 
     async def _insist(self, *args: str) -> None:
-        for _ in range(MAX_TRIES):
-            if await self.command.run(*args, "--cluster", ",".join(self.addresses)):
-                return
-        raise RuntimeError(f"paxoskv {args[0]} fails again and again: {self.command.said.decode()}")
+        options = ["--cluster", ",".join(self.addresses), *self.tls.options("client")]
+        while not await self.command.run(*args, *options):
+            pass
 
     async def _proxy(self) -> Proxy:
-        proxy = await open_proxy()
+        proxy = await open_proxy(next(self._latencies))
         self.nursery.start_soon(proxy.run)
         return proxy
 
@@ -81,21 +113,23 @@ class Cluster:
         directory, log = (
             self._scratch / each for each in (f"cluster/{number}", f"acceptor{number}.log")
         )
-        self.made.append(Acceptor(directory, proxy, log, self.nursery))
+        self.made.append(Acceptor(directory, proxy, self.tls, log, self.nursery))
         return self.made[-1]
 
-    async def _start(self, acceptor: Acceptor) -> None:
-        await acceptor.start()
-        self.acceptors.append(acceptor)
-        self.addresses.append(acceptor.address)
+    async def _start(self, *acceptors: Acceptor) -> None:
+        await start_all(acceptors)
+        self.acceptors += acceptors
+        self.addresses += [acceptor.address for acceptor in acceptors]
 
 
 @asynccontextmanager
-async def open_cluster(scratch: Path, count: int) -> AsyncIterator[Cluster]:
+async def open_cluster(
+    scratch: Path, count: int, features: Features, seed: int
+) -> AsyncIterator[Cluster]:
     """Run so many acceptors for the time of the block."""
     async with trio.open_nursery() as nursery:
-        cluster = Cluster(scratch, nursery)
-        async with ending(cluster.made), ending([cluster.command]):
+        cluster = Cluster(scratch, features, seed, nursery)
+        async with ending(cluster.made), ending(cluster.strays.made), ending([cluster.command]):
             await cluster.init(count)
             yield cluster
         nursery.cancel_scope.cancel()

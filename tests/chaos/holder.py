@@ -19,8 +19,7 @@ from paxoskv.locks import Held
 from tests.linearizability.history import Event
 from tests.linearizability.holds import Hold
 
-LOCK = "~lock"
-"""The key of the lock. The keys of kept values begin with it. They sort behind all others."""
+from .keys import LOCK
 
 LOOKS = 5
 """How often in a ttl a block records that it still runs."""
@@ -49,6 +48,9 @@ class Holder:
         clock: the true time.
         skew: how its ``leases.now`` differs from that.
         write: records the events of its blocks.
+        tolerated: the errors that faults may cause, besides ``Unavailable``.
+        is_cancelled: whether a block is cancelled as soon as it loses what it holds. If not, it
+            looks at ``Held.lost``.
     """
 
     kv: KV
@@ -56,6 +58,8 @@ class Holder:
     clock: Callable[[], float]
     skew: Skew
     write: Callable[[Event], object]
+    tolerated: tuple[type[Exception], ...] = ()
+    is_cancelled: bool = True
 
     async def step(self, rng: Random, ttls: Sequence[float]) -> None:
         """Run a block that is drawn at random, and sometimes cancel it."""
@@ -85,6 +89,8 @@ class Holder:
                 hold = Hold(key, self.clock(), self.name, held.token, ttl, -math.inf, -math.inf)
                 try:
                     while (now := self.clock()) < hold.began + seconds:
+                        if not self.is_cancelled and held.lost:
+                            break
                         hold = self._note(hold, until=self.skew.true(held.until))
                         await trio.sleep(min(seconds, ttl / LOOKS))
                         # Not the time after the sleep: the process may have been stopped since.
@@ -97,7 +103,7 @@ class Holder:
             if in_time:
                 self._note(hold, false_alarm=True)
             return False
-        except (LockTimeout, Unavailable):
+        except (LockTimeout, Unavailable, *self.tolerated):
             return False
         return True
 

@@ -7,23 +7,31 @@ import signal
 import time
 from collections import Counter
 from collections.abc import Awaitable, Callable
+from contextlib import ExitStack
 from pathlib import Path
 from random import Random
 
 import trio
 
 from .cluster import Cluster
-from .machines import Acceptor, Client
+from .features import Feature, Features
+from .machines import PATIENCE, Acceptor, Client, start_all
 from .proxy import Traffic, Way
+from .strays import TTL
 
 Fault = Callable[[], Awaitable[None]]
 
+REPLACING = 15.0
+"""Seconds after which clients are stopped until a member is replaced. On a busy machine, the copy
+to the newcomer may take minutes to catch up with them."""
+
 
 class Nemesis:
-    """Four troublemakers at a time: for acceptors, the network, clients, and the members.
+    """Several troublemakers at a time: for acceptors, the network, clients, and the members.
 
     Args:
         cluster, clients: its victims.
+        features: those of the run.
         done: counts how often it caused each fault.
         log: a file that receives when each fault began and ended, on the clock of the histories.
         seed: the seed from which it draws everything.
@@ -31,12 +39,15 @@ class Nemesis:
 
     Attributes:
         problems: why acceptors did not start again, or were not replaced.
+        processes: is held by the fault that kills and starts members.
+        callers: is held by the fault that ends and starts clients.
     """
 
     def __init__(
         self,
         cluster: Cluster,
         clients: list[Client],
+        features: Features,
         done: Counter[str],
         log: Path,
         seed: int,
@@ -44,41 +55,53 @@ class Nemesis:
     ) -> None:
         self.cluster = cluster
         self.acceptors = cluster.acceptors
-        self._clients = clients
+        self.clients = clients
+        self.features = features
+        self.processes, self.callers = trio.Lock(), trio.Lock()
         self._done = done
         self._log = log
         self.seed = seed
         self._longest = longest
         self.problems: list[str] = []
+        self._is_due = False  # whether its time is up, so that no fault is to be repeated
         self._over = trio.Event()
 
-    async def run(self, seconds: float) -> None:
-        """Cause faults for so many seconds, and then heal everything."""
-        self._over = trio.Event()
+    async def run(self, seconds: float, *, exhaustive: bool = False) -> None:
+        """Cause faults for so many seconds, and then heal everything.
+
+        If ``exhaustive``, go on until each kind of fault has happened.
+        """
+        self._is_due, self._over = False, trio.Event()
+        pauses = {
+            _Processes(self): 0.8,
+            _Stalls(self): 0.3,
+            _Network(self): 0.8,
+            _Clients(self): 2.0,
+            _Members(self): min(2.0, seconds / 8),
+        }
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._trouble, 0.8, _Processes(self))
-            nursery.start_soon(self._trouble, 0.8, _Network(self))
-            nursery.start_soon(self._trouble, 2.0, _Clients(self))
-            nursery.start_soon(self._trouble, min(2.0, seconds / 8), _Members(self))
+            for maker, pause in pauses.items():
+                if maker.faults:
+                    nursery.start_soon(self._trouble, pause, maker)
             await trio.sleep(seconds)
+            self._is_due = True
+            for maker in pauses:
+                if exhaustive and maker.faults:
+                    await maker.has_done_all.wait()
             self._over.set()
         await self.heal()
 
     async def heal(self) -> None:
         """Let everything run, flow and be written."""
-        for acceptor in self.acceptors:
+        for acceptor in self.cluster.made:
             acceptor.proxy.heal()
             acceptor.empty_disk()
-            acceptor.signal(signal.SIGCONT)
-            if not acceptor.runs:
-                await self.start(acceptor)
-        for client in self._clients:
-            client.signal(signal.SIGCONT)
+        await self.start(*(each for each in self.acceptors if not each.runs))
 
-    async def start(self, acceptor: Acceptor) -> None:
-        """Start an acceptor that was killed. If it does not start, that is a problem."""
+    async def start(self, *acceptors: Acceptor) -> None:
+        """Start acceptors that were killed. If one does not start, that is a problem."""
         try:
-            await acceptor.start()
+            await start_all(acceptors)
         except RuntimeError as error:
             self.problems.append(str(error))
 
@@ -87,18 +110,29 @@ class Nemesis:
         with trio.move_on_after(seconds):
             await self._over.wait()
 
+    async def overdue(self, seconds: float) -> None:
+        """Wait until the trouble has been over for so many seconds."""
+        await self._over.wait()
+        await trio.sleep(seconds)
+
     async def _trouble(self, pause: float, maker: _Trouble) -> None:
         while True:
-            await self.sleep(maker.rng.uniform(0, 2 * pause))
-            if self._over.is_set():
-                break
-            fault = maker.rng.choice(maker.faults)
-            name = fault.__name__.replace("_", " ")
-            self._done[name] += 1
-            began = time.monotonic()
-            await fault()
-            with self._log.open("a") as file:
-                file.write(f"{began:.3f} {time.monotonic():.3f} {name}\n")
+            # All faults in a random order, so that a short run has many kinds.
+            for fault in maker.rng.sample(maker.faults, len(maker.faults)):
+                await self.sleep(maker.rng.uniform(0, 2 * pause) * self.cluster.slowness**0.5)
+                async with maker.lock:
+                    if self._over.is_set() or (self._is_due and maker.has_done_all.is_set()):
+                        return
+                    await self._cause(fault)
+            maker.has_done_all.set()
+
+    async def _cause(self, fault: Fault) -> None:
+        name = fault.__name__.replace("_", " ")
+        self._done[name] += 1
+        began = time.monotonic()
+        await fault()
+        with self._log.open("a") as file:
+            file.write(f"{began:.3f} {time.monotonic():.3f} {name}\n")
 
     def some(self, rng: Random) -> list[Acceptor]:
         """Draw some acceptors: mostly one, sometimes more, sometimes all."""
@@ -110,7 +144,7 @@ class Nemesis:
         return min(rng.choice([0.02, 0.1, 0.2, 0.3, 0.5, 1.0, 2.0, 5.0]), self._longest)
 
     def client(self, rng: Random) -> Client:
-        return rng.choice(self._clients)
+        return rng.choice(self.clients)
 
 
 class _Trouble:
@@ -118,6 +152,13 @@ class _Trouble:
         self.nemesis = nemesis
         self.rng = Random(f"{nemesis.seed} {type(self).__name__}")
         self.faults: list[Fault] = []
+        self.has_done_all = trio.Event()
+        self.lock = trio.Lock()  # is held during each fault
+
+    def add(self, feature: Feature, *faults: Fault) -> None:
+        """Add faults if the run has a feature."""
+        if feature in self.nemesis.features:
+            self.faults += faults
 
     async def last(self) -> None:
         """Wait while the fault lasts."""
@@ -131,6 +172,7 @@ class _Processes(_Trouble):
         super().__init__(nemesis)
         kills = [self.kill, self.kill, self.kill, self.kill_all]
         self.faults = [*kills, self.stop, self.stop, self.full_disk]
+        self.lock = nemesis.processes
 
     async def kill(self) -> None:
         await self._kill(self.nemesis.some(self.rng))
@@ -143,19 +185,18 @@ class _Processes(_Trouble):
             await victim.kill()
             await trio.sleep(self.rng.choice([0, 0.03]))
         await self.last()
-        for victim in victims:
-            await self.nemesis.start(victim)
+        await self.nemesis.start(*victims)
 
     async def stop(self) -> None:
         victims = self.nemesis.some(self.rng)
-        for victim in victims:
-            victim.signal(signal.SIGSTOP)
-        await self.last()
-        for victim in victims:
-            if self.rng.random() < 0.2:  # it dies without having run again
-                await victim.kill()
-                await self.nemesis.start(victim)
-            victim.signal(signal.SIGCONT)
+        with ExitStack() as stack:
+            for victim in victims:
+                stack.enter_context(victim.stopped())
+            await self.last()
+            for victim in victims:
+                if self.rng.random() < 0.2:  # it dies without having run again
+                    await victim.kill()
+                    await self.nemesis.start(victim)
 
     async def full_disk(self) -> None:
         victims = self.nemesis.some(self.rng)
@@ -169,12 +210,30 @@ class _Processes(_Trouble):
             victim.empty_disk()
 
 
+class _Stalls(_Trouble):
+    """Stops one acceptor for a moment, so that it finds many events at once when it goes on."""
+
+    def __init__(self, nemesis: Nemesis) -> None:
+        super().__init__(nemesis)
+        self.faults = [self.stall]
+
+    async def stall(self) -> None:
+        with self.rng.choice(self.nemesis.acceptors).stopped():
+            await self.nemesis.sleep(self.rng.uniform(0.02, 0.2))
+
+
 class _Network(_Trouble):
-    """Cuts, holds, loses and delays what goes to acceptors and what comes from them."""
+    """Cuts, drops, holds, loses and delays what goes to acceptors and what comes from them."""
 
     def __init__(self, nemesis: Nemesis) -> None:
         super().__init__(nemesis)
         self.faults = [self.cut, self.hold, self.lose, self.delay, self.delay_all]
+        self.add(Feature.DROPS, self.drop)
+
+    async def drop(self) -> None:
+        for victim in (victims := self.nemesis.some(self.rng)):
+            victim.proxy.drop()
+        await self._last_and_heal(victims)
 
     async def cut(self) -> None:
         for victim in (victims := self.nemesis.some(self.rng)):
@@ -216,30 +275,72 @@ class _Network(_Trouble):
 
 
 class _Clients(_Trouble):
-    """Kills clients and starts others in their place, and stops clients for a while."""
+    """Kills or closes clients and starts others in their place, and stops clients for a while."""
 
     def __init__(self, nemesis: Nemesis) -> None:
         super().__init__(nemesis)
-        self.faults = [self.kill_client, self.stop_client]
+        self.faults = [self.stop_client]
+        self.lock = nemesis.callers
+        self.add(Feature.KILLED_CLIENTS, self.kill_client)
+        self.add(Feature.CLOSED_CLIENTS, self.close_client)
+
+    async def close_client(self) -> None:
+        victim = self.nemesis.client(self.rng)
+        await victim.close()
+        await victim.start(self.rng.randrange(2**32), self.nemesis.cluster.slowness)
 
     async def kill_client(self) -> None:
         victim = self.nemesis.client(self.rng)
         await victim.kill()
-        await victim.start(self.rng.randrange(2**32))
+        await victim.start(self.rng.randrange(2**32), self.nemesis.cluster.slowness)
 
     async def stop_client(self) -> None:
-        victim = self.nemesis.client(self.rng)
-        victim.signal(signal.SIGSTOP)
-        await self.last()
-        victim.signal(signal.SIGCONT)
+        with self.nemesis.client(self.rng).stopped():
+            await self.last()
 
 
 class _Members(_Trouble):
-    """Replaces members. The command that does so may be killed, and is then repeated."""
+    """Replaces members, and lets acceptors of another cluster take their addresses for a while.
+
+    The command that replaces a member may be killed, and is then repeated. It never runs beside
+    strays, since it would rightly change the cluster that most addresses lead to.
+    """
 
     def __init__(self, nemesis: Nemesis) -> None:
         super().__init__(nemesis)
-        self.faults = [self.replace, self.lost_disk][: 1 + (len(nemesis.acceptors) > 2)]
+        self._is_stuck = False
+        self.add(Feature.RECONFIGURATION, self.replace)
+        self.add(Feature.STRAYS, self.stray)
+        if len(nemesis.acceptors) > 2:
+            self.add(Feature.RECONFIGURATION, self.lost_disk)
+            self.add(Feature.STRAYS, self.stray_majority)
+
+    async def stray(self) -> None:
+        await self._strays(1)
+
+    async def stray_majority(self) -> None:
+        await self._strays(len(self.nemesis.acceptors) - 1)
+
+    async def _strays(self, count: int) -> None:
+        nemesis = self.nemesis
+        if self._is_stuck:
+            return
+        async with nemesis.processes:
+            members = self.rng.sample(nemesis.acceptors, len(nemesis.acceptors))
+            down = members[:count]
+            # An acceptor that starts among strays has no connection yet to tell it who is who.
+            restarted = members[count:] if count > 1 and self.rng.random() < 0.75 else []
+            for member in down + restarted:
+                await member.kill()
+            try:
+                async with nemesis.cluster.strays.behind([member.proxy for member in down]):
+                    await nemesis.start(*restarted)
+                    await nemesis.sleep(
+                        TTL + self.rng.uniform(1, 2) * nemesis.cluster.slowness**0.5
+                    )
+            except RuntimeError as error:
+                nemesis.problems.append(str(error))
+            await nemesis.start(*down)
 
     async def replace(self) -> None:
         await self._replace(is_lost=False)
@@ -249,18 +350,37 @@ class _Members(_Trouble):
 
     async def _replace(self, *, is_lost: bool) -> None:
         cluster = self.nemesis.cluster
+        if self._is_stuck:
+            return
         async with trio.open_nursery() as nursery:
             if words := self.rng.choice([b"", b"", b"preparing", b"has begun"]):
                 nursery.start_soon(self._kill_at, words)
+            nursery.start_soon(self._make_way)
+            nursery.start_soon(self._give_up, nursery.cancel_scope)
             try:
                 await cluster.replace(self.rng.choice(cluster.acceptors), is_lost=is_lost)
             except RuntimeError as error:
                 self.nemesis.problems.append(str(error))
-                await self.nemesis.sleep(math.inf)
+                self._is_stuck = True  # in the middle of a change
             nursery.cancel_scope.cancel()
+
+    async def _make_way(self) -> None:
+        await self.nemesis.sleep(REPLACING)
+        async with self.nemesis.callers:
+            with ExitStack() as stack:
+                for client in self.nemesis.clients:
+                    stack.enter_context(client.stopped())
+                await trio.sleep_forever()
+
+    async def _give_up(self, scope: trio.CancelScope) -> None:
+        await self.nemesis.overdue(2 * PATIENCE)
+        command = self.nemesis.cluster.command
+        self.nemesis.problems.append(f"a member is never replaced: {command.said.decode()[-500:]}")
+        command.signal(signal.SIGKILL)
+        scope.cancel()
 
     async def _kill_at(self, words: bytes) -> None:
         command = self.nemesis.cluster.command
-        while not (command.runs and words in command.said):  # noqa: ASYNC110
-            await trio.sleep(0.005)
+        while not (command.runs and words in command.said):
+            await command.news.park()
         await command.kill()

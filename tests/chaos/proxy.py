@@ -1,14 +1,15 @@
-"""The network in front of one acceptor: a TCP proxy that cuts, holds, loses and delays."""
+"""The network in front of one acceptor: a TCP proxy that cuts, drops, holds and delays."""
 
 from __future__ import annotations
 
 from contextlib import suppress
 from enum import Enum
+from random import Random
 
 import trio
 
-CHUNK = 65536
-"""How many bytes it takes at a time."""
+IN_FLIGHT = 64
+"""How many chunks may be on their way in one direction of a connection."""
 
 
 class Traffic(Enum):
@@ -40,34 +41,65 @@ class Way:
         elif self._flows.is_set():
             self._flows = trio.Event()
 
-    async def pump(self, source: trio.SocketStream, sink: trio.SocketStream) -> None:
-        """Carry bytes until either end is closed, or some were lost."""
+    async def pump(
+        self, source: trio.SocketStream, sink: trio.SocketStream, latency: float
+    ) -> None:
+        """Carry bytes until either end is closed, or some were lost.
+
+        ``latency`` is the seconds that bytes travel. Unlike ``delay``, it does not slow the flow.
+        """
+        send, receive = trio.open_memory_channel[tuple[float, bytes]](IN_FLIGHT)
+
+        async def depart() -> None:
+            with send, suppress(trio.BrokenResourceError):
+                async for data in source:
+                    await send.send((trio.current_time() + latency, data))
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(depart)
+            with suppress(trio.BrokenResourceError):
+                await self._deliver(receive, sink)
+            nursery.cancel_scope.cancel()
+
+    async def _deliver(
+        self, chunks: trio.MemoryReceiveChannel[tuple[float, bytes]], sink: trio.SocketStream
+    ) -> None:
+        # One process carries all traffic of a run, so this avoids needless checkpoints.
         is_lost = False
-        while data := await source.receive_some(CHUNK):
-            await self._flows.wait()
+        async for due, data in chunks:
+            if not self._flows.is_set():
+                await self._flows.wait()
             if self._traffic is Traffic.VANISHES:
                 is_lost = True
             elif is_lost:
                 return
             else:
-                await trio.sleep(self.delay)
+                if (wait := max(0, due - trio.current_time()) + self.delay) > 0:
+                    await trio.sleep(wait)
                 await sink.send_all(data)
 
 
 class Proxy:
-    """Carries the connections to one acceptor.
+    """Carries the connections to one acceptor, those from other members too.
+
+    Args:
+        listener: where connections arrive.
+        latency: seconds that bytes travel one way, at most. Each connection and direction has
+            between half and all of it.
 
     Attributes:
         port: the port on which the acceptor listens at the moment.
         forth, back: the ways to the acceptor and back.
     """
 
-    def __init__(self, listener: trio.SocketListener) -> None:
+    def __init__(self, listener: trio.SocketListener, latency: float) -> None:
+        self._latency = latency
+        self._rng = Random(latency)
         self._listener = listener
         self.port = 0
         self.forth, self.back = Way(), Way()
         self._is_cut = False
-        self._connections: set[trio.CancelScope] = set()
+        self._connections: set[_Connection] = set()
 
     @property
     def address(self) -> tuple[str, int]:
@@ -80,12 +112,24 @@ class Proxy:
     def cut(self) -> None:
         """Break all connections, and let no new one through."""
         self._is_cut = True
-        for scope in self._connections:
-            scope.cancel()
+        for connection in self._connections:
+            connection.whole.cancel()
+
+    def drop(self) -> None:
+        """Swallow all that is sent on the present connections, for ever. New ones work.
+
+        The acceptor is not told before the client gives up, or before :meth:`heal`.
+        """
+        for connection in self._connections:
+            connection.is_dropped = True
+            connection.carrying.cancel()
 
     def heal(self) -> None:
-        """Let everything through again."""
+        """Let everything through again, except on connections that were dropped."""
         self._is_cut = False
+        for connection in self._connections:
+            if connection.is_dropped:
+                connection.hiding.cancel()
         for way in (self.forth, self.back):
             way.delay = 0.0
             way.traffic = Traffic.FLOWS
@@ -93,18 +137,24 @@ class Proxy:
     async def _handle(self, outside: trio.SocketStream) -> None:
         if self._is_cut:
             return
-        with suppress(OSError, trio.BrokenResourceError), trio.CancelScope() as scope:
-            self._connections.add(scope)
+        connection = _Connection()
+        with suppress(OSError, trio.BrokenResourceError), connection.whole:
+            self._connections.add(connection)
             try:
                 async with await trio.open_tcp_stream("127.0.0.1", self.port) as inside:
-                    await self._carry(outside, inside)
+                    with connection.carrying:
+                        await self._carry(outside, inside)
+                    if connection.is_dropped:
+                        with connection.hiding:
+                            await _swallow(outside)
+                if connection.is_dropped:
+                    await _swallow(outside)
             finally:
-                self._connections.discard(scope)
+                self._connections.discard(connection)
 
     async def _carry(self, outside: trio.SocketStream, inside: trio.SocketStream) -> None:
         async def pump(way: Way, source: trio.SocketStream, sink: trio.SocketStream) -> None:
-            with suppress(trio.BrokenResourceError):
-                await way.pump(source, sink)
+            await way.pump(source, sink, self._latency * self._rng.uniform(0.5, 1))
             pumps.cancel_scope.cancel()
 
         async with trio.open_nursery() as pumps:
@@ -112,7 +162,22 @@ class Proxy:
             pumps.start_soon(pump, self.back, inside, outside)
 
 
-async def open_proxy() -> Proxy:
+class _Connection:
+    """The scopes that end a connection, the flow of its bytes, and the acceptor's half of it."""
+
+    def __init__(self) -> None:
+        self.is_dropped = False
+        self.whole = trio.CancelScope()
+        self.carrying = trio.CancelScope()
+        self.hiding = trio.CancelScope()
+
+
+async def _swallow(stream: trio.SocketStream) -> None:
+    async for _ in stream:
+        pass
+
+
+async def open_proxy(latency: float = 0.0) -> Proxy:
     """Open a proxy on a free port of this machine."""
     (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
-    return Proxy(listener)
+    return Proxy(listener, latency)

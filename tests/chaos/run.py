@@ -5,14 +5,15 @@ from __future__ import annotations
 import signal
 import time
 from collections import Counter
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 import trio
 
-from paxoskv import KV, PaxosKVError, open_kv
+from paxoskv import PaxosKVError
 from tests.linearizability.history import (
     Operation,
     Recorder,
@@ -23,17 +24,15 @@ from tests.linearizability.history import (
 from tests.linearizability.holds import Hold, check_holds, holds
 from tests.linearizability.versions import check
 
-from .cluster import open_cluster
-from .holder import LOCK
+from . import checks
+from .client import Spec
+from .cluster import Cluster, open_cluster
+from .features import APIS, Features
+from .keys import MARKER
 from .machines import Client, ending
 from .nemesis import Nemesis
 from .reader import read_all
-
-LAST_CALLS = 30.0
-"""Seconds within which each client must end its last calls, once all is healed."""
-
-READ_TIMEOUT = 20.0
-"""Seconds that a call of the last reader may take."""
+from .strays import SHARED
 
 PROGRESS = 5.0
 """Seconds between two lines that say how far the run is."""
@@ -48,7 +47,7 @@ class Result:
         history: the calls of the clients and of the last reader.
         holds: the blocks that held a lock, or kept a value.
         faults: how often there was each fault.
-        recovery: seconds from the healing to the last client's last write.
+        recovery: seconds from the healing to the last client's goodbye.
         interrupted: whether a signal ended it early.
     """
 
@@ -67,7 +66,9 @@ async def run(
     clients: int,
     seconds: float,
     seed: int,
+    features: Features,
     say: Callable[[str], None],
+    exhaustive: bool = False,
 ) -> Result:
     """Run a cluster and its clients under faults, and check what the clients were told.
 
@@ -80,40 +81,47 @@ async def run(
         clients: how many clients to run.
         seconds: for how long there are faults.
         seed: decides what is done to whom.
+        features: what the run combines.
         say: called with lines that tell how far the run is.
+        exhaustive: whether faults go on beyond ``seconds`` until each kind has happened.
     """
     problems: list[str] = []
     faults: Counter[str] = Counter()
     recovery = 0.0
-    async with _until_signal() as interrupted, open_cluster(scratch, acceptors) as cluster:
-        callers = [
-            Client(f"c{each}", cluster.addresses, scratch, cluster.nursery)
-            for each in range(clients)
-        ]
+    async with (
+        _until_signal() as interrupted,
+        open_cluster(scratch, acceptors, features, seed) as cluster,
+    ):
+        if cluster.slowness >= 2:
+            say(f"the machine is busy: all goes {cluster.slowness:.0f} times slower")
+        await _write_permanent(scratch, cluster)
+        callers = _clients(scratch, cluster, clients, features, seed)
         async with ending(callers):
-            for number, caller in enumerate(callers):
-                await caller.start(seed * 1000 + number)
+            await _all(
+                partial(each.start, seed * 1000 + n, cluster.slowness)
+                for n, each in enumerate(callers)
+            )
             log = scratch / "faults.log"
-            nemesis = Nemesis(cluster, callers, faults, log, seed, longest=seconds / 4)
+            nemesis = Nemesis(cluster, callers, features, faults, log, seed, longest=seconds / 4)
             async with trio.open_nursery() as talk:
                 talk.start_soon(_progress, faults, seconds, say)
-                await nemesis.run(seconds)
+                await nemesis.run(seconds, exhaustive=exhaustive)
                 talk.cancel_scope.cancel()
             problems += nemesis.problems
             say("all is healed")
             healed = trio.current_time()
-            for caller in callers:
-                caller.signal(signal.SIGTERM)
-            for caller in callers:
-                problems += await _goodbye(caller)
+            await _all(caller.finish for caller in callers)
             recovery = trio.current_time() - healed
-        problems += await _last_reader(scratch, cluster.addresses)
-        for acceptor in cluster.acceptors:
-            if not acceptor.runs:
-                problems.append(f"an acceptor ended by itself: {acceptor.log.stem}")
+            if not any(caller.problems for caller in callers):  # else one may still watch
+                problems += await checks.leftover_watches(cluster.acceptors)
+            await _all(caller.close for caller in callers)
+        problems += await _last_reader(scratch, cluster)
+        machines = [*cluster.made, *cluster.strays.made, *callers]
+        problems[:0] = [problem for machine in machines for problem in machine.problems]
     history = operations(read_events(sorted(scratch.glob("*.jsonl"))))
     held = holds(read_events(sorted(scratch.glob("*.holds"))))
     if not interrupted.is_set():
+        problems += checks.tracebacks(sorted(scratch.glob("*.log")))
         problems += check(history)
         problems += check_holds(held)
     return Result(problems, history, held, faults, recovery, interrupted.is_set())
@@ -136,28 +144,49 @@ async def _until_signal() -> AsyncIterator[trio.Event]:
             nursery.cancel_scope.cancel()
 
 
-async def _last_reader(scratch: Path, addresses: list[str]) -> list[str]:
+def _clients(
+    scratch: Path, cluster: Cluster, count: int, features: Features, seed: int
+) -> list[Client]:
+    """Make the clients, which take the APIs of the run in turn."""
+    apis = [each for each in APIS if each in features]
+    tls = cluster.tls.directory and str(cluster.tls.directory)
+    spec = Spec("", str(scratch), seed, "", sorted(features), tls, cluster.addresses)
+    return [
+        Client(spec._replace(name=f"c{n}", api=apis[(seed + n) % len(apis)]), cluster.nursery)
+        for n in range(count)
+    ]
+
+
+async def _all(functions: Iterable[Callable[[], Awaitable[None]]]) -> None:
+    async with trio.open_nursery() as nursery:
+        for function in functions:
+            nursery.start_soon(function)
+
+
+async def _write_permanent(scratch: Path, cluster: Cluster) -> None:
+    """Write the values that must stay throughout the run."""
+    with append_to(scratch / "first.permanent") as write:
+        async with cluster.open_kv() as kv:
+            for key in [MARKER, *SHARED]:
+                entry = await kv.put(key, ["stays"])
+                write({"key": key, "ver": entry.ver, "val": entry.val})
+
+
+async def _last_reader(scratch: Path, cluster: Cluster) -> list[str]:
     """Read all that the histories in ``scratch`` show, add a history of that, return problems."""
     history = operations(read_events(sorted(scratch.glob("*.jsonl"))))
     problems: list[str] = []
     with append_to(scratch / "reader.jsonl") as write:
         recorder = Recorder("reader", time.monotonic, write)
         try:
-            async with open_kv(addresses, timeout=READ_TIMEOUT) as kv:
+            async with cluster.open_kv() as kv:
                 await read_all(kv, recorder, history)
-                problems += await _left_behind(kv)
+                problems += await checks.unexpired(kv)
+                problems += await checks.lost_values(kv, read_events(scratch.glob("*.permanent")))
+                problems += await checks.foreign_values(kv, history)
         except* PaxosKVError as errors:
-            problems += [f"the last reader: {error}" for error in errors.exceptions]
+            problems.append(f"the last reader: {errors.exceptions[0]!r}")
     return problems
-
-
-async def _left_behind(kv: KV) -> list[str]:
-    """Wait until all that clients held has expired, or return that as a problem."""
-    with trio.move_on_after(LAST_CALLS):
-        while [entry async for entry in kv.scan(LOCK)]:  # noqa: ASYNC110
-            await trio.sleep(0.1)
-        return []
-    return [f"it never expires: {entry}" async for entry in kv.scan(LOCK)]
 
 
 async def _progress(faults: Mapping[str, int], seconds: float, say: Callable[[str], None]) -> None:
@@ -166,12 +195,3 @@ async def _progress(faults: Mapping[str, int], seconds: float, say: Callable[[st
         await trio.sleep(PROGRESS)
         done = ", ".join(f"{count} {what}" for what, count in sorted(faults.items()))
         say(f"{trio.current_time() - began:.0f} of {seconds:g} s: {done}")
-
-
-async def _goodbye(caller: Client) -> list[str]:
-    """Wait until a client has ended, and return what was wrong with that."""
-    with trio.move_on_after(LAST_CALLS):
-        if code := await caller.process.wait():
-            return [f"a client ended with {code}: {caller.said.decode()}"]
-        return []
-    return [f"a client did not end its last calls within {LAST_CALLS} s: {caller.log.stem}"]

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
 from itertools import count
 from random import Random
 from typing import Any
@@ -16,7 +17,7 @@ import trio
 from paxoskv import KV, Compacted, Entry, Unavailable, VersionTaken
 from tests.linearizability.history import Outcome, Recorder
 
-from .holder import LOCK
+from .keys import UNRECORDED
 
 HOT = ["hot", "warm", "gaps", "gone"]
 """The keys that are used all the time. ``gaps`` also gets sets beyond its next version."""
@@ -54,9 +55,12 @@ class Workload:
     Attributes:
         kv: the client to call. It must be set first, and may be replaced by the next one.
         open: the writes of unknown outcome, each with its id and its error, until it is found out.
+        tolerated: the errors that faults may cause, besides ``Unavailable``. They leave the
+            outcome of a call unknown.
     """
 
     kv: KV
+    tolerated: tuple[type[Exception], ...] = ()
 
     def __init__(
         self,
@@ -131,9 +135,9 @@ class Workload:
         prefix, limit = self._rng.choice(["", "e", "g", HOT[0]]), self._rng.choice([None, 3])
 
         async def scan() -> list[Entry]:
-            # What holders write is in no history. It comes last, so it takes no place of another.
+            # Unrecorded keys come last, so they take no place of another.
             entries = self.kv.scan(prefix, limit=limit)
-            return [entry async for entry in entries if not entry.key.startswith(LOCK)]
+            return [entry async for entry in entries if not entry.key.startswith(UNRECORDED)]
 
         await self._call("scan", prefix, scan, limit=limit)
 
@@ -161,7 +165,7 @@ class Workload:
         unavailable: Unavailable | None = None
         early = cancel and self._rng.random() < self.cancelled
         limit = self._rng.expovariate(100) if early else math.inf
-        with trio.move_on_after(limit):
+        with trio.move_on_after(limit), suppress(*self.tolerated):
             try:
                 found = await make()
             except VersionTaken as error:
@@ -212,6 +216,10 @@ class Workload:
         except Unavailable as again:
             self._recorder.complete(operation, Outcome.UNKNOWN)
             self.open.append((write, again))
+            return False
+        except self.tolerated:
+            self._recorder.complete(operation, Outcome.UNKNOWN)
+            self.open.append((write, error))
             return False
         return True
 

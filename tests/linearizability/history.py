@@ -68,7 +68,7 @@ class Operation:
     Attributes:
         client, id: who called; the two together name the call.
         call: ``set``, ``propose``, ``get``, ``latest``, ``put``, ``update``, ``delete``,
-            ``settle``, ``history`` or ``scan``.
+            ``settle``, ``history`` or ``scan``; or ``watch``, for one entry that a watch yielded.
         key: the key; the prefix of a ``scan``.
         ver, val: its arguments, if it has such.
         of: for a ``settle``, the id of the write that it is about.

@@ -16,6 +16,7 @@ What each call must find (a version is *absent* if it is not chosen when the cal
   value of the one below.
 - ``history``: the versions shown are chosen, and all others above the lowest one are absent.
 - ``scan``: the same as ``get(key)``, for each key in its range.
+- ``watch``: the version shown is chosen.
 
 So a call that names no version need not take effect at one moment: it may find nothing above a
 version first, and that version may be chosen only later. This makes a difference only beside

@@ -1,0 +1,29 @@
+"""``python -m tests.chaos.acceptor serve ...``: the real command, with one addition.
+
+On SIGUSR1 it prints how many watches the acceptor holds, which the protocol does not reveal.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+from typing import Any
+
+from paxoskv._start import main
+from paxoskv.acceptor.host import Host
+
+
+def report_watches() -> None:
+    """Make SIGUSR1 report on the host that is created next."""
+    create = Host.__init__
+
+    def create_and_report(host: Host, *args: Any, **kwargs: Any) -> None:
+        create(host, *args, **kwargs)
+        signal.signal(signal.SIGUSR1, lambda *_: os.write(2, b"watches: %d\n" % host.watches.count))
+
+    Host.__init__ = create_and_report
+
+
+if __name__ == "__main__":
+    report_watches()
+    main()

@@ -1,0 +1,161 @@
+"""Lets the workloads, which run on trio, drive the sync client and the asyncio client.
+
+Each call is made as a user of that client would make it: in a thread, or in a task of asyncio.
+Cancelling it cancels the task. A thread cannot be cancelled, so its call is abandoned and goes on.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import AsyncIterator, Callable
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+from functools import partial
+from typing import Any
+
+import trio
+
+import paxoskv
+from paxoskv import KV, Entry, aio, sync
+
+from .features import Feature
+
+MAX_THREADS = 200
+"""Far more than there are calls at a time, abandoned ones included."""
+
+Opener = Callable[..., AbstractAsyncContextManager[KV]]
+"""A function like ``paxoskv.open_kv``."""
+
+
+def opener(api: Feature) -> Opener:
+    """Return the ``open_kv`` of one of the ``APIS``, for use on trio."""
+    if api is Feature.TRIO:
+        return paxoskv.open_kv
+    return partial(_open_kv, _Threads() if api is Feature.SYNC else _Tasks())
+
+
+class _Threads:
+    """Uses the sync client."""
+
+    open_kv = staticmethod(sync.open_kv)
+    next = staticmethod(next)
+
+    def __init__(self) -> None:
+        self.call = ThreadPoolExecutor(MAX_THREADS).submit
+
+    def hold(self, manager: Any, entered: Future[Any], leave: Future[None]) -> Future[None]:
+        def block() -> None:
+            with manager as value:
+                entered.set_result(value)
+                leave.result()
+
+        return self.call(block)
+
+
+class _Tasks:
+    """Uses the asyncio client."""
+
+    open_kv = staticmethod(aio.open_kv)
+    next = staticmethod(anext)
+
+    def __init__(self) -> None:
+        self._loop = asyncio.new_event_loop()
+        threading.Thread(target=self._loop.run_forever, daemon=True).start()
+
+    def call(self, function: Callable[[], Any]) -> Future[Any]:
+        async def task() -> Any:
+            return await function()
+
+        return asyncio.run_coroutine_threadsafe(task(), self._loop)
+
+    def hold(self, manager: Any, entered: Future[Any], leave: Future[None]) -> Future[None]:
+        async def block() -> None:
+            async with manager as value:
+                entered.set_result(value)
+                await asyncio.shield(asyncio.wrap_future(leave))
+
+        return self.call(block)
+
+
+class _Adapter:
+    """Has the methods of ``paxoskv.KV``. A block is not cancelled when it loses its lock."""
+
+    def __init__(self, runtime: _Threads | _Tasks, kv: sync.KV | aio.KV) -> None:
+        self._runtime = runtime
+        self._kv = kv
+
+    def __getattr__(self, name: str) -> Callable[..., Any]:
+        runtime, method = self._runtime, getattr(self._kv, name)
+
+        def call(*args: Any, **kwargs: Any) -> Any:
+            if name in {"lock", "keep"}:
+                return _block(runtime, method(*args, **kwargs))
+            if name in {"scan", "watch", "watch_prefix"}:
+                return _Entries(runtime, method(*args, **kwargs))
+            return _call(runtime, partial(method, *args, **kwargs))
+
+        return call
+
+
+class _Entries(AsyncIterator[Entry]):
+    """An iterator of entries. Unlike the real ones, it may lose an entry if it is cancelled."""
+
+    def __init__(self, runtime: _Threads | _Tasks, iterator: Any) -> None:
+        self._next = partial(_call, runtime, partial(runtime.next, iterator, None))
+
+    async def __anext__(self) -> Entry:
+        if (entry := await self._next()) is None:
+            raise StopAsyncIteration
+        return entry
+
+
+@asynccontextmanager
+async def _open_kv(runtime: _Threads | _Tasks, *args: Any, **kwargs: Any) -> AsyncIterator[Any]:
+    async with _block(runtime, runtime.open_kv(*args, **kwargs)) as kv:
+        yield _Adapter(runtime, kv)
+
+
+async def _call(runtime: _Threads | _Tasks, function: Callable[[], Any]) -> Any:
+    future = runtime.call(function)
+    try:
+        await _first_of(future)
+        return future.result()
+    finally:
+        future.cancel()
+
+
+@asynccontextmanager
+async def _block(runtime: _Threads | _Tasks, manager: Any) -> AsyncIterator[Any]:
+    """Keep a context manager of the runtime open for the time of a block."""
+    entered: Future[Any] = Future()
+    leave: Future[None] = Future()
+    ended = runtime.hold(manager, entered, leave)
+    try:
+        await _first_of(entered, ended)
+    except trio.Cancelled:
+        leave.set_result(None)
+        ended.cancel()
+        raise
+    if not entered.done():
+        ended.result()  # raises why
+    try:
+        yield entered.result()
+    finally:
+        leave.set_result(None)
+        with trio.CancelScope(shield=True):
+            await _first_of(ended)
+    ended.result()
+
+
+async def _first_of(*futures: Future[Any]) -> None:
+    """Wait until one of the futures is done."""
+    done, token = trio.Event(), trio.lowlevel.current_trio_token()
+
+    def wake(_: Future[Any]) -> None:
+        with suppress(trio.RunFinishedError):
+            token.run_sync_soon(done.set)
+
+    for future in futures:
+        future.add_done_callback(wake)
+    await done.wait()

@@ -1,0 +1,58 @@
+"""The features that a run combines, and how a seed draws them."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from enum import StrEnum
+from random import Random
+
+
+class Feature(StrEnum):
+    """Something that a run has or lacks. Acceptor faults and network faults are in every run."""
+
+    TLS = "tls"
+    TRIO = "trio"
+    SYNC = "sync"
+    ASYNCIO = "asyncio"
+    TTLS = "ttls"
+    LOCKS = "locks"
+    KEY_WATCHES = "key-watches"
+    PREFIX_WATCHES = "prefix-watches"
+    LATENCY = "latency"  # links have unequal delays, also after the healing
+    DROPS = "drops"  # established connections go silent for ever
+    CLOSED_CLIENTS = "closed-clients"
+    KILLED_CLIENTS = "killed-clients"
+    RECONFIGURATION = "reconfiguration"
+    STRAYS = "strays"  # acceptors of another cluster answer at the addresses of members
+
+
+Features = frozenset[Feature]
+
+APIS = Feature.TRIO, Feature.SYNC, Feature.ASYNCIO
+"""The kinds of clients. The client processes of a run take those that it has in turn."""
+
+LIKELIHOOD = 0.65
+"""Of each feature. It is above a half because bugs tend to need several features at once."""
+
+
+def draw(seed: int, on: Collection[Feature] = (), off: Collection[Feature] = ()) -> Features:
+    """Return the features of a seed. Forcing one on or off does not change how others are drawn.
+
+    Raises:
+        ValueError: all kinds of clients are forced off.
+    """
+    rng = Random(f"{seed} features")
+    features = {each for each in Feature if rng.random() < LIKELIHOOD}.union(on).difference(off)
+    if features.isdisjoint(APIS):
+        allowed = [each for each in APIS if each not in off]
+        if not allowed:
+            raise ValueError(f"a run needs one of {', '.join(APIS)}")
+        features.add(rng.choice(allowed))
+    return frozenset(features)
+
+
+def describe(features: Features) -> str:
+    """Return which features a run has and which it lacks, in one line."""
+    has = ", ".join(each for each in Feature if each in features)
+    lacks = ", ".join(each for each in Feature if each not in features)
+    return f"with {has}; without {lacks}" if lacks else f"with {has}"

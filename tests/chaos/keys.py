@@ -1,0 +1,19 @@
+"""The keys and values to which the checks give a meaning."""
+
+UNRECORDED = "~"
+"""Keys with this prefix are in no history, since acceptors write them too. They sort last."""
+
+LOCK = "~lock"
+"""The key of the lock, and the prefix of kept values."""
+
+EXPIRING = "~ttl."
+"""The prefix of values that have a TTL."""
+
+PERMANENT = "~permanent."
+"""The prefix of values that have no TTL, and that no client deletes or overwrites."""
+
+MARKER = "~permanent.marker"
+"""Only the cluster under test has this key, so a new client can tell which one it has reached."""
+
+FOREIGN = "of the other cluster"
+"""Every value of the other cluster is a list of just this."""

@@ -1,0 +1,40 @@
+"""The certificates of a run: one CA, one certificate for all acceptors and one for all clients."""
+
+from __future__ import annotations
+
+import ssl
+from dataclasses import dataclass
+from pathlib import Path
+
+
+@dataclass(frozen=True)
+class Tls:
+    """The certificates in a directory. If ``directory`` is None, there is no TLS."""
+
+    directory: Path | None = None
+
+    @classmethod
+    def create(cls, directory: Path) -> Tls:
+        """Issue the certificates."""
+        from tests.certificates import certify, make_ca  # it imports pytest, which clients need not
+
+        directory.mkdir()
+        ca = make_ca(directory, "ca")
+        for name in ("acceptor", "client"):
+            certify(ca, name)
+        return cls(directory)
+
+    def options(self, name: str) -> list[str]:
+        """Return the command-line options of an "acceptor" or a "client"."""
+        if self.directory is None:
+            return []
+        files = {"ca": "ca.pem", "cert": f"{name}.pem", "key": f"{name}.key"}
+        return [f"--{option}={self.directory / file}" for option, file in files.items()]
+
+    def context(self) -> ssl.SSLContext | None:
+        """Return the ``ssl_context`` of a client."""
+        if self.directory is None:
+            return None
+        context = ssl.create_default_context(cafile=self.directory / "ca.pem")
+        context.load_cert_chain(self.directory / "client.pem", self.directory / "client.key")
+        return context
