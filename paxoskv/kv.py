@@ -136,21 +136,27 @@ class KV:
 
     # --- one version of a key --------------------------------------------------------
 
-    async def set(self, key: str, ver: int, val: Any, *, ttl: float | None = None) -> Entry:
+    async def set(
+        self, key: str, ver: int, val: Any, *, ttl: float | None = None, exclusive: bool = False
+    ) -> Entry:
         """Write a version of a key, once and for all.
 
         Writing the same value again succeeds, so a call of unknown outcome may be
-        repeated (rule R11).
+        repeated (rule R11). But so two clients that read 0 and both set 1 both succeed, and one
+        increment is lost. Against that, use ``exclusive`` or :meth:`update`.
 
         Args:
             key: any non-empty ``str`` of at most ``MAX_KEY_BYTES`` in UTF-8.
-            ver: the version, 0 … 2**53 - 1. ``set(key, seen.ver + 1, new)`` is the
-                compare-and-set.
+            ver: the version, 0 … 2**53 - 1. It may be below the latest one, if it is still free.
             val: None, a bool, int, float, str, bytes, or a datetime with a time zone, or
                 lists and dicts of these; at most ``MAX_VALUE_BYTES``.
             ttl: after how many seconds the acceptors delete the value, if no later version is
                 written; None: never. Values with another ttl count as other values. A repeated call
                 prolongs nothing.
+            exclusive: succeed only if the proposal of this very call is chosen, so that
+                ``set(key, seen.ver + 1, new, exclusive=True)`` is a compare-and-set. It takes two
+                round trips. ``VersionTaken`` and ``Compacted`` then mean that nothing was written.
+                After an ``Unavailable``, call :meth:`settle`: a repeated call is another proposal.
 
         Returns:
             The entry, as every reader will see it.
@@ -160,8 +166,16 @@ class KV:
             Compacted: the version was dropped; ``.latest`` is the latest entry.
         """
         key, ver, value = check_key(key), check_version(ver), _encoded(val, ttl)
-        held = _kept(key, await self._client.decide("set", key, ver, value))
-        if not alike(held[3], value):
+        if not isinstance(exclusive, bool):
+            raise TypeError(f"exclusive is True or False, not {type(exclusive).__name__}")
+        if exclusive:
+            own = self._client.proposal(value)
+            chosen = _kept(key, await self._client.decide_exclusively(key, ver, own))
+            held, won = in_short(ver, chosen), chosen.id == own.id
+        else:
+            held = _kept(key, await self._client.decide("set", key, ver, value))
+            won = alike(held[3], value)
+        if not won:
             raise VersionTaken(_entry(key, held))
         return _same_entry(key, held, val, ttl)
 

@@ -51,7 +51,7 @@ def cli() -> None:
     Write and read:    export PAXOSKV_CLUSTER=127.0.0.1:3331,127.0.0.1:3332,127.0.0.1:3333
                        paxoskv put foo '{"answer": 42}'
                        paxoskv get foo
-                       paxoskv set foo 1 'a compare-and-set'
+                       paxoskv set --exclusive foo 1 'a compare-and-set'
                        paxoskv status
     See each change:   paxoskv watch foo
     Run one at a time: paxoskv lock backup -- ./backup.sh

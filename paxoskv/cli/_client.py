@@ -107,13 +107,15 @@ def with_client(function: Callable[..., Any]) -> Callable[..., Any]:
 @click.argument("key", type=KEY)
 @click.argument("ver", type=VERSION)
 @with_value
+@click.option("--exclusive", is_flag=True, help="Exit with 3 also if an equal value is there.")
 @_with_client
-def set_(key: str, ver: int, value: Any, client: Client, as_json: bool) -> None:
+def set_(key: str, ver: int, value: Any, exclusive: bool, client: Client, as_json: bool) -> None:
     """Write version VER of KEY; exit with 3 if it holds another value.
 
-    VALUE is read as JSON if it is JSON, else as a string. Writing the same value again succeeds.
+    VALUE is read as JSON if it is JSON, else as a string. Writing the same value again succeeds,
+    whoever wrote it first. With --exclusive, only one call succeeds: a compare-and-set.
     """
-    show_entry(client.call(lambda kv: kv.set(key, ver, value)), as_json)
+    show_entry(client.call(lambda kv: kv.set(key, ver, value, exclusive=exclusive)), as_json)
 
 
 @click.command(cls=WithValue)

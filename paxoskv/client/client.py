@@ -277,6 +277,33 @@ class Client:
         finally:
             self._own_turns.end(key)
 
+    async def decide_exclusively(
+        self, key: str, ver: int, proposal: Proposal
+    ) -> Proposal | Compacted:
+        """Make a new proposal for a version, and return what is chosen there.
+
+        This begins with phase 1. After an Accept at ballot 0, a dropped version would leave the
+        outcome open, however long ago it was dropped.
+
+        Returns:
+            The chosen proposal; or :class:`Compacted`, and then this one was never chosen.
+
+        Raises:
+            Unavailable: also if the version was dropped after the proposal may have been chosen.
+        """
+        call, decision = await self._propose("set", key, ver, proposal)
+        assert isinstance(call.operation, Proposer)
+        assert decision is not None, "there was something to propose"
+        if isinstance(decision, Proposal):
+            self._remembered.keep(key, in_short(ver, decision))
+        elif call.operation.maybe is not None:
+            raise Unavailable(
+                f"{call.what}: the version was dropped while it was being written",
+                to_entry(key, ver, proposal.value),
+                proposal,
+            )
+        return decision
+
     async def settle(
         self, key: str, ver: int, proposal: Proposal | None
     ) -> Proposal | Compacted | None:
@@ -285,19 +312,25 @@ class Client:
         Without a proposal, the result may be None: then nothing was chosen so far, and no vote that
         was asked for so far can change that.
         """
+        _, decision = await self._propose("settle", key, ver, proposal)
+        return decision
+
+    async def _propose(
+        self, name: str, key: str, ver: int, proposal: Proposal | None
+    ) -> tuple[Call, Proposal | Compacted | None]:
+        """Run both phases for a version. Return the call, and what became of the version."""
         deadline = self.begin()
         begin = partial(Proposer, Instance(key, ver), proposal)
         if not self._own_turns.take(key):
-            await self._wait_for_turn("settle", key, deadline)
+            await self._wait_for_turn(name, key, deadline)
         try:
-            call = Call("settle", (READ, key, ver), None, deadline, begin=begin)
-            decision: Proposal | Compacted | None = await self._decision(call)
-            return decision
+            call = Call(name, (READ, key, ver), None, deadline, begin=begin)
+            return call, await self._decision(call)
         finally:
             self._own_turns.end(key)
 
     def proposal(self, value: bytes) -> Proposal:
-        """Return a new proposal of this client, for :meth:`settle`."""
+        """Return a new proposal of this client, for :meth:`settle` and its like."""
         return Proposal(ProposalId(self.cluster.me, self._ballots.serial()), value)
 
     async def read(self, key: str, ver: int) -> Proposal | Compacted | None:

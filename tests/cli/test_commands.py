@@ -34,6 +34,8 @@ def test_a_version_is_written_once(run: Callable[..., Done]) -> None:
     for _ in range(2):
         assert run("set", "foo", "0", "5").json == [entry]
     assert "holds 5 already" in run("set", "foo", "0", "6", code=3).error
+    assert "holds 5 already" in run("set", "--exclusive", "foo", "0", "5", code=3).error
+    assert run("set", "bar", "0", "5", "--exclusive").json == [entry | {"key": "bar"}]
     assert run("propose", "foo", "0", "6").json == [entry]
     assert run("get", "foo", "--ver", "0").json == [entry]
 
