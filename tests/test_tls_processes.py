@@ -133,26 +133,25 @@ async def test_kill_9_of_one_acceptor_ends_nothing_else(
 
 
 async def test_watchers_that_close_while_their_key_is_written(member: Files) -> None:
-    """One acceptor is late, and then finds the write and the closed connections all at once."""
+    """One acceptor is late, and then finds the commit and the closed connections all at once."""
     context = client_context(*member)
 
     async def watch(key: str, task_status: trio.TaskStatus[None]) -> None:
         async with client(acceptors, context) as kv:
             await kv.get(key)
             task_status.started()
-            await anext(kv.watch(key))
+            assert (await anext(kv.watch(key))).val == "news"
 
     async with acceptor_processes(3, "--memory", *member.options) as acceptors:
-        for number, late in enumerate(acceptors):
-            async with client(acceptors, context) as kv:
+        late = acceptors[2]
+        for number in range(5):
+            async with client(acceptors, context) as kv, trio.open_nursery() as nursery:
                 await kv.get("connected")
-                async with trio.open_nursery() as nursery:
-                    for _ in range(8):
-                        await nursery.start(watch, f"key {number}")
-                    await trio.sleep(0.2)
-                    late.signal(signal.SIGSTOP)
-                    nursery.cancel_scope.cancel()
+                for _ in range(8):
+                    await nursery.start(watch, f"key {number}")
+                await trio.sleep(0.3)  # so that their watches have reached all acceptors
                 await kv.set(f"key {number}", 0, "news")
+                late.signal(signal.SIGSTOP)  # it has voted, and does not know the outcome yet
             late.signal(signal.SIGCONT)
         async with client(acceptors, context) as kv:
             await kv.put("last", 0, ttl=0.5)
