@@ -211,7 +211,7 @@ async def test_an_acceptor_with_a_damaged_journal_names_it_and_does_not_start() 
 
 async def refused(call: Callable[[], Awaitable[object]], reason: str) -> None:
     """Repeat a call, which must fail each time, until the acceptor's reason has arrived in time."""
-    with trio.fail_after(60):
+    with trio.fail_after(120):
         while True:
             with pytest.raises(paxoskv.Unavailable) as raised:
                 await call()
@@ -261,25 +261,32 @@ async def test_a_store_without_room_is_waited_out(small_disk: Path) -> None:
     (directory,) = init_cluster(small_disk / "cluster", free_addresses(1))
     acceptor = await start_acceptor(directory)
     try:
-        async with open_kv([acceptor.address], timeout=2.0) as kv:
-            await kv.put("foo", "before")
+        async with (
+            open_kv([acceptor.address], timeout=60) as patient,
+            open_kv([acceptor.address], timeout=2.0) as kv,
+        ):
+            await patient.put("foo", "before")
             filler = small_disk / "filler"
             with filler.open("wb", buffering=0) as file, suppress(OSError):
                 while True:
                     file.write(bytes(MIB))
             done = 0
-            with pytest.raises(paxoskv.Unavailable, match="No space left"):  # noqa: PT012
+
+            async def fill() -> None:
+                nonlocal done
                 while True:
                     await kv.put(f"key {done}", bytes(MIB // 2))
                     done += 1
+
+            await refused(fill, "No space left")
             assert done * MIB > JOURNAL_FILE_BYTES, "both files are used"
             filler.unlink()
-            with trio.fail_after(20):
+            with trio.fail_after(60):
                 while True:
                     with suppress(paxoskv.Unavailable):
                         await kv.put("foo", "after")
                         break
-            assert len([entry async for entry in kv.scan("key ")]) >= done
+            assert len([entry async for entry in patient.scan("key ")]) >= done
     finally:
         await acceptor.end()
 

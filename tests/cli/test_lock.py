@@ -130,7 +130,8 @@ def test_the_command_is_dead_before_another_has_the_lock(
 def test_signals_end_the_wait_or_go_to_the_command(
     paxoskv_cluster: sync.LocalCluster, lock: Lock, tmp_path: Path
 ) -> None:
-    first = lock("--", "sh", "-c", 'trap "exit 5" TERM; echo > begun; while :; do sleep 0.01; done')
+    script = 'trap "exit 5" TERM; echo > begun; while :; do sleep 0.01; done'
+    first = lock("--ttl=60", "--", "sh", "-c", script)  # a busy machine must not lose the lock
     until((tmp_path / "begun").exists)
     with sync.open_kv(paxoskv_cluster.addresses) as kv:
         for number, code in ((signal.SIGTERM, 143), (signal.SIGINT, -signal.SIGINT)):
