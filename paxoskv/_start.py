@@ -1,18 +1,27 @@
 """The start of the ``paxoskv`` command.
 
-Python needs a third of a second to load all that the command uses. Ctrl-C ends it silently during
-that time, too.
+Python needs a third of a second to load all that the command uses. Ctrl-C and SIGTERM end it
+silently during that time, too.
 """
 
+import os
 import signal
 
 
 def main() -> None:
     """Load the command line, and run it."""
+    # Linux drops a signal to the first process of a container, unless that has a handler for it.
+    terminate = _exit_as_if_killed if os.getpid() == 1 else signal.SIG_DFL
+    if signal.getsignal(signal.SIGTERM) is signal.SIG_DFL:
+        signal.signal(signal.SIGTERM, terminate)
     handler = signal.getsignal(signal.SIGINT)
     if handler is not signal.SIG_IGN:
-        signal.signal(signal.SIGINT, signal.SIG_DFL)
+        signal.signal(signal.SIGINT, terminate)
     from .cli import main as run
 
     signal.signal(signal.SIGINT, handler)
     run()
+
+
+def _exit_as_if_killed(number: int, _: object) -> None:
+    os._exit(128 + number)
