@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from random import Random
 from ssl import SSLContext
 
@@ -31,6 +31,8 @@ class AcceptorStatus:
         release: the release of paxoskv that it runs.
         keys: how many keys it knows, not counting those that it has only made promises for.
         size: how much it has on disk, in bytes; 0: it keeps everything in memory.
+        unreachable: the addresses of the members that it cannot reach, although they have answered
+            this client. Values expire only if some member reaches a quorum.
     """
 
     address: str
@@ -40,6 +42,7 @@ class AcceptorStatus:
     release: str = ""
     keys: int = 0
     size: int = 0
+    unreachable: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,9 +118,12 @@ async def cluster_status(
         if dispute := cluster.dispute():
             raise dispute
 
+        answered = [link for link in cluster.members() if link in found and cluster.reached(link)]
+
         def status_of(link: Link) -> AcceptorStatus:
-            if link in found and cluster.reached(link):
-                return found[link]
+            if link in answered and link.greeting is not None:
+                lost = [each for each in answered if each.acceptor in link.greeting.unreachable]
+                return replace(found[link], unreachable=tuple(found[each].address for each in lost))
             return AcceptorStatus(str(link.addresses[0]), _identity(link), cluster.reason(link))
 
         acceptors = [status_of(link) for link in cluster.members()]

@@ -1,4 +1,4 @@
-"""An acceptor logs when it loses another member, when that returns, and who answers instead."""
+"""An acceptor keeps track of the members that it cannot reach, for its log and for ``status``."""
 
 from __future__ import annotations
 
@@ -38,6 +38,7 @@ async def report_peers(host: Host, client: Client, _: Random) -> NoReturn:
             if link in before and reported.get(link) != refusal:
                 reported[link] = refusal
                 _warn(host, link)
+        host.unreachable = [link.acceptor for link in reported if link.acceptor is not None]
 
 
 def _warn(host: Host, link: Link) -> None:

@@ -69,9 +69,14 @@ def show_status(status: ClusterStatus, as_json: bool) -> None:
     """Print the state of each acceptor, one per line."""
     if status.changing:
         warn(_CHANGING)
+    for each in status.acceptors:
+        if each.unreachable:
+            warn(f"{each.address} cannot reach {', '.join(each.unreachable)}; its log says why")
     if as_json or not sys.stdout.isatty():
         for each in status.acceptors:
             fields = asdict(each)
+            if not each.unreachable:
+                del fields["unreachable"]
             if each.problem:  # nothing else is known of it
                 fields = {name: value or None for name, value in fields.items()}
             click.echo(_dump({"up": not each.problem, **fields}))

@@ -358,7 +358,7 @@ class Cluster:
         Raises:
             WrongCluster: the link should not lead to this acceptor.
         """
-        cluster, acceptor, epoch = greeting
+        cluster, acceptor, epoch, _ = greeting
         self.enter(cluster, epoch)
         if link.closed:
             return False

@@ -8,6 +8,7 @@ those are ignored.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
 from ..errors import ProtocolError
@@ -25,17 +26,28 @@ HIGHEST: Final = 6
 
 
 class Greeting(NamedTuple):
-    """The ids of a cluster and of an acceptor, and its epoch. It need not be a member there."""
+    """How an acceptor introduces itself.
+
+    Attributes:
+        cluster: the id of its cluster.
+        acceptor: its own id.
+        epoch: its epoch. It need not be a member there.
+        unreachable: the ids of the members that it cannot reach.
+    """
 
     cluster: bytes
     acceptor: bytes
     epoch: Epoch
+    unreachable: tuple[bytes, ...] = ()
 
 
-def encode_greeting(identity: Identity, epoch: Epoch | None = None) -> bytes:
+def encode_greeting(
+    identity: Identity, epoch: Epoch | None = None, unreachable: Sequence[bytes] = ()
+) -> bytes:
     """Return the frame that an acceptor sends first on each connection; by default, in epoch 0."""
-    items = [PROTOCOL, [LOWEST, HIGHEST], identity.cluster, identity.acceptor]
-    return frame(encode_one([*items, *epoch_array(epoch or identity.first_epoch)]))
+    items: list[object] = [PROTOCOL, [LOWEST, HIGHEST], identity.cluster, identity.acceptor]
+    items += epoch_array(epoch or identity.first_epoch)
+    return frame(encode_one([*items, unreachable] if unreachable else items))
 
 
 def decode_greeting(payload: bytes) -> Greeting:
@@ -46,9 +58,11 @@ def decode_greeting(payload: bytes) -> Greeting:
             farewell, and the message is what the acceptor says.
     """
     match _open(payload, "acceptor"):
-        case [cluster, acceptor, members, number, coming, *_]:
+        case [cluster, acceptor, members, number, coming, *more]:
             epoch = read_epoch([members, number, coming])
-            return Greeting(identifier(cluster), identifier(acceptor), epoch)
+            listed = more[0] if more and isinstance(more[0], list) else []
+            unreachable = tuple(each for each in epoch.everybody if each in listed)
+            return Greeting(identifier(cluster), identifier(acceptor), epoch, unreachable)
     raise ProtocolError(
         "a greeting is [protocol, versions, cluster, acceptor, members, epoch, coming]"
     )

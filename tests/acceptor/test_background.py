@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from contextvars import ContextVar
 from functools import partial
 from itertools import pairwise
 from random import Random
@@ -22,9 +23,11 @@ from paxoskv.errors import StoreDamaged, StoreError, Unavailable
 from paxoskv.identity import Address, new_cluster
 from paxoskv.limits import MAX_BACKGROUND_BACKOFF, WARNING_INTERVAL
 from paxoskv.paxos.messages import FAST, Accept
+from paxoskv.status import cluster_status
 from paxoskv.tasks import unwrapped
+from paxoskv.wire.stream import Stream
 
-from ..client.network import Member, Network, in_memory, network
+from ..client.network import Member, Network, in_memory, network, refused
 from ..expiring import expiring
 from .test_expiry import commit, deleted
 
@@ -133,6 +136,33 @@ async def test_a_member_that_goes_and_returns_is_logged(
         "cannot reach the member at member2:1: connection refused",
         "reaches the member at member2:1 again",
     ]
+
+
+async def test_status_shows_who_cannot_reach_a_member_that_is_up(autojump_clock: MockClock) -> None:
+    firewalled = ContextVar("firewalled", default=False)
+    blocked = {ADDRESSES[2]}
+
+    async def unreachable() -> list[tuple[str, ...]]:
+        await trio.sleep(5)
+        status = await cluster_status([members[1].address], 5)
+        return [each.unreachable for each in status.acceptors]
+
+    async def connect() -> Stream:
+        if firewalled.get() and blocked:
+            raise refused()
+        return await Member.connect(members[2])
+
+    async with network() as members:
+        members[2].connect = connect
+        firewalled.set(True)
+        async with working(members[0]):
+            firewalled.set(False)
+            assert await unreachable() == [("member2:1",), (), ()]
+            members[2].stop()  # that it is down says it all
+            assert await unreachable() == [(), (), ()]
+            members[2].start()
+            blocked.clear()
+            assert await unreachable() == [(), (), ()]
 
 
 @pytest.mark.parametrize(

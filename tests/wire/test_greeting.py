@@ -20,7 +20,7 @@ from paxoskv.wire.greeting import (
 )
 
 IDENTITY = new_cluster([Address("127.0.0.1", 1), Address("::1", 2)])[1]
-GREETING = IDENTITY.cluster, IDENTITY.acceptor, IDENTITY.first_epoch
+GREETING = IDENTITY.cluster, IDENTITY.acceptor, IDENTITY.first_epoch, ()
 CLIENT = b"c" * 16
 
 
@@ -33,6 +33,13 @@ def items_of(data: bytes) -> list[Any]:
 def test_both_sides_introduce_themselves() -> None:
     assert decode_greeting(cbor2.dumps(items_of(encode_greeting(IDENTITY)))) == GREETING
     assert decode_hello(cbor2.dumps(items_of(encode_hello(CLIENT)))) == CLIENT
+
+
+def test_an_acceptor_names_the_members_that_it_cannot_reach() -> None:
+    member = IDENTITY.members[0].id
+    items = items_of(encode_greeting(IDENTITY, None, [member, b"no member"]))
+    assert items[:7] == items_of(encode_greeting(IDENTITY)), "earlier releases read only these"
+    assert decode_greeting(cbor2.dumps(items)).unreachable == (member,)
 
 
 @pytest.mark.parametrize("versions", [[1, HIGHEST + 9], [LOWEST, HIGHEST + 1], [1, LOWEST]])
