@@ -21,7 +21,7 @@ COMMAND = [sys.executable, "-m", "paxoskv"]
 
 def terminated(words: list[str | Path], is_ready: Callable[[Path], bool]) -> int:
     """Run a command as PID 1, send SIGTERM when it is ready for that, and return its exit code."""
-    container = ["unshare", "--pid", "--fork", "--kill-child"]
+    container = ["unshare", "--pid", "--fork", "--kill-child", "--mount-proc"]
     with subprocess.Popen([*container, *COMMAND, *words]) as outer:
         try:
             children = Path(f"/proc/{outer.pid}/task/{outer.pid}/children")
