@@ -198,6 +198,7 @@ class Clients:
                 for host in hosts:
                     nursery.start_soon(last, host)
         async with self._open(self.hosts[0], self._cluster.addresses, PATIENCE) as workload:
+            await trio.sleep(SPREAD)  # a distant acceptor hears nothing until it is connected
             for key in self._keys + COLD:
                 for call in ("latest", "put"):
                     await workload.make(call, key)
