@@ -3,13 +3,8 @@
 Callers hand a frame to :meth:`Link.ask`, which never waits. It sends at once what the system takes;
 a task of the link sends the rest, so a caller that is cancelled never leaves half a frame behind.
 If the connection is lost before the answer has come, the frame is sent again on the next one. That
-is safe, because a request that arrives twice has no further effect.
-
-An acceptor keeps a Watch or a Follow until it has news, so these go through :meth:`Link.subscribe`.
-Each one that a connection has carried is either still wanted, or answered, or followed by a Forget.
-These frames and their Forgets are *paced*: only a window of them is on its way at a time, so calls
-never queue behind thousands. An acceptor takes frames in order, so any answer acknowledges all
-frames before that one. If the window is full, an empty frame, the *probe*, asks for such an answer.
+is safe, because a request that arrives twice has no further effect. Watches go through
+:meth:`Link.subscribe`, which paces them.
 
 Whatever goes wrong with a connection ends that connection only. The one exception is an
 ``AssertionError``: it means that the state of the client is wrong, and ends the client.
@@ -19,8 +14,8 @@ from __future__ import annotations
 
 import logging
 import math
-from collections import OrderedDict, deque
-from collections.abc import Callable, Iterator, Sequence
+from collections import deque
+from collections.abc import Callable, Iterator
 from random import Random
 from typing import Final, TypeAlias
 
@@ -41,27 +36,18 @@ from ..limits import (
     SLOWEST_LINK,
 )
 from ..paxos.messages import AcceptorId, Reply, answers
-from ..paxos.requests import (
-    FETCH,
-    FOLLOW,
-    FORGET,
-    SCAN,
-    STATUS,
-    SURVEY,
-    TRACE,
-    TURN,
-    WATCH,
-    Array,
-    to_request,
-    usual,
-)
+from ..paxos.requests import FORGET, Array, to_request
 from ..tasks import leaves, take_arrivals
 from ..wire.epochs import NOTICE, encode_notice, open_notice
-from ..wire.frames import FrameBuffer, encode_requests, open_replies
+from ..wire.frames import FrameBuffer, open_replies
 from ..wire.greeting import Greeting, decode_greeting, encode_hello
 from ..wire.stream import Stream
 from ..wire.tls import Connect, refusal
+from ._asked import Asked, Frame
 from ._dial import dial, why
+from ._subscriptions import Subscription, Subscriptions
+
+__all__ = ["Asked", "Frame", "Link", "Subscription", "Welcome"]
 
 logger: Final = logging.getLogger(__name__)
 
@@ -70,116 +56,8 @@ Welcome: TypeAlias = Callable[["Link", Greeting], bool]
 :class:`PaxosKVError` if the link should not lead to this acceptor."""
 
 
-_UNUSUAL: Final = frozenset({FETCH, FOLLOW, SCAN, STATUS, SURVEY, TRACE, TURN, WATCH})
-"""The kinds of requests that have no usual answer. Each must be replied to."""
-
 WINDOW: Final = 256
-"""The most paced frames on a connection that the acceptor has not acknowledged."""
-
-GRACE: Final = 0.1
-"""A Forget is held back for once to twice so many seconds if the answer is expected anyway."""
-
-
-class Frame:
-    """A frame for any number of acceptors.
-
-    Args:
-        number: its number. No other frame of the client has it.
-        requests: what it asks.
-        chosen: what it tells; see :func:`.encode_requests`.
-        epoch: the number of its epoch.
-
-    Attributes:
-        number, requests, epoch: the arguments.
-        data: the frame as it travels.
-        unusual: the indexes of the requests that have no usual answer.
-    """
-
-    __slots__ = ("data", "epoch", "number", "requests", "unusual")
-
-    def __init__(
-        self,
-        number: int,
-        requests: Sequence[Array],
-        chosen: Sequence[Sequence[int]] = (),
-        epoch: int = 0,
-    ) -> None:
-        self.number = number
-        self.requests = requests
-        self.epoch = epoch
-        self.data = encode_requests(number, requests, chosen, epoch)
-        self.unusual = {index for index, request in enumerate(requests) if request[0] in _UNUSUAL}
-
-
-class Asked:
-    """A frame for one acceptor, and the answer.
-
-    Attributes:
-        frame: the frame.
-        position: how many paced frames the connection had carried when it was sent, with itself.
-        again: whether it was sent more than once, so that the acceptor may have had it before.
-        sent: when it was sent last, on trio's clock; ``-inf``: it was not sent yet.
-        waits: whether the answer may take as long as it likes: it comes with a turn or a new
-            version.
-        replies: the answer: the replies that are not the usual ones, by index.
-        answered: set when the whole answer is there, or the frame was turned away.
-        turned_away: whether its epoch is over at the acceptor. Then there are no replies, not even
-            the usual ones.
-    """
-
-    __slots__ = (
-        "again",
-        "answered",
-        "frame",
-        "position",
-        "replies",
-        "sent",
-        "turned_away",
-        "waits",
-    )
-
-    def __init__(self, frame: Frame, *, waits: bool) -> None:
-        self.frame = frame
-        self.position = 0
-        self.again = False
-        self.sent = -math.inf
-        self.waits = waits
-        self.replies: dict[int, Reply] = {}
-        self.answered = trio.Event()
-        self.turned_away = False
-
-    @property
-    def last_reply(self) -> Reply | None:
-        """The reply to the last request, usual or not; None: there is no answer, or not yet."""
-        if self.turned_away or not self.answered.is_set():
-            return None
-        requests = self.frame.requests
-        return self.replies.get(len(requests) - 1, usual(requests[-1]))
-
-    @property
-    def missed(self) -> bool:
-        """Whether it is certain that the acceptor has not taken the frame so far."""
-        return self.sent == -math.inf or (self.turned_away and not self.again)
-
-
-class Subscription(Asked):
-    """A frame with a Watch or a Follow for one acceptor, and the answer.
-
-    Args:
-        frame: the frame.
-        on_answer: is called with the subscription when it is answered or turned away.
-
-    Attributes:
-        on_answer: the argument.
-        forgotten: whether a Forget was sent after it, so that the answer may have no news.
-    """
-
-    __slots__ = ("forgotten", "on_answer")
-
-    def __init__(self, frame: Frame, on_answer: Callable[[Subscription], None]) -> None:
-        super().__init__(frame, waits=True)
-        self.on_answer = on_answer
-        self.forgotten = False
+"""The most subscriptions and Forgets on a connection that the acceptor has not acknowledged."""
 
 
 class Link:
@@ -249,14 +127,7 @@ class Link:
         self._rest: deque[memoryview] = deque()  # what the system did not take at once
         self._writer = trio.lowlevel.ParkingLot()  # the task that sends this, while there is none
         self._send_error: Exception | None = None  # see `_transmit`
-        self._subscribed: dict[int, Subscription] = {}  # what is wanted, by number
-        # All that follows belongs to one connection.
-        self._to_subscribe: OrderedDict[int, Subscription] = OrderedDict()  # waits for the window
-        self._to_forget: OrderedDict[int, None] = OrderedDict()  # likewise
-        self._to_forget_later: list[int] = []
-        self._forgetter = trio.lowlevel.ParkingLot()  # the task for those, while there are none
-        self._paced = self._acknowledged = 0  # counts of paced frames
-        self._probe: Asked | None = None  # until it is answered
+        self._subscriptions = Subscriptions(WINDOW, self._sent, self._send, self._own_frame)
 
     @property
     def up(self) -> bool:
@@ -351,7 +222,7 @@ class Link:
         asked.again = asked.sent > -math.inf
         asked.replies.clear()  # a part of the answer may have come on the last connection
         asked.sent = trio.current_time()
-        asked.position = self._paced
+        asked.position = self._subscriptions.paced
         self._sent[asked.frame.number] = asked
         if not asked.waits:
             self._owed += 1
@@ -383,83 +254,13 @@ class Link:
     # --- subscriptions ---------------------------------------------------------------
 
     def subscribe(self, subscription: Subscription) -> None:
-        """Keep a subscription at the acceptor until it is answered, or until :meth:`unsubscribe`.
-
-        It may have been given up before. If its answer is still to come, it is not sent again.
-        """
-        number = subscription.frame.number
-        if self._is_too_late(subscription.frame):
-            return
-        self._subscribed[number] = subscription
-        if self._stream is not None and number not in self._sent:
-            self._to_subscribe[number] = subscription
-            self._send_paced()
+        """See :meth:`.Subscriptions.subscribe`."""
+        if not self._is_too_late(subscription.frame):
+            self._subscriptions.subscribe(subscription)
 
     def unsubscribe(self, subscription: Subscription, *, expected: bool) -> None:
-        """See to it that the acceptor does not keep a subscription.
-
-        If it was sent, its answer still comes, unless the connection is lost.
-
-        Args:
-            subscription: the subscription.
-            expected: whether the answer will probably come soon, which would save the Forget.
-        """
-        number = subscription.frame.number
-        self._subscribed.pop(number, None)
-        self._to_subscribe.pop(number, None)
-        if number not in self._sent:
-            return
-        if expected:
-            self._to_forget_later.append(number)
-            self._forgetter.unpark()
-        else:
-            self._to_forget[number] = None
-            self._send_paced()
-
-    @trio.lowlevel.enable_ki_protection
-    async def _forget_later(self) -> None:
-        """Forget the subscriptions whose answers were expected, and have not come."""
-        while True:
-            if not self._to_forget_later:
-                await self._forgetter.park()
-            numbers, self._to_forget_later = self._to_forget_later, []
-            await trio.sleep(GRACE)
-            self._to_forget.update((number, None) for number in numbers if number in self._sent)
-            self._send_paced()
-
-    def _send_paced(self) -> None:
-        """Send as much as the window allows. Forgets go first, because they make room."""
-        while self._to_forget or self._to_subscribe:
-            if self._paced - self._acknowledged >= WINDOW:
-                if self._probe is None:
-                    self._probe = Asked(self._own_frame(), waits=False)
-                    self._send(self._probe)
-                return
-            if self._to_forget:
-                self._send_forget(self._to_forget.popitem(last=False)[0])
-            else:
-                _, subscription = self._to_subscribe.popitem(last=False)
-                subscription.forgotten = False
-                self._paced += 1
-                self._send(subscription)
-
-    def _send_forget(self, number: int) -> None:
-        """Send the Forget for a subscription, if it still needs one."""
-        subscription = self._sent.get(number)
-        if not isinstance(subscription, Subscription):
-            return
-        if not subscription.forgotten and number not in self._subscribed:
-            subscription.forgotten = True
-            self._paced += 1
-            # It counts as a wait, so that many Forgets do not put the link behind.
-            self._send(Asked(self._own_frame((FORGET, number)), waits=True))
-
-    def _forget_again(self, number: int) -> None:
-        """Repeat a Forget that was turned away: the subscription has outlived its epoch."""
-        subscription = self._sent.get(number)
-        if isinstance(subscription, Subscription):
-            subscription.forgotten = False
-            self._to_forget[number] = None
+        """See :meth:`.Subscriptions.unsubscribe`."""
+        self._subscriptions.unsubscribe(subscription, expected=expected)
 
     def _own_frame(self, *requests: Array) -> Frame:
         """Make a frame for this acceptor alone, in the latest epoch that it knows."""
@@ -504,7 +305,7 @@ class Link:
             self._down, self._tried[self.reached] = reason, refused
             self._changed()
             pause = min(RECONNECT_FIRST * 2.0 ** min(self._failures - 1, 16), RECONNECT_MAX)
-            awaited = self._subscribed or any(each.waits for each in self._asked.values())
+            awaited = self._subscriptions or any(each.waits for each in self._asked.values())
             if absent and awaited and self.alone():
                 pause = min(pause, RECONNECT_URGENT)
             await trio.sleep(pause * self._rng.uniform(0.5, 1.0))
@@ -564,13 +365,12 @@ class Link:
             if self._ours is not None:
                 self.tell(*self._ours)
             self._send_more()
-            self._to_subscribe.update(self._subscribed)
-            self._send_paced()
+            self._subscriptions.connected()
             self._changed()
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._write, stream, nursery.cancel_scope)
                 nursery.start_soon(self._watch, nursery.cancel_scope)
-                nursery.start_soon(self._forget_later)
+                nursery.start_soon(self._subscriptions.forget_later)
                 reason = await self._read(stream)
                 nursery.cancel_scope.cancel()
             reason = self._silence or reason
@@ -580,11 +380,7 @@ class Link:
             self._rest.clear()
             self._sent.clear()
             self._owed = self._owed_bytes = 0
-            self._to_subscribe.clear()
-            self._to_forget.clear()
-            self._to_forget_later.clear()
-            self._paced = self._acknowledged = 0
-            self._probe = None
+            self._subscriptions.disconnected()
         return reason
 
     @trio.lowlevel.enable_ki_protection
@@ -653,7 +449,7 @@ class Link:
         match asked.frame.requests:
             # A former member turns everything away. Its link is about to be closed.
             case [(kind, forgotten)] if kind == FORGET and is_member:
-                self._forget_again(forgotten)
+                self._subscriptions.forget_again(forgotten)
         self._answered(asked)
 
     def _take(self, number: int, replies: dict[int, Reply], more: bool) -> None:
@@ -689,15 +485,9 @@ class Link:
         asked.answered.set()
         if behind and not self._behind:
             self._send_more()
-        if asked is self._probe:
-            self._probe = None
-        elif not (asked.waits or asked.turned_away):
+        was_probe = self._subscriptions.answered(asked)
+        if not (was_probe or asked.waits or asked.turned_away):
             self.served = self._last_heard
-        self._acknowledged = max(self._acknowledged, asked.position)
-        self._send_paced()
-        if isinstance(asked, Subscription):
-            self._subscribed.pop(number, None)
-            asked.on_answer(asked)
         if self._failures:
             self._failures = 0
             self._changed()

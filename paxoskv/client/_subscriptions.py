@@ -1,0 +1,184 @@
+"""The watches that a client has at one acceptor, and the flow control for them.
+
+An acceptor keeps a Watch or a Follow until it has news, so these are *subscriptions*.
+Each one that a connection has carried is either still wanted, or answered, or followed by a Forget.
+These frames and their Forgets are *paced*: only a window of them is on its way at a time, so calls
+never queue behind thousands. An acceptor takes frames in order, so any answer acknowledges all
+frames before that one. If the window is full, an empty frame, the *probe*, asks for such an answer.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Callable, Mapping
+from typing import Final
+
+import trio
+
+from ..paxos.requests import FORGET
+from ._asked import Asked, Frame
+
+GRACE: Final = 0.1
+"""A Forget is held back for once to twice so many seconds if the answer is expected anyway."""
+
+
+class Subscription(Asked):
+    """A frame with a Watch or a Follow for one acceptor, and the answer.
+
+    Args:
+        frame: the frame.
+        on_answer: is called with the subscription when it is answered or turned away.
+
+    Attributes:
+        on_answer: the argument.
+        forgotten: whether a Forget was sent after it, so that the answer may have no news.
+    """
+
+    __slots__ = ("forgotten", "on_answer")
+
+    def __init__(self, frame: Frame, on_answer: Callable[[Subscription], None]) -> None:
+        super().__init__(frame, waits=True)
+        self.on_answer = on_answer
+        self.forgotten = False
+
+
+class Subscriptions:
+    """The subscriptions of one link. They outlast its connections.
+
+    Args:
+        window: the most paced frames on a connection that the acceptor has not acknowledged.
+        sent: what the connection has carried and is not answered, by number. The link updates it.
+        send: sends a frame on the connection.
+        own_frame: makes a frame of the requests that it is called with.
+
+    Attributes:
+        paced: how many paced frames the connection has carried.
+    """
+
+    def __init__(
+        self,
+        window: int,
+        sent: Mapping[int, Asked],
+        send: Callable[[Asked], None],
+        own_frame: Callable[..., Frame],
+    ) -> None:
+        self._window = window
+        self._sent = sent
+        self._send = send
+        self._own_frame = own_frame
+        self._subscribed: dict[int, Subscription] = {}  # what is wanted, by number
+        self._connected = False
+        # All that follows belongs to one connection.
+        self._to_subscribe: OrderedDict[int, Subscription] = OrderedDict()  # waits for the window
+        self._to_forget: OrderedDict[int, None] = OrderedDict()  # likewise
+        self._to_forget_later: list[int] = []
+        self._forgetter = trio.lowlevel.ParkingLot()  # the task for those, while there are none
+        self.paced = self._acknowledged = 0
+        self._probe: Asked | None = None  # until it is answered
+
+    def __len__(self) -> int:
+        return len(self._subscribed)
+
+    def connected(self) -> None:
+        """Send all that are wanted on a new connection."""
+        self._connected = True
+        self._to_subscribe.update(self._subscribed)
+        self._send_paced()
+
+    def disconnected(self) -> None:
+        """Drop the state of a connection that has ended."""
+        self._connected = False
+        self._to_subscribe.clear()
+        self._to_forget.clear()
+        self._to_forget_later.clear()
+        self.paced = self._acknowledged = 0
+        self._probe = None
+
+    def answered(self, asked: Asked) -> bool:
+        """Take the answer to any frame as an acknowledgement. Return whether it was the probe."""
+        was_probe = asked is self._probe
+        if was_probe:
+            self._probe = None
+        self._acknowledged = max(self._acknowledged, asked.position)
+        self._send_paced()
+        if isinstance(asked, Subscription):
+            self._subscribed.pop(asked.frame.number, None)
+            asked.on_answer(asked)
+        return was_probe
+
+    def subscribe(self, subscription: Subscription) -> None:
+        """Keep a subscription at the acceptor until it is answered, or until :meth:`unsubscribe`.
+
+        It may have been given up before. If its answer is still to come, it is not sent again.
+        """
+        number = subscription.frame.number
+        self._subscribed[number] = subscription
+        if self._connected and number not in self._sent:
+            self._to_subscribe[number] = subscription
+            self._send_paced()
+
+    def unsubscribe(self, subscription: Subscription, *, expected: bool) -> None:
+        """See to it that the acceptor does not keep a subscription.
+
+        If it was sent, its answer still comes, unless the connection is lost.
+
+        Args:
+            subscription: the subscription.
+            expected: whether the answer will probably come soon, which would save the Forget.
+        """
+        number = subscription.frame.number
+        self._subscribed.pop(number, None)
+        self._to_subscribe.pop(number, None)
+        if number not in self._sent:
+            return
+        if expected:
+            self._to_forget_later.append(number)
+            self._forgetter.unpark()
+        else:
+            self._to_forget[number] = None
+            self._send_paced()
+
+    @trio.lowlevel.enable_ki_protection
+    async def forget_later(self) -> None:
+        """Forget the subscriptions whose answers were expected, and have not come."""
+        while True:
+            if not self._to_forget_later:
+                await self._forgetter.park()
+            numbers, self._to_forget_later = self._to_forget_later, []
+            await trio.sleep(GRACE)
+            self._to_forget.update((number, None) for number in numbers if number in self._sent)
+            self._send_paced()
+
+    def _send_paced(self) -> None:
+        """Send as much as the window allows. Forgets go first, because they make room."""
+        while self._to_forget or self._to_subscribe:
+            if self.paced - self._acknowledged >= self._window:
+                if self._probe is None:
+                    self._probe = Asked(self._own_frame(), waits=False)
+                    self._send(self._probe)
+                return
+            if self._to_forget:
+                self._send_forget(self._to_forget.popitem(last=False)[0])
+            else:
+                _, subscription = self._to_subscribe.popitem(last=False)
+                subscription.forgotten = False
+                self.paced += 1
+                self._send(subscription)
+
+    def _send_forget(self, number: int) -> None:
+        """Send the Forget for a subscription, if it still needs one."""
+        subscription = self._sent.get(number)
+        if not isinstance(subscription, Subscription):
+            return
+        if not subscription.forgotten and number not in self._subscribed:
+            subscription.forgotten = True
+            self.paced += 1
+            # It counts as a wait, so that many Forgets do not put the link behind.
+            self._send(Asked(self._own_frame((FORGET, number)), waits=True))
+
+    def forget_again(self, number: int) -> None:
+        """Repeat a Forget that was turned away: the subscription has outlived its epoch."""
+        subscription = self._sent.get(number)
+        if isinstance(subscription, Subscription):
+            subscription.forgotten = False
+            self._to_forget[number] = None
