@@ -35,6 +35,7 @@ class Watch(AsyncIterator[Entry]):
         self._ver = NO_TOP if after is None else after
         self._begun = False
 
+    @trio.lowlevel.enable_ki_protection
     async def __anext__(self) -> Entry:
         while True:
             known: Known | None
@@ -68,6 +69,7 @@ class PrefixWatch(AsyncIterator[Entry]):
         """Return how many entries come at least before it waits."""
         return len(self._news)
 
+    @trio.lowlevel.enable_ki_protection
     async def __anext__(self) -> Entry:
         self._client.begin()
         async with self._waiting:

@@ -33,6 +33,7 @@ from .locks import Held, keep, lock
 from .members import change_members, current_epoch
 from .paxos import messages
 from .paxos.operation import Known, Latest, in_short
+from .tasks import Protected
 from .values import PLAIN, decode_value, encode_value, to_entry
 from .wire.tls import Connect, connecting
 
@@ -83,7 +84,7 @@ def open_kv(
         if not isinstance(switch, bool):
             raise TypeError(f"{name} is True or False, not {type(switch).__name__}")
     encrypt = connecting(ssl_context)
-    return _open_kv(parse_addresses(addresses), seconds, rng, fast, courtesy, encrypt)
+    return Protected(_open_kv(parse_addresses(addresses), seconds, rng, fast, courtesy, encrypt))
 
 
 @asynccontextmanager
@@ -136,6 +137,7 @@ class KV:
 
     # --- one version of a key --------------------------------------------------------
 
+    @trio.lowlevel.enable_ki_protection
     async def set(
         self, key: str, ver: int, val: Any, *, ttl: float | None = None, exclusive: bool = False
     ) -> Entry:
@@ -179,6 +181,7 @@ class KV:
             raise VersionTaken(_entry(key, held))
         return _same_entry(key, held, val, ttl)
 
+    @trio.lowlevel.enable_ki_protection
     async def propose(self, key: str, ver: int, val: Any, *, ttl: float | None = None) -> Entry:
         """Propose a value for a version of a key, and return what the version holds.
 
@@ -197,6 +200,7 @@ class KV:
         key, ver, value = check_key(key), check_version(ver), _encoded(val, ttl)
         return _entry(key, _kept(key, await self._client.decide("propose", key, ver, value)))
 
+    @trio.lowlevel.enable_ki_protection
     async def get(self, key: str, ver: int | None = None) -> Entry | None:
         """Read a version of a key, or its latest one.
 
@@ -224,6 +228,7 @@ class KV:
 
     # --- the latest version ------------------------------------------------------------
 
+    @trio.lowlevel.enable_ki_protection
     async def latest(self, key: str) -> Entry | None:
         """Read the latest version of a key, even if it is a tombstone.
 
@@ -235,6 +240,7 @@ class KV:
         known = await self._client.get(key)
         return None if known is None else _entry(key, known)
 
+    @trio.lowlevel.enable_ki_protection
     async def put(self, key: str, val: Any, *, ttl: float | None = None) -> Entry:
         """Write a value as the version after the latest.
 
@@ -254,6 +260,7 @@ class KV:
         assert written is not None, "there is always something to put"
         return _same_entry(key, written, val, ttl)
 
+    @trio.lowlevel.enable_ki_protection
     async def update(
         self,
         key: str,
@@ -280,6 +287,7 @@ class KV:
         """
         return await update(self, key, computing(function, ttl=ttl, renew=renew))
 
+    @trio.lowlevel.enable_ki_protection
     async def delete(self, key: str, ver: int | None = None) -> Entry | None:
         """Write a tombstone as the version after the latest, or as exactly the version ``ver``.
 
@@ -307,6 +315,7 @@ class KV:
         written = await self._client.append("delete", key, compute)
         return None if written is None else _entry(key, written)
 
+    @trio.lowlevel.enable_ki_protection
     async def settle(self, error: Unavailable) -> bool:
         """Find out whether a write that raised :class:`Unavailable` has taken effect.
 
@@ -382,7 +391,7 @@ class KV:
         """
         seconds = _check_lease(ttl)
         encode_value(val)
-        return keep(self, check_key(key), val, seconds)
+        return Protected(keep(self, check_key(key), val, seconds))
 
     def lock(
         self, name: str, *, ttl: float = 10.0, wait: float = math.inf
@@ -408,7 +417,7 @@ class KV:
                 the block itself is raised instead.
             TypeError: the key holds something else.
         """
-        return lock(self, check_key(name), _check_lease(ttl), check_wait(wait))
+        return Protected(lock(self, check_key(name), _check_lease(ttl), check_wait(wait)))
 
     def watch_prefix(self, prefix: str) -> AsyncIterator[Entry]:
         """Iterate over the latest entries of the keys with a prefix, and then over each newer one.
@@ -427,6 +436,7 @@ class KV:
 
     # --- many versions, many keys --------------------------------------------------------
 
+    @trio.lowlevel.enable_ki_protection
     async def history(self, key: str) -> list[Entry]:
         """Return the versions of a key that are still kept, tombstones included, oldest first."""
         key = check_key(key)
@@ -462,11 +472,13 @@ class KV:
 
     # --- the members of the cluster ------------------------------------------------------
 
+    @trio.lowlevel.enable_ki_protection
     async def members(self) -> list[str]:
         """Return ``HOST:PORT`` of each member. During a change, these are the old and new ones."""
         epoch = await current_epoch(self._client)
         return [*map(str, epoch.everybody.values())]
 
+    @trio.lowlevel.enable_ki_protection
     async def change_members(
         self, *, add: Iterable[str] = (), remove: Iterable[str] = ()
     ) -> list[str]:
@@ -514,10 +526,16 @@ def computing(
 
     def compute(latest: Known | None) -> bytes:
         value = None if latest is None else latest[3]
-        new = encode_value(function(None if value is None else decode_value(bare(value))))
+        new = encode_value(_apply(function, None if value is None else decode_value(bare(value))))
         return leased(new, ttl, None if renew else value)
 
     return compute
+
+
+@trio.lowlevel.disable_ki_protection
+def _apply(function: Callable[[Any], Any], value: Any) -> Any:
+    """Call the user's function, which Ctrl-C interrupts at once."""
+    return function(value)
 
 
 async def update(kv: KV, key: str, compute: Compute) -> Entry:
@@ -547,6 +565,7 @@ class _Scan:
         """Return how many entries come at least before it reads the next page."""
         return len(self._page) if self._left is None else min(len(self._page), self._left)
 
+    @trio.lowlevel.enable_ki_protection
     async def __anext__(self) -> Entry:
         self._client.begin()
         if not self._page:

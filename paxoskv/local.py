@@ -17,7 +17,7 @@ from .arguments import check_int
 from .identity import Address, Identity, new_cluster
 from .limits import MAX_ACCEPTORS
 from .storage.keys import Memory
-from .tasks import background_nursery
+from .tasks import Protected, background_nursery
 
 
 class LocalCluster:
@@ -106,7 +106,8 @@ def open_local_cluster(n: int = 3) -> AbstractAsyncContextManager[LocalCluster]:
         TypeError: ``n`` is no ``int``.
         ValueError: ``n`` is not between 1 and ``MAX_ACCEPTORS``.
     """
-    return _open_local_cluster(check_int(n, "the number of acceptors", 1, MAX_ACCEPTORS))
+    count = check_int(n, "the number of acceptors", 1, MAX_ACCEPTORS)
+    return Protected(_open_local_cluster(count))
 
 
 @asynccontextmanager

@@ -44,6 +44,7 @@ class Interrupts:
         where: Callable[[FrameType], bool] = lambda _: True,
     ) -> None:
         self.at = ""
+        self._met = False
         self._handler = handler
         self._where = where
         self._seen: set[tuple[object, ...]] = set()
@@ -52,7 +53,9 @@ class Interrupts:
         while self.at or not self._seen:
             self.at = ""
             yield len(self._seen)
-            assert self._seen, "nothing was interrupted"
+            if not self._seen:
+                assert self._met, "no code of paxoskv has run"
+                return
 
     @contextmanager
     def armed(self) -> Iterator[None]:
@@ -70,6 +73,7 @@ class Interrupts:
             return
         code = frame.f_code
         point = (event, *_stack(frame))
+        self._met |= len(point) > 1
         if len(point) > 1 and point not in self._seen and self._where(frame):
             self._seen.add(point)
             self.at = f"{event} in {code.co_qualname}, {code.co_filename}:{frame.f_lineno}"

@@ -15,7 +15,7 @@ from typing import Any, NoReturn
 import pytest
 import trio
 
-from paxoskv import aio, sync
+from paxoskv import KV, aio, open_kv, sync
 from paxoskv.values import decode_value, encode_value
 from paxoskv.wire.frames import encode_requests
 
@@ -174,12 +174,66 @@ def test_opening_and_closing_leave_no_thread(addresses: list[str]) -> None:
         no_new_threads(before, interrupts.at)
 
 
-# --- asyncio -----------------------------------------------------------------------------
+# --- trio --------------------------------------------------------------------------------
 
 
-async def lock_on_asyncio(kv: Any) -> None:
+async def lock_in_a_task(kv: Any) -> None:
     async with kv.lock("lock", ttl=TTL):
         pass
+
+
+def unprotected(_: FrameType) -> bool:
+    """Select where trio raises Ctrl-C at once. Elsewhere it waits for a checkpoint."""
+    return not trio.lowlevel.currently_ki_protected()
+
+
+@pytest.mark.usefixtures("ctrl_c")
+@pytest.mark.parametrize(
+    "use",
+    [
+        pytest.param(lambda kv: kv.put("a", [1]), id="put"),
+        pytest.param(lambda kv: kv.update("a", lambda _: 1), id="update"),
+        pytest.param(lambda kv: anext(kv.scan("a")), id="scan"),
+        pytest.param(lambda kv: anext(kv.watch("a")), id="watch"),
+        pytest.param(lambda kv: anext(kv.watch_prefix("a")), id="watch_prefix"),
+        lock_in_a_task,
+    ],
+)
+def test_a_client_on_trio_goes_on(
+    addresses: list[str], use: Callable[[KV], Awaitable[object]]
+) -> None:
+    async def main() -> None:
+        async with open_kv(addresses, timeout=PATIENCE) as kv:
+            await use(kv)
+            for _ in (interrupts := Interrupts(sigint, unprotected)):
+                with raised(interrupts), interrupts.armed():
+                    await use(kv)
+                    await trio.lowlevel.checkpoint()
+                with trio.fail_after(PATIENCE):
+                    await use(kv)
+
+    trio.run(main)
+
+
+@pytest.mark.usefixtures("ctrl_c")
+def test_trio_run_ends_with_the_interrupt_itself(addresses: list[str]) -> None:
+    async def main() -> None:
+        with interrupts.armed():
+            async with open_kv(addresses):
+                pass
+
+    for _ in (interrupts := Interrupts(sigint, unprotected)):
+        with raised(interrupts):
+            trio.run(main)
+
+
+async def test_the_function_of_an_update_is_not_protected(addresses: list[str]) -> None:
+    async with open_kv(addresses, timeout=PATIENCE) as kv:
+        entry = await kv.update("a", lambda _: trio.lowlevel.currently_ki_protected())
+    assert entry.val is False
+
+
+# --- asyncio -----------------------------------------------------------------------------
 
 
 def in_a_task(_: FrameType) -> bool:
@@ -191,7 +245,7 @@ def in_a_task(_: FrameType) -> bool:
     [
         pytest.param(lambda kv: kv.update("a", lambda _: 1), id="update"),
         pytest.param(lambda kv: anext(kv.watch("a")), id="watch"),
-        lock_on_asyncio,
+        lock_in_a_task,
     ],
 )
 def test_a_client_for_asyncio_goes_on(

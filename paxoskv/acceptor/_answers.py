@@ -60,6 +60,7 @@ from ..paxos.messages import (
 from ..paxos.requests import ACCEPT, COMMIT, FIND, usual
 from ..storage.keys import Keys
 from ..storage.standing import Standing
+from ..strictcbor import encode_one
 from ..wire.epochs import NOTICE, encode_notice, open_notice
 from ..wire.frames import encode_replies, encode_requests, open_requests
 from ..wire.messages import read_request, size_of
@@ -309,7 +310,7 @@ class Answers:
 
     def take_record(self) -> bytes:
         """Return the body of the next record of the journal, and begin the one after it."""
-        body = cbor2.dumps((self._acceptor.keep, self.record))
+        body = encode_one((self._acceptor.keep, self.record))
         self.drop_record()
         return body
 
