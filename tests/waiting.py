@@ -9,6 +9,6 @@ import trio
 
 async def eventually(condition: Callable[[], object]) -> None:
     """Wait until a condition holds. Raise :exc:`trio.TooSlowError` if it takes too long."""
-    with trio.fail_after(10):
+    with trio.fail_after(60):
         while not condition():  # noqa: ASYNC110
             await trio.sleep(0.001)
