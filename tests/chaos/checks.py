@@ -15,7 +15,7 @@ from paxoskv import KV
 from tests.linearizability.history import Event, Operation
 
 from .keys import FOREIGN, UNRECORDED
-from .machines import PATIENCE, Acceptor
+from .machines import PATIENCE, Acceptor, gist
 
 MAX_EXAMPLES = 3
 """How many keys a problem names."""
@@ -23,13 +23,12 @@ MAX_EXAMPLES = 3
 
 def tracebacks(logs: Iterable[Path]) -> list[str]:
     """No process has logged a traceback."""
-    problems = []
-    for log in logs:
-        _, found, rest = log.read_text(errors="replace").partition("Traceback (most recent call")
-        if found:
-            error = next((line for line in rest.splitlines() if "Error" in line), "")
-            problems.append(f"a traceback in {log.name}: {error.strip(' |')}")
-    return problems
+    texts = {log.name: log.read_bytes() for log in logs}
+    return [
+        f"a traceback in {name}: {gist(text)}"
+        for name, text in texts.items()
+        if b"Traceback (most recent call last)" in text
+    ]
 
 
 async def leftover_watches(acceptors: Iterable[Acceptor], patience: float = PATIENCE) -> list[str]:

@@ -127,12 +127,12 @@ class Machine:
         was_killed = process in self._killed and code == -signal.SIGKILL
         self._killed.discard(process)
         if not (was_killed or self._may_end(code, said)):
-            self.problems.append(f"{self.log.stem} ended by itself with {code}: {_gist(said)}")
+            self.problems.append(f"{self.log.stem} ended by itself with {code}: {gist(said)}")
         ended.set()
         self.news.unpark_all()
 
 
-def _gist(said: bytearray) -> str:
+def gist(said: bytes | bytearray) -> str:
     """Return the last line that names an exception, or else the last line."""
     lines = said.decode(errors="replace").splitlines() or [""]
     errors = [line for line in lines if re.match(r"[ |]*[\w.]+(Error|Exception)\b", line)]
@@ -260,7 +260,7 @@ class Client(Machine):
         """Let it say goodbye, and wait until it is idle. If it does not, that is a problem."""
         self.signal(signal.SIGUSR1)
         if not await self._until(lambda: f"{IDLE}\n".encode() in self.said, patience) and self.runs:
-            last = _gist(self.said).replace(READY, "waits for its last calls")
+            last = gist(self.said).replace(READY, "waits for its last calls")
             self.problems.append(f"{self.log.stem} still {last}, {patience:g} s after the healing")
 
     async def close(self) -> None:

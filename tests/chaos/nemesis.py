@@ -74,7 +74,7 @@ class Nemesis:
         self._is_due, self._over = False, trio.Event()
         pauses = {
             _Processes(self): 0.8,
-            _Stalls(self): 0.3,
+            _Glitches(self): 0.3,
             _Network(self): 0.8,
             _Clients(self): 2.0,
             _Members(self): min(2.0, seconds / 8),
@@ -210,14 +210,18 @@ class _Processes(_Trouble):
             victim.empty_disk()
 
 
-class _Stalls(_Trouble):
-    """Stops one acceptor for a moment, so that it finds many events at once when it goes on."""
+class _Glitches(_Trouble):
+    """Brief faults of one acceptor. They are frequent, so that they hit narrow races."""
 
     def __init__(self, nemesis: Nemesis) -> None:
         super().__init__(nemesis)
-        self.faults = [self.stall]
+        self.faults = [self.stall, self.stall, self.disconnect]
+
+    async def disconnect(self) -> None:
+        self.rng.choice(self.nemesis.acceptors).proxy.disconnect()
 
     async def stall(self) -> None:
+        """Stop it for a moment, so that it finds many events at once when it goes on."""
         with self.rng.choice(self.nemesis.acceptors).stopped():
             await self.nemesis.sleep(self.rng.uniform(0.02, 0.2))
 

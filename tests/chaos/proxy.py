@@ -112,6 +112,10 @@ class Proxy:
     def cut(self) -> None:
         """Break all connections, and let no new one through."""
         self._is_cut = True
+        self.disconnect()
+
+    def disconnect(self) -> None:
+        """Break all connections."""
         for connection in self._connections:
             connection.whole.cancel()
 
