@@ -17,7 +17,6 @@ from .cluster import Cluster
 from .features import Feature, Features
 from .machines import PATIENCE, Acceptor, Client, start_all
 from .proxy import Traffic, Way
-from .strays import TTL
 
 Fault = Callable[[], Awaitable[None]]
 
@@ -339,9 +338,8 @@ class _Members(_Trouble):
             try:
                 async with nemesis.cluster.strays.behind([member.proxy for member in down]):
                     await nemesis.start(*restarted)
-                    await nemesis.sleep(
-                        TTL + self.rng.uniform(1, 2) * nemesis.cluster.slowness**0.5
-                    )
+                    more = self.rng.uniform(1.5, 2.5) * nemesis.cluster.slowness**0.5
+                    await trio.sleep(nemesis.cluster.strays.ttl + more)
             except RuntimeError as error:
                 nemesis.problems.append(str(error))
             await nemesis.start(*down)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import shutil
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
+from functools import partial
 from pathlib import Path
 
 import trio
@@ -19,9 +20,6 @@ from .proxy import Proxy
 from .tls import Tls
 from .workload import HOT
 
-TTL = 1.0
-"""Of its values, in seconds. An acceptor counts it anew when it starts."""
-
 AHEAD = 10**6
 """A version above all that the cluster under test reaches, so that a mix-up hides its values."""
 
@@ -34,10 +32,12 @@ class Strays:
 
     Attributes:
         made: all of its acceptors that have run.
+        ttl: of its values, in seconds. An acceptor counts it anew when it starts.
     """
 
     def __init__(self, scratch: Path, tls: Tls, nursery: trio.Nursery) -> None:
         self.made: list[Acceptor] = []
+        self.ttl = 1.0
         self._scratch = scratch
         self._tls = tls
         self._nursery = nursery
@@ -51,6 +51,7 @@ class Strays:
         acceptors = [*map(self._make, directories, proxies)]
         async with ending(acceptors):
             await start_all(acceptors)
+            self.ttl = max(self.ttl, acceptors[0].startup / 2)  # the machine may be busy
             context = self._tls.context()
             async with open_kv(map(str, addresses), timeout=PATIENCE, ssl_context=context) as kv:
                 for key in [*SHARED[:2], *HOT[:2]]:
@@ -58,7 +59,10 @@ class Strays:
                 async with trio.open_nursery() as nursery:
                     for key in [*SHARED[2:], *HOT[2:], LOCK]:
                         ver = 0 if key in SHARED else AHEAD
-                        nursery.start_soon(lambda k=key, v=ver: kv.set(k, v, [FOREIGN], ttl=TTL))
+                        nursery.start_soon(partial(kv.set, key, ver, [FOREIGN], ttl=self.ttl))
+                # Only a chosen value expires. That it is chosen goes to disk with a later write.
+                for _ in range(2):
+                    await kv.put(f"{PERMANENT}other", [FOREIGN])
 
     @asynccontextmanager
     async def behind(self, proxies: Sequence[Proxy]) -> AsyncIterator[None]:
