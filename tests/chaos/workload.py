@@ -129,7 +129,15 @@ class Workload:
 
     async def _decide(self, call: str, key: str, ver: int, value: Any) -> bool:
         make = self.kv.set if call == "set" else self.kv.propose
+        if call == "set" and value not in SAME and self._rng.random() < 0.3:
+            make = self._set_exclusively
         return await self._call(call, key, lambda: make(key, ver, value), ver=ver, val=value)
+
+    async def _set_exclusively(self, key: str, ver: int, value: Any) -> Entry:
+        try:
+            return await self.kv.set(key, ver, value, exclusive=True)
+        except Compacted as error:  # recorded as a failure, so that the value must never appear
+            raise Unavailable(str(error)) from None
 
     async def _scan(self) -> None:
         prefix, limit = self._rng.choice(["", "e", "g", HOT[0]]), self._rng.choice([None, 3])
