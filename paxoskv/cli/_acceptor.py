@@ -73,7 +73,7 @@ def init(directory: Path, addresses: tuple[Address, ...]) -> None:
         pass  # as it should be
     else:
         raise click.UsageError(f"the directory comes first, and {directory} is an address")
-    check_address_space()
+    check_rocksdb()
     try:
         paths = init_cluster(directory, addresses)
     except ValueError as error:
@@ -127,7 +127,7 @@ def serve(
     logging.basicConfig(format="%(asctime)s %(levelname)s %(message)s", level=logging.INFO)
     look_at_young_objects_only()
     connections = _make_room_for_connections()
-    check_address_space()
+    check_rocksdb()
     with hold_directory(directory) as held, unwrapped():
         own = held.identity.address
         proof = certificates(partial(Certificates, host=own.host), ca_file, cert_file, key_file)
@@ -139,12 +139,20 @@ def serve(
         trio.run(_serve, held, listen_on or own, memory, keep, connections, proof)
 
 
-def check_address_space() -> None:
-    """Check that RocksDB can start. This takes no memory.
+def check_rocksdb() -> None:
+    """Check that RocksDB is installed, and has enough address space to start.
 
     Raises:
         StoreError: it cannot.
     """
+    try:
+        import rocksdict  # noqa: F401
+    except ImportError as error:
+        raise StoreError(
+            f"an acceptor's directory needs the package rocksdict ({error}); install paxoskv with "
+            "Python 3.11 to 3.14 for this command, or run `pip install 'rocksdict < 0.4'` if it "
+            "has a wheel for this Python. Clients work without it"
+        ) from None
     flags = mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS
     try:
         mmap.mmap(-1, _ADDRESS_SPACE, flags=flags, prot=mmap.PROT_READ).close()

@@ -11,7 +11,7 @@ from ..identity import Address, Epoch
 from ..kv import KV
 from ..members import change_members, current_epoch
 from ..storage.directory import init_newcomer
-from ._acceptor import check_address_space
+from ._acceptor import check_rocksdb
 from ._client import Client, with_client
 from ._output import show_members
 from ._params import ADDRESS
@@ -32,7 +32,7 @@ def join(directory: Path, address: Address, client: Client) -> None:
         epoch = await current_epoch(kv._client)
         return kv._client.cluster.id, epoch
 
-    check_address_space()
+    check_rocksdb()
     cluster, epoch = client.call(look)
     try:
         init_newcomer(directory, address, cluster, epoch)

@@ -7,18 +7,19 @@ from __future__ import annotations
 
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import cbor2
 
 from ..errors import DirectoryError, StoreDamaged, StoreError
 from ..identity import Epoch, Identity, new_id
-from ._rocks import Database
-from ._upgrade import upgrade
 from .journal import Journal
 from .keys import COUNT, JOURNAL, STANDING, Keys
 from .records import REGISTER
 from .standing import standing_row
+
+if TYPE_CHECKING:  # imported where it is used: RocksDB may not be installed
+    from ._rocks import Database
 
 FORMAT: Final = 5
 """The version of the layout on disk."""
@@ -54,6 +55,8 @@ class Disk:
         Raises:
             StoreError: it cannot be made. The caller may remove what there is of it.
         """
+        from ._rocks import Database
+
         rows = [(_IDENTITY, _owner(identity)), (COUNT, cbor2.dumps(0))]
         if joins is not None:
             rows.append((STANDING, standing_row(joins, has_served=False)))
@@ -68,6 +71,9 @@ class Disk:
             StoreDamaged: what is on disk is not what was written there.
             StoreError: they cannot be opened at the moment.
         """
+        from ._rocks import Database
+        from ._upgrade import upgrade
+
         self.close()
         upgrade(self._directory, self._identity)
         self._database = database = Database.open(self._directory / STORE)

@@ -14,7 +14,7 @@ from heapq import merge
 from itertools import islice
 from operator import itemgetter
 from sys import getsizeof
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import cbor2
 from sortedcontainers import SortedDict, SortedList
@@ -23,7 +23,6 @@ from ..errors import StoreDamaged
 from ..limits import KIB, MAX_NEAR_BYTES, SAVED_VERSIONS
 from ..paxos.acceptor import First, Key, Register, Registers
 from ..paxos.messages import NO_TOP
-from ._rocks import Rows
 from .records import (
     EXPIRING,
     dump_only,
@@ -38,6 +37,9 @@ from .records import (
     summary_name,
     version_of,
 )
+
+if TYPE_CHECKING:  # an acceptor in memory works without RocksDB
+    from ._rocks import Rows
 
 COUNT: Final = b"keys"
 """The name of the row that says how many keys on disk have more than promises."""
