@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 
 if TYPE_CHECKING:
     from .entry import Entry
@@ -10,7 +10,21 @@ if TYPE_CHECKING:
 
 
 class PaxosKVError(Exception):
-    """The base class of all errors that paxoskv defines."""
+    """The base class of all errors that paxoskv defines.
+
+    Each can be printed, pickled and copied also if it was made with no arguments, as a mock does,
+    or with text in their place, as a task queue does. Its attributes then are None or that text.
+    """
+
+    def __str__(self) -> str:
+        try:
+            return self._describe()
+        except (AttributeError, IndexError, TypeError, ValueError):  # other arguments than ours
+            return ", ".join(str(each) for each in self.args if each is not None)
+
+    def _describe(self) -> str:
+        """Return the message, given the arguments with which paxoskv raises this error."""
+        return super().__str__()
 
 
 class VersionTaken(PaxosKVError):  # noqa: N818 - says what it is
@@ -20,11 +34,11 @@ class VersionTaken(PaxosKVError):  # noqa: N818 - says what it is
         entry: the entry that the version holds.
     """
 
-    def __init__(self, entry: Entry) -> None:
+    def __init__(self, entry: Entry | str | None = None) -> None:
         super().__init__(entry)
-        self.entry = entry
+        self.entry = cast("Entry", entry)
 
-    def __str__(self) -> str:
+    def _describe(self) -> str:
         held = "is deleted" if self.entry.deleted else f"holds {_brief(self.entry.val)}"
         if self.entry.ttl is not None:
             held += f" with a ttl of {self.entry.ttl:g} s"
@@ -38,11 +52,11 @@ class Compacted(PaxosKVError):  # noqa: N818 - says what it is
         latest: the latest entry of the key.
     """
 
-    def __init__(self, latest: Entry) -> None:
+    def __init__(self, latest: Entry | str | None = None) -> None:
         super().__init__(latest)
-        self.latest = latest
+        self.latest = cast("Entry", latest)
 
-    def __str__(self) -> str:
+    def _describe(self) -> str:
         latest = f"the latest of {self.latest.key!r} is version {self.latest.ver}"
         return f"that version was dropped; {latest}"
 
@@ -63,13 +77,13 @@ class Unavailable(PaxosKVError):  # noqa: N818 - says what it is
     """
 
     def __init__(
-        self, message: str, maybe: Entry | None = None, proposal: Proposal | None = None
+        self, message: str = "", maybe: Entry | None = None, proposal: Proposal | None = None
     ) -> None:
         super().__init__(message, maybe, proposal)
         self.maybe = maybe
         self.proposal = proposal
 
-    def __str__(self) -> str:
+    def _describe(self) -> str:
         if self.maybe is None:
             return str(self.args[0])
         return f"{self.args[0]}; it may have been written all the same: settle(error) tells"
@@ -78,14 +92,14 @@ class Unavailable(PaxosKVError):  # noqa: N818 - says what it is
 class LeaseLost(PaxosKVError):  # noqa: N818 - says what it is
     """A lock, or a value that was kept, could not be renewed in time, or somebody else has it."""
 
-    def __str__(self) -> str:
+    def _describe(self) -> str:
         return f"{self.args[0]} was lost before the end of its block"
 
 
 class LockTimeout(PaxosKVError):  # noqa: N818 - says what it is
     """Others had a lock for as long as the call was to wait for it."""
 
-    def __str__(self) -> str:
+    def _describe(self) -> str:
         return f"others had the lock {self.args[0]!r} for {self.args[1]:g} s"
 
 
@@ -116,7 +130,7 @@ class StoreError(PaxosKVError):
 class StoreDamaged(StoreError):  # noqa: N818 - says what it is
     """The store of an acceptor does not hold what the acceptor wrote there."""
 
-    def __str__(self) -> str:
+    def _describe(self) -> str:
         return f"{self.args[0]}; its disk cannot be trusted, so this acceptor must not serve again"
 
 
