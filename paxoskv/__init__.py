@@ -17,6 +17,14 @@ from ._version import __version__
 
 if TYPE_CHECKING:
     from . import aio, byhand, status, sync
+    from . import entry as entry
+    from . import errors as errors
+    from . import kv as kv
+    from . import leases as leases
+    from . import limits as limits
+    from . import local as local
+    from . import locks as locks
+    from . import values as values
     from .entry import Entry
     from .errors import (
         ChangeRefused,
@@ -35,6 +43,7 @@ if TYPE_CHECKING:
     )
     from .kv import KV, open_kv
     from .local import LocalCluster, open_local_cluster
+    from .locks import Held
 
 __all__ = [
     "KV",
@@ -42,6 +51,7 @@ __all__ = [
     "Compacted",
     "DirectoryError",
     "Entry",
+    "Held",
     "LeaseLost",
     "LocalCluster",
     "LockTimeout",
@@ -70,6 +80,7 @@ _MODULES = (
 )
 _HOMES = {
     "Entry": "entry",
+    "Held": "locks",
     "KV": "kv",
     "open_kv": "kv",
     "LocalCluster": "local",
@@ -77,7 +88,7 @@ _HOMES = {
 }
 
 
-def __getattr__(name: str) -> Any:
+def _load(name: str) -> Any:
     if name in _MODULES:
         return import_module(f".{name}", __name__)
     if name not in __all__:
@@ -85,6 +96,10 @@ def __getattr__(name: str) -> Any:
     value = getattr(import_module(f".{_HOMES.get(name, 'errors')}", __name__), name)
     globals()[name] = value
     return value
+
+
+if not TYPE_CHECKING:  # or a type checker would accept any name, also a misspelled one
+    __getattr__ = _load
 
 
 def __dir__() -> list[str]:

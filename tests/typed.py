@@ -1,0 +1,17 @@
+"""What a type checker must see of the package. mypy checks this file; nothing runs it.
+
+In strict mode, an ``ignore`` that is not needed is an error.
+"""
+
+from collections.abc import Callable
+from typing import assert_type
+
+import paxoskv
+
+
+def names(held: paxoskv.Held, taken: paxoskv.VersionTaken) -> Callable[[], float]:
+    assert_type(held.token, int)
+    assert_type(taken.entry, paxoskv.Entry)
+    print(paxoskv.LockTimeot)  # type: ignore[attr-defined]
+    print(paxoskv.limits.MAX_VALUE_BYTES, paxoskv.errors.Unavailable, paxoskv.kv.KV)
+    return paxoskv.leases.now
