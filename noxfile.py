@@ -13,7 +13,7 @@ nox.options.sessions = ["lint", "types", "tests", "lowest"]
 nox.options.default_venv_backend = "virtualenv"
 nox.options.reuse_existing_virtualenvs = True
 
-OLDEST, NEWEST = 11, 14  # Python 3.x; for later ones there is no rocksdict yet
+OLDEST, NEWEST = 11, 15  # Python 3.x; 3.15 has no rocksdict, and skips the tests that need it
 
 
 def _running_pythons() -> list[str]:
@@ -42,7 +42,7 @@ def tests(session: nox.Session) -> None:
 def lowest(session: nox.Session) -> None:
     """Run the tests that dependencies matter to, with the lowest version of each."""
     needed = nox.project.load_toml("pyproject.toml")["project"]["dependencies"]
-    lowest = [re.sub(r">= *([0-9.]+).*", r"== \1", each) for each in needed]
+    lowest = [re.sub(r">= *([0-9.]+)[^;]*", r"== \1", each) for each in needed]
     session.install(".[test]", *lowest)
     rooms = [f"tests/{each}" for each in ("cli", "client", "storage", "wire", "test_strictcbor.py")]
     session.run("pytest", "-n", "auto", *(session.posargs or rooms))

@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import signal
+import sys
 from collections.abc import Generator, Iterator
+from importlib.util import find_spec
 from types import FrameType
 
 import pytest
 import trio
 from hypothesis import HealthCheck, settings
+
+from paxoskv.tasks import leaves
 
 # No test fails because the machine was busy for a moment.
 settings.register_profile(
@@ -42,6 +46,39 @@ def pytest_timeout_set_timer() -> Generator[None, object, object]:
 
     signal.signal(signal.SIGALRM, time_out)
     return result
+
+
+NO_ROCKSDICT = sys.version_info >= (3, 15) and find_spec("rocksdict") is None
+"""Whether tests may skip for lack of rocksdict. Where it is a dependency, they fail without it."""
+
+_MISSING = "No module named 'rocksdict'"
+
+
+def _skip_for_rocksdict(report: pytest.CollectReport | pytest.TestReport, more: str = "") -> None:
+    """Turn a failure into a skip if it says that rocksdict is missing.
+
+    Tests reach RocksDB in many ways, also in other processes, so marks would be forgotten.
+    """
+    if NO_ROCKSDICT and report.failed and _MISSING in f"{report.longrepr}{report.sections}{more}":
+        report.outcome = "skipped"
+        report.longrepr = (report.fspath, 0, "needs rocksdict, which this Python does not have")
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_make_collect_report() -> Generator[None, pytest.CollectReport, pytest.CollectReport]:
+    report = yield
+    _skip_for_rocksdict(report)
+    return report
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(
+    call: pytest.CallInfo[None],
+) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    report = yield
+    errors = leaves(call.excinfo.value) if call.excinfo else ()
+    _skip_for_rocksdict(report, str([getattr(error, "stderr", "") for error in errors]))
+    return report
 
 
 @pytest.fixture

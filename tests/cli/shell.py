@@ -65,4 +65,6 @@ def command(
         sys.stderr.flush()
         code = ended.value.code
         assert isinstance(code, int)
-        return Done(code, output.getvalue(), error.getvalue().decode())
+        done = Done(code, output.getvalue(), error.getvalue().decode())
+    sys.stderr.write(done.error)  # for the report of a test that fails
+    return done

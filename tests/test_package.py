@@ -1,0 +1,54 @@
+"""The package as it is installed: what works without RocksDB, and the names that it exports."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+import paxoskv
+from paxoskv import sync
+
+from .cli.shell import command
+
+
+def test_clients_and_the_demo_work_without_rocksdict(tmp_path: Path) -> None:
+    (tmp_path / "rocksdict.py").write_text("raise ImportError('hidden')")
+    program = """
+import runpy, paxoskv.aio, paxoskv.byhand, paxoskv.status, paxoskv.sync, paxoskv.tooz
+runpy.run_module("paxoskv", run_name="__main__")
+"""
+    done = subprocess.run(
+        [sys.executable, "-c", program, "demo"],
+        env=os.environ | {"PYTHONPATH": str(tmp_path)},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert done.returncode == 0, done.stderr
+
+
+@pytest.mark.parametrize(
+    "line", ["init new 127.0.0.1:3331", "join new 127.0.0.1:3331", "serve .", "serve --memory ."]
+)
+def test_a_command_that_needs_rocksdict_says_what_to_do(
+    line: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, paxoskv_cluster: sync.LocalCluster
+) -> None:
+    monkeypatch.setitem(sys.modules, "rocksdict", None)
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr("paxoskv.cli._acceptor.look_at_young_objects_only", lambda: None)
+    done = command(*line.split(), cluster=paxoskv_cluster.addresses)
+    assert done.code == 6
+    assert "needs the package rocksdict" in done.error
+    assert "Python 3.11 to 3.14" in done.error
+    assert not [*tmp_path.iterdir()]
+
+
+def test_all_public_names_exist(paxoskv_cluster: sync.LocalCluster) -> None:
+    for name in paxoskv.__all__:
+        getattr(paxoskv, name)
+    with sync.open_kv(paxoskv_cluster.addresses) as kv, kv.lock("a") as held:
+        assert isinstance(held, paxoskv.Held)
