@@ -10,85 +10,124 @@ Whatever goes wrong between the beginning of a call and its outcome, it cancels 
 
 from __future__ import annotations
 
+import atexit
 import os
 import sys
 import threading
+import time
+import weakref
 from collections import deque
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import AbstractAsyncContextManager, suppress
-from functools import WRAPPER_ASSIGNMENTS, partial, update_wrapper
-from inspect import signature
-from operator import length_hint
-from types import TracebackType
-from typing import Any, Generic, ParamSpec, Self, TypeAlias, TypeVar
+from functools import partial
+from queue import Empty, SimpleQueue
+from typing import Any, Final, Generic, ParamSpec, TypeAlias, TypeVar
 
 import trio
 from outcome import Error, Value
 
-from .kv import KV
-from .local import LocalCluster
+from ._forks import UninheritedSockets, this_process
 
 ArgsT = ParamSpec("ArgsT")
 T = TypeVar("T")
+InnerT = TypeVar("InnerT")
 ResultT = TypeVar("ResultT")
-FunctionT = TypeVar("FunctionT", bound=Callable[..., Any])
 
 Outcome: TypeAlias = Value[T] | Error
 
+EXIT_PATIENCE: Final = 5.0
+"""How many seconds the interpreter waits at its exit for all clients to close."""
 
-class Portal:
-    """A thread that runs trio, for the time of a ``with`` block.
+FORK_PATIENCE: Final = 1.0
+"""How many seconds a fork waits for a portal to pause, and the portal for the fork."""
 
-    At the end of the block, calls that are still under way there are cancelled.
+
+class Portal(Generic[InnerT]):
+    """A thread that runs trio, and holds a context manager open until :meth:`end`.
+
+    The thread starts when it is first needed. After the context manager is closed, calls that are
+    still under way are cancelled.
+
+    Args:
+        manager: the context manager.
+        ends_at_exit: whether the interpreter ends it, and waits for that, when it exits.
+
+    Attributes:
+        inner: what the context manager has opened; None: nothing so far.
+        failure: the error that has ended it, if any.
+        successors: portals that were made to replace it. The first one counts.
     """
 
-    def __init__(self) -> None:
-        self._process = os.getpid()
+    def __init__(
+        self, manager: AbstractAsyncContextManager[InnerT], *, ends_at_exit: bool = True
+    ) -> None:
+        self.inner: InnerT | None = None
+        self.failure: Exception | None = None
+        self.successors: list[Portal[InnerT]] = []
+        self.ends_at_exit = ends_at_exit
+        self.nursery: trio.Nursery
+        self._manager = manager
+        self._process = this_process()
         self._to_do: deque[tuple[Callable[..., object], tuple[Any, ...]]] = deque()
         # To wake the thread costs most, so that is done once for all that comes until it looks.
         self._looks = 0  # how often it has begun to look at what to do
         self._woken_at = 0  # equal to that if it will look again, as it does when it begins
-        self._ended = False
-        self._failure: Exception | None = None  # what has ended it
+        self._started = self._must_end = self._ended = False
+        self._ending = trio.Event()
+        self._told_at_end: list[Call[None]] = []
         self._calls: deque[Call[Any]] = deque()  # that no task has taken yet
         self._idle = trio.lowlevel.ParkingLot()  # where tasks wait for calls
         self._token: trio.lowlevel.TrioToken
-        self._nursery: trio.Nursery
-        # As a daemon, it does not keep a program alive that ends inside the block.
-        self._thread = threading.Thread(target=self._run, name="paxoskv", daemon=True)
+        self._claim = threading.Lock()  # several callers may start a thread; one thread gets this
+        self._thread: threading.Thread | None = None
+        self._ident: int | None = None
+        self._owner: weakref.ref[object] | None = None
 
-    def __enter__(self) -> Self:
-        try:
-            self._thread.start()
-        except BaseException:  # Ctrl-C
-            self.end()
-            raise
-        return self
+    @property
+    def inherited(self) -> bool:
+        """Whether it belongs to an ancestor of this process."""
+        return self._process != this_process()
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
-        self.end()
-        if not self.out_of_reach():
-            self._thread.join()
-            if self._failure not in (None, error):
-                raise self._failure
+    @property
+    def used(self) -> bool:
+        """Whether its thread was started."""
+        return self._started or self._thread is not None
+
+    def opened(self) -> InnerT:
+        """Return what the context manager has opened. Wait for that, which needs no network.
+
+        Raises:
+            Exception: what a call would raise, if it has ended without opening anything.
+        """
+        if self.inner is None:
+            looked: SimpleQueue[None] = SimpleQueue()
+            self.soon(looked.put, None)
+            looked.get()
+        if self.inner is None:
+            raise self._refusal().error
+        return self.inner
 
     def end(self) -> None:
         """Let the thread end, without waiting for that. This may be repeated."""
+        self._must_end = True
         self.post(self._end)
+        self._owner = None
+
+    def end_with(self, owner: object) -> None:
+        """End when an object is garbage collected, if not before."""
+        self._owner = weakref.ref(owner, lambda _: self.end())
+
+    def join(self, timeout: float | None = None) -> None:
+        """Wait for the end of the thread, if it runs."""
+        if self._thread is not None:
+            self._thread.join(timeout)
 
     def out_of_reach(self) -> str:
         """Return why nobody can wait for the thread here; "" if one can."""
-        if os.getpid() != self._process:
-            return (
-                "this process was forked from the one that opened paxoskv, and has no connections: "
-                "open it again here"
-            )
-        if threading.get_ident() == self._thread.ident:
+        if self._process != this_process():
+            return "this process was forked from the one that began this: begin it again here"
+        # After its end, another thread may get the same number.
+        if threading.get_ident() == self._ident and not self._ended:
             return (
                 "this is the thread that carries out all calls, so none can wait here; if a "
                 "`__del__` has made it, remember that Python calls those in any thread"
@@ -99,10 +138,14 @@ class Portal:
         """Call a plain function in the thread, after all that it was told before.
 
         Raises:
-            RuntimeError: the thread is :meth:`out_of_reach`.
+            RuntimeError: the thread is :meth:`out_of_reach`, or cannot be started.
         """
         if reason := self.out_of_reach():
             raise RuntimeError(reason)
+        if not self._started:
+            # As a daemon, it does not keep a program alive that never closes its client.
+            threading.Thread(target=self._run, name="paxoskv", daemon=True).start()
+            self._started = True  # only now that it is true
         self._submit(function, args)
 
     def post(self, function: Callable[..., object], *args: Any) -> None:
@@ -110,7 +153,7 @@ class Portal:
 
         It works in the thread itself too, where the garbage collector may end a block.
         """
-        if os.getpid() == self._process and not sys.is_finalizing():
+        if not self.inherited and not sys.is_finalizing():
             self._submit(function, args)
 
     def _submit(self, function: Callable[..., object], args: tuple[Any, ...]) -> None:
@@ -148,36 +191,69 @@ class Portal:
             function(*args)
 
     def _run(self) -> None:
+        if not self._claim.acquire(blocking=False):
+            return
+        self._thread, self._ident = threading.current_thread(), threading.get_ident()
+        _running.add(self)
         try:
-            trio.run(self._main)
+            if not self._must_end:
+                trio.run(self._main)
         except Exception as error:  # noqa: BLE001 - for example, there are too many open files
-            self._failure = error
+            self.failure = error
         finally:
             self._ended = True  # before it looks
             self._look()
+            for call in self._told_at_end:
+                self.tell_at_end(call)
+            _running.discard(self)
 
     async def _main(self) -> None:
         self._token = trio.lowlevel.current_trio_token()
-        async with trio.open_nursery() as self._nursery:
-            self._look()
-            await trio.sleep_forever()
+        trio.socket.set_custom_socket_factory(UninheritedSockets())
+        async with trio.open_nursery() as self.nursery:
+            try:
+                async with self._manager as self.inner:
+                    self._look()
+                    await self._ending.wait()
+            except Exception as error:  # noqa: BLE001 - whoever closes it raises that
+                self.failure = error
+            self.nursery.cancel_scope.cancel()
 
     def _end(self) -> None:
-        if not self._ended:
-            self._nursery.cancel_scope.cancel()
+        if self.running:
+            self._ending.set()
 
-    # --- calls, for the thread ---------------------------------------------------------------
+    # --- for the thread ----------------------------------------------------------------------
+
+    @property
+    def running(self) -> bool:
+        """Whether the context manager is still open, or being closed."""
+        return not (self._ended or self.nursery.cancel_scope.cancel_called)
+
+    def tell_at_end(self, call: Call[None]) -> None:
+        """Tell a call how the portal has ended, as soon as it has."""
+        if self._ended:
+            call.tell(Value(None) if self.failure is None else Error(self.failure))
+        else:
+            self._told_at_end.append(call)
+
+    def _refusal(self) -> Error:
+        if self.inner is None and self.failure is not None:
+            return Error(self.failure)
+        refusal = _closed()
+        refusal.error.__cause__ = self.failure
+        return refusal
 
     def begin(self, call: Call[Any]) -> None:
         """Let a task carry out a call."""
-        if self._ended or self._nursery.cancel_scope.cancel_called:
-            call.tell(_closed() if self._failure is None else Error(self._failure))
+        if not self.running:
+            call.tell(self._refusal())
             return
         self._calls.append(call)
         if self._idle:
             self._idle.unpark()
         else:
-            self._nursery.start_soon(self._work)
+            self.nursery.start_soon(self._work)
 
     def cancel(self, call: Call[Any]) -> None:
         """Cancel a call, unless it has ended."""
@@ -206,11 +282,11 @@ class Call(Generic[T]):
         scope: cancels the call while it is carried out; None: it is not.
     """
 
-    def __init__(self, portal: Portal) -> None:
+    def __init__(self, portal: Portal[Any]) -> None:
         self.scope: trio.CancelScope | None = None
         self._never = False  # whether it must not begin
         self._portal = portal
-        self._function: Callable[[], Awaitable[T]]
+        self._function: Callable[[Any], Awaitable[T]]
         self._answered: trio.Event
         self._answer: Outcome[Any]
 
@@ -220,8 +296,8 @@ class Call(Generic[T]):
 
     # --- for the caller ------------------------------------------------------------------
 
-    def begin(self, function: Callable[[], Awaitable[T]]) -> None:
-        """Begin the call. After the end of the portal, its outcome is an error at once."""
+    def begin(self, function: Callable[[Any], Awaitable[T]]) -> None:
+        """Call a function with what the portal has opened. After its end, that fails at once."""
         self._function = function
         self._portal.soon(self._portal.begin, self)
 
@@ -256,7 +332,7 @@ class Call(Generic[T]):
             return
         self.scope = scope
         try:
-            result = await self._function()
+            result = await self._function(self._portal.inner)
         except Exception as error:  # noqa: BLE001 - the caller raises it
             self.tell(Error(error))
         except BaseException:
@@ -284,7 +360,7 @@ class Call(Generic[T]):
 
         return call
 
-    async def hold(self, manager: AbstractAsyncContextManager[object]) -> None:
+    async def hold(self, manager: AbstractAsyncContextManager[object], _: object) -> None:
         """Hold a context manager open while a block of the caller runs.
 
         The question is what it has opened. The answer is the end of the block: :class:`BlockFailed`
@@ -303,84 +379,80 @@ def _closed() -> Error:
     return Error(trio.ClosedResourceError("this client is closed"))
 
 
-def like(
-    function: Callable[..., Any], *, blocking: bool = False
-) -> Callable[[FunctionT], FunctionT]:
-    """Decorate a function with the name, the description and the signature of one on trio.
+# --- the portals of this process -------------------------------------------------------------
 
-    Args:
-        function: the one on trio.
-        blocking: whether the decorated one returns something for ``with`` or ``for``, not for
-            ``async with`` or ``async for``.
-    """
-    assigned = [name for name in WRAPPER_ASSIGNMENTS if name != "__module__"]
-
-    def decorate(decorated: FunctionT) -> FunctionT:
-        update_wrapper(decorated, function, assigned)
-        if blocking:
-            shown = signature(function)
-            returned = shown.return_annotation.replace("Async", "")
-            vars(decorated)["__signature__"] = shown.replace(return_annotation=returned)
-        return decorated
-
-    return decorate
+_running: Final[set[Portal[Any]]] = set()
+_inherited: Final[list[Portal[Any]]] = []  # kept, so that no finalizer of a parent's task runs here
+_paused: Final[dict[int, list[SimpleQueue[None]]]] = {}  # by the thread that forks
+_exiting = False
 
 
-class Door(Generic[T]):
-    """Something that lives in the thread of a portal, for callers elsewhere."""
+class _AfterExitHandlers:
+    """Ends all portals after the last ``atexit`` handler, since any of those may use a client.
 
-    def __init__(self, portal: Portal, inner: T) -> None:
-        self._portal = portal
-        self._inner = inner
-
-
-class ClientDoor(Door[KV]):
-    """What a client tells without waiting."""
-
-    @property
-    def rounds(self) -> int:
-        """How many rounds this client has begun. Each sends one frame to all acceptors."""
-        return self._inner.rounds
-
-    @property
-    def attempts(self) -> int:
-        """How many ballots the operations of this client have begun, ballot 0 included."""
-        return self._inner.attempts
-
-
-class ClusterDoor(Door[LocalCluster]):
-    """What a cluster in this process tells without waiting."""
-
-    @property
-    def addresses(self) -> list[str]:
-        """The addresses of all acceptors, running or not, as ``open_kv`` takes them."""
-        return self._inner.addresses
-
-
-@like(LocalCluster.stop)
-async def stop_acceptor(cluster: LocalCluster, index: int) -> None:
-    cluster.stop(index)
-
-
-class ReadAhead(Generic[T]):
-    """An async iterator of trio, for callers elsewhere.
-
-    Attributes:
-        items: what has come and nobody has taken yet, each as an outcome.
+    Python drops the handlers when all have run, and only then stops daemon threads.
     """
 
-    def __init__(self, iterator: AsyncIterator[T]) -> None:
-        self.items: deque[Outcome[T]] = deque()
-        self._iterator = iterator
+    def __init__(self) -> None:
+        self._called = False  # `multiprocessing` drops the handlers without calling them
 
-    async def read(self) -> None:
-        """Wait for the next item, and take all that then come without waiting."""
-        await self._read()
-        for _ in range(length_hint(self._iterator)):
-            await self._read()
+    def __call__(self) -> None:
+        self._called = True
 
-    async def _read(self) -> None:
-        try:
-            self.items.append(Value(await anext(self._iterator)))
-        except Exception as error:  # noqa: BLE001 - the caller raises it, when its turn has come
-            self.items.append(Error(error))
+    def __del__(self) -> None:
+        if self._called:
+            _end_all()
+
+
+def exiting() -> bool:
+    """Return whether the interpreter closes the clients, because it is about to exit."""
+    return _exiting
+
+
+def _end_all() -> None:
+    global _exiting
+    _exiting = True
+    portals = [each for each in _running.copy() if each.ends_at_exit and not each.inherited]
+    deadline = time.monotonic() + EXIT_PATIENCE
+    for portal in portals:
+        portal.end()
+    for portal in portals:
+        portal.join(max(deadline - time.monotonic(), 0))
+
+
+def _pause_all() -> None:
+    """Stop all portals between two steps. Within one, they may hold a lock, such as OpenSSL's."""
+    resumes = _paused[threading.get_ident()] = []
+    paused: SimpleQueue[None] = SimpleQueue()
+
+    def pause(portal: Portal[Any], resume: SimpleQueue[None]) -> None:
+        paused.put(None)
+        if portal.running:  # otherwise this may be the thread that forks
+            _wait(resume)
+
+    for portal in _running.copy():
+        if not portal.out_of_reach():
+            resumes.append(SimpleQueue())
+            portal.post(pause, portal, resumes[-1])
+    for _ in resumes:
+        _wait(paused)
+
+
+def _wait(queue: SimpleQueue[None]) -> None:
+    with suppress(Empty):
+        queue.get(timeout=FORK_PATIENCE)
+
+
+def _resume_all() -> None:
+    for resume in _paused.pop(threading.get_ident(), ()):
+        resume.put(None)
+
+
+def _forget_all() -> None:
+    _inherited.extend(_running)
+    _running.clear()
+    _paused.clear()
+
+
+atexit.register(_AfterExitHandlers())
+os.register_at_fork(before=_pause_all, after_in_parent=_resume_all, after_in_child=_forget_all)

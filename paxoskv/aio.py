@@ -4,6 +4,8 @@
         await kv.put("foo", 5)
         await kv.get("foo")
 
+    kv = paxoskv.aio.connect("10.0.0.1:3333,10.0.0.2:3333")  # or without a block
+
 All have the arguments, results and errors of those on trio. One client serves them, in a thread of
 its own.
 """
@@ -12,41 +14,43 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from functools import partial
+from random import Random
+from ssl import SSLContext
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
 from outcome import Error, Value
 
 from . import kv as on_trio
 from . import local
-from ._portal import (
-    BlockFailed,
-    Call,
-    ClientDoor,
-    ClusterDoor,
-    Door,
-    Outcome,
-    Portal,
-    ReadAhead,
+from ._portal import BlockFailed, Call, Outcome, Portal
+from ._proxies import (
+    ClientProxy,
+    ClusterProxy,
+    IteratorProxy,
+    Proxy,
+    bind,
+    cluster_addresses,
     like,
     stop_acceptor,
 )
 from .entry import Entry
+from .limits import DEFAULT_TIMEOUT
 
-__all__ = ["KV", "LocalCluster", "open_kv", "open_local_cluster"]
+__all__ = ["KV", "LocalCluster", "connect", "open_kv", "open_local_cluster"]
 
 ArgsT = ParamSpec("ArgsT")
 T = TypeVar("T")
 InnerT = TypeVar("InnerT")
-DoorT = TypeVar("DoorT")
+ProxyT = TypeVar("ProxyT", bound=Proxy[Any])
 
 
 class _Call(Call[T]):
     """A call that a task of asyncio waits for."""
 
-    def __init__(self, portal: Portal) -> None:
+    def __init__(self, portal: Portal[Any]) -> None:
         super().__init__(portal)
         self._block: asyncio.Timeout | None = None  # what it cancels if it ends
         self._loop = asyncio.get_running_loop()
@@ -64,12 +68,12 @@ class _Call(Call[T]):
         self.guard(self._block)
 
     def guard(self, block: asyncio.Timeout | None) -> None:
-        """Cancel a block as soon as the call has ended.
+        """Cancel a block as soon as the call has failed.
 
         No task waits for that: whoever cancels all tasks would end the call before the block.
         """
         self._block = block
-        if block is not None and self._told:
+        if block is not None and self._told and isinstance(self._told[0], Error):
             with suppress(RuntimeError):  # the block has ended
                 block.reschedule(0)
 
@@ -78,11 +82,20 @@ class _Call(Call[T]):
         if self._told:
             await asyncio.sleep(0)  # every call lets other tasks run
         while not self._told:
-            self._arrived = self._loop.create_future()
-            await self._arrived
+            await self.wait_for_news()
         return self._told.popleft()
 
-    async def wait_for(self, function: Callable[[], Awaitable[T]]) -> T:
+    @property
+    def has_news(self) -> bool:
+        """Whether there is something to :meth:`hear`."""
+        return bool(self._told)
+
+    def wait_for_news(self) -> Awaitable[None]:
+        """Wait until the call tells something more."""
+        self._arrived = self._loop.create_future()
+        return self._arrived
+
+    async def wait_for(self, function: Callable[[Any], Awaitable[T]]) -> T:
         """Call a function, and wait for its end. What it asks for runs here."""
         try:
             self.begin(function)
@@ -95,7 +108,7 @@ class _Call(Call[T]):
 
 
 @asynccontextmanager
-async def _held(portal: Portal, manager: AbstractAsyncContextManager[T]) -> AsyncIterator[T]:
+async def _held(portal: Portal[Any], manager: AbstractAsyncContextManager[T]) -> AsyncIterator[T]:
     """Hold a context manager of trio open while an ``async with`` block runs.
 
     If it fails meanwhile, the block is cancelled, as on trio.
@@ -133,89 +146,115 @@ async def _held(portal: Portal, manager: AbstractAsyncContextManager[T]) -> Asyn
         raise
 
 
-async def _call(
-    door: Door[InnerT],
-    function: Callable[Concatenate[InnerT, ArgsT], Awaitable[T]],
-    *args: ArgsT.args,
-    **kwargs: ArgsT.kwargs,
-) -> T:
-    """Call a method of what is behind a door, and wait for it."""
-    call = _Call[T](door._portal)
-    return await call.wait_for(partial(function, door._inner, *args, **kwargs))
-
-
 def _awaiting(
     method: Callable[Concatenate[InnerT, ArgsT], Awaitable[T]],
-) -> Callable[Concatenate[Door[InnerT], ArgsT], Coroutine[Any, Any, T]]:
+) -> Callable[Concatenate[Proxy[InnerT], ArgsT], Coroutine[Any, Any, T]]:
     """Return a method that calls one on trio, and waits for it."""
 
     @like(method)
-    async def call(self: Door[InnerT], /, *args: ArgsT.args, **kwargs: ArgsT.kwargs) -> T:
-        return await _call(self, method, *args, **kwargs)
+    async def call(self: Proxy[InnerT], /, *args: ArgsT.args, **kwargs: ArgsT.kwargs) -> T:
+        return await _Call[T](self._portal).wait_for(lambda inner: method(inner, *args, **kwargs))
 
     return call
 
 
-class _Items(Door[ReadAhead[T]], AsyncIterator[T]):
+class _Entries(IteratorProxy, AsyncIterator[Entry]):
     """An iterator of trio, for ``async for``. Several tasks may share it."""
 
-    async def __anext__(self) -> T:
-        while not self._inner.items:
-            await _call(self, ReadAhead.read)
-        return self._inner.items.popleft().unwrap()
+    async def __anext__(self) -> Entry:
+        source = self._source
+        while (entry := self._take(source)) is None:
+            await _Call[None](source.portal).wait_for(source.wait)
+        return entry
 
 
 def _iterating(
-    method: Callable[Concatenate[InnerT, ArgsT], AsyncIterator[T]],
-) -> Callable[Concatenate[Door[InnerT], ArgsT], AsyncIterator[T]]:
+    method: Callable[Concatenate[on_trio.KV, ArgsT], AsyncIterator[Entry]],
+) -> Callable[Concatenate[ClientProxy, ArgsT], AsyncIterator[Entry]]:
     """Return a method that iterates over what one on trio iterates over."""
 
     @like(method)
-    def call(self: Door[InnerT], /, *args: ArgsT.args, **kwargs: ArgsT.kwargs) -> AsyncIterator[T]:
-        return _Items(self._portal, ReadAhead(method(self._inner, *args, **kwargs)))
+    def call(
+        self: ClientProxy, /, *args: ArgsT.args, **kwargs: ArgsT.kwargs
+    ) -> AsyncIterator[Entry]:
+        return _Entries(self, method, *args, **kwargs)
 
     return call
 
 
 def _holding(
     method: Callable[Concatenate[InnerT, ArgsT], AbstractAsyncContextManager[T]],
-) -> Callable[Concatenate[Door[InnerT], ArgsT], AbstractAsyncContextManager[T]]:
+) -> Callable[Concatenate[Proxy[InnerT], ArgsT], AbstractAsyncContextManager[T]]:
     """Return a method that holds open, for a block, what one on trio does."""
 
     @like(method)
     def call(
-        self: Door[InnerT], /, *args: ArgsT.args, **kwargs: ArgsT.kwargs
+        self: Proxy[InnerT], /, *args: ArgsT.args, **kwargs: ArgsT.kwargs
     ) -> AbstractAsyncContextManager[T]:
         return _held(self._portal, method(self._inner, *args, **kwargs))
 
     return call
 
 
-def _opening(
-    function: Callable[ArgsT, AbstractAsyncContextManager[InnerT]],
-    door: Callable[[Portal, InnerT], DoorT],
-) -> Callable[ArgsT, AbstractAsyncContextManager[DoorT]]:
-    """Return a function that opens what one on trio opens, in a portal of its own."""
+@asynccontextmanager
+async def _opened(proxy: ProxyT) -> AsyncIterator[ProxyT]:
+    """Keep what a proxy stands for open while an ``async with`` block runs.
 
-    @asynccontextmanager
-    async def opened(manager: AbstractAsyncContextManager[InnerT]) -> AsyncIterator[DoorT]:
-        portal = Portal()
+    If it fails meanwhile, the block is cancelled, as on trio.
+    """
+    try:
+        portal = proxy._portal
+        await _Call[None](portal).wait_for(_nothing)
+        ended = _Call[None](portal)
+        portal.soon(portal.tell_at_end, ended)
+        limit = asyncio.timeout(None)
         try:
-            with portal:
-                async with _held(portal, manager) as inner:
-                    yield door(portal, inner)
-        finally:
-            portal.end()  # Ctrl-C may have cut its `__exit__` short
+            async with limit:
+                ended.guard(limit)
+                yield proxy
+        except GeneratorExit:  # its loop may be gone
+            raise
+        except BaseException as error:
+            if failure := await _close(proxy):
+                if limit.expired() and isinstance(error, TimeoutError):
+                    raise failure from None
+                error.add_note(f"Besides: {failure!r}")
+            raise
+        if failure := await _close(proxy):
+            raise failure
+    finally:
+        proxy._end()  # a cancellation or Ctrl-C may have come before the block, or after it
 
-    @like(function)
-    def call(*args: ArgsT.args, **kwargs: ArgsT.kwargs) -> AbstractAsyncContextManager[DoorT]:
-        return opened(function(*args, **kwargs))
 
-    return call
+async def _nothing(_: object) -> None:
+    pass
 
 
-class KV(ClientDoor):
-    """A client of one cluster, for any number of tasks. :func:`open_kv` makes it.
+async def _close(proxy: Proxy[Any]) -> Exception | None:
+    """Close what a proxy stands for, and return the error that has ended it, if any.
+
+    That takes a bounded time, so a cancellation waits for it: the loop might end otherwise, before
+    the blocks that are ending have freed their locks.
+    """
+    portal = proxy._end()
+    if portal is None:
+        return None
+    ended = _Call[None](portal)
+    portal.soon(portal.tell_at_end, ended)
+    cancelled = None
+    while not ended.has_news:
+        try:
+            await ended.wait_for_news()
+        except asyncio.CancelledError as error:
+            cancelled = error
+    portal.join()  # it has nothing left to do
+    if cancelled is not None:
+        raise cancelled
+    return portal.failure
+
+
+class KV(ClientProxy):
+    """A client for any number of tasks and loops. :func:`connect` or :func:`open_kv` makes it.
 
     See :class:`paxoskv.KV`. Any task may be cancelled at any time, which cancels its call.
     """
@@ -247,11 +286,20 @@ class KV(ClientDoor):
     ) -> Entry:
         compute = on_trio.computing(function, ttl=ttl, renew=renew)
         call = _Call[Entry](self._portal)
-        update = partial(on_trio.update, self._inner, key, call.elsewhere(compute))
+        update = bind(on_trio.update, key, call.elsewhere(compute))
         return await call.wait_for(update)
 
+    async def aclose(self) -> None:
+        """Close the client. This may be repeated, and a cancellation waits for it.
 
-class LocalCluster(ClusterDoor):
+        Its waiters leave the queues of locks, and blocks of :meth:`lock` and :meth:`keep` get 2.5 s
+        at most to end. What one still holds then is not freed, but expires. Calls that still wait,
+        and all later ones, raise ``trio.ClosedResourceError``.
+        """
+        await _close(self)
+
+
+class LocalCluster(ClusterProxy):
     """Acceptors in this process. :func:`open_local_cluster` makes them.
 
     See :class:`paxoskv.LocalCluster`.
@@ -259,6 +307,55 @@ class LocalCluster(ClusterDoor):
 
     start = _awaiting(local.LocalCluster.start)
     stop = _awaiting(stop_acceptor)
+
+
+def connect(
+    addresses: str | Iterable[str] | None = None,
+    *,
+    timeout: float = DEFAULT_TIMEOUT,
+    rng: Random | None = None,
+    fast: bool = True,
+    courtesy: bool = True,
+    ssl_context: SSLContext | None = None,
+) -> KV:
+    """Return a client that needs no block, so that it can live in a module.
+
+    It connects when it is first used, and again in each forked child. It needs no
+    running event loop, and serves whichever loop calls it. It is closed by :meth:`KV.aclose`,
+    when it is garbage collected, or when the interpreter exits.
+
+    Args:
+        addresses: ``HOST:PORT`` of one or more acceptors, in a list or in one string with commas;
+            None: those in the environment variable ``PAXOSKV_CLUSTER``.
+        timeout: as for :func:`open_kv`.
+        rng: as for :func:`open_kv`. A forked child uses a new one.
+        fast: as for :func:`open_kv`.
+        courtesy: as for :func:`open_kv`.
+        ssl_context: as for :func:`open_kv`.
+
+    Raises:
+        TypeError, ValueError: as for :func:`open_kv`.
+    """
+    return KV(
+        cluster_addresses(addresses),
+        timeout=timeout,
+        rng=rng,
+        fast=fast,
+        courtesy=courtesy,
+        ssl_context=ssl_context,
+    )
+
+
+def _opening(
+    function: Callable[ArgsT, object], new: Callable[..., ProxyT]
+) -> Callable[ArgsT, AbstractAsyncContextManager[ProxyT]]:
+    """Return a function like one on trio, that opens a proxy for the time of a block."""
+
+    @like(function)
+    def call(*args: ArgsT.args, **kwargs: ArgsT.kwargs) -> AbstractAsyncContextManager[ProxyT]:
+        return _opened(new(*args, **kwargs))
+
+    return call
 
 
 open_kv = _opening(on_trio.open_kv, KV)

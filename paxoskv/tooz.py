@@ -355,7 +355,7 @@ class _Hold(Call[None]):
         Exception: whatever the context manager raises when it is opened.
     """
 
-    def __init__(self, portal: Portal, manager: AbstractAsyncContextManager[Held]) -> None:
+    def __init__(self, portal: Portal[Any], manager: AbstractAsyncContextManager[Held]) -> None:
         super().__init__(portal)
         self._told: SimpleQueue[Any] = SimpleQueue()  # Ctrl-C could leave a `Future` locked
         opened = self._reply(partial(self.begin, partial(super().hold, manager)))

@@ -7,13 +7,10 @@ import inspect
 import os
 import signal
 import socket
-import subprocess
-import sys
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
-from functools import partial
+from contextlib import contextmanager, nullcontext, suppress
 from itertools import chain
 from random import Random
 
@@ -27,6 +24,7 @@ from paxoskv._portal import Call, Portal
 from paxoskv.limits import MAX_PAGE_KEYS
 from paxoskv.sync import KV, LocalCluster, open_kv
 
+from . import scripts
 from .waiting import eventually
 
 
@@ -94,7 +92,10 @@ def test_every_call_looks_as_on_trio(door: type, like: type) -> None:
         if not callable(theirs):
             continue
         assert (ours.__name__, ours.__module__) == (name, "paxoskv.sync")
-        assert str(inspect.signature(ours)) == str(inspect.signature(theirs)).replace("Async", "")
+        shown, original = inspect.signature(ours), inspect.signature(theirs)
+        assert shown.parameters == original.parameters
+        returns = original.return_annotation.replace("Async", "")
+        assert shown.return_annotation == ("Watch" if name.startswith("watch") else returns)
 
 
 def test_what_opens_a_client_looks_as_on_trio() -> None:
@@ -124,6 +125,50 @@ def test_a_scan_has_all_keys_in_order_and_may_be_shared_by_threads(kv: KV) -> No
         shared = kv.scan()
         found = pool.map(lambda _: [entry.val for entry in shared], range(8))
         assert sorted(chain.from_iterable(found)) == keys
+
+
+# --- watches -----------------------------------------------------------------------------
+
+WATCHES = pytest.mark.parametrize("kind", ["watch", "watch_prefix"])
+
+
+@WATCHES
+def test_closing_a_watch_ends_the_loops_of_other_threads(kv: KV, kind: str) -> None:
+    kv.put("a", 1)
+    watch = getattr(kv, kind)("a")
+    seen: list[Entry] = []
+    with ThreadPoolExecutor(2) as pool:
+        loops = [pool.submit(seen.extend, watch) for _ in range(2)]
+        trio.run(eventually, lambda: seen)
+        watch.close()
+        assert [loop.result(30) for loop in loops] == [None, None]
+    watch.close()
+    kv.put("a", 2)
+    with pytest.raises(StopIteration):
+        watch.next(timeout=30)
+    assert seen == [Entry("a", 0, 1)]
+
+
+@WATCHES
+def test_the_timeout_of_a_watch_loses_no_entry(kv: KV, kind: str) -> None:
+    def poll() -> bool:
+        with suppress(TimeoutError):
+            seen.append(watch.next(timeout=0).val)
+        return number in seen
+
+    watch = getattr(kv, kind)("a")
+    seen: list[int] = []
+    for number in range(5):
+        with pytest.raises(TimeoutError):
+            watch.next(timeout=0.01)
+        kv.put("a", number)
+        if number % 2:
+            seen.append(watch.next().val)
+        else:
+            trio.run(eventually, poll)
+    assert seen == [*range(5)]
+    with pytest.raises(ValueError, match="wait"):
+        watch.next(timeout=-1)
 
 
 # --- threads -----------------------------------------------------------------------------
@@ -199,7 +244,7 @@ def test_ctrl_c_ends_an_update_in_its_function(kv: KV) -> None:
 class Heard(Call[int]):
     """A call whose caller only takes note of what it is told."""
 
-    def __init__(self, portal: Portal) -> None:
+    def __init__(self, portal: Portal[None]) -> None:
         super().__init__(portal)
         self.told: list[object] = []
 
@@ -207,7 +252,7 @@ class Heard(Call[int]):
         self.told.append(message)
 
 
-async def five() -> int:
+async def five(_: None) -> int:
     await trio.lowlevel.checkpoint()
     return 5
 
@@ -215,7 +260,7 @@ async def five() -> int:
 def test_a_call_that_is_cancelled_as_it_ends_harms_no_other() -> None:
     def cancel_as_it_ends() -> None:
         first, second = Heard(portal), Heard(portal)
-        first.begin(partial(first.ask, "go on?"))
+        first.begin(lambda _: first.ask("go on?"))
         trio.run(eventually, lambda: first.told)
         together = threading.Lock()
         with together:
@@ -227,9 +272,11 @@ def test_a_call_that_is_cancelled_as_it_ends_harms_no_other() -> None:
         trio.run(eventually, lambda: second.told)
         assert second.told == [Value(5)]
 
-    with Portal() as portal:
-        for _ in range(20):  # trio shuffles the tasks that can go on
-            cancel_as_it_ends()
+    portal = Portal(nullcontext())
+    for _ in range(20):  # trio shuffles the tasks that can go on
+        cancel_as_it_ends()
+    portal.end()
+    portal.join()
 
 
 def test_the_end_of_the_block_ends_calls(paxoskv_cluster: LocalCluster) -> None:
@@ -326,56 +373,13 @@ def test_a_client_that_breaks_down_says_why(nobody: str) -> None:
         kv.get("a")
 
 
-# --- processes ---------------------------------------------------------------------------
-
-
-def run(script: str, addresses: list[str]) -> tuple[int, str]:
-    """Run a script with a client ``kv``. Return its exit code and what it prints."""
-    start = f"""
-import os, sys, threading, warnings
-from paxoskv.sync import open_kv
-opened = open_kv({addresses}, timeout=30)
-kv = opened.__enter__()
-"""
-    done = subprocess.run(
-        [sys.executable, "-c", start + script],
-        stdout=subprocess.PIPE,
-        stderr=subprocess.STDOUT,
-        text=True,
-        timeout=25,
-        check=False,
-    )
-    return done.returncode, done.stdout
-
-
-def test_a_forked_process_gets_an_error_and_may_leave_the_block(
-    paxoskv_cluster: LocalCluster,
-) -> None:
-    script = """
-warnings.simplefilter("ignore")  # newer Pythons warn of forks beside threads
-child = os.fork()
-if not child:
-    try:
-        kv.put("a", 1)
-    except RuntimeError as error:
-        print(error, flush=True)
-    opened.__exit__(None, None, None)
-    sys.exit(5)
-print(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]), kv.put("a", 2).ver)
-opened.__exit__(None, None, None)
-"""
-    code, output = run(script, paxoskv_cluster.addresses)
-    assert code == 0, output
-    error, rest = output.splitlines()
-    assert "open it again here" in error
-    assert rest == "5 0"
-
-
 def test_an_interpreter_may_exit_inside_the_block(paxoskv_cluster: LocalCluster) -> None:
-    paxoskv_cluster.stop(0)
-    paxoskv_cluster.stop(1)
+    stop_two(paxoskv_cluster)
     script = """
-threading.Thread(target=kv.get, args=("a",), daemon=True).start()
-print("done")
-"""
-    assert run(script, paxoskv_cluster.addresses) == (0, "done\n")
+        from paxoskv.sync import open_kv
+        opened = open_kv(os.environ["PAXOSKV_CLUSTER"].split(","), timeout=30)
+        kv = opened.__enter__()
+        threading.Thread(target=kv.get, args=("a",), daemon=True).start()
+        print("done")
+    """
+    assert scripts.run(script, paxoskv_cluster.addresses) == "done\n"

@@ -1,0 +1,265 @@
+"""What ``sync`` and ``aio`` share: objects that stand for those in the thread of a portal."""
+
+from __future__ import annotations
+
+import math
+import os
+from collections import deque
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator
+from functools import WRAPPER_ASSIGNMENTS, update_wrapper
+from inspect import signature
+from operator import length_hint
+from random import Random
+from typing import Any, Final, Generic, TypeVar
+
+import trio
+from outcome import Error, Value
+
+from ._forks import this_process
+from ._portal import Outcome, Portal
+from .entry import Entry
+from .kv import KV, open_kv
+from .local import LocalCluster, open_local_cluster
+
+T = TypeVar("T")
+FunctionT = TypeVar("FunctionT", bound=Callable[..., Any])
+
+READ_LINGER: Final = 2.0
+"""For how many seconds a read goes on after its caller's timeout, so that polling gets entries."""
+
+
+def like(
+    function: Callable[..., Any], *, returns: str | None = None
+) -> Callable[[FunctionT], FunctionT]:
+    """Decorate a function with the name, the description and the signature of one on trio.
+
+    Args:
+        function: the one on trio.
+        returns: the annotation of what the decorated one returns, if that differs.
+    """
+    assigned = [name for name in WRAPPER_ASSIGNMENTS if name != "__module__"]
+
+    def decorate(decorated: FunctionT) -> FunctionT:
+        update_wrapper(decorated, function, assigned)
+        if returns is not None:
+            shown = signature(function).replace(return_annotation=returns)
+            vars(decorated)["__signature__"] = shown
+        return decorated
+
+    return decorate
+
+
+def bind(method: Callable[..., T], /, *args: Any, **kwargs: Any) -> Callable[[Any], T]:
+    """Return a function that calls a method of its argument, with these further arguments."""
+    return lambda inner: method(inner, *args, **kwargs)
+
+
+class Proxy(Generic[T]):
+    """Stands for something in the thread of a portal."""
+
+    def __init__(self, portal: Portal[T]) -> None:
+        self._latest_portal = portal
+
+    @property
+    def _portal(self) -> Portal[T]:
+        return self._latest_portal
+
+    @property
+    def _inner(self) -> T:
+        return self._portal.opened()
+
+    def _end(self) -> Portal[T] | None:
+        """Let the portal end. Return it if there is a thread that the caller can wait for."""
+        portal = self._portal
+        portal.end()
+        return portal if portal.used and not portal.out_of_reach() else None
+
+
+class ClientProxy(Proxy[KV]):
+    """A client with a portal, and so a client id, of its own in each process that uses it.
+
+    Args:
+        addresses: as for ``open_kv``.
+        options: its other arguments.
+    """
+
+    def __init__(self, addresses: Iterable[str], **options: Any) -> None:
+        self._addresses = [*addresses] if isinstance(addresses, Iterator) else addresses
+        self._options = options
+        self._process = this_process()
+        self._closed = False
+        super().__init__(self._new_portal())  # this checks the arguments
+        self._addresses = [*self._addresses]
+
+    @property
+    def rounds(self) -> int:
+        """How many rounds this client has begun. Each sends one frame to all acceptors."""
+        return self._inner.rounds
+
+    @property
+    def attempts(self) -> int:
+        """How many ballots the operations of this client have begun, ballot 0 included."""
+        return self._inner.attempts
+
+    @property
+    def _portal(self) -> Portal[KV]:
+        portal = self._latest_portal
+        # One that could not even start, for lack of descriptors say, must not spoil later calls.
+        while portal.inherited or (portal.inner is None and portal.failure and not self._closed):
+            if not portal.successors:
+                portal.successors.append(self._new_portal())
+            portal = self._latest_portal = portal.successors[0]
+        return portal
+
+    def _new_portal(self) -> Portal[KV]:
+        options = self._options
+        if self._process != this_process():  # or all children would back off in step
+            options = {**options, "rng": Random()}  # noqa: S311 - jitter
+        portal = Portal(open_kv(self._addresses, **options))
+        if self._closed:
+            portal.end()
+        else:
+            portal.end_with(self)
+        return portal
+
+    def _end(self) -> Portal[KV] | None:
+        self._closed = True
+        return super()._end()
+
+
+def cluster_addresses(addresses: str | Iterable[str] | None) -> Iterable[str]:
+    """Return what ``open_kv`` takes for the addresses that ``connect`` takes.
+
+    Raises:
+        ValueError: there are none, not even in the environment.
+    """
+    if addresses is None:
+        addresses = os.environ.get("PAXOSKV_CLUSTER", "")
+        if not addresses.strip():
+            raise ValueError("pass the addresses of the cluster, or set PAXOSKV_CLUSTER")
+    if isinstance(addresses, str):
+        return [each.strip() for each in addresses.split(",") if each.strip()]
+    return addresses
+
+
+class ClusterProxy(Proxy[LocalCluster]):
+    """A cluster in this process. It serves until the very end, for the clients that close then."""
+
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        super().__init__(Portal(open_local_cluster(*args, **kwargs), ends_at_exit=False))
+
+    @property
+    def addresses(self) -> list[str]:
+        """The addresses of all acceptors, running or not, as ``open_kv`` takes them."""
+        return self._inner.addresses
+
+
+@like(LocalCluster.stop)
+async def stop_acceptor(cluster: LocalCluster, index: int) -> None:
+    cluster.stop(index)
+
+
+class ReadAhead:
+    """An async iterator of trio, for callers elsewhere. One task reads for all of them.
+
+    Attributes:
+        portal: where it is.
+        items: what has come and nobody has taken yet, each as an outcome.
+    """
+
+    def __init__(self, portal: Portal[KV], iterator: AsyncIterator[Entry]) -> None:
+        self.portal = portal
+        self.items: deque[Outcome[Entry]] = deque()
+        self._iterator = iterator
+        self._reading: trio.CancelScope | None = None
+        self._read = trio.Event()
+        self._waiting = 0
+        self._closed = False
+
+    async def wait(self, _: KV, timeout: float = math.inf) -> None:
+        """Wait until a read has ended, which may bring items. A timeout does not end the read."""
+        if self.items or self._closed:
+            return
+        if self._reading is None:
+            self._reading, self._read = trio.CancelScope(), trio.Event()
+            self.portal.nursery.start_soon(self._run, self._reading)
+        reading, linger = self._reading, 0.0
+        reading.deadline = math.inf
+        self._waiting += 1
+        try:
+            with trio.move_on_after(timeout):
+                await self._read.wait()
+            linger = READ_LINGER
+        finally:
+            self._waiting -= 1
+            if not self._waiting and reading is self._reading:
+                reading.deadline = trio.current_time() + linger
+
+    def close(self) -> None:
+        """End all waits, now and later."""
+        self._closed = True
+        if self._reading is not None:
+            self._reading.cancel()
+
+    async def _run(self, scope: trio.CancelScope) -> None:
+        """Wait for the next item, and take all that then come without waiting."""
+        try:
+            with scope:
+                await self._take()
+                for _ in range(length_hint(self._iterator)):
+                    await self._take()
+        finally:
+            self._reading = None
+            self._read.set()
+
+    async def _take(self) -> None:
+        try:
+            self.items.append(Value(await anext(self._iterator)))
+        except Exception as error:  # noqa: BLE001 - the caller raises it, when its turn has come
+            self.items.append(Error(error))
+
+
+class IteratorProxy:
+    """Stands for an iterator of a client. In a forked child it goes on if it can tell where.
+
+    Args:
+        client: the client.
+        method: the method of :class:`KV` that makes the iterator, with these further arguments.
+    """
+
+    def __init__(
+        self,
+        client: ClientProxy,
+        method: Callable[..., AsyncIterator[Entry]],
+        /,
+        *args: Any,
+        **kwargs: Any,
+    ) -> None:
+        self._client = client
+        self._method = method
+        self._new = bind(method, *args, **kwargs)
+        self._last: Entry | None = None
+        self._sources = {this_process(): self._new_source()}
+
+    @property
+    def _source(self) -> ReadAhead:
+        process = this_process()
+        return self._sources.get(process) or self._sources.setdefault(process, self._new_source())
+
+    def _new_source(self) -> ReadAhead:
+        portal = self._client._portal
+        if self._last is None:
+            return ReadAhead(portal, self._new(portal.opened()))
+        if self._method is KV.watch:
+            return ReadAhead(portal, portal.opened().watch(self._last.key, self._last.ver))
+        name = self._method.__name__
+        raise RuntimeError(f"this {name} began before the process was forked: begin a new one")
+
+    def _take(self, source: ReadAhead) -> Entry | None:
+        """Return the next entry if it has come, or raise the error in its place."""
+        try:
+            item = source.items.popleft()
+        except IndexError:
+            return None
+        entry = self._last = item.unwrap()
+        return entry
