@@ -267,6 +267,7 @@ class KV(ClientProxy):
     delete = _awaiting(on_trio.KV.delete)
     settle = _awaiting(on_trio.KV.settle)
     history = _awaiting(on_trio.KV.history)
+    contenders = _awaiting(on_trio.KV.contenders)
     members = _awaiting(on_trio.KV.members)
     change_members = _awaiting(on_trio.KV.change_members)
     scan = _iterating(on_trio.KV.scan)

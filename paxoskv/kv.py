@@ -29,7 +29,7 @@ from .errors import Compacted, ProtocolError, Unavailable, VersionTaken
 from .identity import Address, parse_addresses
 from .leases import alike, bare, leased
 from .limits import DEFAULT_TIMEOUT
-from .locks import Held, keep, lock
+from .locks import Block, Holdings, check_owner, contenders, keep, lock, open_holdings
 from .members import change_members, current_epoch
 from .paxos import messages
 from .paxos.operation import Known, Latest, in_short
@@ -55,6 +55,9 @@ def open_kv(
     acceptors answers. At the end of the block, calls that still wait raise
     ``trio.ClosedResourceError``. Then the client tells the acceptors which of the last writes are
     chosen, which takes ``COMMIT_PATIENCE`` at most.
+
+    Before that, its waiters leave the queues of locks, and blocks of :meth:`KV.lock` and
+    :meth:`KV.keep` get 2 s at most to end. What one still holds then is not freed, but expires.
 
     A wrong argument raises at the call, before the block begins.
 
@@ -96,10 +99,13 @@ async def _open_kv(
     courtesy: bool,
     encrypt: Connect | None,
 ) -> AsyncIterator[KV]:
-    async with open_client(
-        addresses, timeout, rng, fast=fast, courtesy=courtesy, encrypt=encrypt
-    ) as client:
-        yield KV(client)
+    async with (
+        open_client(
+            addresses, timeout, rng, fast=fast, courtesy=courtesy, encrypt=encrypt
+        ) as client,
+        open_holdings(client) as holdings,
+    ):
+        yield KV(client, holdings)
 
 
 class KV:
@@ -122,8 +128,9 @@ class KV:
     - ``trio.ClosedResourceError``: the client is closed.
     """
 
-    def __init__(self, client: Client) -> None:
+    def __init__(self, client: Client, holdings: Holdings) -> None:
         self._client = client
+        self._holdings = holdings
 
     @property
     def rounds(self) -> int:
@@ -371,53 +378,77 @@ class KV:
 
     # --- for the time of a block ---------------------------------------------------------
 
-    def keep(self, key: str, val: Any, *, ttl: float = 10.0) -> AbstractAsyncContextManager[Held]:
+    def keep(self, key: str, val: Any, *, ttl: float = 10.0, restore: bool = False) -> Block:
         """Keep a value while an ``async with`` block runs: others see that somebody is alive.
 
         The value is written at the beginning, renewed in time, and deleted at the end. If this
         process dies or cannot reach the acceptors, they delete it after about ``ttl`` seconds.
+        If several blocks of this client keep the same value, the last to end deletes it.
 
         Args:
             key: as for :meth:`set`.
             val: as for :meth:`set`.
             ttl: as for :meth:`set`.
+            restore: whether the block goes on if the value expires or is deleted. The value is
+                then written again as soon as possible, but never over another value.
+                ``held.lost`` is true from the end of the lease until then.
 
         Returns:
-            A context manager. It yields a :class:`~.locks.Held`.
+            A context manager and decorator, which may be stored and shared. Each use yields a
+            :class:`~.locks.Held` of its own.
 
         Raises:
-            LeaseLost: the value could not be renewed in time, or somebody has written another one.
-                The block was cancelled. An error of the block itself is raised instead.
+            LeaseLost: somebody has written another value; or, without ``restore``, the value was
+                deleted or could not be renewed in time. The block was cancelled. An error of the
+                block itself is raised instead.
         """
-        seconds = _check_lease(ttl)
-        encode_value(val)
-        return Protected(keep(self, check_key(key), val, seconds))
+        if not isinstance(restore, bool):
+            raise TypeError(f"restore is True or False, not {type(restore).__name__}")
+        return keep(self._holdings, check_key(key), val, _check_lease(ttl), restore=restore)
 
     def lock(
-        self, name: str, *, ttl: float = 10.0, wait: float = math.inf
-    ) -> AbstractAsyncContextManager[Held]:
+        self, name: str, *, ttl: float = 10.0, wait: float = math.inf, owner: str | None = None
+    ) -> Block:
         """Hold a lock while an ``async with`` block runs. It has one holder at a time.
 
-        Who comes first is served first. If a holder dies, the next one has the lock after about
-        ``ttl`` seconds. By then, a holder that is alive but cannot reach the acceptors was
-        cancelled. But a process that was stopped meanwhile only learns of that when it goes on:
-        against that, use :attr:`.Held.token`.
+        Waiters are served in the order of their arrival. If a holder dies, the lock is free after
+        about ``ttl`` seconds, and waiters of different clients line up again in any order. By
+        then, a holder that is alive but cannot reach the acceptors was cancelled. But a process
+        that was stopped meanwhile only learns of that when it goes on: against that, use the
+        fencing token :attr:`.Held.token`. Locks are not reentrant.
 
         Args:
             name: the key of the lock. Nobody else may write it.
             ttl: how many seconds the lock stays with a holder that is dead or cut off.
-            wait: how many seconds to wait for others; 0: not at all.
+            wait: how many seconds the acquisition may take; 0: do not wait for others. The first
+                attempt may take 2 s in any case, and leaving the queue 2 s more.
+            owner: what :meth:`contenders` shows, at most 255 bytes; None: ``HOST:PID``.
 
         Returns:
-            A context manager. It yields a :class:`~.locks.Held`.
+            A context manager and decorator, which may be stored and shared. Each use yields a
+            :class:`~.locks.Held` of its own.
 
         Raises:
             LockTimeout: others had the lock for as long as ``wait`` says.
+            Unavailable: no quorum answered within ``wait``, or within the client's timeout.
             LeaseLost: the lock could not be renewed in time. The block was cancelled. An error of
                 the block itself is raised instead.
-            TypeError: the key holds something else.
+            TypeError: the key holds other data, which stays as it is.
+            RuntimeError: the caller holds this lock already, and ``wait`` has no limit.
         """
-        return Protected(lock(self, check_key(name), _check_lease(ttl), check_wait(wait)))
+        seconds = _check_lease(ttl)
+        return lock(self._holdings, check_key(name), seconds, check_wait(wait), check_owner(owner))
+
+    @trio.lowlevel.enable_ki_protection
+    async def contenders(self, name: str) -> list[str]:
+        """Return the owners of those who hold a lock or wait for it, the holder first.
+
+        The list is empty if the lock is free. Clients of earlier releases appear as ``unknown``.
+
+        Raises:
+            TypeError: the key holds other data.
+        """
+        return await contenders(self._client, check_key(name))
 
     def watch_prefix(self, prefix: str) -> AsyncIterator[Entry]:
         """Iterate over the latest entries of the keys with a prefix, and then over each newer one.

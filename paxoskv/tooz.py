@@ -38,7 +38,7 @@ from . import sync
 from ._portal import Call, Portal
 from .entry import Entry
 from .errors import Compacted, LockTimeout, PaxosKVError, Unavailable, VersionTaken
-from .locks import Held
+from .locks import Held, keep
 from .wire.tls import client_context
 
 ResultT = TypeVar("ResultT")
@@ -178,7 +178,7 @@ class PaxosKVDriver(coordination.CoordinationDriverCachedRunWatchers):
             group = self._group(group_id)
             key = self._name("members", group_id, self._member_id)
             value = utils.dumps(capabilities)
-            kept = _CheckedKV(self._kv._inner, check).keep(key, value, ttl=self._ttl)
+            kept = keep(self._kv._inner._holdings, key, value, self._ttl, check=check)
             try:
                 self._be_member(key, _joining(self._kv._inner, group.key, kept))
             except LookupError:
@@ -224,8 +224,8 @@ class PaxosKVDriver(coordination.CoordinationDriverCachedRunWatchers):
             value = utils.dumps(capabilities)
             # The old keep would take an equal value for its own renewal, and delete it at its end.
             if value != member.val:
-                kv = _CheckedKV(self._kv._inner, check)
-                self._be_member(key, kv.keep(key, value, ttl=self._ttl))
+                holdings = self._kv._inner._holdings
+                self._be_member(key, keep(holdings, key, value, self._ttl, check=check))
 
         return self._later(update)
 
@@ -376,31 +376,6 @@ class _Hold(Call[None]):
         except BaseException:  # after Ctrl-C, it would hold the lock for nobody
             self.cancel()
             raise
-
-
-class _CheckedKV(on_trio.KV):
-    """A view of a client for one ``keep``, which begins only if the key's value passes a check.
-
-    Args:
-        kv: the client.
-        check: raises if the latest value must not be replaced. The check and the write are atomic.
-    """
-
-    def __init__(self, kv: on_trio.KV, check: Callable[[Any], None]) -> None:
-        super().__init__(kv._client)
-        self._check = check
-        self._written = False
-
-    async def put(self, key: str, val: Any, *, ttl: float | None = None) -> Entry:
-        def replace(there: Any) -> Any:
-            self._check(there)
-            return val
-
-        if self._written:  # `keep` tries again, and the check would meet its own value
-            raise Unavailable(f"writing {key!r} took nearly as long as the option timeout allows")
-        entry = await self.update(key, replace, ttl=ttl)
-        self._written = True
-        return entry
 
 
 class _RenewedContext(ssl.SSLContext):

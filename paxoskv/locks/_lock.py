@@ -1,183 +1,175 @@
 """A lock: one holder at a time, first come, first served.
 
-A lock is one key. Its value is the *line* of those who want the lock, by random ids, and the first
-one has it. The line expires, as any value with a ttl. Who writes a line with itself in front makes
-new lease bytes, and has the lock for as long as it may rely on them. All others copy the lease that
-is there, so a dead holder delays nobody for longer than its ttl.
+A lock is one key. Its value is the queue of those who want the lock, and the first one has it. The
+queue expires, as any value with a ttl. A client that writes a queue with a contender of its own in
+front makes a new lease, and that contender has the lock for as long as it may rely on the lease.
+All others copy the lease that is there, so a dead holder delays nobody for longer than its ttl.
 """
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager, suppress
-from typing import TYPE_CHECKING, Any, TypeAlias
+import math
+from functools import partial
+from typing import Final
 
 import trio
 
-from ..entry import Entry
-from ..errors import Compacted, LockTimeout, PaxosKVError, Unavailable, VersionTaken
-from ..identity import new_id
-from ._held import FREE_PATIENCE, TRIES, Held, Lost, holding, is_reliable, too_short
+from ..client.client import NOTHING, Client, Computed
+from ..errors import LockTimeout, Unavailable
+from ..leases import lease_of, leased
+from ..paxos.messages import NO_TOP
+from ..paxos.operation import Known
+from ..values import encode_value
+from ._acquisition import Acquisition, State
+from ._agent import Agent, Holdings, value_of, version_of
+from ._block import Block
+from ._queue import MAX_QUEUE, Queue, new_contender, owner_of, to_queue
 
-if TYPE_CHECKING:
-    from ..kv import KV
-
-Line: TypeAlias = list[bytes]
-
-
-class _Changed(Exception):  # noqa: N818 - no error of its own
-    """The newest line is another one than a write was meant for."""
-
-
-@asynccontextmanager
-async def lock(kv: KV, name: str, ttl: float, wait: float) -> AsyncIterator[Held]:
-    """Hold a lock for the time of a block; see :meth:`.KV.lock`."""
-    place = _Place(kv, name, ttl, wait)
-    entry = await place.wait()
-    async with holding(f"the lock {name!r}", entry, place.renew, place.leave) as held:
-        yield held
+ATTEMPT_PATIENCE: Final = 2.0
+"""How many seconds the first attempt to take a lock may last, however short the wait; and how many
+the last one may, which takes the lock or leaves the queue."""
 
 
-class _Place:
-    """The place in the line of one who wants a lock. The arguments are those of :func:`lock`."""
+def lock(holdings: Holdings, name: str, ttl: float, wait: float, owner: str | None) -> Block:
+    """Return what holds a lock for the time of a block; see :meth:`.KV.lock`."""
+    return Block(partial(Contender, holdings, name, ttl, wait, owner))
 
-    def __init__(self, kv: KV, name: str, ttl: float, wait: float) -> None:
-        self._kv = kv
+
+async def contenders(client: Client, name: str) -> list[str]:
+    """Return the owners in the queue of a lock; see :meth:`.KV.contenders`."""
+    queue = to_queue(value_of(await client.get(name)))
+    if queue is None:
+        raise _no_lock(name)
+    return [owner_of(each) for each in queue]
+
+
+class Contender(Acquisition):
+    """One acquisition of a lock. The arguments are those of :func:`lock`.
+
+    Attributes:
+        id: stands for it in the queue.
+        answered: whether the agent has seen the queue since this began to wait.
+        impatient: whether its time is up: it takes the lock if it is first, and else gives up.
+    """
+
+    def __init__(
+        self, holdings: Holdings, name: str, ttl: float, wait: float, owner: str | None
+    ) -> None:
+        super().__init__(holdings, name, f"the lock {name!r}")
+        self.id = new_contender(owner)
+        self.ttl = ttl
+        self.wait = wait
+        self.answered = False
+        self.impatient = not wait
         self._name = name
-        self._ttl = ttl
-        self._wait = wait
-        self._me = new_id()
-        self._joined = False  # whether it may be in the line
-        self._entry: Entry | None = None  # the latest that it has seen
-        self._written: Entry | None = None  # the latest that it knows to have written
 
-    async def wait(self) -> Entry:
-        """Wait for the lock, and return the entry by which it is held.
+    def waits_for_ever_for(self, other: Acquisition) -> bool:
+        same = other._holdings is self._holdings and other.subject == self.subject
+        return same and self.wait == math.inf and other.wants_lease
 
-        Raises:
-            LockTimeout: the time is up.
-            Unavailable: as for any call; or the ttl is too short.
-        """
-        try:
-            return await self._get(trio.current_time() + self._wait)
-        except BaseException:
-            if self._joined:
-                with trio.move_on_after(FREE_PATIENCE, shield=True), suppress(PaxosKVError):
-                    await self.leave()
-            raise
+    def _new_agent(self) -> LockAgent:
+        return LockAgent(self._holdings.client, self._name)
 
-    async def _get(self, deadline: float) -> Entry:
-        """Join, wait and take, as the newest line demands."""
-        late = 0  # how many leases were over too soon
-        while late < TRIES:
-            entry, line = self._entry, self._line
-            if entry is None or self._me not in line:
-                await self._write(self._join, renew=False)
-            elif line[0] != self._me:
-                await self._watch(entry, deadline)
-            elif entry is not self._written:
-                # Even if this process made the lease: it has the ttl of the holder before.
-                await self._write(self._take)
-            elif is_reliable(entry):
-                return entry
-            else:
-                late, self._written = late + 1, None
-        raise too_short(f"the lock {self._name!r}", self._ttl)
-
-    async def _watch(self, entry: Entry, deadline: float) -> None:
-        """Wait until it is first in line, or no longer in it."""
-        lines = self._kv.watch(self._name, entry.ver)
-        with trio.move_on_at(deadline):
-            while self._me in self._line[1:]:
-                self._entry = await anext(lines)
+    async def _wait(self) -> None:
+        began = trio.current_time()
+        with trio.move_on_after(self.wait):
+            await self._decided.wait()
+        if self.state is not State.WAITING:
             return
-        raise LockTimeout(self._name, self._wait)
-
-    @property
-    def _line(self) -> Line:
-        """The newest line that it has seen."""
-        return [] if self._entry is None else _to_line(self._entry.val)
-
-    async def renew(self) -> Entry:
-        """Renew the lock.
-
-        Raises:
-            Lost: somebody else has it.
-        """
-        while True:
-            await self._write(self._take)
-            if self._entry is None or self._line[:1] != [self._me]:
-                raise Lost
-            if self._entry.until is not None:
-                return self._entry
-
-    async def leave(self) -> bool:
-        """Free the lock, or give up the place. Return False if somebody else has done that."""
-        written = False  # a write of unknown outcome may arrive during a later one
-        while True:
-            if self._entry is None or self._line != [self._me]:
-                written |= await self._write(self._without, renew=False)
-            else:
-                try:
-                    deleted = await self._kv.delete(self._name, self._entry.ver + 1)
-                except VersionTaken as taken:
-                    self._entry = taken.entry
-                except Compacted as dropped:
-                    self._entry = dropped.latest
-                else:
-                    return deleted is not None
-            if self._me not in self._line:
-                return written
-
-    async def _write(self, function: Callable[[Any], Line], *, renew: bool = True) -> bool:
-        """Write what a function makes of the newest line, unless it raises :exc:`_Changed`.
-
-        Returns:
-            Whether it was written, or may have been.
-        """
-        try:
-            self._entry = await self._kv.update(self._name, function, ttl=self._ttl, renew=renew)
-        except _Changed:
-            written = False
-        except Unavailable as error:
-            if error.maybe is None:
-                raise
-            written = True
-        else:
-            self._written = self._entry
-            return True
-        self._entry = await self._kv.latest(self._name)
-        return written
-
-    # --- the next line, made from the newest one --------------------------------------------
-
-    def _join(self, val: Any) -> Line:
-        line = _to_line(val)
-        if val is not None and line != val:
-            raise TypeError(f"{self._name!r} is no lock: it holds something else")
-        if self._me in line:
-            raise _Changed
-        if line and not self._wait:
-            raise LockTimeout(self._name, self._wait)
-        self._joined = True
-        return [*line, self._me]
-
-    def _take(self, val: Any) -> Line:
-        line = _to_line(val)
-        if line[:1] != [self._me]:
-            raise _Changed
-        return line
-
-    def _without(self, val: Any) -> Line:
-        line = _to_line(val)
-        rest = [each for each in line if each != self._me]
-        if not rest or rest == line:
-            raise _Changed
-        return rest
+        assert self._agent is not None
+        self.impatient = True
+        self._agent.wake()
+        limit = self.wait + ATTEMPT_PATIENCE if self.answered else max(self.wait, ATTEMPT_PATIENCE)
+        with trio.move_on_at(began + limit):
+            await self._decided.wait()
+            return
+        cluster = self._holdings.client.cluster
+        absent = cluster.absent(()) if cluster.links else cluster.explain(())
+        reason = absent or "the acceptors have not answered"
+        self.fail(Unavailable(f"lock {self._name!r}: not done within {limit:g} s: {reason}"))
 
 
-def _to_line(val: Any) -> Line:
-    """Return the line that a value is. Any other value is like an empty line."""
-    if isinstance(val, list) and all(isinstance(each, bytes) for each in val):
-        return val
-    return []
+class LockAgent(Agent[Contender]):
+    """Keeps all contenders of one client in the queue of a lock, with one write and one watch."""
+
+    def __init__(self, client: Client, name: str) -> None:
+        super().__init__(client, "lock", name)
+        self._ver = NO_TOP  # the latest version that it has seen
+        self._queue: Queue = []  # and the queue there
+        self._leasing: Contender | None = None  # for whom the latest proposal has a new lease
+
+    def _has_work(self) -> bool:
+        first = self._first(self._queue)
+        return (
+            (first is not None and first.due)
+            or any(each.impatient or not each.answered for each in self._in_state(State.WAITING))
+            or any(each is not first and not each.lost for each in self._in_state(State.HOLDING))
+            or self._next_queue(self._queue) != self._queue
+        )
+
+    def _first(self, queue: Queue) -> Contender | None:
+        """Return the first in a queue, if that is a contender of this client."""
+        return next((each for each in self.acquisitions if [each.id] == queue[:1]), None)
+
+    def _next_queue(self, queue: Queue) -> Queue:
+        """Return a queue without those who have ended or give up, and with those who are new."""
+        waiting = self._in_state(State.WAITING)
+        ended = {each.id for each in self._in_state(State.ENDED)}
+        impatient = {each.id for each in waiting if each.impatient}
+        present = {*queue}
+        staying = [each for each in queue if each not in ended]
+        joining = [each.id for each in waiting if each.id not in present]
+        wanted = staying + joining[: max(0, MAX_QUEUE - len(staying))]
+        return wanted[:1] + [each for each in wanted[1:] if each not in impatient]
+
+    def _next_value(self, value: bytes | None) -> Computed:
+        self._leasing, self._freeing = None, []
+        old = to_queue(value)
+        if old is None:
+            return NOTHING
+        new = self._next_queue(old)
+        first = self._first(new)
+        self._freeing = [each for each in self._ending if [each.id] == old[:1]]
+        if new == old and not (first is not None and first.due):
+            return NOTHING
+        if not new:
+            return None
+        listed = {*new}
+        for each in self.acquisitions:
+            each.proposed |= each.id in listed
+        if first is not None and first.wants_lease:
+            self._leasing = first
+            return leased(encode_value(new), first.ttl)
+        return leased(encode_value(new), None, value)
+
+    def _conclude(self, latest: Known | None, asked: list[Contender]) -> None:
+        is_lock = self._see(latest)
+        first, listed = self._first(self._queue), {*self._queue}
+        for each in self._in_state(State.HOLDING):
+            if each is not first:
+                each.lose()
+        for each in asked:
+            each.answered = True
+            refused = not is_lock or (each.impatient and each.id not in listed)
+            if refused and each.state is State.WAITING:
+                each.fail(LockTimeout(self._key, each.wait) if is_lock else _no_lock(self._key))
+                self._remove(each)
+        if self._leasing is not None:
+            lease = lease_of(value_of(latest))
+            assert lease is not None
+            self._leasing.rely(self._ver, lease)
+
+    async def _wait_for_news(self) -> None:
+        if not self._in_state(State.WAITING):
+            await trio.sleep_forever()
+        self._see(await self._client.newer(self._key, self._ver))
+
+    def _see(self, latest: Known | None) -> bool:
+        """Take note of a version, and return whether it is that of a lock."""
+        queue = to_queue(value_of(latest))
+        self._ver, self._queue = version_of(latest), queue or []
+        return queue is not None
+
+
+def _no_lock(name: str) -> TypeError:
+    return TypeError(f"{name!r} is no lock: it holds something else")

@@ -74,7 +74,9 @@ class Holder:
 
     async def lock(self, ttl: float, seconds: float, wait: float = math.inf) -> bool:
         """Hold the lock for so many seconds. Return whether all went well."""
-        return await self._hold(self.kv.lock(LOCK, ttl=ttl, wait=wait), LOCK, ttl, seconds)
+        return await self._hold(
+            self.kv.lock(LOCK, ttl=ttl, wait=wait, owner=self.name), LOCK, ttl, seconds
+        )
 
     async def keep(self, key: str, ttl: float, seconds: float) -> bool:
         """Keep a value that looks like a line of one. Return whether all went well."""

@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 
-from paxoskv import KV, Entry, kv, leases
+from paxoskv import leases
 from paxoskv.acceptor import expiry
 from paxoskv.acceptor._expiring import Expiring
 from paxoskv.acceptor.host import Host
-from paxoskv.locks import Held, _held
-from paxoskv.locks._lock import _Place
+from paxoskv.leases import Lease
+from paxoskv.locks import Acquisition, Held, _acquisition, _keep, _lock
+from paxoskv.locks._agent import Agent
+from paxoskv.locks._lock import LockAgent
+from paxoskv.paxos.messages import Commit, Instance
+from paxoskv.paxos.operation import to_latest
 from paxoskv.storage.keys import Keys
 from tests.paxos.breaks import Break, replaces
 
@@ -21,8 +24,8 @@ BREAKS: Final[dict[str, Break]] = {}
 _replaces = partial(replaces, BREAKS)
 
 
-def _from_now(entry: Entry) -> Entry:
-    return replace(entry, until=leases.now() + leases.RELIABLE * entry.ttl)
+def _from_now(ttl: float) -> Lease:
+    return Lease(ttl, b"", leases.now() + leases.RELIABLE * ttl)
 
 
 # --- for how long an owner relies ----------------------------------------------------------
@@ -33,31 +36,26 @@ def _too_little_is_left_for_clocks_that_differ(_: Any) -> Any:
     return 0.92
 
 
-@_replaces(Held, "_rely")
+@_replaces(Acquisition, "rely")
 def _the_time_counts_from_the_answer(right: Any) -> Any:
-    return lambda self, entry: right(self, _from_now(entry))
+    return lambda self, ver, lease, **more: right(self, ver, _from_now(lease.ttl), **more)
 
 
-@_replaces(KV, "set")
-def _the_time_counts_from_a_repeat(right: Any) -> Any:
-    async def broken(self: KV, *args: Any, ttl: float) -> Entry:
-        until = leases.now() + leases.RELIABLE * ttl
-        return replace(await right(self, *args, ttl=ttl), until=until)
+@_replaces(_keep, "alike")
+def _a_keep_compares_lease_bytes(_: Any) -> Any:
+    return lambda value, other: value == other
+
+
+@_replaces(Acquisition, "__init__")
+def _a_block_goes_on_while_its_renewal_waits(right: Any) -> Any:
+    def broken(self: Acquisition, *args: Any, **more: Any) -> None:
+        right(self, *args, **more)
+        self._set_deadline = self.interrupt = lambda: None
 
     return broken
 
 
-@_replaces(kv, "alike")
-def _a_set_compares_lease_bytes(_: Any) -> Any:
-    return lambda value, other: value == other
-
-
-@_replaces(Held, "_watch_clock")
-def _a_block_goes_on_while_its_renewal_waits(_: Any) -> Any:
-    return lambda self: None
-
-
-@_replaces(_held, "RENEWED")
+@_replaces(_acquisition, "RENEWED")
 def _nothing_is_renewed_in_time(_: Any) -> Any:
     return 1.0
 
@@ -86,10 +84,11 @@ def _acceptors_count_from_the_time_of_the_writer(right: Any) -> Any:
 
 
 @_replaces(expiry, "_delete")
-def _a_tombstone_takes_any_later_version(right: Any) -> Any:
+def _a_tombstone_takes_any_later_version(_: Any) -> Any:
     async def broken(host: Host, client: Any, name: str) -> None:
         while name in host.expiring:
-            await right(host, client, name)
+            ver, proposal = to_latest(await client.decide("", name, host.known(name) + 1, None))
+            await host.learn([Commit(Instance(name, ver), proposal.id, proposal)])
 
     return broken
 
@@ -104,57 +103,66 @@ def _votes_of_dead_owners_are_not_settled(_: Any) -> Any:
     return lambda self, key, ver: False
 
 
-# --- the line ------------------------------------------------------------------------------
+# --- the queue -----------------------------------------------------------------------------
 
 
-@_replaces(_Place, "_watch")
+@_replaces(LockAgent, "_wait_for_news")
 def _who_is_first_has_the_lock_without_a_write(right: Any) -> Any:
-    async def broken(self: _Place, *args: Any) -> None:
-        await right(self, *args)
-        if self._me in self._line:
-            self._entry = self._written = _from_now(self._entry)
+    async def broken(self: LockAgent) -> None:
+        await right(self)
+        if first := self._first(self._queue):
+            first.rely(self._ver, _from_now(first.ttl))
 
     return broken
 
 
-@_replaces(_Place, "_take")
-def _a_take_does_not_look_who_is_first(_: Any) -> Any:
-    return lambda self, val: [self._me, *[each for each in val or [] if each != self._me]]
+@_replaces(LockAgent, "_next_queue")
+def _a_holder_does_not_look_who_is_first(right: Any) -> Any:
+    def broken(self: LockAgent, queue: Any) -> Any:
+        own = [each.id for each in self.acquisitions if each.answered and each.wants_lease]
+        return right(self, queue if own[:1] == [] or own[0] in queue else [own[0], *queue])
+
+    return broken
 
 
-@_replaces(_Place, "_write")
-def _a_take_keeps_the_lease_bytes(right: Any) -> Any:
-    return lambda self, function, renew=True: right(self, function, renew=False)
-
-
-@_replaces(_Place, "_write")
+@_replaces(_lock, "leased")
 def _who_joins_or_gives_up_makes_new_lease_bytes(right: Any) -> Any:
-    return lambda self, function, renew=True: right(self, function)
+    return lambda value, ttl, old=None: right(value, ttl or 0.5)
 
 
-@_replaces(kv, "leased")
+@_replaces(_lock, "leased")
 def _who_joins_copies_the_lease_bytes_but_not_the_ttl(right: Any) -> Any:
     at = leases._SEALED_FROM
-    return lambda value, ttl, old=None: right(value, ttl)[:at] + right(value, ttl, old)[at:]
+    return lambda value, ttl, old=None: right(value, ttl or 0.5)[:at] + right(value, ttl, old)[at:]
 
 
-@_replaces(_Place, "_join")
+@_replaces(LockAgent, "_next_queue")
 def _who_comes_last_is_served_next(right: Any) -> Any:
-    def broken(self: _Place, val: Any) -> Any:
-        *line, me = right(self, val)
-        return [*line[:1], me, *line[1:]]
+    def broken(self: LockAgent, queue: Any) -> Any:
+        new = right(self, queue)
+        return new[:1] + sorted(new[1:], key=lambda each: each in queue)
 
     return broken
-
-
-@_replaces(_held, "FREE_PATIENCE")
-def _a_block_frees_nothing(_: Any) -> Any:
-    return 0.0
 
 
 @_replaces(Held, "__init__")
-def _the_token_is_the_length_of_the_line(right: Any) -> Any:
-    def broken(self: Held, what: str, entry: Entry) -> None:
-        right(self, what, replace(entry, ver=len(entry.val) - 1))
+def _the_token_is_always_the_same(right: Any) -> Any:
+    return lambda self, what, _token, until: right(self, what, 0, until)
 
-    return broken
+
+# --- cleaning up ---------------------------------------------------------------------------
+
+
+@_replaces(Agent, "withdraw")
+def _a_block_frees_nothing(_: Any) -> Any:
+    return lambda self, acquisition: self._remove(acquisition)
+
+
+@_replaces(Agent, "_is_in_doubt")
+def _a_write_of_unknown_outcome_is_forgotten(_: Any) -> Any:
+    return lambda self, latest: False
+
+
+@_replaces(Agent, "_note_freed")
+def _a_release_is_taken_for_a_theft(_: Any) -> Any:
+    return lambda self: None

@@ -5,13 +5,12 @@ from __future__ import annotations
 import math
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
-from typing import Any
 
 import pytest
 import trio
 from trio.testing import MockClock
 
-from paxoskv import KV, Entry, LeaseLost, Unavailable, leases
+from paxoskv import KV, LeaseLost, Unavailable, leases
 from paxoskv.locks import Held
 
 from ..client.network import ROUND_TRIP
@@ -57,22 +56,3 @@ async def test_nothing_is_relied_on_after_the_end(autojump_clock: MockClock, blo
             stop_two(members)
             await trio.sleep(21)  # a renewal waits
         assert held.lost
-
-
-async def test_who_is_cancelled_just_before_the_block_frees_at_once(
-    autojump_clock: MockClock, block: Block, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    def and_cancel(write: Any) -> Any:
-        async def written(*args: Any, **more: Any) -> Entry:
-            entry = await write(*args, **more)
-            scope.cancel()
-            return entry
-
-        return written
-
-    async with expiring() as (_, kv):
-        for call in ("put", "update"):
-            monkeypatch.setattr(kv, call, and_cancel(getattr(kv, call)))
-        with trio.CancelScope() as scope:
-            await hold_for_ever(block(kv, 60))
-        assert await kv.latest("foo") == Entry("foo", 1, None, deleted=True)

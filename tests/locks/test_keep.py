@@ -38,7 +38,7 @@ async def test_if_it_cannot_be_renewed_the_block_is_cancelled_before_it_is_gone(
     async with expiring() as (members, kv):
         with pytest.raises(LeaseLost, match="the value of 'foo' was lost"):
             await be_cut_off(kv, members)
-        assert 9 - 0.1 <= trio.current_time() <= 9
+        assert 9 <= trio.current_time() <= 9.01
         for member in members:
             member.start()
         assert (await kv.get("foo")) == Entry("foo", 0, 5, ttl=10)

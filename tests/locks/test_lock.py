@@ -19,6 +19,9 @@ from ..expiring import expiring
 
 SOON = 2 * EXPIRY_PAUSE
 
+OTHER, ANOTHER = b"a" * 16, b"b" * 16
+"""Ids of contenders, as earlier releases make them."""
+
 
 @asynccontextmanager
 async def clients(members: list[Member], n: int) -> AsyncIterator[list[KV]]:
@@ -88,7 +91,7 @@ async def test_without_patience_a_lock_that_is_taken_is_left_alone(
         assert await other.latest("foo") == before
 
 
-@pytest.mark.parametrize("line", [[b"dead"], [b"dead", b"too"]])
+@pytest.mark.parametrize("line", [[OTHER], [OTHER, ANOTHER]])
 async def test_the_dead_hold_a_lock_for_one_ttl(
     autojump_clock: MockClock, line: list[bytes]
 ) -> None:
@@ -102,7 +105,7 @@ async def test_the_dead_hold_a_lock_for_one_ttl(
 async def test_a_dead_waiter_holds_it_for_one_ttl(autojump_clock: MockClock) -> None:
     async with expiring() as (_, kv):
         async with kv.lock("foo", ttl=10):
-            await kv.update("foo", lambda line: [*line, b"dead"], renew=False)
+            await kv.update("foo", lambda line: [*line, OTHER], renew=False)
         began = trio.current_time()
         async with kv.lock("foo"):
             assert 9 <= trio.current_time() - began <= 10 + SOON
@@ -142,7 +145,7 @@ async def test_a_holder_notices_that_somebody_has_taken_the_lock(autojump_clock:
     async with expiring() as (_, kv):
         for steal in (
             partial(kv.delete, "foo"),
-            partial(kv.put, "foo", [b"thief"], ttl=1),
+            partial(kv.put, "foo", [OTHER], ttl=1),
             partial(kv.put, "foo", 5),
         ):
             with pytest.raises(LeaseLost):
@@ -154,10 +157,10 @@ async def test_who_was_robbed_is_told_at_the_end_and_frees_nothing(
     autojump_clock: MockClock,
 ) -> None:
     async with expiring() as (_, kv):
-        for line in ([b"thief"], [b"thief", b"another"]):
+        for line in ([OTHER], [OTHER, ANOTHER]):
             with pytest.raises(LeaseLost):
                 async with kv.lock("foo", ttl=10):
-                    stolen = await kv.put("foo", line)
+                    stolen = await kv.put("foo", line, ttl=60)
             assert await kv.get("foo") == stolen
             await kv.delete("foo")
 
@@ -234,7 +237,7 @@ async def test_a_block_that_outlasts_its_lock_says_so_at_its_end(autojump_clock:
 
 async def test_without_a_quorum_a_waiter_is_told(autojump_clock: MockClock) -> None:
     async with expiring() as (members, kv), clients(members, 1) as (other,):
-        await other.put("foo", [b"another"])
+        await other.put("foo", [OTHER], ttl=60)
         stop_two(members)
         with pytest.raises(Unavailable):
             await hold_for_ever(kv.lock("foo"))

@@ -94,7 +94,7 @@ def test_a_thread_that_waits_is_told_at_once(
             wait(kv)
 
     with sync.open_kv(paxoskv_cluster.addresses, timeout=30) as kv:
-        kv.put("taken", [b"another"])
+        kv.put("taken", [bytes(16)], ttl=60)
         began = time.monotonic()
         with pytest.raises(LeaseLost):
             work()

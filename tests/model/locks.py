@@ -22,7 +22,10 @@ import trio
 from paxoskv import KV, Unavailable, leases
 from paxoskv.acceptor import expiry
 from paxoskv.acceptor.host import Host
+from paxoskv.client.client import NOTHING
 from paxoskv.identity import ID_BYTES, Address, new_cluster
+from paxoskv.locks import Holdings
+from paxoskv.locks._agent import RETRY_PAUSE
 from paxoskv.paxos.messages import Commit, Instance
 from paxoskv.paxos.operation import Known, to_latest
 from paxoskv.storage.keys import Memory
@@ -37,18 +40,27 @@ from tests.simulation.seams import as_processes
 TRIP: Final = 0.001  # seconds from a client to the cluster, or back
 SHORT: Final = 0.3  # a delay that a lease of a second survives
 LONG: Final = 1.5  # one that it does not
+LONG_TTL: Final = 20.0  # a lease that outlasts all faults, and all blocks of its scene
 END: Final = 60.0  # by then, all is over
 
 OF_MESSAGES: Final = "is lost", "is slow", "is very slow"
 OF_PROCESSES: Final = "its client is stopped", "its client dies"
-LATE: Final = "arrives after its call has failed"
+LATE: Final = {
+    "arrives when its client has looked again": RETRY_PAUSE + 2.5 * TRIP,
+    "arrives when its client has gone on": SHORT,
+}
+"""Proposals that arrive so many seconds after their call has failed."""
 
 Faults: TypeAlias = dict[int, str]
 """What happens to which messages of a history, by their numbers."""
 
 
 class Block(NamedTuple):
-    """Which process wants the lock (or keeps a value), from when on, and for how many seconds."""
+    """Which process wants the lock (or keeps a value), from when on, and for how many seconds.
+
+    Blocks with the same ``client`` share one. All others have one each. A block is
+    ``cancelled`` so many seconds after it has begun to wait.
+    """
 
     who: str
     at: float
@@ -56,6 +68,8 @@ class Block(NamedTuple):
     ttl: float = 1.0
     wait: float = math.inf
     keeps: bool = False
+    client: str = ""
+    cancelled: float = math.inf
 
 
 SCENES: Final = {
@@ -67,6 +81,16 @@ SCENES: Final = {
         Block("Z", 0.2, 0.1, wait=0.6),
     ],
     "a lock within one process": [Block("X", 0, 0.2, ttl=4), Block("X", 0.1, 0.5)],
+    "a lock within one client": [
+        Block("X", 0, 0.2, ttl=2, client="x"),
+        Block("X", 0.1, 0.4, client="x"),
+        Block("Y", 0.15, 0.1),
+        Block("X", 0.17, 0.1, wait=0.1, client="x"),
+    ],
+    "a lock, and one who is cancelled": [
+        Block("X", 0, 4, ttl=LONG_TTL),
+        Block("Y", 0.1, 0.1, cancelled=0.1),
+    ],
     "a kept value": [Block("X", 0, 0.5, keeps=True)],
     "a kept value, for long": [Block("X", 0, 1.3, keeps=True)],
 }
@@ -118,6 +142,7 @@ class _History:
         self._faults = faults
         self._versions: list[Version] = []
         self._events: list[Event] = []
+        self._holders: dict[str, Holder] = {}
         self._went_well: dict[Block, bool] = {}
         self._deaf = 0.0  # until when the acceptor hears no commits
         self._host = Host(new_cluster([Address("a", 1)])[0], Memory())
@@ -154,12 +179,21 @@ class _History:
     async def _hold(self, block: Block, number: int) -> None:
         HERE.set(block.who)
         await trio.sleep(block.at)
-        kv, skew = KV(_Client(self, str(number), OF_PROCESSES)), self.processes.skew(block.who)
-        holder = Holder(kv, block.who, trio.current_time, skew, self._events.append)
-        if block.keeps:
-            self._went_well[block] = await holder.keep(LOCK, block.ttl, block.seconds)
-        else:
-            self._went_well[block] = await holder.lock(block.ttl, block.seconds, block.wait)
+        name = block.client or str(number)
+        if name not in self._holders:
+            client = _Client(self, name, OF_PROCESSES)
+            kv, skew = KV(client, Holdings(client, self._nursery)), self.processes.skew(block.who)
+            self._holders[name] = Holder(
+                kv, block.who, trio.current_time, skew, self._events.append
+            )
+        holder = self._holders[name]
+        went_well = True
+        with trio.move_on_after(block.cancelled):
+            if block.keeps:
+                went_well = await holder.keep(LOCK, block.ttl, block.seconds)
+            else:
+                went_well = await holder.lock(block.ttl, block.seconds, block.wait)
+        self._went_well[block] = went_well
 
     async def _expire(self, chosen: Known) -> None:
         """Let the acceptor learn of a version, and look what has expired: now, and a ttl later."""
@@ -190,6 +224,9 @@ class _History:
                 yield f"it waits for ever: {block}"
             elif not self._faults and block.wait == math.inf and not self._went_well[block]:
                 yield f"it fails without a fault: {block}"
+        outlasts_faults = self._scene[0].ttl >= LONG_TTL and not self.processes.killed
+        if outlasts_faults and self._versions and self._versions[-1].time > LONG_TTL / 2:
+            yield "something is left behind until it expires"
         if not self._faults and self._versions[-1].time > found[-1].ended + 10 * TRIP:
             yield f"not free at once: {found[-1]}"
 
@@ -198,22 +235,30 @@ class _Client:
     """What `KV` and the expiry need of `paxoskv.client.client.Client`."""
 
     def __init__(self, history: _History, name: str, faults: Sequence[str]) -> None:
-        self.cluster = SimpleNamespace(me=name.ljust(ID_BYTES).encode())
+        me = name.ljust(ID_BYTES).encode()
+        self.cluster = SimpleNamespace(me=me, links=(), explain=lambda _: "")
+        self.timeout = math.inf
         self._history = history
         self._faults = *OF_MESSAGES, *faults
 
+    def begin(self) -> None:
+        pass
+
     async def decide(self, name: str, key: str, ver: int, value: bytes | None) -> Known:
         own = ver, self.cluster.me, 1, value
-        await self._travel(f"{name} of {ver}", own, LATE)
+        await self._travel(f"{name} of {ver}", own, *LATE)
         self._history.propose(own)
         await self._travel(f"the answer about {ver}", own)
         return self._history.chosen[ver]
 
     async def append(
         self, name: str, key: str, compute: Callable[[Any], bytes], blind: bool = False
-    ) -> Known:
+    ) -> Known | None:
         while True:
             ver, value = len(self._history.chosen), compute(self._latest())
+            if value is NOTHING:
+                await self._travel("the latest version")
+                return None
             chosen = await self.decide(name, key, ver, value)
             if chosen == (ver, self.cluster.me, 1, value):
                 return chosen
@@ -246,9 +291,9 @@ class _Client:
             history.clock.after(LONG, lambda: history.processes.go_on(here))
         elif fault:
             delay = LONG if fault == "is very slow" else SHORT
-        if fault == LATE:  # after its client has looked again, and before it can write again
-            history.clock.after(SHORT + 2.5 * TRIP, lambda: history.propose(own))
+        if fault in LATE:
+            history.clock.after(SHORT + LATE[fault], lambda: history.propose(own))
         history.delays += delay
         await trio.sleep(TRIP + delay)
-        if fault in ("is lost", LATE):
+        if fault in ("is lost", *LATE):
             raise Unavailable(message, own and to_entry(LOCK, own[0], own[3]))

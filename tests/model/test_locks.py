@@ -13,26 +13,27 @@ from .locks import SCENES, explore_locks
 
 LONG: Final = "a lock that is held for long"
 THREE: Final = "a lock, a waiter, and one who gives up"
+IMPATIENT: Final = "a lock, and one who is cancelled"
 GONE: Final = "gone while it is relied on"
 
 FOUND: Final = {
     "too little is left for clocks that differ": (LONG, "two holders"),
-    "the time counts from the answer": (LONG, "two holders"),
-    "the time counts from a repeat": ("a kept value, for long", GONE),
-    "a set compares lease bytes": ("a kept value", "a false alarm"),
+    "the time counts from the answer": (LONG, "a token does not grow"),
+    "a keep compares lease bytes": ("a kept value", "it fails without a fault"),
     "a block goes on while its renewal waits": (LONG, "two holders"),
     "nothing is renewed in time": (LONG, "it fails without a fault"),
     "acceptors overlook new lease bytes": (LONG, "two holders"),
     "acceptors count from the time of the writer": (LONG, "two holders"),
     "a tombstone takes any later version": (LONG, "two holders"),
     "who is first has the lock without a write": (THREE, GONE),
-    "a take does not look who is first": (THREE, "two holders"),
-    "a take keeps the lease bytes": (THREE, "it fails without a fault"),
+    "a holder does not look who is first": (THREE, "two holders"),
     "who joins or gives up makes new lease bytes": (LONG, "two holders"),
     "who joins copies the lease bytes but not the ttl": (LONG, "two holders"),
     "who comes last is served next": (THREE, "somebody jumps the line"),
+    "a release is taken for a theft": (LONG, "a false alarm"),
+    "a write of unknown outcome is forgotten": (IMPATIENT, "left behind"),
     "a block frees nothing": (LONG, "not free at once"),
-    "the token is the length of the line": (LONG, "a token does not grow"),
+    "the token is always the same": (LONG, "a token does not grow"),
 }
 """For each break, a scene that finds it, and what is wrong there."""
 

@@ -1,0 +1,90 @@
+"""What ``kv.lock()`` and ``kv.keep()`` return on trio."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import AbstractAsyncContextManager
+from functools import wraps
+from inspect import isasyncgenfunction, isgeneratorfunction
+from types import TracebackType
+from typing import Any, ParamSpec, TypeVar
+
+import trio
+
+from ..errors import LeaseLost
+from ._acquisition import Acquisition
+from ._held import Held
+from ._uses import Uses, check_not_nested
+
+ArgsT = ParamSpec("ArgsT")
+ResultT = TypeVar("ResultT")
+
+
+class Block(AbstractAsyncContextManager[Held]):
+    """Holds a lock or a value while an ``async with`` block, or a decorated function, runs.
+
+    It may be stored, and shared by tasks. Each use is an acquisition of its own.
+
+    A block runs in a cancel scope, which trio ties to the task that enters it. So another task may
+    leave the block only if the first one ends without leaving a scope of its own around it. To pass
+    a lock freely between tasks, use :meth:`acquisition`.
+    """
+
+    def __init__(self, new: Callable[[], Acquisition]) -> None:
+        self._new = new
+        self._uses = Uses[None](pooled=False)
+
+    def acquisition(self) -> Acquisition:
+        """Return a new acquisition, with ``acquire()`` and ``release()``. It cancels no task."""
+        return self._new()
+
+    @trio.lowlevel.enable_ki_protection
+    async def __aenter__(self) -> Held:
+        acquisition, task = self._new(), trio.lowlevel.current_task()
+        check_not_nested(acquisition, task)
+        held = await acquisition.acquire()
+        self._uses.enter(acquisition, task, None)
+        acquisition.scope.__enter__()
+        return held
+
+    @trio.lowlevel.enable_ki_protection
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> None:
+        task = trio.lowlevel.current_task()
+        own, others = self._uses.leave(task)
+        for use in others:
+            use.acquisition.abandon()
+        if own is None:
+            return
+        failed = True  # whether the block has an error of its own, which a loss must not hide
+        try:
+            caught = own.who is task and own.acquisition.scope.__exit__(kind, error, traceback)
+            failed = error is not None and not caught
+        finally:
+            try:
+                await own.acquisition.release()
+            except LeaseLost as lost:
+                if not failed:
+                    raise lost from None
+
+    def __call__(
+        self, function: Callable[ArgsT, Awaitable[ResultT]]
+    ) -> Callable[ArgsT, Coroutine[Any, Any, ResultT]]:
+        """Decorate an async function, so that each call runs in a block.
+
+        Raises:
+            TypeError: it is a generator function, whose body would run after the block.
+        """
+        if isasyncgenfunction(function) or isgeneratorfunction(function):
+            raise TypeError("a generator cannot be decorated: use `async with` in its caller")
+
+        @wraps(function)
+        async def in_block(*args: ArgsT.args, **kwargs: ArgsT.kwargs) -> ResultT:
+            async with self:
+                return await function(*args, **kwargs)
+
+        return in_block

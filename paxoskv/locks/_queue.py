@@ -1,0 +1,90 @@
+"""The value of a lock: the queue of its contenders, the holder first.
+
+It is a list of ids, each a byte string, and it always has a ttl. An id consists of:
+
+- 16 random bytes;
+- the two bytes ``FF 4C``;
+- one byte, the length of the owner's name, and that name in UTF-8;
+- any further bytes, which readers ignore. None are written so far.
+
+Ids of earlier releases end after the random bytes. Those releases compare ids as a whole and copy
+them unchanged, so both kinds can share a queue.
+"""
+
+from __future__ import annotations
+
+import os
+import socket
+from typing import Final, TypeAlias, TypeGuard
+
+from ..errors import ProtocolError
+from ..identity import ID_BYTES, new_id
+from ..leases import bare, lease_of
+from ..values import decode_value, encode_value
+
+Queue: TypeAlias = list[bytes]
+
+MAX_OWNER_BYTES: Final = 255
+"""The longest name of an owner, in UTF-8."""
+
+MAX_QUEUE: Final = 2048
+"""The most contenders in a queue. Others wait in their clients until there is room."""
+
+UNKNOWN_OWNER: Final = "unknown"
+"""The owner of an id that has no name."""
+
+_TAG: Final = b"\xffL"
+_LENGTH_AT: Final = ID_BYTES + len(_TAG)
+_NONE: Final = encode_value(None)
+
+
+def check_owner(owner: object) -> str | None:
+    """Check the name of an owner, and return it; None stands for the default.
+
+    Raises:
+        TypeError: it is no ``str``.
+        ValueError: it is empty, not printable, or longer than ``MAX_OWNER_BYTES`` in UTF-8.
+    """
+    if owner is None:
+        return None
+    if not isinstance(owner, str):
+        raise TypeError(f"an owner is a str, not {type(owner).__name__}")
+    if not owner.isprintable() or not 0 < len(owner.encode()) <= MAX_OWNER_BYTES:
+        raise ValueError(f"an owner is printable text of 1 to {MAX_OWNER_BYTES} bytes in UTF-8")
+    return owner
+
+
+def new_contender(owner: str | None) -> bytes:
+    """Return a new id for an owner; None: ``HOST:PID`` of this process."""
+    name = (owner or f"{socket.gethostname()[:60]}:{os.getpid()}").encode(errors="replace")
+    return new_id() + _TAG + bytes([len(name)]) + name
+
+
+def owner_of(contender: bytes) -> str:
+    """Return the name of the owner of an id."""
+    if len(contender) == ID_BYTES:
+        return UNKNOWN_OWNER
+    return contender[_LENGTH_AT + 1 :][: contender[_LENGTH_AT]].decode(errors="replace")
+
+
+def to_queue(value: bytes | None) -> Queue | None:
+    """Return the queue that an encoded value is; None: it is other data.
+
+    A tombstone is an empty queue, and so is the value None.
+    """
+    if value is None or bare(value) == _NONE:
+        return []
+    if lease_of(value) is None:
+        return None
+    try:
+        found = decode_value(bare(value))
+    except ProtocolError:
+        return None
+    return found if isinstance(found, list) and found and all(map(_is_id, found)) else None
+
+
+def _is_id(item: object) -> TypeGuard[bytes]:
+    if not isinstance(item, bytes):
+        return False
+    tagged = len(item) > _LENGTH_AT and item.startswith(_TAG, ID_BYTES)
+    return len(item) == ID_BYTES or (tagged and len(item) > _LENGTH_AT + item[_LENGTH_AT])
