@@ -44,7 +44,8 @@ from ..wire.greeting import Greeting, decode_greeting, encode_hello
 from ..wire.stream import Stream
 from ..wire.tls import Connect, refusal
 from ._asked import Asked, Frame
-from ._dial import dial, why
+from ._dial import Dialer
+from ._names import why
 from ._subscriptions import Subscription, Subscriptions
 
 __all__ = ["Asked", "Frame", "Link", "Subscription", "Welcome"]
@@ -111,6 +112,7 @@ class Link:
         self._changed = changed
         self._rng = rng
         self._encrypt = encrypt
+        self._dialer = Dialer()
         self._failures = 0  # attempts in a row without a single answer
         self._attempt = trio.CancelScope()  # around one connection
         self._life = trio.CancelScope()  # around all of them
@@ -201,6 +203,7 @@ class Link:
     def tell(self, cluster: bytes, epoch: Epoch) -> None:
         """See to it that an acceptor of this cluster hears of an epoch before any further frame."""
         self._ours = cluster, epoch
+        self._dialer.allow_stale = True  # from now on, no other cluster can be taken for ours
         theirs = self.greeting
         if self._stream is None or theirs is None or theirs.cluster != cluster:
             return
@@ -300,6 +303,9 @@ class Link:
                         logger.warning("%s: %s", self.reached, reason, exc_info=True)
             if reason is None:
                 return
+            if self._dialer.stale and (absent or refused):
+                # Who answers at an old address says nothing about where the name leads now.
+                refused, reason = None, f"{self._dialer.stale}; at its last known address: {reason}"
             self._failures += 1
             self._lost = reason
             self._down, self._tried[self.reached] = reason, refused
@@ -334,7 +340,7 @@ class Link:
         # After a connection that served, the likeliest address comes first again.
         address = self.addresses[max(self._failures - 1, 0) % len(self.addresses)]
         self.reached = address
-        with await dial(address) as stream:
+        with await self._dialer.dial(address) as stream:
             self._down = "accepted a connection, but did not greet yet"
             with trio.move_on_after(CONNECT_TIMEOUT) as waiting:
                 if self._encrypt is not None:
@@ -344,6 +350,7 @@ class Link:
                 return f"accepted a connection, but did not greet within {CONNECT_TIMEOUT} s"
             if not self._welcome(self, greeting):
                 return None
+            self._dialer.confirm()
             self.greeting = greeting
             return await self._serve(stream)
 

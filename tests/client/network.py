@@ -19,6 +19,7 @@ from trio.testing import lockstep_stream_pair, memory_stream_pair
 
 from paxoskv.acceptor.host import Host
 from paxoskv.acceptor.server import Server
+from paxoskv.client._names import Endpoint, Found
 from paxoskv.identity import Address, Identity, new_cluster
 from paxoskv.limits import DEFAULT_KEEP
 from paxoskv.paxos.messages import Chosen, Instance, Read, Reply, Request
@@ -245,6 +246,15 @@ class Network:
         await trio.lowlevel.checkpoint()
         raise refused()
 
+    async def connect(self, endpoints: list[Endpoint], port: int) -> tuple[Stream, Endpoint]:
+        """Connect to the first of the addresses of a host."""
+        return await self.dial(Address(endpoints[0][1], port)), endpoints[0]
+
+
+async def _itself(host: str, **_: object) -> Found:
+    """Look up a name: in memory, each is its own address."""
+    return Found([(0, host)])
+
 
 def refused() -> OSError:
     """Return the error of an address where nobody listens."""
@@ -257,7 +267,8 @@ async def in_memory() -> AsyncIterator[Network]:
     async with trio.open_nursery() as nursery:
         network = Network(nursery)
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr("paxoskv.client.link.dial", network.dial)
+            patch.setattr("paxoskv.client._dial.look_up", _itself)
+            patch.setattr("paxoskv.client._dial._connect", network.connect)
             yield network
             nursery.cancel_scope.cancel()
 

@@ -13,9 +13,11 @@ import pytest
 import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
-from paxoskv.client._dial import dial, why
+from paxoskv.client._dial import Dialer
+from paxoskv.client._names import LOOK_UP_INTERVAL, why
 from paxoskv.identity import Address
 from paxoskv.limits import CONNECT_TIMEOUT
+from paxoskv.wire.stream import Stream
 
 LOCAL: Final = "127.0.0.1"
 
@@ -63,6 +65,11 @@ def port() -> Iterator[int]:
     """Listen on a port of 127.0.0.1."""
     with socket.create_server((LOCAL, 0)) as server:
         yield server.getsockname()[1]
+
+
+async def dial(address: Address) -> Stream:
+    """Connect as a new client does."""
+    return await Dialer().dial(address)
 
 
 async def reason(address: Address) -> str:
@@ -162,6 +169,7 @@ async def test_a_look_up_is_never_cancelled_and_serves_the_next_attempt(
     names.answering.set()
     with await dial(address):
         assert names.asked == ["slow"]
+    mock_clock.jump(LOOK_UP_INTERVAL)
     with await dial(address):
         assert names.asked == ["slow"] * 2, "the host may have moved since"
 

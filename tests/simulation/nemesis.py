@@ -32,7 +32,7 @@ STRANGER = "another client.."
 FAULTS = (
     "kill", "kill", "power cut", "power cut", "partition", "one way", "freeze", "lost connections",
     "stall", "slow disk", "full disk", "failing disk", "bad weather", "clock jump", "nonsense",
-    "stop", "silent drop", "stray",
+    "stop", "silent drop", "stray", "failing resolver",
 )  # fmt: skip
 """What may happen. What is named twice is twice as likely."""
 
@@ -217,6 +217,12 @@ class Nemesis:
             if self._rng.random() < 0.3:
                 stream.incoming.sever()
                 stream.outgoing.sever()
+
+    def _failing_resolver(self) -> Mend:
+        """Let no name be found, and break some connections, so that names are needed."""
+        self._network.resolver = self._rng.choice(("failing", "silent"))
+        self._break("")
+        return partial(setattr, self._network, "resolver", "up")
 
     def _stray(self) -> Mend:
         """Crash some machines, and let acceptors of another cluster answer at their addresses."""

@@ -11,6 +11,7 @@ from __future__ import annotations
 import errno
 import math
 import os
+import socket
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -30,6 +31,9 @@ SYN_RETRY = 0.5
 
 WINDOW = 256 * 1024
 """How many bytes may be under way in a pipe, or arrived and not received, before senders wait."""
+
+RESOLVER_TIMEOUT = 5.0
+"""Seconds after which a look-up fails, if the name server is silent."""
 
 PORTS = 40000
 """The ports of the hosts that connect are above this one."""
@@ -67,6 +71,7 @@ class Network:
         watch: is called with each end of a connection that sends, and the bytes.
         distances: for some hosts, how many seconds longer everything takes to and from them.
         detours: for some hosts and addresses, where a connection ends up instead.
+        resolver: "up"; or "failing" or "silent", which is what all look-ups find it to be.
     """
 
     def __init__(self, clock: Clock, rng: Random, weather: Weather, trace: Trace) -> None:
@@ -77,6 +82,7 @@ class Network:
         self.watch: Callable[[Stream, bytes], None] = lambda end, data: None
         self.distances: dict[str, float] = {}
         self.detours: dict[tuple[str, Address], Address] = {}
+        self.resolver = "up"
         self._listeners: dict[Address, Listener] = {}
         self._streams: dict[Stream, None] = {}  # whose owners live
         self._dark: set[str] = set()  # hosts without power
@@ -91,6 +97,20 @@ class Network:
         assert address not in self._listeners
         listener = self._listeners[address] = Listener(self, address)
         return listener
+
+    async def resolve(self, name: str) -> str:
+        """Look up the name of a host, which is also its address. While there is no answer, repeat.
+
+        Raises:
+            socket.gaierror: the name server fails, or stays silent.
+        """
+        self.trace.note("resolver", "is asked for", name)
+        with trio.move_on_after(RESOLVER_TIMEOUT):
+            while self.resolver == "silent":  # noqa: ASYNC110 - as a resolver does
+                await trio.sleep(SYN_RETRY)
+        if self.resolver != "up":
+            raise socket.gaierror(socket.EAI_AGAIN, "Temporary failure in name resolution")
+        return name
 
     async def connect(self, host: str, address: Address) -> Stream:
         """Connect from a host to an address. While there is no answer, try again for a while.

@@ -1,14 +1,16 @@
 """Where the real code meets the simulated world: the only place that replaces anything.
 
-The real code asks for five things from outside: TCP connections, a thread to wait for the disk in,
-random ids, the clock and the seal of leases, and the order in which trio runs its tasks. Each is
-replaced for the time of a run, under the name by which the code finds it. So are some limits, that
-the code reaches them. If there is no such name any more, the run fails.
+The real code asks for six things from outside: look-ups of names, TCP connections, a thread to wait
+for the disk in, random ids, the clock and the seal of leases, and the order in which trio runs its
+tasks. Each is replaced for the time of a run, under the name by which the code finds it. So are
+some limits, that the code reaches them. If there is no such name any more, the run fails.
 """
 
 from __future__ import annotations
 
 import random
+import socket
+from collections import defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from contextvars import ContextVar
@@ -20,7 +22,8 @@ import trio
 import paxoskv.identity
 from paxoskv import leases
 from paxoskv.acceptor import _answers, _trail, _watches, host
-from paxoskv.client import link
+from paxoskv.client import _dial, _names, _watching, link
+from paxoskv.client._names import Endpoint
 from paxoskv.identity import Address
 from paxoskv.members import _copier
 from paxoskv.paxos import acceptor
@@ -42,8 +45,14 @@ def simulated(network: Network, processes: Processes, seed: str, keep: int) -> I
     Pages hold more than ``keep`` versions. Otherwise a copier may never get past a busy key.
     """
 
-    async def dial(address: Address) -> Stream:
-        return await network.connect(HERE.get(), address)
+    caches: defaultdict[str, _names._Cache] = defaultdict(_names._Cache)  # one for each host
+
+    async def resolve(name: bytes) -> list[Endpoint]:
+        return [(socket.AF_INET, await network.resolve(name.decode()))]
+
+    async def connect(endpoints: list[Endpoint], port: int) -> tuple[Stream, Endpoint]:
+        (endpoint,) = endpoints
+        return await network.connect(HERE.get(), Address(endpoint[1], port)), endpoint
 
     async def run_sync(
         function: Callable[..., object], *args: object, limiter: trio.CapacityLimiter
@@ -59,7 +68,9 @@ def simulated(network: Network, processes: Processes, seed: str, keep: int) -> I
     trail_page = rng.choice((8, _trail.MAX_TRAIL_PAGE))
     with ExitStack() as stack:
         for owner, name, double in (
-            (link, "dial", dial),
+            (_names, "_in_thread", resolve),
+            (_names, "_cache", SimpleNamespace(get=lambda: caches[HERE.get()])),
+            (_dial, "_connect", connect),
             (stream.Stream, "over", lambda accepted: accepted),
             (trio.to_thread, "run_sync", run_sync),
             (paxoskv.identity, "secrets", SimpleNamespace(token_bytes=ids.randbytes)),
@@ -77,6 +88,8 @@ def simulated(network: Network, processes: Processes, seed: str, keep: int) -> I
             (_trail, "MAX_TRAIL", rng.choice((64, _trail.MAX_TRAIL))),
             (_copier, "_LEEWAY", rng.choice((0, _copier._LEEWAY))),
             (_copier, "_MOMENT", rng.choice((0.01, _copier._MOMENT))),
+            (link, "WINDOW", rng.choice((1, 2, link.WINDOW))),
+            (_watching, "MAX_READS", rng.choice((1, 2, _watching.MAX_READS))),
         ):
             stack.enter_context(replaced(owner, name, double))
         stack.enter_context(as_processes(processes, seed))

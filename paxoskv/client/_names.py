@@ -1,0 +1,177 @@
+"""Looking up the names of hosts, for all clients in one ``trio.run``.
+
+Nothing can cancel a look-up. Where a name server is dead, it may take many seconds. So each runs in
+a thread of its own, and goes on when nobody waits for it any more: the next attempt uses its
+result. There is only one for each name at a time, and a pause between two.
+
+The last addresses of a name are kept, so that connections can be opened while no name server
+answers. But they may belong to another cluster by now. So they are given only to callers that know
+which acceptor must answer (rule R10).
+"""
+
+from __future__ import annotations
+
+import math
+import os
+import socket
+import threading
+from collections import OrderedDict
+from contextlib import suppress
+from typing import Any, Final, NamedTuple, TypeAlias
+
+import idna
+import outcome
+import trio
+
+from ..limits import CONNECT_TIMEOUT
+
+LOOK_UP_INTERVAL: Final = 1.0
+"""For how many seconds the result of a look-up is reused, also if it is a failure."""
+
+FALLBACK_DELAY: Final = 0.25
+"""After a look-up has run for so many seconds, the last known addresses are used instead."""
+
+MAX_NAMES: Final = 1024
+"""The most names whose addresses are kept."""
+
+_MAX_THREADS: Final = 16
+"""The most names that are looked up at a time. Each takes a thread."""
+
+_KEPT: Final = 60.0
+"""How long the result of a look-up is kept for the next attempt, if nobody waited for it."""
+
+Endpoint: TypeAlias = tuple[int, Any]
+"""An address family and a socket address, as :func:`socket.getaddrinfo` returns them."""
+
+
+class Found(NamedTuple):
+    """The addresses of a host.
+
+    Attributes:
+        endpoints: the addresses, in the system's order of preference.
+        stale: why these are only the last known ones; "" if they are current.
+    """
+
+    endpoints: list[Endpoint]
+    stale: str = ""
+
+
+async def look_up(host: str, *, allow_stale: bool) -> Found:
+    """Return the addresses of a host. A numeric one needs no thread.
+
+    Args:
+        host: a name, or a numeric address.
+        allow_stale: whether to return the last known addresses if the look-up fails or is slow.
+
+    Raises:
+        TimeoutError: the look-up goes on.
+        OSError: it has none, or they cannot be looked up now; the text says why.
+    """
+    try:
+        encoded = host.encode("ascii") if host.isascii() else idna.encode(host, uts46=True)
+    except idna.IDNAError as error:
+        raise OSError(f"its name is not valid: {error}") from None
+    with suppress(socket.gaierror):
+        return Found(_endpoints(encoded, socket.AI_NUMERICHOST))
+    try:
+        cache = _cache.get()
+    except LookupError:
+        cache = _Cache()
+        _cache.set(cache)
+    return await cache.name(encoded).look_up(allow_stale=allow_stale)
+
+
+def why(error: OSError) -> str:
+    """Return a short text that tells a user what went wrong."""
+    text = str(error)
+    if isinstance(error, socket.gaierror):  # it has numbers of its own, which differ by system
+        text = error.strerror or text
+    elif error.errno is not None:
+        text = os.strerror(error.errno)
+    return text[:1].lower() + text[1:]
+
+
+class _Name:
+    """One name: its last known addresses, and its latest look-up."""
+
+    def __init__(self, name: bytes, threads: trio.CapacityLimiter) -> None:
+        self._name = name
+        self._threads = threads
+        self._endpoints: list[Endpoint] = []
+        self._problem = ""  # why the latest look-up failed
+        self._done = trio.Event()
+        self._began = self._ended = -math.inf
+        self._expires = -math.inf  # when its result does; infinite while it runs
+
+    async def look_up(self, *, allow_stale: bool) -> Found:
+        """Use the latest look-up, or begin one if that has expired. See :func:`look_up`."""
+        now = trio.current_time()
+        if self._expires <= now:
+            self._began, self._expires, self._done = now, math.inf, trio.Event()
+            trio.lowlevel.spawn_system_task(self._run)
+        fallback = self._endpoints if allow_stale else []
+        with trio.move_on_at(self._began + FALLBACK_DELAY if fallback else now + CONNECT_TIMEOUT):
+            await self._done.wait()
+        if not self._done.is_set():
+            if fallback:
+                return Found(fallback, "the look-up of its name is slow")
+            raise TimeoutError(f"the look-up of its name takes longer than {CONNECT_TIMEOUT} s")
+        self._expires = self._ended + LOOK_UP_INTERVAL
+        if self._problem and not fallback:
+            raise OSError(self._problem)
+        return Found(self._endpoints, self._problem)
+
+    async def _run(self) -> None:
+        try:
+            async with self._threads:
+                self._endpoints = await _in_thread(self._name)
+        except OSError as error:
+            self._problem = f"the look-up of its name failed: {why(error)}"
+        except RuntimeError as error:  # the system allows no more threads
+            self._problem = f"its name cannot be looked up: {error}"
+        else:
+            self._problem = ""
+        self._ended = trio.current_time()
+        self._expires = self._ended + _KEPT
+        self._done.set()
+
+
+class _Cache:
+    """The names that were used lately in one ``trio.run``."""
+
+    def __init__(self) -> None:
+        self._threads = trio.CapacityLimiter(_MAX_THREADS)  # none of those that all of trio shares
+        self._names: OrderedDict[bytes, _Name] = OrderedDict()
+
+    def name(self, encoded: bytes) -> _Name:
+        """Return the entry of a name. A new one may replace the least recently used."""
+        name = self._names.pop(encoded, None) or _Name(encoded, self._threads)
+        self._names[encoded] = name
+        if len(self._names) > MAX_NAMES:
+            self._names.popitem(last=False)
+        return name
+
+
+_cache: Final = trio.lowlevel.RunVar[_Cache]("names that paxoskv looks up")
+
+
+def _endpoints(name: bytes, flags: int = 0) -> list[Endpoint]:
+    found = socket.getaddrinfo(name, None, type=socket.SOCK_STREAM, flags=flags)
+    return [(family, where) for family, _, _, _, where in found]
+
+
+async def _in_thread(name: bytes) -> list[Endpoint]:
+    """Look up a name in a thread that then ends. One of trio's would outlast the client."""
+    token, ended = trio.lowlevel.current_trio_token(), trio.Event()
+    found: list[outcome.Outcome[list[Endpoint]]] = []
+
+    def run() -> None:
+        found.append(outcome.capture(_endpoints, name))
+        with suppress(trio.RunFinishedError):
+            token.run_sync_soon(ended.set)
+
+    thread = threading.Thread(target=run, name="paxoskv look-up", daemon=True)
+    thread.start()
+    await ended.wait()
+    thread.join()  # it has nothing left to do
+    return found[0].unwrap()
