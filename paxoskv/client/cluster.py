@@ -131,13 +131,13 @@ class Cluster:
             acceptor: its id; None: whoever answers first.
         """
 
-        def welcome(link: Link, greeting: Greeting) -> bool:
+        def welcome(link: Link, greeting: Greeting) -> Link:
             if greeting.cluster != self.id:
                 raise _belongs_to(greeting.cluster)
             link.acceptor = link.acceptor or greeting.acceptor
             if link.acceptor != greeting.acceptor:
                 raise _another(link.acceptor, greeting.acceptor)
-            return True
+            return link
 
         link = self._link(address, acceptor, welcome)
         try:
@@ -203,6 +203,11 @@ class Cluster:
         return self._adopted.is_set() or all(
             cluster or link.failed for link, cluster in self._given.items()
         )
+
+    @property
+    def searching(self) -> bool:
+        """Whether a given address has not answered yet, and may still lead to a member."""
+        return not all(link.up or link.closed or link.unreachable for link in self._given)
 
     async def known(self) -> None:
         """Wait until the members are known."""
@@ -349,11 +354,11 @@ class Cluster:
         self._adopt()  # a given address that cannot be reached no longer prevents it
         self._on_change()
 
-    def _welcome(self, link: Link, greeting: Greeting) -> bool:
+    def _welcome(self, link: Link, greeting: Greeting) -> Link | None:
         """Check the acceptor that a link has reached, and bind the link to it.
 
         Returns:
-            Whether the link is needed.
+            The link that is to use the connection, if any.
 
         Raises:
             WrongCluster: the link should not lead to this acceptor.
@@ -361,7 +366,7 @@ class Cluster:
         cluster, acceptor, epoch, _ = greeting
         self.enter(cluster, epoch)
         if link.closed:
-            return False
+            return None
         candidate = self._candidates.get(cluster)
         if link not in self._given and not self._is_of(link, candidate):
             raise _belongs_to(cluster)
@@ -374,9 +379,9 @@ class Cluster:
             raise WrongCluster("it has other members for the same cluster")
         if link in self._given and self._given[link] != candidate.id:
             self._leads_to(link, candidate)
-        needed = True
+        user: Link | None = link
         if acceptor in candidate.members:
-            needed = self._bind(candidate, link, acceptor)
+            user = self._bind(candidate, link, acceptor)
             candidate.greeted.add(acceptor)
         self._find_members(candidate)
         for member, own in candidate.links.items():
@@ -385,7 +390,7 @@ class Cluster:
             if is_current:  # one of them may have moved since another has greeted
                 own.may_be_at(epoch.everybody[member])
         self._adopt()
-        return needed
+        return user
 
     def _is_of(self, link: Link, candidate: _Candidate | None) -> bool:
         """Return whether a link is that of a member of the candidate."""
@@ -402,11 +407,11 @@ class Cluster:
         if before and before not in self._given.values() and not self._adopted.is_set():
             self._drop(self._candidates.pop(before))
 
-    def _bind(self, candidate: _Candidate, link: Link, acceptor: AcceptorId) -> bool:
+    def _bind(self, candidate: _Candidate, link: Link, acceptor: AcceptorId) -> Link | None:
         """Bind a link to the acceptor that it has reached, unless that one has a link already.
 
         Returns:
-            Whether the link is needed.
+            The link that is to use the connection, if any.
 
         Raises:
             WrongCluster: the link is bound to another acceptor.
@@ -428,8 +433,12 @@ class Cluster:
             # it first the next time, for the user has chosen it.
             if link.reached not in bound.addresses:
                 bound.addresses.insert(0, link.reached)
-            return any(link in each.links.values() for each in self._candidates.values())
-        return True
+            if any(link in each.links.values() for each in self._candidates.values()):
+                return link
+            # The member's own address may be out of reach, as behind a mapped port. So its link
+            # gets this connection, unless it has yet to show to which cluster a given one leads.
+            return None if self._ours is None and bound in self._given else bound
+        return link
 
     def _find_members(self, candidate: _Candidate) -> None:
         """Give each member a link: that to its address if this was given, else a new one."""

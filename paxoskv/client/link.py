@@ -16,8 +16,9 @@ import logging
 import math
 from collections import deque
 from collections.abc import Callable, Iterator
+from contextlib import ExitStack
 from random import Random
-from typing import Final, TypeAlias
+from typing import Final, NamedTuple, TypeAlias
 
 import trio
 
@@ -52,13 +53,22 @@ __all__ = ["Asked", "Frame", "Link", "Subscription", "Welcome"]
 
 logger: Final = logging.getLogger(__name__)
 
-Welcome: TypeAlias = Callable[["Link", Greeting], bool]
-"""Checks the acceptor that a link has reached, and returns whether the link is needed. It raises a
-:class:`PaxosKVError` if the link should not lead to this acceptor."""
+Welcome: TypeAlias = Callable[["Link", Greeting], "Link | None"]
+"""Checks the acceptor that a link has reached, and returns the link that is to use the connection.
+If that is another one, or none, this link ends. It raises a :class:`PaxosKVError` if the link
+should not lead to this acceptor."""
 
 
 WINDOW: Final = 256
 """The most subscriptions and Forgets on a connection that the acceptor has not acknowledged."""
+
+
+class _Greeted(NamedTuple):
+    """A connection on which an acceptor has greeted, and nothing else has happened."""
+
+    address: Address
+    stream: Stream
+    greeting: Greeting
 
 
 class Link:
@@ -70,7 +80,7 @@ class Link:
         address: where to look for the acceptor.
         welcome: checks the acceptor that answers, on each new connection.
         moved: called with the id of its cluster and an epoch, when the acceptor tells of one.
-        changed: called when the link has come up, has gone down, or could not connect, and when
+        changed: called when the link has come up, gone down, failed to connect or ended, and when
             it turns out whether the acceptor is :attr:`prompt`.
         rng: draws the lengths of the pauses before it connects again.
         encrypt: encrypts each new connection; None: they are not encrypted.
@@ -108,6 +118,8 @@ class Link:
         self._moved = moved
         self._ours: tuple[bytes, Epoch] | None = None  # see `tell`
         self._tried: dict[Address, PaxosKVError | None] = {}  # why what answers there was refused
+        self._dead_ends: set[Address] = set()  # the last attempt there failed, and not by timeout
+        self._inherited: _Greeted | None = None  # see `_inherit`
         self._welcome = welcome
         self._changed = changed
         self._rng = rng
@@ -115,6 +127,7 @@ class Link:
         self._dialer = Dialer()
         self._failures = 0  # attempts in a row without a single answer
         self._attempt = trio.CancelScope()  # around one connection
+        self._backoff = trio.CancelScope()  # around the pause before it
         self._life = trio.CancelScope()  # around all of them
         self._down: str | None = "not reached yet"  # why the link is down; None: it is up
         self._lost = ""  # why the last connection was lost
@@ -158,6 +171,11 @@ class Link:
     def failed(self) -> bool:
         """Whether a connection was lost or could not be made, and no answer has come since."""
         return self._failures > 0
+
+    @property
+    def unreachable(self) -> bool:
+        """Whether each of its addresses has failed outright, so that waiting would not help."""
+        return self._dead_ends.issuperset(self.addresses)
 
     @property
     def refused(self) -> PaxosKVError | None:
@@ -275,15 +293,26 @@ class Link:
     @trio.lowlevel.enable_ki_protection
     async def run(self, after: float) -> None:
         """After about so many seconds, keep the link up until it is cancelled, or not needed."""
-        with self._life:
-            if after:
-                await trio.sleep(after * self._rng.uniform(0.5, 1.0))
-            await self._keep_up()
-        self.closed = True
+        try:
+            with self._life:
+                if after:
+                    await self._pause(after)
+                await self._keep_up()
+        finally:
+            self.closed = True
+            if self._inherited is not None:
+                self._inherited.stream.close()
+        self._changed()
+
+    async def _pause(self, seconds: float) -> None:
+        """Wait for about so many seconds, or until there is a connection to use."""
+        if self._inherited is None:
+            with trio.CancelScope() as self._backoff:
+                await trio.sleep(seconds * self._rng.uniform(0.5, 1.0))
 
     async def _keep_up(self) -> None:
         while True:
-            refused, absent = None, False
+            refused, absent, timed_out = None, False, False
             reason: str | None = "is reached anew"
             with trio.CancelScope() as self._attempt:
                 try:
@@ -293,6 +322,7 @@ class Link:
                         refused, reason = error, str(error)
                     except OSError as error:
                         reason, absent = why(error), True
+                        timed_out = isinstance(error, TimeoutError)
                 except* AssertionError:
                     raise
                 except* (trio.BrokenResourceError, trio.ClosedResourceError):
@@ -303,18 +333,23 @@ class Link:
                         logger.warning("%s: %s", self.reached, reason, exc_info=True)
             if reason is None:
                 return
+            if self._inherited is not None:
+                continue
             if self._dialer.stale and (absent or refused):
                 # Who answers at an old address says nothing about where the name leads now.
                 refused, reason = None, f"{self._dialer.stale}; at its last known address: {reason}"
             self._failures += 1
             self._lost = reason
             self._down, self._tried[self.reached] = reason, refused
+            self._dead_ends &= {*self.addresses} - {self.reached}
+            if not (timed_out or self._attempt.cancelled_caught):
+                self._dead_ends.add(self.reached)
             self._changed()
             pause = min(RECONNECT_FIRST * 2.0 ** min(self._failures - 1, 16), RECONNECT_MAX)
             awaited = self._subscriptions or any(each.waits for each in self._asked.values())
             if absent and awaited and self.alone():
                 pause = min(pause, RECONNECT_URGENT)
-            await trio.sleep(pause * self._rng.uniform(0.5, 1.0))
+            await self._pause(pause)
 
     def reopen(self) -> None:
         """Give up the connection, and open a new one, on which the acceptor is checked again."""
@@ -332,27 +367,53 @@ class Link:
             Why it was lost; None: the link is not needed.
 
         Raises:
+            TimeoutError: it was not accepted in time, or the greeting has not come.
             OSError: it cannot be opened, or was lost before the greeting.
             PaxosKVError: a wrong acceptor answers there, or none of this protocol and version, or
                 one side refuses the certificate of the other.
             Exception: any other error of the stream, possibly in a group.
         """
+        greeted, self._inherited = self._inherited or await self._connect(), None
+        self.reached = greeted.address
+        with ExitStack() as cleanup:
+            cleanup.enter_context(greeted.stream)
+            user = self._welcome(self, greeted.greeting)
+            if user is self:
+                self._dialer.confirm()
+                self.greeting = greeted.greeting
+                return await self._serve(greeted.stream)
+            if user is not None and user._inherit(greeted):
+                cleanup.pop_all()
+            return None
+
+    async def _connect(self) -> _Greeted:
+        """Connect to the next address, and wait for the greeting. See `_connect_and_serve`."""
         # After a connection that served, the likeliest address comes first again.
         address = self.addresses[max(self._failures - 1, 0) % len(self.addresses)]
         self.reached = address
-        with await self._dialer.dial(address) as stream:
+        with ExitStack() as cleanup:
+            stream = cleanup.enter_context(await self._dialer.dial(address))
             self._down = "accepted a connection, but did not greet yet"
-            with trio.move_on_after(CONNECT_TIMEOUT) as waiting:
+            with trio.move_on_after(CONNECT_TIMEOUT):
                 if self._encrypt is not None:
                     stream = await self._encrypt(stream, address.host)
                 greeting = await _receive_greeting(stream)
-            if waiting.cancelled_caught:
-                return f"accepted a connection, but did not greet within {CONNECT_TIMEOUT} s"
-            if not self._welcome(self, greeting):
-                return None
-            self._dialer.confirm()
-            self.greeting = greeting
-            return await self._serve(stream)
+                cleanup.pop_all()
+                return _Greeted(address, stream, greeting)
+        raise TimeoutError(f"accepted a connection, but did not greet within {CONNECT_TIMEOUT} s")
+
+    def _inherit(self, greeted: _Greeted) -> bool:
+        """Take over a connection that another link has opened, unless this one needs none.
+
+        The greeting is checked again, as that of any connection of this link.
+        """
+        if self.up or self.closed or self._inherited is not None:
+            return False
+        self._inherited = greeted
+        self._dead_ends.discard(greeted.address)
+        self._attempt.cancel()
+        self._backoff.cancel()
+        return True
 
     async def _serve(self, stream: Stream) -> str:
         """Send and receive on a connection until it is lost. Return why it was.
@@ -362,6 +423,7 @@ class Link:
         """
         self._down = None
         self._tried.clear()
+        self._dead_ends.clear()
         self._last_heard = trio.current_time()
         self._silence = ""
         self._patience = None

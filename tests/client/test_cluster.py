@@ -314,6 +314,30 @@ async def test_a_given_address_leads_to_a_member_that_advertises_another(
             assert kv.attempts == 1, "all must have been found"
 
 
+def behind_mapped_ports(net: Network, late: float) -> tuple[list[str], list[network.Member]]:
+    """Run members whose own addresses are silent. Each greets ``late`` after the one before."""
+    own, given = somewhere(3, "inside"), somewhere(3, "outside")
+    members = [net.run(each, at=at) for each, at in zip(new_cluster(own), given, strict=True)]
+    for number, (member, wall) in enumerate(zip(members, run(net, new_cluster(own)), strict=True)):
+        member.delay += number * late
+        wall.freeze()
+    return texts(given), members
+
+
+async def test_a_connection_to_a_mapped_port_is_kept(autojump_clock: MockClock) -> None:
+    async with in_memory() as net:
+        given, members = behind_mapped_ports(net, late=0.01)
+        async with open_kv(given, timeout=0.2) as kv:
+            await kv.put("foo", 0)
+            await trio.sleep(10)
+            await kv.put("foo", 1)
+            assert [len(member.tried) for member in members] == [1, 1, 1]
+            assert all(member.requests for member in members)
+            for member in members:
+                member.cut()
+            await kv.put("foo", "the mapped ports are tried first")
+
+
 async def test_r10_members_that_have_moved_are_waited_for_though_strangers_took_their_place(
     autojump_clock: MockClock,
 ) -> None:
