@@ -172,11 +172,15 @@ CONNECT_TIMEOUT: Final = 2.0
 connection, and how long to greet."""
 
 SILENCE_TIMEOUT: Final = 3.0
-"""How long an acceptor that owes an answer may be silent before its link is reopened. The time that
-the bytes sent to it take at ``SLOWEST_LINK`` is added."""
+"""How long an acceptor that owes an answer may be silent before its link is reopened."""
+
+PROGRESS_INTERVAL: Final = 1.0
+"""How often an acceptor shows a client that a large frame is still arriving, or being stored."""
+assert 2 * PROGRESS_INTERVAL < SILENCE_TIMEOUT
 
 SLOWEST_LINK: Final = 64 * KIB
-"""The speed in bytes per second below which a connection counts as stalled."""
+"""A speed in bytes per second. If frames are sent for the second time, the time that they take at
+this speed is added to ``SILENCE_TIMEOUT``: older acceptors do not report their progress."""
 
 MAX_LINK_ADDRESSES: Final = 8
 """At how many addresses a client looks for one acceptor, which may have moved several times."""
@@ -225,8 +229,10 @@ MAX_SEARCHES: Final = 8
 """How many requests that search the store one connection has answered before others go on."""
 
 STALLED_FRAME_TIMEOUT: Final = 30.0
-"""How long a client may take to send a frame, or to read replies. The time that the bytes take at
-``SLOWEST_LINK`` is added."""
+"""How long a client may take to send the next ``PROGRESS_BYTES`` of a frame, or to read as many."""
+
+PROGRESS_BYTES: Final = 64 * KIB
+"""How much must move within ``STALLED_FRAME_TIMEOUT``. A byte now and then is no progress."""
 
 QUICK_FLUSH: Final = 0.005
 """A flush that is expected to take less than this runs without a thread: it holds up others no

@@ -37,7 +37,8 @@ from ..limits import (
     MAX_GREETING_BYTES,
     MAX_HELD_BYTES,
     MAX_TURNS_AWAITED,
-    SLOWEST_LINK,
+    PROGRESS_BYTES,
+    PROGRESS_INTERVAL,
     STALLED_FRAME_TIMEOUT,
 )
 from ..paxos.messages import Follow, Forget, Turn, Watch
@@ -281,7 +282,8 @@ class Connection:
         self._client = b""  # the id of the client, once it has greeted
         self._epoch = self._host.standing.epoch  # the last that the client was told of
         self._news: News | None = None  # of what it watches, once it does
-        self._began = trio.current_time()  # when the unfinished frame began, if there is one
+        self._began = trio.current_time()  # of an unfinished frame; its progress moves this on
+        self._reporting = False  # whether `_report_progress` runs
 
     def burden(self, now: float) -> float:
         """Return the bytes that it holds times the seconds since it began to hold any."""
@@ -328,7 +330,9 @@ class Connection:
             try:
                 # No variable has the data: it would stay in memory while the client is idle.
                 while await self._take(await self._receive(), nursery):
-                    pass
+                    if self._buffer and self._client and not self._reporting:
+                        self._reporting = True
+                        nursery.start_soon(self._report_progress)
             finally:
                 del self._host.on_enter[notify]
                 if self._news is not None:  # not in its own task, which may end before this one
@@ -341,6 +345,22 @@ class Connection:
         if self._client and epoch.number > self._epoch.number:
             self._epoch = epoch
             nursery.start_soon(self._sender.send, encode_notice(epoch))
+
+    async def _report_progress(self) -> None:
+        """Show the client that a frame which came in pieces is still arriving, or being stored.
+
+        Otherwise it could not tell a slow connection from a dead one. The sign is a notice of the
+        epoch that it knows already, which every client accepts at any time.
+        """
+        while True:
+            before = self.idle_since
+            await trio.sleep(PROGRESS_INTERVAL)
+            is_busy = self.idle_since == math.inf
+            if not (is_busy or self._buffer):
+                break
+            if is_busy or self.idle_since != before:
+                await self._sender.send_made(lambda: encode_notice(self._epoch))
+        self._reporting = False
 
     async def _receive(self) -> bytes:
         """Return the next data, or b"" at the end of the connection.
@@ -357,9 +377,12 @@ class Connection:
                 with trio.fail_at(self._began + GREETING_TIMEOUT):
                     return await self._stream.receive()
             if self._buffer:
-                # The limit grows with what has arrived: who sends no more has little time.
-                with trio.fail_at(self._began + _patience(len(self._buffer))):
-                    return await self._stream.receive()
+                with trio.fail_at(self._began + STALLED_FRAME_TIMEOUT):
+                    data = await self._stream.receive()
+                # Data earns time, but none can be saved up.
+                earned = STALLED_FRAME_TIMEOUT * len(data) / PROGRESS_BYTES
+                self._began = min(self._began + earned, trio.current_time())
+                return data
             data = await self._stream.receive()
             self._began = trio.current_time()
             return data
@@ -526,19 +549,16 @@ class _Sender:
             data = make()
             if self._cut:
                 raise trio.BrokenResourceError("something was not sent to its end")
-            sent = self._stream.send_now(data)
-            if sent < len(data):
-                self._cut = True
-                with memoryview(data) as whole, trio.fail_after(_patience(len(data))):
-                    await self._stream.send_all(whole[sent:])
-                self._cut = False
+            for start in range(0, len(data), PROGRESS_BYTES):
+                piece = data[start : start + PROGRESS_BYTES]
+                sent = self._stream.send_now(piece)
+                if sent < len(piece):
+                    self._cut = True
+                    with trio.fail_after(STALLED_FRAME_TIMEOUT):
+                        await self._stream.send_all(piece[sent:])
+                    self._cut = False
         finally:
             if self._waiting:
                 self._waiting.unpark()  # `_busy` stays True: now that task sends
             else:
                 self._busy = False
-
-
-def _patience(size: int) -> float:
-    """Return how many seconds ``size`` bytes may take to arrive or to leave."""
-    return STALLED_FRAME_TIMEOUT + size / SLOWEST_LINK

@@ -6,6 +6,11 @@ If the connection is lost before the answer has come, the frame is sent again on
 is safe, because a request that arrives twice has no further effect. Watches go through
 :meth:`Link.subscribe`, which paces them.
 
+A connection is judged by what comes back on it. If the acceptor owes an answer and sends nothing
+for ``SILENCE_TIMEOUT``, the connection is replaced, whatever it has carried. While a large frame
+arrives, the acceptor reports its progress. Bytes that have left the client prove nothing: the
+system's buffers, tunnels and proxies all take data that they may never deliver.
+
 Whatever goes wrong with a connection ends that connection only. The one exception is an
 ``AssertionError``: it means that the state of the client is wrong, and ends the client.
 """
@@ -30,6 +35,7 @@ from ..limits import (
     MAX_LINK_ADDRESSES,
     MAX_UNANSWERED_BYTES,
     MAX_UNANSWERED_FRAMES,
+    PROGRESS_BYTES,
     RECONNECT_FIRST,
     RECONNECT_MAX,
     RECONNECT_URGENT,
@@ -195,7 +201,9 @@ class Link:
         if self._down is not None:
             return self._down
         before = f"{self._lost}; connected again" if self._failures else "connected"
-        return f"{before}, but silent for {trio.current_time() - self._last_heard:.1f} s"
+        silent = trio.current_time() - self._last_heard
+        owed = f", with {self._owed_bytes} bytes unanswered" * (self._owed_bytes > PROGRESS_BYTES)
+        return f"{before}, but silent for {silent:.1f} s{owed}"
 
     # --- for callers -----------------------------------------------------------------
 
@@ -437,7 +445,7 @@ class Link:
             self._subscriptions.connected()
             self._changed()
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._write, stream, nursery.cancel_scope)
+                nursery.start_soon(self._write, stream)
                 nursery.start_soon(self._watch, nursery.cancel_scope)
                 nursery.start_soon(self._subscriptions.forget_later)
                 reason = await self._read(stream)
@@ -453,29 +461,18 @@ class Link:
         return reason
 
     @trio.lowlevel.enable_ki_protection
-    async def _write(self, stream: Stream, connection: trio.CancelScope) -> None:
+    async def _write(self, stream: Stream) -> None:
         """Send what the system did not take at once.
 
         If this is cancelled in the middle of a frame, the connection has ended as well.
-
-        Args:
-            stream: the connection.
-            connection: is cancelled if the acceptor does not read.
         """
         while True:
             while not self._rest:
                 await self._writer.park()
             if self._send_error is not None:
                 raise self._send_error
-            data = self._rest[0]  # it stays there for now, so nothing can overtake it
-            patience = SILENCE_TIMEOUT + len(data) / SLOWEST_LINK
-            with trio.move_on_after(patience):
-                await stream.send_all(data)
-                self._rest.popleft()
-                continue
-            self._silence = f"did not take what it was sent within {patience:.1f} s"
-            connection.cancel()
-            return
+            await stream.send_all(self._rest[0])  # it stays there, so nothing can overtake it
+            self._rest.popleft()
 
     async def _read(self, stream: Stream) -> str:
         """Take answers until the connection is lost. Return why it was."""
@@ -572,13 +569,15 @@ class Link:
             due = now + SILENCE_TIMEOUT  # at the earliest, for what is asked from now on
             owed = next((each for each in self._sent.values() if not each.waits), None)
             if owed is not None:
-                patience = SILENCE_TIMEOUT + self._owed_bytes / SLOWEST_LINK
+                patience = SILENCE_TIMEOUT
+                if owed.again:  # the first connection may have been slow, and not dead
+                    patience += self._owed_bytes / SLOWEST_LINK
                 due = max(self._last_heard, owed.sent) + patience
                 if due <= now:
                     self._silence = f"owed an answer, and was silent for {patience:.1f} s"
                     connection.cancel()
                     return
-            await trio.sleep_until(due)
+            await trio.sleep_until(min(due, now + SILENCE_TIMEOUT))  # the next may be due sooner
             await take_arrivals()
 
 

@@ -63,6 +63,7 @@ class Member:
         address: where clients look for it, by its identity.
         delay: how much later its answers arrive, in seconds.
         uplink: how many bytes a second it takes from a client that connects from now on.
+        buffered: whether a tunnel takes all at once that then passes the slow ``uplink``.
         cut_off: whether all data vanishes on its way, while connections stay open.
         serve: serves a connection; the test may replace this.
         tried: when clients have tried to connect.
@@ -78,6 +79,7 @@ class Member:
         self.address = str(identity.address)
         self.delay = ROUND_TRIP
         self.uplink = math.inf
+        self.buffered = False
         self.cut_off = False
         self.tried: list[float] = []
         self.frames: list[Frame] = []
@@ -140,7 +142,7 @@ class Member:
         self.tried.append(trio.current_time())
         if self._away:
             raise refused()
-        slow = self.uplink < math.inf
+        slow = self.uplink < math.inf and not self.buffered
         ours, outside = lockstep_stream_pair() if slow else memory_stream_pair()
         inside, theirs = memory_stream_pair()
         self._nursery.start_soon(self._serve, theirs)

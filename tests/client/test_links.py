@@ -12,7 +12,7 @@ from typing import TypeAlias
 
 import pytest
 import trio
-from trio.testing import MockClock
+from trio.testing import MockClock, lockstep_stream_pair
 
 from paxoskv import Entry, Unavailable, open_kv
 from paxoskv.acceptor.listening import listen
@@ -22,18 +22,37 @@ from paxoskv.limits import (
     LATE,
     MAX_UNANSWERED_BYTES,
     MAX_UNANSWERED_FRAMES,
+    PROGRESS_INTERVAL,
     RECONNECT_FIRST,
     RECONNECT_MAX,
     SILENCE_TIMEOUT,
 )
-from paxoskv.paxos.messages import NO_TOP, Found, Noted, Promise, Report, Told, Voted
-from paxoskv.paxos.requests import ACCEPT
+from paxoskv.paxos.messages import (
+    NO_TOP,
+    Found,
+    Instance,
+    Noted,
+    Promise,
+    Read,
+    Report,
+    Told,
+    Voted,
+)
+from paxoskv.paxos.requests import ACCEPT, to_array
 from paxoskv.storage.keys import Memory
 from paxoskv.tasks import leaves
-from paxoskv.wire.frames import FrameBuffer, encode_farewell, encode_replies, frame, open_requests
+from paxoskv.wire.frames import (
+    FrameBuffer,
+    encode_farewell,
+    encode_replies,
+    encode_requests,
+    frame,
+    open_requests,
+)
+from paxoskv.wire.greeting import encode_hello
 from paxoskv.wire.stream import Stream
 
-from .network import ROUND_TRIP, Member, network
+from .network import ROUND_TRIP, STRANGER, Member, network
 from .together import together
 
 Behaviour: TypeAlias = Callable[[trio.abc.Stream, bytes], Awaitable[object]]
@@ -211,15 +230,89 @@ async def test_r12_the_pauses_of_a_link_that_cannot_connect_double_up_to_a_limit
         )
 
 
-async def test_a_large_value_passes_a_slow_uplink(autojump_clock: MockClock) -> None:
-    """No answer can come before the frame is sent, so that time does not count as silence."""
-    async with network(1) as members:
-        members[0].uplink = 100_000
-        async with open_kv(addresses(members), timeout=20) as kv:
+@pytest.mark.parametrize(("speed", "tunnel"), [(100_000, False), (100_000, True), (15_000, False)])
+async def test_a_large_value_passes_a_slow_uplink(
+    speed: int, tunnel: bool, autojump_clock: MockClock
+) -> None:
+    """Neither end gives up a connection that moves."""
+    async with network(1) as (member,):
+        member.uplink, member.buffered = speed, tunnel
+        async with open_kv([member.address], timeout=200) as kv:
             began = trio.current_time()
             await kv.set("foo", 0, b"x" * 1_000_000)
-            assert trio.current_time() - began == pytest.approx(10, rel=0.1)
-            assert len(members[0].tried) == 1
+            assert trio.current_time() - began == pytest.approx(1_000_000 / speed, rel=0.1)
+            await trio.sleep(2 * PROGRESS_INTERVAL)
+            answered = member.answered
+            await trio.sleep(10)
+            assert member.answered == answered, "there is no more progress to report"
+            assert len(member.tried) == 1
+
+
+async def test_a_slow_uplink_to_an_older_acceptor_costs_one_connection(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("paxoskv.acceptor.server.PROGRESS_INTERVAL", 1000)  # it reports nothing
+    async with network(1) as (member,):
+        member.uplink = 100_000
+        async with open_kv([member.address], timeout=SILENCE_TIMEOUT + 11) as kv:
+            await kv.set("foo", 0, b"x" * 1_000_000)
+            assert len(member.tried) == 2
+
+
+async def test_an_acceptor_may_take_a_while_to_store_a_large_value(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with network(1) as (member,), open_kv([member.address], timeout=20) as kv:
+        await kv.get("warm")
+        durable = member.host.durable
+
+        async def slowly(client: bytes) -> None:
+            await trio.sleep(3 * SILENCE_TIMEOUT)
+            await durable(client)
+
+        monkeypatch.setattr(member.host, "durable", slowly)
+        await kv.set("foo", 0, b"x" * 1_000_000)
+        assert len(member.tried) == 1
+
+
+async def test_an_acceptor_keeps_a_client_that_reads_a_large_value_slowly(
+    autojump_clock: MockClock,
+) -> None:
+    async with network(1) as (member,), trio.open_nursery() as nursery:
+        async with open_kv([member.address]) as kv:
+            await kv.set("foo", 0, b"x" * 1_000_000)
+        ours, theirs = lockstep_stream_pair()
+        nursery.start_soon(member.serve, theirs)
+        await ours.receive_some()
+        read = to_array(Read(Instance("foo", 0)), STRANGER)
+        await ours.send_all(encode_hello(STRANGER) + encode_requests(0, [read]))
+        received = 0
+        while received < 1_000_000:
+            data = await ours.receive_some(10_000)
+            assert data, "it has closed the connection"
+            received += len(data)
+            await trio.sleep(1)
+        nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize(("size", "after"), [(1, 0.0), (1_000_000, 0.0), (1_000_000, 4.5)])
+async def test_a_dead_connection_is_replaced_whatever_it_carries(
+    size: int, after: float, autojump_clock: MockClock
+) -> None:
+    """It dies before the frame is sent, or in the middle."""
+    async with network(1) as (member,):
+        member.uplink = 100_000
+        async with open_kv([member.address], timeout=60) as kv, trio.open_nursery() as nursery:
+            await kv.get("warm")
+            nursery.start_soon(kv.set, "foo", 0, b"x" * size)
+            if after:
+                await trio.sleep(after)
+            member.cut_off = True
+            await trio.sleep(SILENCE_TIMEOUT - PROGRESS_INTERVAL - 0.1)
+            assert len(member.tried) == 1
+            await trio.sleep(PROGRESS_INTERVAL + 0.2)
+            assert len(member.tried) == 2
+            member.cut_off = False
 
 
 @pytest.mark.parametrize("fast", [True, False])
