@@ -59,6 +59,8 @@ def lint(session: nox.Session) -> None:
 @nox.session
 def types(session: nox.Session) -> None:
     """Check the types of the package, strictly."""
+    if sys.version_info >= (3, 15):
+        session.skip("the types of rocksdict are needed: run nox with Python 3.11 to 3.14")
     session.install("mypy", "pytest", ".")
     session.run("mypy")
 
@@ -82,6 +84,14 @@ def tooz(session: nox.Session) -> None:
     """Run the tests that tooz ships with the driver for it. They import all other drivers, too."""
     session.install(".[test]", "tooz[etcd3gw,ipc,memcached,redis]", "fixtures", "testtools")
     session.run("python", "-m", "tests.tooz_suite", *session.posargs)
+
+
+@nox.session
+def applications(session: nox.Session) -> None:
+    """Run the examples of docs/applications.md under the real servers; options go to pytest."""
+    frameworks = "flask", "gunicorn", "celery", "fastapi", "uvicorn", "gevent", "eventlet"
+    session.install(".[test]", *frameworks)
+    session.run("pytest", "tests/applications", *session.posargs)
 
 
 @nox.session

@@ -27,6 +27,7 @@ import trio
 from outcome import Error, Value
 
 from ._forks import UninheritedSockets, this_process
+from ._green import refuse_green_threads
 
 ArgsT = ParamSpec("ArgsT")
 T = TypeVar("T")
@@ -143,6 +144,7 @@ class Portal(Generic[InnerT]):
         if reason := self.out_of_reach():
             raise RuntimeError(reason)
         if not self._started:
+            refuse_green_threads()
             # As a daemon, it does not keep a program alive that never closes its client.
             threading.Thread(target=self._run, name="paxoskv", daemon=True).start()
             self._started = True  # only now that it is true

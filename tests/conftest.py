@@ -20,6 +20,8 @@ settings.register_profile(
 )
 settings.load_profile("patient")
 
+collect_ignore = ["applications"]  # they need more packages: `nox -s applications`
+
 UNWIND_SECONDS = 30
 """How long a test that has timed out may take to clean up, before it is interrupted again."""
 

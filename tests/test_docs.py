@@ -31,7 +31,7 @@ FLOORS = (
     {"acceptor", "members"},
     {"_watch", "locks"},
     {"byhand", "kv", "local", "status"},
-    {"_forks"},
+    {"_forks", "_green"},
     {"_portal"},
     {"_proxies"},
     {"aio", "sync"},
@@ -100,6 +100,8 @@ def test_a_private_module_is_used_by_its_folder_alone() -> None:
 def examples() -> Iterator[tuple[str, str]]:
     """Yield the Python examples in the documents, each with a name for the test."""
     for file in (ROOT / "README.md", *sorted((ROOT / "docs").glob("*.md"))):
+        if file.name == "applications.md":  # tests/applications runs those
+            continue
         text = file.read_text(encoding="utf-8")
         for number, block in enumerate(
             re.findall(r"^```python\n(.*?)^```", text, re.MULTILINE | re.DOTALL)
