@@ -54,6 +54,10 @@ NO_ROCKSDICT = sys.version_info >= (3, 15) and find_spec("rocksdict") is None
 """Whether tests may skip for lack of rocksdict. Where it is a dependency, they fail without it."""
 
 _MISSING = "No module named 'rocksdict'"
+_REASON = "needs rocksdict, which this Python does not have"
+
+needs_rocksdict = pytest.mark.skipif(NO_ROCKSDICT, reason=_REASON)
+"""For a test whose failure would not show the cause. All others are skipped without a mark."""
 
 
 def _skip_for_rocksdict(report: pytest.CollectReport | pytest.TestReport, more: str = "") -> None:
@@ -63,7 +67,7 @@ def _skip_for_rocksdict(report: pytest.CollectReport | pytest.TestReport, more: 
     """
     if NO_ROCKSDICT and report.failed and _MISSING in f"{report.longrepr}{report.sections}{more}":
         report.outcome = "skipped"
-        report.longrepr = (report.fspath, 0, "needs rocksdict, which this Python does not have")
+        report.longrepr = (report.fspath, 0, _REASON)
 
 
 @pytest.hookimpl(wrapper=True)

@@ -37,6 +37,8 @@ from bench.systems.zookeeper import ZooKeeper
 from bench.usage import Usage, busy, disk, memory, processor_time
 from bench.workloads import WORKLOADS, Outage, Scale, Turns
 
+from .conftest import needs_rocksdict
+
 MACHINE = {"cores": "2", "processor": "a", "memory": "1 GiB", "system": "Linux", "python": "3"}
 
 
@@ -354,6 +356,7 @@ def test_no_document_is_written_unless_all_is_there(readme: Path, tmp_path: Path
     assert not (tmp_path / "docs").exists()
 
 
+@needs_rocksdict
 def test_one_workload_runs_by_itself(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(cli, "QUICK", Scale(peers=(), stall_seconds=2.0))
     monkeypatch.setattr(report, "RESULTS", tmp_path)

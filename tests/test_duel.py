@@ -36,6 +36,7 @@ from bench.systems.etcd import Etcd
 from paxoskv.limits import DEFAULT_KEEP
 from paxoskv.paxos.messages import Accept, Prepare
 
+from .conftest import needs_rocksdict
 from .test_bench import MACHINE, recorded
 
 ROOT = Path(__file__).parents[1]
@@ -203,6 +204,7 @@ async def test_a_relay_without_a_server_closes_the_connection() -> None:
 # --- the command -------------------------------------------------------------------------
 
 
+@needs_rocksdict
 def test_json_lines_with_a_delay_and_a_key_each(tmp_path: Path) -> None:
     done = duel("--proposers 2 --strategy backoff --keys 2 --delay 25 --seconds 0.5 --json")
     assert done.exit_code == 0, done.output
@@ -216,6 +218,7 @@ def test_json_lines_with_a_delay_and_a_key_each(tmp_path: Path) -> None:
     assert title.endswith("up to 2 keys, 3 acceptors, 25 ms on every link")
 
 
+@needs_rocksdict
 def test_the_default_strategies_run_without_etcd_and_fill_the_documents(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -256,6 +259,7 @@ trio.run(proposer.serve)
     ],
     ids=["two winners", "crash"],
 )
+@needs_rocksdict
 def test_a_run_fails_and_leaves_no_process(
     code: str, error: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -278,6 +282,7 @@ def processes_with(variable: str) -> list[str]:
     return found
 
 
+@needs_rocksdict
 def test_ctrl_c_keeps_the_results_so_far_and_leaves_nothing_else(tmp_path: Path) -> None:
     options = "--proposers 1,2 --strategy naive,backoff,fast --acceptors 1 --seconds 1 --plot"
     with subprocess.Popen(
@@ -392,6 +397,7 @@ def test_no_labels_of_the_diagram_overlap(traced: trace.Trace) -> None:
         assert abs(y - y2) >= 15 or right <= left2 or right2 <= left, (one, other)
 
 
+@needs_rocksdict
 def test_the_command_draws_a_trace_of_the_strategy_that_it_measures(tmp_path: Path) -> None:
     file = tmp_path / "trace.svg"
     done = duel("--proposers 1,2 --strategy queued --acceptors 1 --seconds 0.01 --trace", file)
