@@ -58,6 +58,7 @@ class Strays:
         addresses = [*dict.fromkeys(machine.address for machine in self._machines.values())]
         others = {each.address: each for each in new_cluster(addresses)}
         running = {machine.address: next(self._names) for machine in places}
+        values = [self._old_value(key) for key in [*HOT, LOCK]]
         scope = trio.CancelScope()
         self._hosts.update(running.values())
         detours = {
@@ -71,7 +72,7 @@ class Strays:
             with scope:
                 async with trio.open_nursery() as strays:
                     for address, name in running.items():
-                        strays.start_soon(self._live, name, others[address])
+                        strays.start_soon(self._live, name, others[address], values)
 
         def end() -> None:
             scope.cancel()
@@ -83,10 +84,10 @@ class Strays:
         nursery.start_soon(run)
         return end
 
-    async def _live(self, name: str, identity: Identity) -> None:
+    async def _live(self, name: str, identity: Identity, values: list[Commit]) -> None:
         HERE.set(name)
         host = Host(identity, Memory())
-        await host.learn([self._old_value(key) for key in [*HOT, LOCK]])
+        await host.learn(values)
         listener = self._network.listen(Address(name, identity.address.port))
         async with trio.open_nursery() as nursery:
             nursery.start_soon(Server(host).serve, [listener])
