@@ -22,7 +22,7 @@ from ..acceptor.background import Background
 from ..acceptor.host import Host
 from ..acceptor.listening import closed_at_the_end, listen
 from ..acceptor.server import Server
-from ..errors import DirectoryError, StoreError
+from ..errors import DirectoryError, StoreDamaged, StoreError
 from ..identity import Address, Epoch, Identity, addresses_of, parse_address
 from ..limits import (
     DEFAULT_KEEP,
@@ -229,6 +229,22 @@ async def _serve(
                     with suppress(StoreError):  # only hints are left (rule R8)
                         await host.durable()
                     nursery.cancel_scope.cancel()
+            _stop(host, directory)
+
+
+def _stop(host: Host, directory: Directory) -> None:
+    """Leave the directory so that a second pass of ``rsync`` misses no vote.
+
+    Raises:
+        StoreDamaged: what is on disk is not what was written there.
+    """
+    try:
+        host.stop()
+    except StoreDamaged:
+        raise
+    except StoreError as error:
+        logger.warning("stops without a checkpoint; the journal has the last changes: %s", error)
+        directory.touch_journal()
 
 
 @contextmanager

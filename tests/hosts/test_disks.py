@@ -1,18 +1,201 @@
-"""Acceptors on real file systems: full, read-only, copied, and without power."""
+"""Acceptors on real file systems: copied, without power, full, read-only and damaged."""
 
 from __future__ import annotations
 
-from bench.cluster import acceptor_processes
-from paxoskv import Entry, open_kv
+import mmap
+import os
+import subprocess
+from contextlib import suppress
+from pathlib import Path
 
-from .tools import Security
+import pytest
+import trio
+
+from bench.cluster import PAXOSKV, free_addresses, start_acceptor
+from paxoskv import KV, Entry, Unavailable
+from paxoskv.limits import MIB
+
+from ..waiting import eventually
+from .tools import Security, run
+from .volumes import member_on
+
+ON_DEVICES = ["ext4", "xfs", "btrfs"]
+LARGE = bytes(MIB // 2)
 
 
-async def test_a_write_survives_a_restart(security: Security) -> None:
-    async with acceptor_processes(1, *security.options()) as acceptors:
-        addresses = [acceptors[0].address]
-        async with open_kv(addresses, ssl_context=security.context()) as kv:
-            await kv.put("foo", 1)
-            await acceptors[0].kill()
-            acceptors[0] = await acceptors[0].start_again()
-            assert await kv.get("foo") == Entry("foo", 0, 1)
+async def write_until_refused(kv: KV, key: str) -> tuple[int, str]:
+    """Put large values until the acceptor says why it cannot serve. ``key`` may have a ``{}``.
+
+    Returns:
+        How many were acknowledged, and what the error says.
+    """
+    done = 0
+    with trio.fail_after(120):
+        while True:
+            try:
+                await kv.put(key.format(done), LARGE)
+                done += 1
+            except Unavailable as error:
+                if "cannot serve now" in str(error):
+                    return done, str(error)
+
+
+async def until_served(kv: KV) -> None:
+    with trio.fail_after(60):
+        while True:
+            with suppress(Unavailable):
+                await kv.put("served", True)
+                return
+
+
+@pytest.mark.parametrize("kind", ON_DEVICES)
+async def test_r1_a_fresh_copy_survives_a_power_cut(
+    kind: str, tmp_path: Path, security: Security
+) -> None:
+    async with member_on(kind, tmp_path, security) as (member, volume), member.client() as kv:
+        acceptor = await member.start()
+        await kv.put("foo", "acknowledged")
+        await acceptor.kill()
+        volume.cut_power()
+        await member.start()
+        assert await kv.get("foo") == Entry("foo", 0, "acknowledged")
+
+
+@pytest.mark.parametrize("disk", ["working", "full"])
+@pytest.mark.parametrize("flags", ["-a", "-aS --delete"])
+async def test_r10_two_passes_of_rsync_miss_no_vote(
+    flags: str, disk: str, tmp_path: Path, security: Security
+) -> None:
+    async with member_on("tmpfs", tmp_path, security) as (member, volume):
+        old, new = member.directory, tmp_path / "copy"
+        acceptor = await member.start()
+        async with member.client() as kv:
+            await kv.put("foo", "old")
+            run("rsync", *flags.split(), f"{old}/", new)
+            await kv.put("foo", "acknowledged")
+        if disk == "full":
+            volume.fill()
+        for journal in old.glob("journal-*"):  # as if all that had happened in one second
+            os.utime(new / journal.name, (0, journal.stat().st_mtime))
+        assert await acceptor.end() == 0
+        assert ("stops without a checkpoint" in member.log()) == (disk == "full")
+        run("rsync", *flags.split(), f"{old}/", new)
+        member.acceptor = await start_acceptor(new, *security.options())
+        async with member.client() as kv:
+            assert await kv.get("foo") == Entry("foo", 1, "acknowledged")
+
+
+@pytest.mark.parametrize("kind", ON_DEVICES)
+async def test_a_full_disk_is_explained_and_waited_out(
+    kind: str, tmp_path: Path, security: Security
+) -> None:
+    async with member_on(kind, tmp_path, security) as (member, volume), member.client() as kv:
+        await member.start()
+        volume.fill(leave=8 * MIB)
+        done, reason = await write_until_refused(kv, "key {}")
+        assert "No space left on device" in reason
+        volume.make_room()
+        await until_served(kv)
+        for number in range(done):
+            entry = await kv.get(f"key {number}")
+            assert entry is not None
+            assert entry.val == LARGE
+
+
+@pytest.mark.parametrize("restart", [False, True], ids=["running", "restarted"])
+async def test_r12_too_little_room_for_compaction_is_explained_and_waited_out(
+    restart: bool, tmp_path: Path, security: Security
+) -> None:
+    async with member_on("tmpfs", tmp_path, security) as (member, volume), member.client() as kv:
+        acceptor = await member.start()
+        for number in range(200):
+            await kv.put(f"key {number}", LARGE)
+        assert await acceptor.end() == 0  # so that all of it is in tables
+        acceptor = await member.start()
+        volume.fill(leave=60 * MIB)  # for many small tables, but not to merge them with the others
+        _, reason = await write_until_refused(kv, "key 50")
+        if restart:
+            with trio.fail_after(30):
+                assert await acceptor.end() == 0
+            await member.start()
+            _, reason = await write_until_refused(kv, "key 50")
+        assert "MiB are free: the disk is too full" in reason
+        assert "wait for compaction" in member.log()
+        volume.make_room()
+        await until_served(kv)
+        await eventually(lambda: "serves again" in member.log())
+
+
+async def test_the_reason_changes_when_a_full_disk_becomes_read_only(
+    tmp_path: Path, security: Security
+) -> None:
+    async with member_on("tmpfs", tmp_path, security) as (member, volume), member.client() as kv:
+        await member.start()
+        volume.fill()
+        _, reason = await write_until_refused(kv, "key {}")
+        assert "No space left on device" in reason
+        remount = ["mount", "-o", "remount,ro,size=1g", volume.path]
+        # This succeeds only between two attempts to open the store.
+        await eventually(lambda: not subprocess.run(remount, capture_output=True).returncode)
+        await eventually(lambda: "Read-only file system" in member.log())
+        _, reason = await write_until_refused(kv, "foo")
+        assert "Read-only file system" in reason
+        run("mount", "-o", "remount,rw", volume.path)
+        await until_served(kv)
+
+
+async def test_a_first_start_without_room_leaves_no_unfinished_file(
+    tmp_path: Path, security: Security
+) -> None:
+    async with member_on("tmpfs", tmp_path, security) as (member, volume):
+        volume.fill(leave=48 * MIB)
+        with pytest.raises(RuntimeError, match="journal-2 cannot be made: No space left"):
+            await member.start()
+        assert [file.name for file in member.directory.glob("journal*")] == ["journal-1"]
+        volume.make_room()
+        await member.start()
+
+
+async def test_a_block_that_stays_unreadable_ends_the_acceptor(
+    tmp_path: Path, security: Security
+) -> None:
+    """btrfs has checksums of its own, and answers a flipped bit with an I/O error."""
+    marker = os.urandom(32)
+    async with member_on("btrfs", tmp_path, security) as (member, volume):
+        acceptor = await member.start()
+        async with member.client() as kv:
+            for number in range(100):
+                await kv.put(f"key {number:02}", (marker if number == 50 else b"") + bytes(8000))
+        assert await acceptor.end() == 0
+        (table,) = [each for each in member.directory.rglob("*.sst") if marker in each.read_bytes()]
+        block = table.read_bytes().partition(marker)[0][-16:] + marker
+        volume.unmount()
+        with volume.image.open("r+b") as file, mmap.mmap(file.fileno(), 0) as image:
+            image[image.find(block)] ^= 1
+        volume.mount()
+        acceptor = await member.start()
+        async with member.client() as kv:
+            with pytest.raises(Unavailable):
+                await kv.get("key 50")
+        with trio.fail_after(30):
+            assert await acceptor.process.wait() == 6
+        assert f"{table.name} cannot be read: Input/output error; its disk" in member.log()
+
+
+async def test_join_and_serve_take_a_volume_of_another_owner(
+    tmp_path: Path, security: Security, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    without_privileges = "setpriv", "--bounding-set=-all", "--inh-caps=-all", *PAXOSKV
+    theirs = tmp_path / "theirs"
+    (theirs / "lost+found").mkdir(parents=True, mode=0o700)
+    for path in theirs, theirs / "lost+found":
+        os.chown(path, 65534, os.getegid())
+    theirs.chmod(0o2770)
+    async with member_on("tmpfs", tmp_path, security) as (member, _):
+        await member.start()
+        address = str(*free_addresses(1))
+        cluster = "--cluster", member.address, *security.options()
+        run(*without_privileges, "join", theirs, address, *cluster)
+        monkeypatch.setattr("bench.cluster.PAXOSKV", without_privileges)
+        newcomer = await start_acceptor(theirs, *security.options())
+        assert await newcomer.end() == 0
