@@ -302,7 +302,7 @@ def test_after_a_power_cut_in_any_call_it_can_be_done_again(
     whole, named = {"acceptor.toml"}, {"acceptor.toml"}  # whose data, and whose names are synced
     steps = [(files_of(bundled), {*whole}, {*named})]
 
-    def sync(descriptor: int) -> None:
+    def sync(descriptor: int, **_: bool) -> None:
         synced = os.fstat(descriptor)
         for path in bundled.iterdir():
             if os.path.samestat(synced, bundled.stat()):
