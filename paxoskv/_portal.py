@@ -1,7 +1,7 @@
 """A thread that runs trio, for callers that do not: other threads, and asyncio.
 
 A :class:`Call` begins there, and tells its caller what it wants on the way, and at last its
-outcome. So a part of it can run where the caller is: the function of an update, or a whole block.
+outcome. So a part of it can run where the caller is, such as the function of an update.
 
 In the main thread, a signal handler may raise an exception after almost any step. So a caller never
 changes shared state in two steps that belong together, and takes no lock that is written in Python.
@@ -307,6 +307,11 @@ class Call(Generic[T]):
         """Cancel the call. If it has not begun, or has ended, this does nothing."""
         self._portal.post(self._portal.cancel, self)
 
+    def end_early(self) -> None:
+        """Cancel the call, from any thread. If it has not begun yet, it never will."""
+        self._never = True
+        self.cancel()
+
     def answer(self, answer: Outcome[Any]) -> None:
         """Answer what the call has asked."""
         self._answer = answer
@@ -321,11 +326,6 @@ class Call(Generic[T]):
         self.answer(answer)
 
     # --- for the thread ------------------------------------------------------------------
-
-    def end_early(self) -> None:
-        """Cancel the call. If it has not begun yet, it never will."""
-        self._never = True
-        self._portal.cancel(self)
 
     async def perform(self, scope: trio.CancelScope) -> None:
         """Carry out the call in this scope, which is its own until it ends."""
@@ -361,20 +361,6 @@ class Call(Generic[T]):
             return self.ask(partial(function, *args, **kwargs))
 
         return call
-
-    async def hold(self, manager: AbstractAsyncContextManager[object], _: object) -> None:
-        """Hold a context manager open while a block of the caller runs.
-
-        The question is what it has opened. The answer is the end of the block: :class:`BlockFailed`
-        if it has raised something.
-        """
-        with suppress(BlockFailed):
-            async with manager as opened:
-                await self.ask(opened)
-
-
-class BlockFailed(Exception):  # noqa: N818 - no error of its own
-    """Stands for what a block has raised, of whatever kind. The caller raises that itself."""
 
 
 def _closed() -> Error:

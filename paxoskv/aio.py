@@ -13,19 +13,24 @@ its own.
 from __future__ import annotations
 
 import asyncio
+import math
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
-from functools import partial
+from functools import wraps
 from random import Random
 from ssl import SSLContext
+from types import TracebackType
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
-from outcome import Error, Value
+import trio
+from outcome import Error
 
 from . import kv as on_trio
 from . import local
-from ._portal import BlockFailed, Call, Outcome, Portal
+from ._blocks import BlockProxy, Hold, Who, check_not_generator
+from ._forks import this_process
+from ._portal import Call, Portal
 from ._proxies import (
     ClientProxy,
     ClusterProxy,
@@ -36,10 +41,13 @@ from ._proxies import (
     like,
     stop_acceptor,
 )
+from ._statements import Statement, entering_statement, per_statement
 from .entry import Entry
+from .errors import LeaseLost
 from .limits import DEFAULT_TIMEOUT
+from .locks import Held
 
-__all__ = ["KV", "LocalCluster", "connect", "open_kv", "open_local_cluster"]
+__all__ = ["KV", "Block", "LocalCluster", "connect", "open_kv", "open_local_cluster"]
 
 ArgsT = ParamSpec("ArgsT")
 T = TypeVar("T")
@@ -107,43 +115,115 @@ class _Call(Call[T]):
         return heard.unwrap()  # type: ignore[no-any-return]
 
 
-@asynccontextmanager
-async def _held(portal: Portal[Any], manager: AbstractAsyncContextManager[T]) -> AsyncIterator[T]:
-    """Hold a context manager of trio open while an ``async with`` block runs.
+def _current_task() -> asyncio.Task[Any] | None:
+    """Return the task that calls; None also without a loop, where a block may be collected."""
+    with suppress(RuntimeError):
+        return asyncio.current_task()
+    return None
 
-    If it fails meanwhile, the block is cancelled, as on trio.
+
+def _who() -> Who:
+    return this_process(), _current_task()
+
+
+class _Hold(Hold):
+    """What the block of a task holds.
+
+    No task waits for its loss: whoever cancels all tasks would end that one before the block.
     """
-    call = _Call[None](portal)
 
-    async def end(answer: Outcome[None]) -> Outcome[None]:
-        if portal.out_of_reach():  # for example, in a forked process
-            call.cancel()
-            return Value(None)
-        call.answer(answer)
-        outcome: Outcome[None] = await call.hear()
-        return outcome
+    _task: asyncio.Task[Any] | None = None
+    _cancelling = 0  # how often others had cancelled the task when the block began
+    _cancelled = False
 
-    try:
-        call.begin(partial(call.hold, manager))
-        opened = await call.hear()
-        if isinstance(opened, Error):
-            opened.unwrap()
-        limit = asyncio.timeout(None)
+    def guard(self, task: asyncio.Task[Any] | None) -> None:
+        """Cancel a task, whose block begins now, as soon as that must stop."""
+        if task is not None:
+            self._task, self._cancelling = task, task.cancelling()
+
+    def interrupt(self) -> None:
+        super().interrupt()
+        if self._task is not None:
+            with suppress(RuntimeError):  # the loop is closed
+                self._task.get_loop().call_soon_threadsafe(self._cancel, self._task)
+
+    def _cancel(self, task: asyncio.Task[Any]) -> None:
+        if not self.ended:
+            self._cancelled = task.cancel()
+
+    async def leave(self, raised: BaseException | None) -> None:
+        """Wait a bounded time for what follows :meth:`end`, and raise what the caller must know."""
+        task = _current_task()
+        if self._cancelled and task is not None and task is self._task:
+            ours_alone = task.uncancel() <= self._cancelling
+            if ours_alone and isinstance(raised, asyncio.CancelledError):
+                raised = None
+        with suppress(LeaseLost, trio.ClosedResourceError):  # `report` tells
+            if task is not None and not self.portal.out_of_reach():
+                await _Call[None](self.portal).wait_for(self.release)
+        self.report(raised)
+
+
+class Block(BlockProxy[_Hold], AbstractAsyncContextManager[Held]):
+    """Holds a lock or a value while an ``async with`` block, or a decorated function, runs.
+
+    It may be stored, and shared by tasks and loops. Each use is an acquisition of its own, and
+    yields its own :class:`~paxoskv.Held`. Another task may leave a block than the one that has
+    entered it.
+
+    If what it holds is lost, the task that has entered it is cancelled. The end of the block raises
+    :class:`LeaseLost`, unless the block has an error of its own.
+    """
+
+    _hold = _Hold
+    _pooled = False
+
+    async def __aenter__(self) -> Held:
+        statement, who = entering_statement(self), _who()
+        hold, uses = self._begin(who, statement)
         try:
-            async with limit:
-                call.guard(limit)
-                yield opened
-        except BaseException as error:
-            outcome = await end(Error(BlockFailed()))
-            if isinstance(outcome, Error):
-                if limit.expired() and isinstance(error, TimeoutError):
-                    raise outcome.error from None
-                error.add_note(f"Besides: {outcome.error!r}")
+            held = await _Call[Held](hold.portal).wait_for(hold.acquire)
+            hold.guard(_current_task())  # before the check, so that no loss is missed
+            hold.check()
+            uses.enter(hold.acquisition, who, hold)
+        except BaseException:
+            hold.end()
+            if statement is not None:
+                statement.done()
             raise
-        (await end(Value(None))).unwrap()
-    except BaseException:  # a cancellation or Ctrl-C may have come before the block, or after it
-        call.cancel()
-        raise
+        return held
+
+    @per_statement
+    def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        traceback: TracebackType | None,
+        *,
+        statement: Statement | None = None,
+    ) -> Coroutine[Any, Any, None]:
+        # This part is no coroutine: a statement drops its exit before it awaits the result.
+        who = _who()
+        uses = self._uses_to_leave(who, statement)
+        hold = None if uses is None else self._end(statement, *uses.leave(who))
+        return _nothing(None) if hold is None else hold.leave(error)
+
+    def __call__(
+        self, function: Callable[ArgsT, Awaitable[T]]
+    ) -> Callable[ArgsT, Coroutine[Any, Any, T]]:
+        """Decorate an async function, so that each call runs in a block.
+
+        Raises:
+            TypeError: it is a generator function, whose body would run after the block.
+        """
+        check_not_generator(function)
+
+        @wraps(function)
+        async def in_block(*args: ArgsT.args, **kwargs: ArgsT.kwargs) -> T:
+            async with self:
+                return await function(*args, **kwargs)
+
+        return in_block
 
 
 def _awaiting(
@@ -182,20 +262,6 @@ def _iterating(
     return call
 
 
-def _holding(
-    method: Callable[Concatenate[InnerT, ArgsT], AbstractAsyncContextManager[T]],
-) -> Callable[Concatenate[Proxy[InnerT], ArgsT], AbstractAsyncContextManager[T]]:
-    """Return a method that holds open, for a block, what one on trio does."""
-
-    @like(method)
-    def call(
-        self: Proxy[InnerT], /, *args: ArgsT.args, **kwargs: ArgsT.kwargs
-    ) -> AbstractAsyncContextManager[T]:
-        return _held(self._portal, method(self._inner, *args, **kwargs))
-
-    return call
-
-
 @asynccontextmanager
 async def _opened(proxy: ProxyT) -> AsyncIterator[ProxyT]:
     """Keep what a proxy stands for open while an ``async with`` block runs.
@@ -212,8 +278,6 @@ async def _opened(proxy: ProxyT) -> AsyncIterator[ProxyT]:
             async with limit:
                 ended.guard(limit)
                 yield proxy
-        except GeneratorExit:  # its loop may be gone
-            raise
         except BaseException as error:
             if failure := await _close(proxy):
                 if limit.expired() and isinstance(error, TimeoutError):
@@ -237,7 +301,7 @@ async def _close(proxy: Proxy[Any]) -> Exception | None:
     the blocks that are ending have freed their locks.
     """
     portal = proxy._end()
-    if portal is None:
+    if portal is None or _current_task() is None:
         return None
     ended = _Call[None](portal)
     portal.soon(portal.tell_at_end, ended)
@@ -273,8 +337,59 @@ class KV(ClientProxy):
     scan = _iterating(on_trio.KV.scan)
     watch = _iterating(on_trio.KV.watch)
     watch_prefix = _iterating(on_trio.KV.watch_prefix)
-    keep = _holding(on_trio.KV.keep)
-    lock = _holding(on_trio.KV.lock)
+
+    def keep(self, key: str, val: Any, *, ttl: float = 10.0, restore: bool = False) -> Block:
+        """Keep a value while an ``async with`` block runs: others see that somebody is alive.
+
+        The value is written at the beginning, renewed in time, and deleted at the end. If this
+        process dies or cannot reach the acceptors, they delete it after about ``ttl`` seconds.
+
+        Args:
+            key: as for :meth:`set`.
+            val: as for :meth:`set`.
+            ttl: as for :meth:`set`.
+            restore: whether the block goes on if the value expires or is deleted. The value is
+                then written again as soon as possible, but never over another value.
+                ``held.lost`` is true from the end of the lease until then.
+
+        Returns:
+            A context manager and decorator, which may be stored and shared.
+
+        Raises:
+            LeaseLost: somebody has written another value; or, without ``restore``, the value was
+                deleted or could not be renewed in time. :class:`Block` says when this is raised.
+        """
+        return Block(self, bind(on_trio.KV.keep, key, val, ttl=ttl, restore=restore))
+
+    def lock(
+        self, name: str, *, ttl: float = 10.0, wait: float = math.inf, owner: str | None = None
+    ) -> Block:
+        """Hold a lock while an ``async with`` block runs. It has one holder at a time.
+
+        Waiters are served in the order of their arrival. If a holder dies, the lock is free after
+        about ``ttl`` seconds, and waiters of different clients line up again in any order.
+        A holder that is cut off is cancelled before that, unless its loop is blocked or its
+        process is stopped: against these, use the fencing token ``held.token``.
+
+        Args:
+            name: the key of the lock. Nobody else may write it.
+            ttl: how many seconds the lock stays with a holder that is dead or cut off.
+            wait: how many seconds the acquisition may take; 0: do not wait for others. The first
+                attempt may take 2 s in any case, and leaving the queue 2 s more.
+            owner: what :meth:`contenders` shows, at most 255 bytes; None: ``HOST:PID``.
+
+        Returns:
+            A context manager and decorator, which may be stored and shared. It is not reentrant.
+
+        Raises:
+            LockTimeout: others had the lock for as long as ``wait`` says.
+            Unavailable: no quorum answered within ``wait``, or within the client's timeout.
+            LeaseLost: the lock could not be renewed in time. :class:`Block` says when this is
+                raised.
+            TypeError: the key holds other data, which stays as it is.
+            RuntimeError: this task holds the lock already, and ``wait`` has no limit.
+        """
+        return Block(self, bind(on_trio.KV.lock, name, ttl=ttl, wait=wait, owner=owner))
 
     @like(on_trio.KV.update)
     async def update(  # noqa: D102

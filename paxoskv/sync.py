@@ -13,23 +13,26 @@ its own.
 from __future__ import annotations
 
 import math
-import os
 import threading
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
-from contextlib import AbstractAsyncContextManager, AbstractContextManager, contextmanager
-from functools import partial
+from contextlib import AbstractContextManager, contextmanager, suppress
+from functools import partial, wraps
+from inspect import iscoroutinefunction
 from queue import SimpleQueue
 from random import Random
 from ssl import SSLContext
-from typing import Any, Concatenate, Final, ParamSpec, TypeVar
+from types import TracebackType
+from typing import Any, Concatenate, ParamSpec, TypeVar
 
 import trio
-from outcome import Error, Value
+from outcome import Error
 
 from . import kv as on_trio
 from . import local
-from ._portal import BlockFailed, Call, Outcome, Portal, exiting
+from ._blocks import BlockProxy, Hold, Who, check_not_generator, holds_around
+from ._forks import this_process
+from ._portal import Call, Portal, exiting
 from ._proxies import (
     ClientProxy,
     ClusterProxy,
@@ -40,13 +43,14 @@ from ._proxies import (
     like,
     stop_acceptor,
 )
+from ._statements import Statement, entering_statement, per_statement
 from .arguments import check_wait
 from .entry import Entry
 from .errors import LeaseLost
 from .limits import DEFAULT_TIMEOUT
 from .locks import Held
 
-__all__ = ["KV", "LocalCluster", "Watch", "connect", "open_kv", "open_local_cluster"]
+__all__ = ["KV", "Block", "LocalCluster", "Watch", "connect", "open_kv", "open_local_cluster"]
 
 ArgsT = ParamSpec("ArgsT")
 T = TypeVar("T")
@@ -62,10 +66,15 @@ def _end_daemon_at_exit() -> None:
 
 
 class _Call(Call[T]):
-    """A call that a thread waits for."""
+    """A call that a thread waits for.
+
+    Attributes:
+        heard_outcome: whether the wait has lasted until the end of the call.
+    """
 
     def __init__(self, portal: Portal[Any]) -> None:
         super().__init__(portal)
+        self.heard_outcome = False
         self._told: SimpleQueue[Any] = SimpleQueue()
 
     def tell(self, message: object) -> None:
@@ -80,6 +89,7 @@ class _Call(Call[T]):
         except BaseException:  # Ctrl-C
             self.cancel()
             raise
+        self.heard_outcome = True
         if isinstance(heard, Error):
             _end_daemon_at_exit()
         return heard.unwrap()  # type: ignore[no-any-return]
@@ -90,101 +100,102 @@ class _Call(Call[T]):
         self._told.get()
         self._portal.join()
 
-    def open(self, manager: AbstractAsyncContextManager[InnerT]) -> InnerT:
-        """Open a context manager, and hold it open until :meth:`end` or :meth:`cancel`."""
-        self.begin(partial(self.hold, manager))  # type: ignore[arg-type]
-        opened = self._told.get()
-        return opened.unwrap() if isinstance(opened, Error) else opened  # type: ignore[no-any-return]
 
-    def end(self, answer: Outcome[None]) -> Outcome[None]:
-        """End a block for which the call holds a context manager, and wait until that is closed."""
-        if self._portal.out_of_reach():  # for example, in a forked process
-            self.cancel()
-            return Value(None)
-        self.answer(answer)
-        outcome: Outcome[None] = self._told.get()
-        return outcome
+def _who() -> Who:
+    return this_process(), threading.get_ident()
 
 
-@contextmanager
-def _held(
-    portal: Portal[Any], manager: AbstractAsyncContextManager[T], call: _Call[None] | None = None
-) -> Iterator[T]:
-    """Hold a context manager of trio open while a ``with`` block runs.
-
-    Args:
-        portal: the portal to it.
-        manager: the context manager.
-        call: the call that does so, if it shall be a special one.
-    """
-    call = call or _Call[None](portal)
-    try:
-        opened = _in_blocks(call, partial(call.open, manager))
-        try:
-            yield opened
-        except BaseException as error:
-            outcome = call.end(Error(BlockFailed()))
-            if isinstance(outcome, Error) and repr(outcome.error) != repr(error):
-                error.add_note(f"Besides: {outcome.error!r}")
-            raise
-        call.end(Value(None)).unwrap()
-    except BaseException:  # Ctrl-C may have come before the block, or after it
-        call.cancel()
-        raise
-
-
-class _Hold(_Call[None]):
-    """Holds a lock or a value while a block of a thread runs.
-
-    A thread cannot be cancelled. If it has lost what it held, its call ends, and so does the next
-    one, with :class:`LeaseLost`.
+class _Hold(Hold):
+    """What the block of a thread holds.
 
     Attributes:
-        held: what it holds.
         inside: the call that the thread makes in the block at the moment, if any.
     """
 
-    held: Held
     inside: _Call[Any] | None = None
 
-    def tell(self, message: object) -> None:
-        super().tell(message)
-        if isinstance(message, Error) and self.inside is not None:
-            self.inside.end_early()
+    def interrupt(self) -> None:
+        super().interrupt()
+        if (inside := self.inside) is not None:
+            inside.end_early()
 
-    def check(self) -> None:
-        """Raise :class:`LeaseLost` if that is so."""
-        if self.held.lost:
-            raise LeaseLost(str(self.held))
-
-
-class _Here(threading.local):
-    """What the blocks hold in which this thread is, from the outside in."""
-
-    def __init__(self) -> None:
-        self.holds: list[_Hold] = []
+    def wait_for_clean_up(self) -> None:
+        """Wait a bounded time for what follows :meth:`end`, where that is possible."""
+        with suppress(LeaseLost, trio.ClosedResourceError):  # `error` tells
+            if not self.portal.out_of_reach():
+                _Call[None](self.portal).wait_for(self.release)
 
 
-_here: Final = _Here()
-os.register_at_fork(after_in_child=lambda: setattr(_here, "holds", []))  # a child holds nothing
+class Block(BlockProxy[_Hold], AbstractContextManager[Held]):
+    """Holds a lock or a value while a ``with`` block, or a decorated function, runs.
 
+    It may be stored, and shared by threads. Each use is an acquisition of its own, and yields its
+    own :class:`~paxoskv.Held`. Another thread may leave a block than the one that has entered it.
 
-@contextmanager
-def _hold(portal: Portal[Any], manager: AbstractAsyncContextManager[Held]) -> Iterator[Held]:
-    """Hold a lock or a value while a ``with`` block runs."""
-    hold = _Hold(portal)
-    with _held(portal, manager, hold) as hold.held:
-        holds = _here.holds  # another thread may end the block
+    A thread cannot be cancelled. If it loses what it holds, ``held.lost`` becomes true. Its call in
+    the block raises :class:`LeaseLost`, or the next one, and so does the end of the block, unless
+    the block has an error of its own.
+    """
+
+    _hold = _Hold
+    _pooled = True
+
+    def __enter__(self) -> Held:
+        statement, who = entering_statement(self), _who()
+        hold, uses = self._begin(who, statement)
+        call = _Call[Held](hold.portal)
         try:
-            holds.append(hold)
-            yield hold.held
-        finally:
-            holds.remove(hold)
+            held = _in_blocks(call, partial(call.wait_for, hold.acquire))
+            hold.check()
+            uses.enter(hold.acquisition, who, hold)
+        except BaseException:
+            hold.end()
+            if statement is not None:
+                statement.done()
+            if not call.heard_outcome:  # after Ctrl-C, the process may end without exit handlers
+                hold.wait_for_clean_up()
+            raise
+        return held
+
+    @per_statement
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        traceback: TracebackType | None,
+        *,
+        statement: Statement | None = None,
+    ) -> None:
+        who = _who()
+        uses = self._uses_to_leave(who, statement)
+        hold = None if uses is None else self._end(statement, *uses.leave(who))
+        if hold is not None:
+            hold.wait_for_clean_up()
+            if hold.interrupted:
+                _end_daemon_at_exit()
+            hold.report(error)
+
+    def __call__(self, function: Callable[ArgsT, T]) -> Callable[ArgsT, T]:
+        """Decorate a function, so that each call runs in a block.
+
+        Raises:
+            TypeError: it is an async or a generator function, whose body would run after the block.
+        """
+        check_not_generator(function)
+        if iscoroutinefunction(function):
+            raise TypeError("waiting would block the event loop: use a client of paxoskv.aio")
+
+        @wraps(function)
+        def in_block(*args: ArgsT.args, **kwargs: ArgsT.kwargs) -> T:
+            with self:
+                return function(*args, **kwargs)
+
+        return in_block
 
 
 def _in_blocks(call: _Call[Any], action: Callable[[], T]) -> T:
     """Do something with a call, unless a block around it has lost what it held."""
-    holds = _here.holds
+    holds: list[_Hold] = holds_around(_who())
     if not holds:
         return action()
     try:
@@ -193,6 +204,7 @@ def _in_blocks(call: _Call[Any], action: Callable[[], T]) -> T:
             hold.check()
         return action()
     except trio.ClosedResourceError:
+        _end_daemon_at_exit()
         for hold in holds:
             hold.check()
         raise
@@ -283,20 +295,6 @@ def _iterating(
     return call
 
 
-def _holding(
-    method: Callable[Concatenate[InnerT, ArgsT], AbstractAsyncContextManager[Held]],
-) -> Callable[Concatenate[Proxy[InnerT], ArgsT], AbstractContextManager[Held]]:
-    """Return a method that holds, for a block, what one on trio does."""
-
-    @like(method, returns="AbstractContextManager[Held]")
-    def call(
-        self: Proxy[InnerT], /, *args: ArgsT.args, **kwargs: ArgsT.kwargs
-    ) -> AbstractContextManager[Held]:
-        return _hold(self._portal, method(self._inner, *args, **kwargs))
-
-    return call
-
-
 @contextmanager
 def _opened(proxy: ProxyT) -> Iterator[ProxyT]:
     """Keep what a proxy stands for open while a ``with`` block runs."""
@@ -327,10 +325,6 @@ class KV(ClientProxy):
     """A client for any number of threads. :func:`connect` or :func:`open_kv` makes it.
 
     See :class:`paxoskv.KV`. Ctrl-C ends a call that waits, as a cancellation does there.
-
-    The block of a :meth:`keep` or a :meth:`lock` cannot be cancelled. If the lock is lost,
-    ``held.lost`` becomes true, and the thread's call in the block raises :class:`LeaseLost`, or
-    the next one, and so does the end of the block.
     """
 
     set = _blocking(on_trio.KV.set)
@@ -347,8 +341,59 @@ class KV(ClientProxy):
     scan = _iterating(on_trio.KV.scan, _Entries, "Iterator[Entry]")
     watch = _iterating(on_trio.KV.watch, Watch, "Watch")
     watch_prefix = _iterating(on_trio.KV.watch_prefix, Watch, "Watch")
-    keep = _holding(on_trio.KV.keep)
-    lock = _holding(on_trio.KV.lock)
+
+    def keep(self, key: str, val: Any, *, ttl: float = 10.0, restore: bool = False) -> Block:
+        """Keep a value while a ``with`` block runs: others see that somebody is alive.
+
+        The value is written at the beginning, renewed in time, and deleted at the end. If this
+        process dies or cannot reach the acceptors, they delete it after about ``ttl`` seconds.
+
+        Args:
+            key: as for :meth:`set`.
+            val: as for :meth:`set`.
+            ttl: as for :meth:`set`.
+            restore: whether the block goes on if the value expires or is deleted. The value is
+                then written again as soon as possible, but never over another value.
+                ``held.lost`` is true from the end of the lease until then.
+
+        Returns:
+            A context manager and decorator, which may be stored and shared.
+
+        Raises:
+            LeaseLost: somebody has written another value; or, without ``restore``, the value was
+                deleted or could not be renewed in time. :class:`Block` says when this is raised.
+        """
+        return Block(self, bind(on_trio.KV.keep, key, val, ttl=ttl, restore=restore))
+
+    def lock(
+        self, name: str, *, ttl: float = 10.0, wait: float = math.inf, owner: str | None = None
+    ) -> Block:
+        """Hold a lock while a ``with`` block runs. It has one holder at a time.
+
+        Waiters are served in the order of their arrival. If a holder dies, the lock is free after
+        about ``ttl`` seconds, and waiters of different clients line up again in any order.
+        A thread that loses the lock cannot be stopped: check ``held.lost``, and send the fencing
+        token ``held.token`` with all that you write elsewhere.
+
+        Args:
+            name: the key of the lock. Nobody else may write it.
+            ttl: how many seconds the lock stays with a holder that is dead or cut off.
+            wait: how many seconds the acquisition may take; 0: do not wait for others. The first
+                attempt may take 2 s in any case, and leaving the queue 2 s more.
+            owner: what :meth:`contenders` shows, at most 255 bytes; None: ``HOST:PID``.
+
+        Returns:
+            A context manager and decorator, which may be stored and shared. It is not reentrant.
+
+        Raises:
+            LockTimeout: others had the lock for as long as ``wait`` says.
+            Unavailable: no quorum answered within ``wait``, or within the client's timeout.
+            LeaseLost: the lock could not be renewed in time. :class:`Block` says when this is
+                raised.
+            TypeError: the key holds other data, which stays as it is.
+            RuntimeError: this thread holds the lock already, and ``wait`` has no limit.
+        """
+        return Block(self, bind(on_trio.KV.lock, name, ttl=ttl, wait=wait, owner=owner))
 
     @like(on_trio.KV.update)
     def update(  # noqa: D102

@@ -18,7 +18,6 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import (
     AbstractAsyncContextManager,
-    AbstractContextManager,
     asynccontextmanager,
     contextmanager,
     suppress,
@@ -35,6 +34,7 @@ from tooz import coordination, locking, utils
 
 from . import kv as on_trio
 from . import sync
+from ._forks import Process, this_process
 from ._portal import Call, Portal
 from .entry import Entry
 from .errors import Compacted, LockTimeout, PaxosKVError, Unavailable, VersionTaken
@@ -79,8 +79,7 @@ class PaxosKVDriver(coordination.CoordinationDriverCachedRunWatchers):
         self._namespace = str(self._options.get("namespace", "tooz"))
         self._held: dict[str, _Hold] = {}  # by key: memberships, and groups that it leads
         self._locks: set[Lock] = set()  # that are held
-        self._executor: ThreadPoolExecutor  # its one thread carries out one call after the other
-        self._opened: AbstractContextManager[sync.KV]
+        self._executors: dict[Process, ThreadPoolExecutor] = {}
         self._kv: sync.KV
 
     # --- the connection ------------------------------------------------------------------
@@ -88,14 +87,21 @@ class PaxosKVDriver(coordination.CoordinationDriverCachedRunWatchers):
     def _start(self) -> None:
         super()._start()
         with _told():
-            self._opened = sync.open_kv(self._addresses, ssl_context=self._context())
-            self._kv = self._opened.__enter__()
+            self._kv = sync.connect(self._addresses, ssl_context=self._context())
             try:
                 self._kv.get(self._name("groups", b""))
             except BaseException:
-                self._opened.__exit__(None, None, None)
+                self._kv.close()
                 raise
-        self._executor = ThreadPoolExecutor(1, "paxoskv-tooz")
+        self._executors.clear()
+
+    @property
+    def _executor(self) -> ThreadPoolExecutor:
+        """Carries out one call after the other, in a thread, which a fork does not copy."""
+        process = this_process()
+        if process not in self._executors:
+            self._executors.setdefault(process, ThreadPoolExecutor(1, "paxoskv-tooz"))
+        return self._executors[process]
 
     def _context(self) -> Any:
         files = [self._options.get(name, "") for name in ("ca", "cert", "key")]
@@ -112,7 +118,7 @@ class PaxosKVDriver(coordination.CoordinationDriverCachedRunWatchers):
         for key in [*self._held]:
             self._held.pop(key).end()
         super()._stop()
-        self._opened.__exit__(None, None, None)
+        self._kv.close()
 
     def _name(self, kind: str, *ids: bytes | str) -> str:
         """Return the key for something with these ids."""
@@ -219,7 +225,7 @@ class PaxosKVDriver(coordination.CoordinationDriverCachedRunWatchers):
             self._group(group_id)
             key = self._name("members", group_id, self._member_id)
             member = self._kv.get(key)
-            if member is None or key not in self._held or self._held[key].held.lost:
+            if member is None or key not in self._held or self._held[key].lost:
                 raise coordination.MemberNotJoined(group_id, self._member_id)
             value = utils.dumps(capabilities)
             # The old keep would take an equal value for its own renewal, and delete it at its end.
@@ -274,7 +280,7 @@ class PaxosKVDriver(coordination.CoordinationDriverCachedRunWatchers):
         for group_id, hooks in [*self._hooks_elected_leader.items()]:
             key = self._name("leaders", group_id)
             hold = self._held.get(key)
-            if hold is not None and not hold.held.lost:
+            if hold is not None and not hold.lost:
                 continue
             leader = _leader(self._kv._inner, key, self._member_id, self._ttl)
             with _told(), suppress(LockTimeout):  # another one leads
@@ -342,14 +348,11 @@ class Lock(locking.Lock):
 
     def is_still_owner(self) -> bool:
         """Return whether this has the lock."""
-        return self._hold is not None and not self._hold.held.lost
+        return self._hold is not None and not self._hold.lost
 
 
 class _Hold(Call[None]):
     """Holds a context manager of trio open.
-
-    Attributes:
-        held: what it holds.
 
     Raises:
         Exception: whatever the context manager raises when it is opened.
@@ -358,14 +361,25 @@ class _Hold(Call[None]):
     def __init__(self, portal: Portal[Any], manager: AbstractAsyncContextManager[Held]) -> None:
         super().__init__(portal)
         self._told: SimpleQueue[Any] = SimpleQueue()  # Ctrl-C could leave a `Future` locked
-        opened = self._reply(partial(self.begin, partial(super().hold, manager)))
-        self.held: Held = opened.unwrap() if isinstance(opened, Error) else opened
+        opened = self._reply(partial(self.begin, partial(self._hold, manager)))
+        self._held: Held = opened.unwrap() if isinstance(opened, Error) else opened
 
     def tell(self, message: object) -> None:
         self._told.put(message)
 
+    async def _hold(self, manager: AbstractAsyncContextManager[Held], _: on_trio.KV) -> None:
+        async with manager as held:
+            await self.ask(held)
+
+    @property
+    def lost(self) -> bool:
+        """Whether this process can no longer rely on it. A forked child never can."""
+        return self._held.lost or self._portal.inherited
+
     def end(self) -> bool:
         """Close it, once, and return whether all was held to the end."""
+        if self._portal.inherited:
+            return False
         return isinstance(self._reply(partial(self.answer, Value(None))), Value)
 
     def _reply(self, request: Callable[[], None]) -> Any:

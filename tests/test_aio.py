@@ -80,7 +80,7 @@ def test_every_call_looks_as_on_trio(door: Any, like: Any) -> None:
         ours, theirs = getattr(door, name, None), getattr(like, name)
         if name[0] == "_":
             continue
-        assert ours.__doc__ == theirs.__doc__
+        assert (ours.__doc__ == theirs.__doc__) == (name not in ("lock", "keep"))
         if callable(theirs):
             assert (ours.__name__, ours.__module__) == (name, "paxoskv.aio")
             assert inspect.signature(ours) == inspect.signature(theirs)

@@ -22,7 +22,7 @@ from paxoskv.wire.frames import encode_requests
 from .interrupts import AlarmError, Interrupts
 
 PATIENCE = 60
-TTL = 10  # a lock that could not be freed expires in time; one that is still renewed does not
+TTL = 600  # so only a lock that was freed is free
 
 # An interrupt between making a coroutine and awaiting it is harmless.
 pytestmark = pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
@@ -153,7 +153,6 @@ def test_a_client_for_threads_goes_on(addresses: list[str], use: Callable[[sync.
         for _ in (interrupts := Interrupts(ctrl_c)):
             with raised(interrupts), interrupts.armed():
                 use(kv)
-            collect(interrupts)
             returns(go_on, interrupts.at)
             kv.get("a")  # this thread is in no block any more
 
@@ -257,7 +256,6 @@ def test_a_client_for_asyncio_goes_on(
             for _ in (interrupts := Interrupts(ctrl_c, in_a_task)):
                 with raised(interrupts), interrupts.armed():
                     await use(kv)
-                collect(interrupts)
                 done, _ = await asyncio.wait([asyncio.ensure_future(use(kv))], timeout=PATIENCE)
                 assert done, f"it hangs after an interrupt at {interrupts.at}"
                 done.pop().result()

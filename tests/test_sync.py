@@ -88,7 +88,7 @@ def test_every_call_looks_as_on_trio(door: type, like: type) -> None:
     assert names
     for name in names:
         ours, theirs = getattr(door, name), getattr(like, name)
-        assert ours.__doc__ == theirs.__doc__
+        assert (ours.__doc__ == theirs.__doc__) == (name not in ("lock", "keep"))
         if not callable(theirs):
             continue
         assert (ours.__name__, ours.__module__) == (name, "paxoskv.sync")

@@ -17,6 +17,7 @@ import trio
 from bench.cluster import acceptor_processes, start_acceptor
 from paxoskv.sync import LocalCluster, open_kv
 
+from . import scripts
 from .certificates import certify, install, make_ca, needs_openssl
 from .interrupts import Interrupts
 from .test_interrupts import ctrl_c as press_ctrl_c
@@ -192,3 +193,29 @@ async def test_renewed_certificates_are_used_for_new_connections(tmp_path: Path)
             await restart_and_ask()
         finally:
             await trio.to_thread.run_sync(one.stop)
+
+
+def test_a_forked_child_goes_on_without_the_locks_of_its_parent(
+    paxoskv_cluster: LocalCluster,
+) -> None:
+    script = """
+        from tooz import coordination
+        url = "paxoskv://" + os.environ["PAXOSKV_CLUSTER"]
+        coordinator = coordination.get_coordinator(url, b"me")
+        coordinator.start()
+        coordinator.join_group_create(b"group")
+        lock = coordinator.get_lock(b"lock")
+        lock.acquire()
+
+        def child():
+            print(lock.is_still_owner(), lock.release(), lock.acquire(blocking=False))
+            print(coordinator.get_members(b"group").get())
+            coordinator.get_lock(b"another").acquire()
+            coordinator.stop()
+
+        join(fork(child))
+        print(lock.is_still_owner(), coordinator.get_members(b"group").get())
+        coordinator.stop()
+    """
+    lines = scripts.run(script, paxoskv_cluster.addresses).splitlines()
+    assert lines[-3:] == ["False False False", "{b'me'}", "True {b'me'}"]

@@ -1,0 +1,201 @@
+"""What the ``lock`` and ``keep`` of ``sync`` and ``aio`` share. The work is done in ``locks``."""
+
+from __future__ import annotations
+
+import math
+import os
+from collections.abc import Callable
+from contextlib import suppress
+from inspect import isasyncgenfunction, isgeneratorfunction
+from typing import Any, Final, Generic, TypeAlias, TypeVar, cast
+
+import trio
+
+from ._forks import Process, this_process
+from ._portal import Portal
+from ._proxies import ClientProxy
+from ._statements import Statement
+from .errors import LeaseLost
+from .kv import KV
+from .locks import Acquisition, Block, Held, Use, Uses, check_not_nested, uses_around
+
+HoldT = TypeVar("HoldT", bound="Hold")
+
+Who: TypeAlias = tuple[Process, object]
+"""A thread or a task, and its process: a forked child is in none of its parent's blocks."""
+
+_UNOPENED: Final = KV(cast("Any", None), cast("Any", None))  # checks arguments, and does no more
+
+_holds: Final[set[Hold]] = set()  # that this process has acquired and not ended
+
+
+class Hold:
+    """One use of a lock or a kept value by a thread or an asyncio task.
+
+    Attributes:
+        interrupted: whether its block must stop: it is lost, or the client closes.
+        ended: whether its wait or its block has ended.
+    """
+
+    def __init__(
+        self, client: ClientProxy, portal: Portal[KV], acquisition: Acquisition, who: Who
+    ) -> None:
+        self.portal = portal
+        self.acquisition = acquisition
+        self.who = who
+        self.interrupted = self.ended = False
+        self._client = client  # which would be closed if nothing referred to it
+        self._held: Held | None = None
+        acquisition.on_interrupt = self.interrupt
+
+    # --- for the caller ------------------------------------------------------------------
+
+    def error(self) -> Exception | None:
+        """Return why its block must stop; None: it may go on."""
+        if self.acquisition.lost:
+            return LeaseLost(str(self.acquisition))
+        return trio.ClosedResourceError("this client is closed") if self.interrupted else None
+
+    def check(self) -> None:
+        """Raise :meth:`error`, if there is one."""
+        if error := self.error():
+            raise error from None
+
+    def report(self, raised: BaseException | None) -> None:
+        """Raise :meth:`error` at the end of the block, or add it to what the block has raised."""
+        if raised is None:
+            self.check()
+        elif (error := self.error()) and repr(error) != repr(raised):
+            raised.add_note(f"Besides: {error!r}")
+
+    def end(self) -> None:
+        """End the wait or the block. The client cleans up. This may be repeated, in any thread."""
+        self.ended = True
+        self.portal.post(self._abandon)
+
+    # --- for the thread of the portal ----------------------------------------------------
+
+    async def acquire(self, _: KV) -> Held:
+        """Wait until it is held."""
+        held = self._held = await self.acquisition.acquire()
+        if not self.ended:
+            _holds.add(self)
+        return held
+
+    async def release(self, _: KV) -> None:
+        """Wait a bounded time for the clean-up after :meth:`end`."""
+        await self.acquisition.release()
+
+    def interrupt(self) -> None:
+        """Stop the block, as far as that is possible."""
+        self.interrupted = True
+
+    def _abandon(self) -> None:
+        _holds.discard(self)
+        if self.portal.running:
+            self.acquisition.abandon()
+        else:
+            self._disown()
+
+    def _disown(self) -> None:
+        if self._held is not None:
+            self._held._until = -math.inf
+
+
+def _disown_all() -> None:
+    """Let a child rely on nothing that its parent holds, who may free it at any time."""
+    while _holds:
+        _holds.pop()._disown()
+
+
+os.register_at_fork(after_in_child=_disown_all)
+
+
+def holds_around(who: Who) -> list[Any]:
+    """Return the holds of the blocks that the caller is in, from the outside in."""
+    holds = []
+    for use in uses_around(who):
+        if use.state.ended:  # Ctrl-C has cut its exit short
+            use.running = False
+        else:
+            holds.append(use.state)
+    return holds
+
+
+class BlockProxy(Generic[HoldT]):
+    """Stands for a :class:`Block`, in whichever process uses it.
+
+    A ``with`` statement knows its own use. Explicit calls of the entry and the exit share one
+    :class:`Uses`, which matches them as far as that is safe.
+
+    Args:
+        client: the client.
+        new: makes the block on trio.
+    """
+
+    _hold: type[HoldT]
+    _pooled: bool
+
+    def __init__(self, client: ClientProxy, new: Callable[[KV], Block]) -> None:
+        self._client = client
+        self._new = new
+        self._shared: dict[Process, Uses[HoldT]] = {}
+        self._explicit: list[HoldT] = []  # what was entered through these, and may still run
+        # A decorator in a module must not connect at the import.
+        inner = client._portal.inner or _UNOPENED
+        self._block = inner, new(inner)
+
+    def _begin(self, who: Who, statement: Statement | None) -> tuple[HoldT, Uses[HoldT]]:
+        """Return a new hold, and where its entry is to be recorded.
+
+        Raises:
+            RuntimeError: it would wait for ever for a lock that the caller holds.
+        """
+        portal = self._client._portal
+        inner, block = self._block
+        if inner is not portal.opened():
+            _, block = self._block = portal.opened(), self._new(portal.opened())
+        hold = self._hold(self._client, portal, block.acquisition(), who)
+        if holds_around(who):
+            check_not_nested(hold.acquisition, who)
+        if statement is not None:
+            statement.on_skip, statement.state = hold.end, Uses(pooled=self._pooled)
+            return hold, statement.state
+        for each in self._explicit.copy():
+            if each.ended:
+                with suppress(ValueError):  # another thread was first
+                    self._explicit.remove(each)
+        self._explicit.append(hold)
+        return hold, self._shared_uses()
+
+    def _uses_to_leave(self, who: Who, statement: Statement | None) -> Uses[HoldT] | None:
+        """Return where an exit is to be recorded; None: its entry was made before a fork."""
+        if statement is not None and statement.state is not None:
+            return cast("Uses[HoldT]", statement.state)
+        running = [each for each in self._explicit.copy() if not each.ended]
+        own = [each for each in running if each.who[1] == who[1]]
+        if own and own[-1].portal.inherited:
+            own[-1].end()
+            return None
+        if running and all(each.portal.inherited for each in running):
+            return None
+        return self._shared_uses()
+
+    def _end(
+        self, statement: Statement | None, own: Use[HoldT] | None, others: list[Use[HoldT]]
+    ) -> HoldT | None:
+        """End what :meth:`Uses.leave` has returned. Return the hold that the caller hears of."""
+        for use in others if own is None else [own, *others]:
+            use.state.end()
+        if statement is not None:
+            statement.done()
+        return None if own is None or own.state.portal.inherited else own.state
+
+    def _shared_uses(self) -> Uses[HoldT]:
+        return self._shared.setdefault(this_process(), Uses(pooled=self._pooled))
+
+
+def check_not_generator(function: object) -> None:
+    """Raise ``TypeError`` for a generator function, whose body would run after the block."""
+    if isgeneratorfunction(function) or isasyncgenfunction(function):
+        raise TypeError("a generator cannot be decorated: use a `with` block in its caller")
