@@ -32,7 +32,7 @@ from ._exits import (
     EXIT_TAKEN,
     EXIT_UNAVAILABLE,
 )
-from ._lock import lock
+from ._lock import contenders, lock
 from ._members import join, members
 from ._output import drop, heard_or_not
 
@@ -75,6 +75,7 @@ for _command in (
     scan,
     watch,
     lock,
+    contenders,
     status,
     join,
     members,

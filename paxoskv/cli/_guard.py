@@ -118,6 +118,9 @@ def _serve(holder: socket.socket, command: tuple[str, ...]) -> None:
     ignored = [each for each in _LEFT_ALONE if signal.getsignal(each) is signal.SIG_IGN]
     for number in _LEFT_ALONE:
         signal.signal(number, signal.SIG_IGN)
+    interrupts = _Interrupts()
+    if signal.SIGINT not in ignored:
+        signal.signal(signal.SIGINT, interrupts.note)
     ended, wake = os.pipe()
     os.set_blocking(wake, False)
     signal.signal(signal.SIGCHLD, lambda *_: None)
@@ -147,7 +150,7 @@ def _serve(holder: socket.socket, command: tuple[str, ...]) -> None:
                 asked = asked and leases.now() >= order.end_at
                 if order.signal:
                     signalled = True
-                    if order.signal != signal.SIGINT or not _in_foreground():
+                    if order.signal != signal.SIGINT or not interrupts.came_from_terminal():
                         _send(child, order.signal)
         if not asked and leases.now() >= order.end_at:
             asked = late = True
@@ -156,6 +159,22 @@ def _serve(holder: socket.socket, command: tuple[str, ...]) -> None:
             break
     _kill_all()
     holder.send(bytes([128 + signal.SIGKILL, True]))
+
+
+class _Interrupts:
+    """Tells Ctrl-C, which a terminal sends to the guard and the command too, from ``kill -INT``."""
+
+    def __init__(self) -> None:
+        self._unmatched = False
+
+    def note(self, *_: object) -> None:
+        """Take note that the guard has got a SIGINT of its own."""
+        self._unmatched = True
+
+    def came_from_terminal(self) -> bool:
+        """Return whether the SIGINT that the holder has just got has reached the command, too."""
+        got_one, self._unmatched = self._unmatched, False
+        return got_one and _in_foreground()
 
 
 def _in_foreground() -> bool:

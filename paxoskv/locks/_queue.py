@@ -61,10 +61,11 @@ def new_contender(owner: str | None) -> bytes:
 
 
 def owner_of(contender: bytes) -> str:
-    """Return the name of the owner of an id."""
+    """Return the name of the owner of an id, as text that is safe to print."""
     if len(contender) == ID_BYTES:
         return UNKNOWN_OWNER
-    return contender[_LENGTH_AT + 1 :][: contender[_LENGTH_AT]].decode(errors="replace")
+    name = contender[_LENGTH_AT + 1 :][: contender[_LENGTH_AT]].decode(errors="replace")
+    return "".join(each if each.isprintable() else "\N{REPLACEMENT CHARACTER}" for each in name)
 
 
 def to_queue(value: bytes | None) -> Queue | None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import pty
 import signal
 import subprocess
 import sys
@@ -182,3 +183,66 @@ def test_a_key_that_is_no_lock(paxoskv_cluster: sync.LocalCluster, lock: Lock) -
     told, _ = process.communicate(timeout=20)
     assert told == "paxoskv: 'foo' is no lock: it holds something else\n"
     assert process.returncode == 6
+
+
+def test_contenders_shows_the_owners(
+    paxoskv_cluster: sync.LocalCluster, lock: Lock, tmp_path: Path
+) -> None:
+    def contenders(name: str = "foo") -> tuple[int, str]:
+        command = [sys.executable, "-m", "paxoskv", "contenders", name]
+        command += ["--cluster", paxoskv_cluster.addresses[0]]
+        done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+        return done.returncode, done.stdout + done.stderr
+
+    with sync.open_kv(paxoskv_cluster.addresses) as kv:
+        with kv.lock("foo", owner="web-1", ttl=60):
+            waiter = lock("--owner=cron", "--ttl=60", "--", "true")
+            until(lambda: len(kv.contenders("foo")) == 2)
+            shown = '{"owner":"web-1","holds":true}\n{"owner":"cron","holds":false}\n'
+            assert contenders() == (0, shown)
+        assert waiter.wait(60) == 0
+        assert contenders() == (1, "the lock 'foo' is free\n")
+        kv.put("bar", 5)
+        assert contenders("bar") == (6, "paxoskv: 'bar' is no lock: it holds something else\n")
+    assert lock("--owner=", "--", "touch", "ran").wait(60) == 2
+    assert not (tmp_path / "ran").exists()
+
+
+COUNT_INTERRUPTS = """
+import signal, sys
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT, signal.SIGHUP])
+with open("log", "w", buffering=1) as log:
+    while signal.sigwait([signal.SIGINT, signal.SIGHUP]) == signal.SIGINT:
+        log.write("interrupted\\n")
+    sys.exit(signal.SIGINT in signal.sigpending())
+"""
+
+
+@pytest.mark.usefixtures("ctrl_c")
+def test_in_a_terminal_each_sigint_reaches_the_command_once(
+    paxoskv_cluster: sync.LocalCluster, tmp_path: Path
+) -> None:
+    def interrupts() -> int:
+        return len((tmp_path / "log").read_text().splitlines())
+
+    terminal, theirs = pty.openpty()
+    with_terminal = "import os, sys; os.login_tty(0); os.execv(sys.executable, sys.argv[1:])"
+    command = [sys.executable, "-c", with_terminal, sys.executable, "-m", "paxoskv", "lock", "foo"]
+    command += ["--cluster", paxoskv_cluster.addresses[0], "--", sys.executable, "-c"]
+    process = subprocess.Popen([*command, COUNT_INTERRUPTS], cwd=tmp_path, stdin=theirs)
+    try:
+        until((tmp_path / "log").exists)
+        process.send_signal(signal.SIGINT)
+        until(lambda: interrupts() == 1)
+        process.send_signal(signal.SIGSTOP)  # so that a second SIGINT could not merge with this one
+        os.write(terminal, b"\x03")
+        until(lambda: interrupts() == 2)
+        process.send_signal(signal.SIGCONT)
+        time.sleep(0.3)  # SIGHUP must not overtake it
+        process.send_signal(signal.SIGHUP)
+        assert (process.wait(20), interrupts()) == (0, 2)
+    finally:
+        process.kill()
+        process.wait()
+        os.close(terminal)
+        os.close(theirs)

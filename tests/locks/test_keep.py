@@ -10,6 +10,7 @@ from paxoskv import KV, Entry, LeaseLost, open_kv
 
 from ..client.network import Member
 from ..expiring import expiring
+from .test_lock import stop_two
 
 
 async def test_it_exists_while_the_block_runs(autojump_clock: MockClock) -> None:
@@ -78,5 +79,59 @@ async def test_wrong_arguments_are_refused(autojump_clock: MockClock) -> None:
             kv.keep("foo", {1, 2})
         with pytest.raises(TypeError):
             kv.keep("foo", 5, ttl=None)  # type: ignore[arg-type]
+        with pytest.raises(TypeError):
+            kv.keep("foo", 5, restore=1)  # type: ignore[arg-type]
         with pytest.raises(ValueError, match="a ttl is more than 0 seconds"):
             kv.keep("foo", 5, ttl=-1)
+
+
+# --- restore=True --------------------------------------------------------------------------
+
+
+async def test_a_value_is_restored_after_an_outage(autojump_clock: MockClock) -> None:
+    async with expiring() as (members, kv):
+        async with kv.keep("foo", 5, restore=True) as held:
+            await trio.sleep(5)
+            stop_two(members)
+            await trio.sleep(60)
+            assert (held.lost, held.token) == (True, 0)
+            for member in members:
+                member.start()
+            await trio.sleep(10)
+            assert not held.lost
+            assert (await kv.get("foo", held.token)).val == (await kv.get("foo")).val == 5
+            assert held.token > 1
+        assert await kv.get("foo") is None
+
+
+async def test_a_value_is_restored_over_a_tombstone(autojump_clock: MockClock) -> None:
+    async with expiring() as (_, kv), kv.keep("foo", 5, restore=True) as held:
+        await kv.delete("foo")
+        await trio.sleep(4)
+        assert await kv.get("foo") == Entry("foo", 2, 5, ttl=10)
+        assert held.token == 2
+        await kv.delete("foo")  # nor is this an error at the end
+
+
+async def test_a_block_may_end_in_the_gap(autojump_clock: MockClock) -> None:
+    async with expiring() as (members, kv), kv.keep("foo", 5, restore=True) as held:
+        stop_two(members)
+        await trio.sleep(60)
+        assert held.lost
+
+
+@pytest.mark.parametrize("val", [6, None])
+async def test_nothing_is_restored_over_another_value(
+    autojump_clock: MockClock, val: object
+) -> None:
+    async def be_replaced(kv: KV, seconds: float) -> None:
+        async with kv.keep("foo", 5, restore=True):
+            await kv.put("foo", val)
+            await trio.sleep(seconds)
+
+    async with expiring() as (_, kv):
+        for seconds in (0, 60):
+            with trio.fail_after(5), pytest.raises(LeaseLost):
+                await be_replaced(kv, seconds)
+            await trio.sleep(20)
+            assert (await kv.get("foo")).val == val

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import math
+import os
+import socket
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from functools import partial
@@ -12,7 +15,7 @@ from trio.testing import MockClock
 
 from paxoskv import KV, LeaseLost, LockTimeout, Unavailable, open_kv
 from paxoskv.limits import EXPIRY_PAUSE
-from paxoskv.locks import Held
+from paxoskv.locks import Held, _lock
 
 from ..client.network import ROUND_TRIP, Member
 from ..expiring import expiring
@@ -249,6 +252,7 @@ async def test_wrong_arguments_are_refused(autojump_clock: MockClock) -> None:
             lambda: kv.lock(5),  # type: ignore[arg-type]
             lambda: kv.lock("foo", ttl=None),  # type: ignore[arg-type]
             lambda: kv.lock("foo", wait="5"),  # type: ignore[arg-type]
+            lambda: kv.lock("foo", owner=5),  # type: ignore[arg-type]
         ):
             with pytest.raises(TypeError):
                 call()
@@ -256,9 +260,140 @@ async def test_wrong_arguments_are_refused(autojump_clock: MockClock) -> None:
             lambda: kv.lock(""),
             lambda: kv.lock("foo", ttl=0),
             lambda: kv.lock("foo", wait=-1),
+            lambda: kv.lock("foo", owner=""),
+            lambda: kv.lock("foo", owner="two\nlines"),
+            lambda: kv.lock("foo", owner="ü" * 128),
         ):
-            with pytest.raises(ValueError, match=r"a ttl is|a wait is|a key cannot"):
+            with pytest.raises(ValueError, match=r"a ttl is|a wait is|a key cannot|an owner is"):
                 call()
-        await kv.put("foo", "a value")
-        with pytest.raises(TypeError, match="'foo' is no lock"):
-            await hold_for_ever(kv.lock("foo"))
+
+
+@pytest.mark.parametrize(
+    ("val", "ttl"),
+    [
+        ("a value", None),
+        ([], None),
+        ([], 60),
+        ([OTHER], None),
+        ([b"a certificate", b"another certificate"], 60),
+        ([OTHER + b"\xffL\x05cut"], 60),
+        ([OTHER, 5], 60),
+    ],
+)
+async def test_other_data_is_never_changed(
+    autojump_clock: MockClock, val: object, ttl: float | None
+) -> None:
+    async with expiring() as (_, kv):
+        entry = await kv.put("foo", val, ttl=ttl)
+        for call in (hold_for_ever(kv.lock("foo", wait=1)), kv.contenders("foo")):
+            with pytest.raises(TypeError, match="'foo' is no lock"):
+                await call
+        await trio.sleep(1)
+        assert await kv.latest("foo") == entry
+
+
+async def test_none_is_a_free_lock(autojump_clock: MockClock) -> None:
+    async with expiring() as (_, kv):
+        await kv.put("foo", None)
+        async with kv.lock("foo", wait=0) as held:
+            assert held.token == 1
+
+
+async def test_contenders_are_listed_by_their_owners(autojump_clock: MockClock) -> None:
+    later_layout = ANOTHER + b"\xffL\x04new\x1b" + bytes(25)
+    async with expiring() as (_, kv), trio.open_nursery() as nursery:
+        assert await kv.contenders("foo") == []
+        for owner in ("wéb-1", None):
+            nursery.start_soon(hold_for_ever, kv.lock("foo", owner=owner))
+            await trio.sleep(1)
+        entry = await kv.update("foo", lambda queue: [*queue, OTHER, later_layout], renew=False)
+        assert entry.val[0][16:] == b"\xffL\x06" + "wéb-1".encode()
+        here = f"{socket.gethostname()[:60]}:{os.getpid()}"
+        assert await kv.contenders("foo") == ["wéb-1", here, "unknown", "new\ufffd"]
+        nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize(("wait", "seconds"), [(0, 2), (0.5, 2), (30, 30)])
+async def test_without_a_quorum_the_wait_ends_in_time(
+    autojump_clock: MockClock, wait: float, seconds: float
+) -> None:
+    async with expiring(timeout=math.inf) as (members, kv):
+        stop_two(members)
+        with trio.fail_after(60), pytest.raises(Unavailable, match=members[1].address):
+            await hold_for_ever(kv.lock("foo", wait=wait))
+        assert trio.current_time() == seconds
+
+
+async def test_a_waiter_that_loses_the_quorum_does_not_blame_others(
+    autojump_clock: MockClock,
+) -> None:
+    async def stop_soon() -> None:
+        await trio.sleep(1)
+        stop_two(members)
+
+    async with expiring(timeout=math.inf) as (members, kv), trio.open_nursery() as nursery:
+        await kv.put("foo", [OTHER], ttl=60)
+        nursery.start_soon(stop_soon)
+        with trio.fail_after(7.1), pytest.raises(Unavailable):
+            await hold_for_ever(kv.lock("foo", wait=5))
+
+
+@pytest.mark.parametrize("wait", [0, 0.001])
+async def test_the_shortest_wait_takes_a_free_lock_far_away(
+    autojump_clock: MockClock, wait: float
+) -> None:
+    async with expiring() as (members, kv):
+        for member in members:
+            member.delay = 0.3
+        async with kv.lock("foo", wait=wait) as held:
+            assert not held.lost
+
+
+async def test_a_thousand_waiters_cost_the_holder_nothing(autojump_clock: MockClock) -> None:
+    async with expiring() as (_, kv), kv.lock("foo", ttl=0.5) as held:
+        before = kv.rounds
+        async with trio.open_nursery() as nursery:
+            for _ in range(1000):
+                nursery.start_soon(hold_for_ever, kv.lock("foo"))
+            await trio.sleep(1)
+            assert len(await kv.contenders("foo")) == 1001
+            nursery.cancel_scope.cancel()
+        assert len(await kv.contenders("foo")) == 1
+        assert not held.lost
+        assert kv.rounds - before < 30
+
+
+async def test_waiters_for_whom_the_queue_has_no_room_come_later(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def work(number: int) -> None:
+        await trio.sleep(number / 100)
+        async with kv.lock("foo"):
+            await trio.sleep(1)
+            seen.append((number, len(await kv.contenders("foo"))))
+
+    seen: list[tuple[int, int]] = []
+    monkeypatch.setattr(_lock, "MAX_QUEUE", 2)
+    async with expiring() as (_, kv), trio.open_nursery() as nursery:
+        for number in range(4):
+            nursery.start_soon(work, number)
+        await trio.sleep(0.1)
+        with pytest.raises(LockTimeout):
+            await hold_for_ever(kv.lock("foo", wait=0.5))
+    assert seen == [(0, 2), (1, 2), (2, 2), (3, 1)]
+
+
+async def test_the_waiters_of_one_client_keep_their_order_when_a_holder_dies(
+    autojump_clock: MockClock,
+) -> None:
+    async def work(number: int) -> None:
+        await trio.sleep(number)
+        async with kv.lock("foo"):
+            served.append(number)
+
+    served: list[int] = []
+    async with expiring() as (_, kv), trio.open_nursery() as nursery:
+        await kv.put("foo", [OTHER], ttl=10)
+        for number in range(6):
+            nursery.start_soon(work, number)
+    assert served == [*range(6)]

@@ -1,0 +1,239 @@
+"""Whoever leaves in good order leaves nothing behind, and only the end of a block frees a lock."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from contextlib import suppress
+from itertools import count
+
+import pytest
+import trio
+from trio.testing import MockClock
+
+from paxoskv import KV, LeaseLost, LockTimeout, Unavailable, open_kv
+from paxoskv.locks import Block
+
+from ..expiring import expiring
+from .test_lock import clients, hold_for_ever, stop_two
+
+TTL = 600
+"""So long that nothing in these tests is freed because it expires."""
+
+BLOCKS = pytest.mark.parametrize(
+    "block",
+    [lambda kv: kv.lock("foo", ttl=TTL), lambda kv: kv.keep("foo", 5, ttl=TTL)],
+    ids=["lock", "keep"],
+)
+
+
+class AfterSteps(trio.abc.Instrument):
+    """Calls a function when this task and those of locks have made so many steps."""
+
+    def __init__(self, steps: int, function: Callable[[], object]) -> None:
+        self.left = steps
+        self._function = function
+        self._task = trio.lowlevel.current_task()
+
+    def after_task_step(self, task: trio.lowlevel.Task) -> None:
+        if task is self._task or task.name.startswith("paxoskv.locks"):
+            self.left -= 1
+            if not self.left:
+                self._function()
+
+
+@pytest.mark.parametrize("case", ["keep", "free lock", "taken lock", "lock that is passed on"])
+@pytest.mark.parametrize("closes", [False, True], ids=["stays open", "closes"])
+async def test_a_cancellation_at_any_await_leaves_nothing_behind(
+    autojump_clock: MockClock, case: str, closes: bool
+) -> None:
+    async def use(kv: KV) -> None:
+        block = kv.keep("foo", 5, ttl=TTL) if case == "keep" else kv.lock("foo", ttl=TTL, wait=0.1)
+        with suppress(LockTimeout):
+            async with block:
+                await trio.sleep(0.01)
+
+    async def hold(task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        async with other.lock("foo", ttl=TTL):
+            task_status.started()
+            await trio.sleep(0.2 if case == "taken lock" else 0.01)
+
+    async with expiring() as (members, other), clients(members, 1) as (kv,):
+        for steps in count(1):
+            async with trio.open_nursery() as nursery:
+                if case not in {"keep", "free lock"}:
+                    await nursery.start(hold)
+                with trio.CancelScope() as scope:
+                    instrument = AfterSteps(steps, scope.cancel)
+                    trio.lowlevel.add_instrument(instrument)
+                    if closes:
+                        async with open_kv([members[0].address]) as own:
+                            await use(own)
+                    else:
+                        await use(kv)
+                trio.lowlevel.remove_instrument(instrument)
+            assert await other.get("foo") is None, steps
+            if instrument.left > 0:
+                break
+        assert steps > 5
+
+
+@BLOCKS
+async def test_what_an_outage_has_left_is_removed_after_it(
+    autojump_clock: MockClock, block: Callable[[KV], Block]
+) -> None:
+    async with expiring() as (members, kv):
+        async with block(kv):
+            stop_two(members)
+        await trio.sleep(30)
+        for member in members:
+            member.start()
+        await trio.sleep(2)
+        assert await kv.get("foo") is None
+
+
+@BLOCKS
+async def test_a_first_write_of_unknown_outcome_is_removed(
+    autojump_clock: MockClock, block: Callable[[KV], Block]
+) -> None:
+    async with expiring() as (members, kv):
+        await kv.delete("foo", 0)
+        for member in members:
+            member.delay = 100  # they vote, but the client does not hear of it
+        with pytest.raises(Unavailable):
+            await hold_for_ever(block(kv))
+        for member in members:
+            member.delay = 0.001
+            member.cut()
+        await trio.sleep(10)
+        assert [entry.deleted for entry in await kv.history("foo")] == [True, False, True]
+
+
+async def test_a_waiter_that_an_outage_has_ended_leaves_the_queue_after_it(
+    autojump_clock: MockClock,
+) -> None:
+    async def stop_soon() -> None:
+        await trio.sleep(1)
+        stop_two(members)
+
+    async with (
+        expiring() as (members, kv),
+        clients(members, 1) as (other,),
+        kv.lock("foo", ttl=TTL, owner="holder"),
+        trio.open_nursery() as nursery,
+    ):
+        nursery.start_soon(stop_soon)
+        with pytest.raises(Unavailable):
+            await hold_for_ever(other.lock("foo"))
+        await trio.sleep(30)
+        for member in members:
+            member.start()
+        await trio.sleep(2)
+        assert await kv.contenders("foo") == ["holder"]
+
+
+async def test_the_next_waiter_has_the_lock_at_once_when_one_write_removes_many(
+    autojump_clock: MockClock,
+) -> None:
+    async def wait_for_it() -> None:
+        async with other.lock("foo"):
+            got.set()
+
+    got = trio.Event()
+    async with (
+        expiring() as (members, kv),
+        clients(members, 1) as (other,),
+        trio.open_nursery() as outer,
+    ):
+        async with trio.open_nursery() as nursery:
+            for _ in range(5):
+                nursery.start_soon(hold_for_ever, kv.lock("foo", ttl=TTL))
+            await trio.sleep(1)
+            outer.start_soon(wait_for_it)
+            await trio.sleep(1)
+            nursery.cancel_scope.cancel()
+        with trio.fail_after(0.1):
+            await got.wait()
+
+
+# --- closing -----------------------------------------------------------------------------
+
+
+async def test_closing_withdraws_waiters(autojump_clock: MockClock) -> None:
+    async def wait(kv: KV) -> None:
+        with pytest.raises(trio.ClosedResourceError):
+            await hold_for_ever(kv.lock("foo"))
+
+    async with (
+        expiring() as (members, kv),
+        kv.lock("foo", ttl=TTL, owner="holder"),
+        trio.open_nursery() as nursery,
+    ):
+        async with open_kv([members[0].address]) as other:
+            nursery.start_soon(wait, other)
+            await trio.sleep(1)
+            assert len(await kv.contenders("foo")) == 2
+        assert await kv.contenders("foo") == ["holder"]
+        await wait(other)
+
+
+@BLOCKS
+async def test_closing_waits_for_a_block_that_is_ending(
+    autojump_clock: MockClock, block: Callable[[KV], Block]
+) -> None:
+    async def work(kv: KV) -> None:
+        async with block(kv):
+            await trio.sleep(2)
+
+    async with expiring() as (members, kv), trio.open_nursery() as nursery:
+        with suppress(EOFError):
+            async with open_kv([members[0].address]) as other:
+                nursery.start_soon(work, other)
+                await trio.sleep(1)
+                raise EOFError
+        assert trio.current_time() < 2.1
+        assert await kv.get("foo") is None
+
+
+async def test_closing_does_not_free_the_lock_of_a_block_that_runs(
+    autojump_clock: MockClock,
+) -> None:
+    async with expiring() as (members, kv):
+        async with open_kv([members[0].address]) as other:
+            acquisition = other.lock("foo", ttl=10).acquisition()
+            acquisition.on_interrupt = acquisition.abandon  # even if its end is faked
+            until = (await acquisition.acquire()).until
+        assert trio.current_time() < 2.1
+        async with kv.lock("foo"):
+            assert until < trio.current_time() < 11
+
+
+async def test_a_block_that_outlives_its_client_is_cancelled(autojump_clock: MockClock) -> None:
+    async def work(kv: KV) -> None:
+        with pytest.raises(LeaseLost):
+            await hold_for_ever(kv.lock("foo", ttl=TTL))
+
+    async with expiring() as (members, _):
+        with trio.fail_after(4):
+            async with trio.open_nursery() as nursery, open_kv([members[0].address]) as other:
+                nursery.start_soon(work, other)
+                await trio.sleep(1)
+
+
+async def test_a_lost_lock_is_not_freed_before_its_block_ends(autojump_clock: MockClock) -> None:
+    async with expiring(timeout=math.inf) as (members, kv):
+        acquisition = kv.lock("foo", ttl=100, owner="slow").acquisition()
+        held = await acquisition.acquire()
+        await trio.sleep(1)
+        stop_two(members)
+        await trio.sleep(90)
+        assert held.lost
+        for member in members:
+            member.start()
+        await trio.sleep(3)
+        assert held.lost
+        assert await kv.contenders("foo") == ["slow"]
+        with pytest.raises(LeaseLost):
+            await acquisition.release()
+        await trio.sleep(0.1)
+        assert await kv.contenders("foo") == []
