@@ -10,7 +10,8 @@ from paxoskv.acceptor import expiry
 from paxoskv.acceptor._expiring import Expiring
 from paxoskv.acceptor.host import Host
 from paxoskv.leases import Lease
-from paxoskv.locks import Acquisition, Held, _acquisition, _keep, _lock
+from paxoskv.locks import Acquisition, Held, Holdings, _acquisition, _keep, _lock
+from paxoskv.locks._acquisition import State
 from paxoskv.locks._agent import Agent
 from paxoskv.locks._lock import LockAgent
 from paxoskv.paxos.messages import Commit, Instance
@@ -166,3 +167,20 @@ def _a_write_of_unknown_outcome_is_forgotten(_: Any) -> Any:
 @_replaces(Agent, "_note_freed")
 def _a_release_is_taken_for_a_theft(_: Any) -> Any:
     return lambda self: None
+
+
+@_replaces(Holdings, "aclose")
+def _closing_frees_what_blocks_still_hold(right: Any) -> Any:
+    async def broken(self: Holdings) -> None:
+        for each in self._acquisitions():
+            each.state = State.ENDED
+        for agent in self._agents.values():
+            agent.wake()
+        await right(self)
+
+    return broken
+
+
+@_replaces(_keep, "Keeper")
+def _nothing_is_restored(right: Any) -> Any:
+    return lambda holdings, kept, _restore: right(holdings, kept, False)

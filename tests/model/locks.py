@@ -13,6 +13,7 @@ from __future__ import annotations
 import math
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from contextvars import Context
 from types import SimpleNamespace
 from typing import Any, Final, NamedTuple, TypeAlias
@@ -32,7 +33,7 @@ from paxoskv.storage.keys import Memory
 from paxoskv.values import to_entry
 from tests.chaos.holder import LOCK, Holder, Skew
 from tests.linearizability.history import Event
-from tests.linearizability.holds import Version, check_holds, check_versions, freed, holds
+from tests.linearizability.holds import Hold, Version, check_holds, check_versions, freed, holds
 from tests.simulation.clock import Clock
 from tests.simulation.processes import FAST, HERE, SLOW, Processes
 from tests.simulation.seams import as_processes
@@ -59,7 +60,8 @@ class Block(NamedTuple):
     """Which process wants the lock (or keeps a value), from when on, and for how many seconds.
 
     Blocks with the same ``client`` share one. All others have one each. A block is
-    ``cancelled`` so many seconds after it has begun to wait.
+    ``cancelled``, or its client is ``closed``, so many seconds after it has begun to wait. If it is
+    closed, the block goes on as that of a thread does.
     """
 
     who: str
@@ -68,6 +70,8 @@ class Block(NamedTuple):
     ttl: float = 1.0
     wait: float = math.inf
     keeps: bool = False
+    restore: bool = False
+    closed: float = math.inf
     client: str = ""
     cancelled: float = math.inf
 
@@ -91,8 +95,14 @@ SCENES: Final = {
         Block("X", 0, 4, ttl=LONG_TTL),
         Block("Y", 0.1, 0.1, cancelled=0.1),
     ],
+    "a lock, and clients that close": [
+        Block("X", 0, 4, ttl=3, closed=0.1),
+        Block("Y", 0.1, 0.1, closed=0.5),
+        Block("Z", 0.2, 0.1),
+    ],
     "a kept value": [Block("X", 0, 0.5, keeps=True)],
     "a kept value, for long": [Block("X", 0, 1.3, keeps=True)],
+    "a kept value that is restored": [Block("X", 0, 2.5, keeps=True, restore=True)],
 }
 
 
@@ -144,6 +154,7 @@ class _History:
         self._events: list[Event] = []
         self._holders: dict[str, Holder] = {}
         self._went_well: dict[Block, bool] = {}
+        self._last_fault = 0.0
         self._deaf = 0.0  # until when the acceptor hears no commits
         self._host = Host(new_cluster([Address("a", 1)])[0], Memory())
 
@@ -163,6 +174,8 @@ class _History:
         fault = self._faults.get(len(self.possible))
         assert fault is None or fault in possible, "a history can be repeated"
         self.possible.append(possible)
+        if fault:
+            self._last_fault = self.clock.now
         self.story.append(f"{self.clock.now:6.3f} {HERE.get()}: {message}: {fault or 'arrives'}")
         return fault
 
@@ -187,13 +200,20 @@ class _History:
                 kv, block.who, trio.current_time, skew, self._events.append
             )
         holder = self._holders[name]
+        if block.closed < math.inf:
+            holder.is_cancelled, holder.tolerated = False, (trio.ClosedResourceError,)
+            self._nursery.start_soon(self._close, holder.kv, block.closed)
         went_well = True
         with trio.move_on_after(block.cancelled):
             if block.keeps:
-                went_well = await holder.keep(LOCK, block.ttl, block.seconds)
+                went_well = await holder.keep(LOCK, block.ttl, block.seconds, restore=block.restore)
             else:
                 went_well = await holder.lock(block.ttl, block.seconds, block.wait)
         self._went_well[block] = went_well
+
+    async def _close(self, kv: KV, seconds: float) -> None:
+        await trio.sleep(seconds)
+        await kv._holdings.aclose()
 
     async def _expire(self, chosen: Known) -> None:
         """Let the acceptor learn of a version, and look what has expired: now, and a ttl later."""
@@ -206,8 +226,9 @@ class _History:
         if lease := leases.lease_of(proposal.value):
             for pause in (0, lease.ttl / FAST + 1e-9):
                 await trio.sleep(pause)
-                while [*self._host.expiring.expired()]:
-                    await expiry._delete(self._host, _Client(self, "A", ()), LOCK)
+                while [*self._host.expiring.expired()] and self.clock.now < END:
+                    with suppress(Unavailable):
+                        await expiry._delete(self._host, _Client(self, "A", ()), LOCK)
 
     def _check(self) -> Iterator[str]:
         found = holds(self._events)
@@ -217,18 +238,29 @@ class _History:
             if hold.false_alarm:  # no version is dropped here, so it can tell who freed it
                 yield f"a false alarm: {hold}"
             gone = min(self.processes.killed.get(hold.who, END), hold.ended + hold.ttl)
-            if freed(hold, self._versions) > gone + hold.ttl + self.delays:
+            goes_on = self._scene[0].restore  # under another token, if the value has not expired
+            if not goes_on and freed(hold, self._versions) > gone + hold.ttl + self.delays:
                 yield f"not free after a ttl: {hold}"
         for block in self._scene:
             if block not in self._went_well and block.who not in self.processes.killed:
                 yield f"it waits for ever: {block}"
-            elif not self._faults and block.wait == math.inf and not self._went_well[block]:
-                yield f"it fails without a fault: {block}"
+            elif not self._faults and block.wait == block.closed == math.inf:
+                if not self._went_well[block]:
+                    yield f"it fails without a fault: {block}"
+            elif block.restore and self._is_missing(block, found):
+                yield f"it is not restored: {block}"
         outlasts_faults = self._scene[0].ttl >= LONG_TTL and not self.processes.killed
         if outlasts_faults and self._versions and self._versions[-1].time > LONG_TTL / 2:
             yield "something is left behind until it expires"
         if not self._faults and self._versions[-1].time > found[-1].ended + 10 * TRIP:
             yield f"not free at once: {found[-1]}"
+
+    def _is_missing(self, block: Block, found: Sequence[Hold]) -> bool:
+        """Return whether a block that has outlasted all faults has ended without its value."""
+        if not found or self.processes.killed:
+            return False
+        end = found[0].began + block.seconds
+        return self._last_fault + LONG + SHORT < end and found[-1].ended < end
 
 
 class _Client:
@@ -238,6 +270,7 @@ class _Client:
         me = name.ljust(ID_BYTES).encode()
         self.cluster = SimpleNamespace(me=me, links=(), explain=lambda _: "")
         self.timeout = math.inf
+        self.rounds = SimpleNamespace(send_commits=trio.lowlevel.checkpoint)
         self._history = history
         self._faults = *OF_MESSAGES, *faults
 

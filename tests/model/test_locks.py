@@ -32,6 +32,8 @@ FOUND: Final = {
     "who comes last is served next": (THREE, "somebody jumps the line"),
     "a release is taken for a theft": (LONG, "a false alarm"),
     "a write of unknown outcome is forgotten": (IMPATIENT, "left behind"),
+    "closing frees what blocks still hold": ("a lock, and clients that close", "two holders"),
+    "nothing is restored": ("a kept value that is restored", "it is not restored"),
     "a block frees nothing": (LONG, "not free at once"),
     "the token is always the same": (LONG, "a token does not grow"),
 }

@@ -1,14 +1,15 @@
-"""The clients of a run with locks: they hold one lock, keep values, and are killed."""
+"""The clients of a run with locks: they hold one lock, keep values, close, and are killed."""
 
 from __future__ import annotations
 
 import math
+from contextlib import AbstractAsyncContextManager
 from itertools import count
 from random import Random
 
 import trio
 
-from paxoskv import open_kv
+from paxoskv import KV, open_kv
 from paxoskv.paxos.messages import MEMBERS
 from paxoskv.values import to_entry
 from tests.chaos.holder import Holder
@@ -75,14 +76,15 @@ class Holders:
             while True:
                 await holder.step(rng, TTLS)
 
+        def connect() -> AbstractAsyncContextManager[KV]:
+            return open_kv(self._cluster.addresses, timeout=self._timeout, rng=rng)
+
         HERE.set(host)
         rng = Random(self._rng.random())
-        async with (
-            open_kv(self._cluster.addresses, timeout=self._timeout, rng=rng) as kv,
-            trio.open_nursery() as nursery,
-        ):
+        async with connect() as kv, trio.open_nursery() as nursery:
             holder = Holder(kv, host, trio.current_time, self._processes.skew(host), self._write)
-            for _ in range(rng.choice((1, 1, 2))):
+            holder.connect = connect
+            for _ in range(rng.choice((1, 2, 3))):
                 nursery.start_soon(work)
 
     def _write(self, event: Event) -> None:
