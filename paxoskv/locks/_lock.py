@@ -29,6 +29,10 @@ ATTEMPT_PATIENCE: Final = 2.0
 """How many seconds the first attempt to take a lock may last, however short the wait; and how many
 the last one may, which takes the lock or leaves the queue."""
 
+MAX_DOZE: Final = 0.05
+"""For how many seconds a waiter that is not next ignores changes of a queue. If one write removes
+several who are ahead of it, it notices that so much later at most."""
+
 
 def lock(holdings: Holdings, name: str, ttl: float, wait: float, owner: str | None) -> Block:
     """Return what holds a lock for the time of a block; see :meth:`.KV.lock`."""
@@ -160,8 +164,19 @@ class LockAgent(Agent[Contender]):
             self._leasing.rely(self._ver, lease)
 
     async def _wait_for_news(self) -> None:
+        """Wait for a version that may concern a waiter.
+
+        Mostly a version removes at most one contender, so it sleeps through as many as are ahead.
+        Some remove several, and so it does that for ``MAX_DOZE`` only.
+        """
         if not self._in_state(State.WAITING):
             await trio.sleep_forever()
+        own = {each.id for each in self.acquisitions}
+        ahead = next((at for at, each in enumerate(self._queue) if each in own), 0)
+        if ahead > 1:
+            with trio.move_on_after(MAX_DOZE):
+                self._see(await self._client.newer(self._key, self._ver + ahead - 1))
+                return
         self._see(await self._client.newer(self._key, self._ver))
 
     def _see(self, latest: Known | None) -> bool:

@@ -132,8 +132,9 @@ async def test_a_waiter_that_an_outage_has_ended_leaves_the_queue_after_it(
         assert await kv.contenders("foo") == ["holder"]
 
 
+@pytest.mark.parametrize("waited", [0.02, 1])
 async def test_the_next_waiter_has_the_lock_at_once_when_one_write_removes_many(
-    autojump_clock: MockClock,
+    autojump_clock: MockClock, waited: float
 ) -> None:
     async def wait_for_it() -> None:
         async with other.lock("foo"):
@@ -150,7 +151,7 @@ async def test_the_next_waiter_has_the_lock_at_once_when_one_write_removes_many(
                 nursery.start_soon(hold_for_ever, kv.lock("foo", ttl=TTL))
             await trio.sleep(1)
             outer.start_soon(wait_for_it)
-            await trio.sleep(1)
+            await trio.sleep(waited)
             nursery.cancel_scope.cancel()
         with trio.fail_after(0.1):
             await got.wait()

@@ -16,6 +16,7 @@ from trio.testing import MockClock
 from paxoskv import KV, LeaseLost, LockTimeout, Unavailable, open_kv
 from paxoskv.limits import EXPIRY_PAUSE
 from paxoskv.locks import Held, _lock
+from paxoskv.paxos.requests import WATCH
 
 from ..client.network import ROUND_TRIP, Member
 from ..expiring import expiring
@@ -397,3 +398,20 @@ async def test_the_waiters_of_one_client_keep_their_order_when_a_holder_dies(
         for number in range(6):
             nursery.start_soon(work, number)
     assert served == [*range(6)]
+
+
+async def test_waiters_far_behind_sleep_through_handoffs(autojump_clock: MockClock) -> None:
+    async def work(kv: KV) -> None:
+        for _ in range(5):
+            async with kv.lock("foo"):
+                await trio.sleep(ROUND_TRIP)
+
+    async with (
+        expiring() as (members, _),
+        clients(members, 8) as others,
+        trio.open_nursery() as nursery,
+    ):
+        for kv in others:
+            nursery.start_soon(work, kv)
+    watches = [each for each in members[0].requests if each[0] == WATCH]
+    assert len(watches) / 40 < 10  # waking for each version takes 18 for a handoff
