@@ -75,7 +75,8 @@ async def cluster_status(
 
     Args:
         addresses: ``HOST:PORT`` of one or more of them.
-        timeout: seconds to wait for those that do not answer.
+        timeout: seconds to wait for those that are silent. One that refuses the connection, or
+            whose name does not exist, is not waited for.
         ssl_context: has the certificates of the client, if the acceptors ask for TLS.
 
     Raises:
@@ -110,8 +111,9 @@ async def cluster_status(
                         if link.up and link not in asked:
                             asked.add(link)
                             asking.start_soon(ask, link)
-                    done = all(link in asked or link.failed for link in cluster.members())
-                    if done and cluster.sure:
+                    missing = [link for link in cluster.members() if link not in asked]
+                    may_come = cluster.searching or not all(each.unreachable for each in missing)
+                    if cluster.sure and not (missing and may_come):
                         break
                     await changed.wait()
                     changed = trio.Event()

@@ -444,3 +444,36 @@ async def test_the_status_does_not_wait_long_for_who_is_silent(autojump_clock: M
         status = await cluster_status(texts(here[1:2]), 0.2)
         assert not status.available
         assert [bool(each.problem) for each in status.acceptors] == [True]
+
+
+@pytest.mark.parametrize("own", ["silent", "refusing"])
+async def test_the_status_waits_for_mapped_ports(own: str, autojump_clock: MockClock) -> None:
+    async with in_memory() as net:
+        given, _ = behind_mapped_ports(net, late=0.3)
+        if own == "refusing":
+            for address in somewhere(3, "inside"):
+                del net.at[address]
+        with trio.fail_after(1.5):
+            status = await cluster_status(given, 20)
+        assert [(each.address, each.problem) for each in status.acceptors] == [
+            (address, "") for address in given
+        ]
+
+
+async def test_the_status_waits_for_a_silent_member_but_not_for_one_that_refuses(
+    autojump_clock: MockClock,
+) -> None:
+    async with in_memory() as net, trio.open_nursery() as nursery:
+        here = somewhere(3)
+        members = run(net, new_cluster(here))
+        members[1].freeze()
+        members[2].stop()
+
+        @nursery.start_soon
+        async def thaw() -> None:
+            await trio.sleep(7)
+            members[1].thaw()
+
+        with trio.fail_after(7 + 2 * RECONNECT_MAX):
+            status = await cluster_status(texts(here), 20)
+        assert [each.problem for each in status.acceptors] == ["", "", "connection refused"]

@@ -18,6 +18,7 @@ from paxoskv.client import _names
 from paxoskv.client._names import FALLBACK_DELAY, LOOK_UP_INTERVAL, Endpoint, look_up
 from paxoskv.identity import Address, new_cluster
 from paxoskv.limits import CONNECT_TIMEOUT, RECONNECT_MAX
+from paxoskv.status import cluster_status
 
 from .network import Member, Network, in_memory
 
@@ -176,3 +177,13 @@ async def test_r12_only_so_many_names_are_kept(
         for name in ("name0", "name1", "name0", "name2", "name0", "name1"):
             await look_up(name, allow_stale=True)
         assert world.asked == {"name0": 1, "name1": 2, "name2": 1}
+
+
+async def test_the_status_waits_for_a_slow_name_server(autojump_clock: MockClock) -> None:
+    async with named() as world:
+        world.latency = 5.0
+        del world.records["name2"]
+        with trio.fail_after(world.latency + 2 * RECONNECT_MAX):
+            status = await cluster_status(GIVEN, 20)
+        failed = "the look-up of its name failed: no such name"
+        assert [each.problem for each in status.acceptors] == ["", "", failed]
