@@ -174,7 +174,7 @@ connection, and how long to greet."""
 SILENCE_TIMEOUT: Final = 3.0
 """How long an acceptor that owes an answer may be silent before its link is reopened."""
 
-PROGRESS_INTERVAL: Final = 1.0
+PROGRESS_INTERVAL: Final = 0.5
 """How often an acceptor shows a client that a large frame is still arriving, or being stored."""
 assert 2 * PROGRESS_INTERVAL < SILENCE_TIMEOUT
 

@@ -352,13 +352,14 @@ class Connection:
         Otherwise it could not tell a slow connection from a dead one. The sign is a notice of the
         epoch that it knows already, which every client accepts at any time.
         """
+        before = -math.inf
         while True:
-            before = self.idle_since
             await trio.sleep(PROGRESS_INTERVAL)
             is_busy = self.idle_since == math.inf
             if not (is_busy or self._buffer):
                 break
             if is_busy or self.idle_since != before:
+                before = self.idle_since
                 await self._sender.send_made(lambda: encode_notice(self._epoch))
         self._reporting = False
 

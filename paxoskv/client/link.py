@@ -450,7 +450,9 @@ class Link:
                 nursery.start_soon(self._subscriptions.forget_later)
                 reason = await self._read(stream)
                 nursery.cancel_scope.cancel()
-            reason = self._silence or reason
+            if self._silence:
+                reason = self._silence
+                stream.reset()  # what it still holds would compete with the next connection
         finally:
             self._down = reason
             self._stream = self._send_error = None

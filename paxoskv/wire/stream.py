@@ -8,6 +8,7 @@ left to the caller, for :meth:`Stream.send_all`.
 from __future__ import annotations
 
 import socket
+import struct
 import sys
 from abc import ABC, abstractmethod
 from contextlib import suppress
@@ -66,6 +67,10 @@ class Stream(ABC):
     def close(self) -> None:
         """Close the connection at once. Tasks that wait for it get a ``ClosedResourceError``."""
 
+    def reset(self) -> None:
+        """Close the connection, and discard what the system has not delivered yet."""
+        self.close()
+
     @abstractmethod
     def send_now(self, data: bytes | bytearray | memoryview) -> int:
         """Send as much as the system takes at once, and return how many bytes that were.
@@ -115,6 +120,11 @@ class _Direct(Stream):
         if self._socket.fileno() >= 0:
             trio.lowlevel.notify_closing(self._socket)
             self._socket.close()
+
+    def reset(self) -> None:
+        with suppress(OSError):  # it is closed or broken already
+            self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        self.close()
 
     def send_now(self, data: bytes | bytearray | memoryview) -> int:
         try:

@@ -288,6 +288,10 @@ class _Encrypted(Stream):
         self._failure = trio.ClosedResourceError
         self._stream.close()
 
+    def reset(self) -> None:
+        self._stream.reset()
+        self.close()
+
     def abort(self) -> None:
         """Close the connection so that its owner sees it break, as after a reset."""
         self._failure = self._failure or trio.BrokenResourceError

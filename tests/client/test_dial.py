@@ -223,3 +223,14 @@ async def test_a_look_up_leaves_no_thread_behind(names: Names, port: int) -> Non
     names.known["somebody"] = [LOCAL]
     with await dial(Address("somebody", port)):
         assert not names.thread.is_alive()
+
+
+async def test_a_connection_that_is_reset_delivers_no_more() -> None:
+    with socket.create_server((LOCAL, 0)) as server:
+        stream = await dial(Address(*server.getsockname()))
+        with server.accept()[0] as accepted, accepted.makefile("rb") as reader:
+            while stream.send_now(bytes(100_000)):
+                pass
+            stream.reset()
+            with pytest.raises(ConnectionResetError):
+                reader.read()
