@@ -146,17 +146,18 @@ class Member:
         ours, outside = lockstep_stream_pair() if slow else memory_stream_pair()
         inside, theirs = memory_stream_pair()
         self._nursery.start_soon(self._serve, theirs)
-        self._nursery.start_soon(self._carry, outside, inside)
+        connection = trio.CancelScope()
+        self._connections.add(connection)  # now, or a cut before the task runs would miss it
+        self._nursery.start_soon(self._carry, outside, inside, connection)
         return Stream.over(ours)
 
     async def _serve(self, stream: trio.StapledStream[Any, Any]) -> None:
         await self.serve(stream)
         stream.send_stream.close()
 
-    async def _carry(self, outside: _Pipe, inside: _Pipe) -> None:
+    async def _carry(self, outside: _Pipe, inside: _Pipe, connection: trio.CancelScope) -> None:
         """Carry data both ways until an end is closed, or the connection is cut."""
-        with trio.CancelScope() as connection:
-            self._connections.add(connection)
+        with connection:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._pump, outside, inside, self._noter(), connection)
                 nursery.start_soon(self._pump, inside, outside, None, connection)
