@@ -292,6 +292,7 @@ async def test_an_acceptor_keeps_a_client_that_reads_a_large_value_slowly(
             assert data, "it has closed the connection"
             received += len(data)
             await trio.sleep(1)
+        assert nursery.child_tasks, "it has given up, and only the buffer was read"
         nursery.cancel_scope.cancel()
 
 
