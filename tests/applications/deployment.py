@@ -1,0 +1,129 @@
+"""Run an example of ``docs/applications.md`` with its command, on acceptors with TLS."""
+
+from __future__ import annotations
+
+import http.client
+import json
+import os
+import re
+import shlex
+import shutil
+import signal
+import subprocess
+import sys
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, closing, suppress
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import trio
+
+import paxoskv
+from bench.cluster import Acceptor, acceptor_processes, free_addresses
+from paxoskv.wire.certificates import client_context
+
+from ..certificates import certify, make_ca
+from . import work
+
+PAGE = (Path(__file__).parents[2] / "docs" / "applications.md").read_text(encoding="utf-8")
+MODULES = dict(re.findall(r"^```python\n# (\S+)\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL))
+COMMANDS = {line.split()[0]: line for line in re.findall(r"^```sh\n(.*)", PAGE, re.MULTILINE)}
+
+
+class Event(NamedTuple):
+    """What the module ``work`` has recorded: the number of a report or a token, and the process."""
+
+    number: int
+    pid: int
+
+
+class Deployment:
+    """A directory with the examples, and a cluster for them.
+
+    Attributes:
+        kv: a client of the test itself.
+        address: where a web server shall listen.
+    """
+
+    def __init__(
+        self, folder: Path, acceptors: list[Acceptor], kv: paxoskv.KV, env: dict[str, str]
+    ) -> None:
+        self.folder = folder
+        self.acceptors = acceptors
+        self.kv = kv
+        self.env = env
+        (self.address,) = free_addresses(1)
+
+    @property
+    def log(self) -> str:
+        """What the command has printed."""
+        return (self.folder / "log").read_text()
+
+    def events(self, kind: str) -> list[Event]:
+        *lines, _unfinished = (self.folder / work.EVENTS).read_text().split("\n")
+        return [Event(*rest) for name, *rest in map(json.loads, lines) if name == kind]
+
+    @asynccontextmanager
+    async def running(self, program: str, *options: str) -> AsyncIterator[trio.Process]:
+        """Run the page's command for a program. At the end, kill all that is left of it."""
+        with (self.folder / "log").open("ab") as log:
+            process = await trio.lowlevel.open_process(
+                [sys.executable, "-m", *shlex.split(COMMANDS[program]), *options],
+                cwd=self.folder,
+                env=self.env,
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+                start_new_session=True,
+            )
+        try:
+            yield process
+        finally:
+            with suppress(ProcessLookupError):
+                os.killpg(process.pid, signal.SIGKILL)
+            with trio.CancelScope(shield=True):
+                await process.wait()
+            print(self.log)
+
+    async def request(self, method: str, path: str) -> tuple[int, Any]:
+        """Return the status and the JSON of a response. The status is 0 if there was none."""
+
+        def send() -> tuple[int, Any]:
+            with closing(http.client.HTTPConnection(*self.address, timeout=60)) as connection:
+                connection.request(method, path)
+                with connection.getresponse() as response:
+                    ok = response.status == 200
+                    return response.status, json.load(response) if ok else None
+
+        try:
+            return await trio.to_thread.run_sync(send)
+        except (ConnectionError, http.client.HTTPException):
+            await trio.sleep(0.05)
+            return 0, None
+
+
+async def stop(process: trio.Process) -> int:
+    """Shut a server down as an operator does, and return its exit code."""
+    process.terminate()
+    with trio.fail_after(60):
+        return await process.wait()
+
+
+@asynccontextmanager
+async def deploy(folder: Path) -> AsyncIterator[Deployment]:
+    for name, code in MODULES.items():
+        (folder / name).write_text(code)
+    shutil.copy(work.__file__, folder)
+    (folder / work.EVENTS).touch()
+    ca = make_ca(folder, "ca")
+    files = certify(ca, "app", address="DNS:app")
+    async with acceptor_processes(3, *certify(ca, "acceptor").options) as acceptors:
+        addresses = [each.address for each in acceptors]
+        env = {
+            "PATH": os.environ["PATH"],
+            "HOME": str(folder),  # for gunicorn's control socket
+            "PAXOSKV_CLUSTER": ",".join(addresses),
+            **{f"PAXOSKV_{name.upper()}": str(file) for name, file in files._asdict().items()},
+        }
+        async with paxoskv.open_kv(addresses, ssl_context=client_context(*files)) as kv:
+            yield Deployment(folder, acceptors, kv, env)

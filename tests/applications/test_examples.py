@@ -1,0 +1,135 @@
+"""The examples of ``docs/applications.md`` keep their promises while processes are killed."""
+
+from __future__ import annotations
+
+import os
+import re
+import signal
+import sys
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import pytest
+import trio
+
+from ..waiting import eventually
+from . import work
+from .deployment import COMMANDS, MODULES, Deployment, deploy, stop
+
+CELERY_CONFIG = """
+broker_url = "filesystem://"
+broker_transport_options = {
+    "data_folder_in": "queue", "data_folder_out": "queue", "polling_interval": 0.05
+}
+worker_enable_remote_control = False
+"""
+
+
+@pytest.fixture
+async def site(tmp_path: Path) -> AsyncIterator[Deployment]:
+    async with deploy(tmp_path) as deployment:
+        yield deployment
+
+
+def test_no_example_is_left_out() -> None:
+    assert [*MODULES] == ["tls.py", "web.py", "tasks.py", "api.py"]
+    assert [*COMMANDS] == ["gunicorn", "celery", "uvicorn"]
+
+
+async def test_flask_loses_no_increment(site: Deployment) -> None:
+    tickets: list[int] = []
+    failures: list[int] = []
+    enough = trio.Event()
+
+    async def buy() -> None:
+        while not enough.is_set():
+            status, body = await site.request("POST", "/tickets")
+            if status == 200:
+                tickets.append(body["ticket"])
+            else:
+                failures.append(status)
+
+    async def sell(count: int) -> None:
+        goal = len(tickets) + count
+        await eventually(lambda: len(tickets) >= goal)
+
+    def workers() -> list[int]:
+        return [*map(int, re.findall(r"Booting worker with pid: (\d+)", site.log))]
+
+    async with site.running("gunicorn", "--bind", str(site.address)) as gunicorn:
+        await eventually(lambda: len(workers()) == 3)
+        async with trio.open_nursery() as nursery:
+            for _ in range(8):
+                nursery.start_soon(buy)
+            await sell(100)
+            await site.acceptors[0].kill()
+            await sell(100)
+            assert 0 not in failures
+            for pid in workers():  # so all that follows is served by new forks
+                os.kill(pid, signal.SIGKILL)
+            await sell(100)
+            enough.set()
+        assert await stop(gunicorn) == 0
+
+    assert len(set(tickets)) == len(tickets)
+    assert max(tickets) <= (await site.kv.get("tickets")).val <= len(tickets) + len(failures)
+    assert set(failures) <= {0, 503}
+    assert "Traceback" not in site.log
+
+
+async def test_celery_runs_one_task_at_a_time(site: Deployment) -> None:
+    (site.folder / "queue").mkdir()
+    (site.folder / "settings.py").write_text(CELERY_CONFIG)
+    site.env["CELERY_CONFIG_MODULE"] = "settings"
+    send = "import tasks; [tasks.build_report.delay(number) for number in range(20)]"
+    await trio.run_process([sys.executable, "-c", send], cwd=site.folder, env=site.env)
+    stall = site.folder / work.STALL
+    stall.touch()
+
+    async with site.running("celery") as celery:
+        await eventually(lambda: site.events("began"))
+        await site.acceptors[0].kill()
+        await trio.sleep(6)  # longer than the ttl
+        (holder,) = site.events("began")
+        os.kill(holder.pid, signal.SIGKILL)
+        stall.unlink()
+        await eventually(lambda: {each.number for each in site.events("done")} == {*range(20)})
+        assert await stop(celery) == 0
+
+    assert not site.events("overlap")
+    assert len({each.pid for each in site.events("done")}) > 1
+    assert await site.kv.contenders("reports") == []
+
+
+async def test_fastapi_has_one_leader(site: Deployment) -> None:
+    async def leader(term: int) -> int:
+        """Wait for the leader of a term, and until all workers stand in line. Return its pid."""
+        await eventually(lambda: len(site.events("began")) >= term)
+        pid = site.events("began")[term - 1].pid
+        with trio.fail_after(60):
+            owners: list[str] = []
+            while len(owners) != 3:
+                await trio.sleep(0.05)
+                owners = (await site.request("GET", "/leader"))[1] or []
+        assert owners[0].endswith(f":{pid}")
+        return pid
+
+    host, port = site.address
+    async with site.running("uvicorn", "--host", host, "--port", str(port)) as uvicorn:
+        first = await leader(1)
+        await site.acceptors[0].kill()
+        os.kill(first, signal.SIGKILL)
+        second = await leader(2)
+        os.kill(second, signal.SIGTERM)
+        await leader(3)
+
+        await site.acceptors[1].kill()  # no quorum is left
+        await eventually(lambda: "LeaseLost" in site.log)
+        site.acceptors[0] = await site.acceptors[0].start_again()
+        await leader(4)
+        await stop(uvicorn)
+        assert await site.kv.contenders("leader") == []  # without waiting for a ttl
+
+    assert not site.events("overlap")
+    tokens = [each.number for each in site.events("began")]
+    assert tokens == sorted(set(tokens))
