@@ -124,6 +124,8 @@ class Application:
             self._holder = Holder(kv, self._name, time.monotonic, self._skew, self._write_hold)
             self._holder.tolerated = self._tolerated
             self._holder.is_cancelled = self._api is Feature.TRIO
+            if Feature.CLOSED_CLIENTS in self._features:
+                self._holder.connect = self._connect
             watchers = self._watchers()
             async with trio.open_nursery() as watching:
                 for watcher in watchers:
@@ -144,11 +146,18 @@ class Application:
         """Open a client of the right cluster. A new one takes that which most addresses lead to."""
         while True:
             async with self._open_kv() as kv:
-                if await self._retry(partial(kv.latest, MARKER)):
+                if await self._retry(partial(self._is_in_right_cluster, kv)):
                     yield kv
                     return
-            assert Feature.STRAYS in self._features, f"{MARKER} is gone"
             await trio.sleep(0.2)
+
+    async def _is_in_right_cluster(self, kv: KV) -> bool:
+        try:
+            marker = await kv.latest(MARKER)
+        except self._tolerated:  # it may have adopted the strays, and they are gone for good
+            return False
+        assert marker or Feature.STRAYS in self._features, f"{MARKER} is gone"
+        return marker is not None
 
     def _watchers(self) -> list[Watcher]:
         watch = partial(Watcher, self._kv, recorder=self._recorder, expected=self._expected)
