@@ -32,7 +32,7 @@ STRANGER = "another client.."
 FAULTS = (
     "kill", "kill", "power cut", "power cut", "partition", "one way", "freeze", "lost connections",
     "stall", "slow disk", "full disk", "failing disk", "bad weather", "clock jump", "nonsense",
-    "stop", "silent drop", "stray", "failing resolver",
+    "stop", "silent drop", "stray", "slow compaction", "failing resolver",
 )  # fmt: skip
 """What may happen. What is named twice is twice as likely."""
 
@@ -262,6 +262,11 @@ class Nemesis:
         disk = self._rng.choice(self._machines).disk
         disk.full = True
         return partial(setattr, disk, "full", False)
+
+    def _slow_compaction(self) -> Mend:
+        disk = self._rng.choice(self._machines).disk
+        disk.backlog = "compaction is behind"
+        return partial(setattr, disk, "backlog", None)
 
     def _failing_disk(self) -> Mend:
         disk = self._rng.choice(self._machines).disk
