@@ -94,7 +94,9 @@ class Workload:
             case "update":
                 await self.update(key)
             case "set" | "propose":
-                await self._decide(call, key, self._version(key), self._value())
+                ver, value = self._version(key), self._value()
+                exclusive = call == "set" and value not in SAME and self._rng.random() < 0.3
+                await self._decide(call, key, ver, value, exclusive=exclusive)
             case "delete":
                 await self._call("delete", key, lambda: self.kv.delete(key), cancel=False)
             case "get":
@@ -127,9 +129,11 @@ class Workload:
         operation = self._recorder.invoke("update", key)
         return await self._end(operation, "update", lambda: self.kv.update(key, function))
 
-    async def _decide(self, call: str, key: str, ver: int, value: Any) -> bool:
+    async def _decide(
+        self, call: str, key: str, ver: int, value: Any, *, exclusive: bool = False
+    ) -> bool:
         make = self.kv.set if call == "set" else self.kv.propose
-        if call == "set" and value not in SAME and self._rng.random() < 0.3:
+        if exclusive:
             make = self._set_exclusively
         return await self._call(call, key, lambda: make(key, ver, value), ver=ver, val=value)
 
