@@ -43,8 +43,8 @@ from ..paxos.requests import ACCEPT, PREPARE, READ, Array, to_array
 from ..paxos.round import Round, Steps, operation_of
 from ..tasks import take_arrivals
 from ..values import to_entry
+from ._asked import Asked, Frame
 from .cluster import Cluster
-from .link import Asked, Frame
 
 _FIRST_ROUND_TRIP: Final = 0.001
 """Seconds that a quorum is expected to take until it has been measured."""

@@ -11,8 +11,9 @@ from ..limits import MAX_VERSION
 from ..paxos.messages import AcceptorId, Changes, Reply, Told
 from ..paxos.operation import Known, in_short
 from ..paxos.requests import FOLLOW, WATCH, Array
+from ._subscriptions import Subscription
 from .cluster import Cluster
-from .link import Link, Subscription
+from .link import Link
 
 
 class Wait:

@@ -30,7 +30,8 @@ from ..paxos.quorums import Joint, Quorums
 from ..paxos.requests import Array
 from ..wire.greeting import Greeting
 from ..wire.tls import Connect
-from .link import Asked, Frame, Link, Welcome
+from ._asked import Asked, Frame
+from .link import Link, Welcome
 
 
 class _Candidate:

@@ -55,8 +55,6 @@ from ._dial import Dialer
 from ._names import why
 from ._subscriptions import Subscription, Subscriptions
 
-__all__ = ["Asked", "Frame", "Link", "Subscription", "Welcome"]
-
 logger: Final = logging.getLogger(__name__)
 
 Welcome: TypeAlias = Callable[["Link", Greeting], "Link | None"]

@@ -13,7 +13,7 @@ import trio
 from trio.testing import MockClock
 
 from paxoskv import KV, Entry, Unavailable, open_kv
-from paxoskv.client.link import Subscription
+from paxoskv.client._subscriptions import Subscription
 from paxoskv.limits import MAX_UNANSWERED_FRAMES, MAX_WATCHES
 from paxoskv.paxos.requests import FOLLOW, FORGET, SCAN, WATCH
 
