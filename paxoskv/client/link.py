@@ -379,7 +379,11 @@ class Link:
                 one side refuses the certificate of the other.
             Exception: any other error of the stream, possibly in a group.
         """
-        greeted, self._inherited = self._inherited or await self._connect(), None
+        greeted = self._inherited or await self._connect()
+        if self._inherited not in (None, greeted):  # too late to cancel its own attempt
+            greeted.stream.close()
+            return "is reached anew"
+        self._inherited = None
         self.reached = greeted.address
         with ExitStack() as cleanup:
             cleanup.enter_context(greeted.stream)

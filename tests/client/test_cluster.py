@@ -324,6 +324,22 @@ def behind_mapped_ports(net: Network, late: float) -> tuple[list[str], list[netw
     return texts(given), members
 
 
+async def test_of_two_connections_that_greet_together_one_is_kept(
+    autojump_clock: MockClock,
+) -> None:
+    for _ in range(20):  # the order in which trio runs the two links is random
+        async with in_memory() as net:
+            members, aliases = run(net, new_cluster(somewhere(3))), somewhere(3, "alias")
+            net.at |= dict(zip(aliases, members, strict=True))
+            members[2].freeze()
+            async with open_kv([*map(str, aliases)]) as kv:
+                await kv.put("foo", 5)
+                await trio.sleep(0.1)
+                members[2].thaw()
+                await trio.sleep(1)
+                assert len(members[2].tried) == 2
+
+
 async def test_a_connection_to_a_mapped_port_is_kept(autojump_clock: MockClock) -> None:
     async with in_memory() as net:
         given, members = behind_mapped_ports(net, late=0.01)
