@@ -146,7 +146,8 @@ def sync_directory(path: Path) -> None:
 def sync_all(directory: Path) -> None:
     """Make a directory durable, whoever wrote it: its files, their names, and the path to it.
 
-    Subdirectories are left out, and so is what this process may not open: it does not use that.
+    Subdirectories are left out, and so is what cannot be opened or has no sync, such as the target
+    of a stray link: an acceptor does not use that.
 
     Raises:
         OSError: something cannot be synced; ``filename`` says what.
@@ -154,9 +155,12 @@ def sync_all(directory: Path) -> None:
     directory = directory.resolve()
     device = directory.stat().st_dev
     for file in directory.iterdir():
-        with suppress(PermissionError, FileNotFoundError):
+        try:
             if file.is_file():
                 _sync_path(file)
+        except OSError as error:
+            if error.errno not in _UNSUPPORTED | {errno.EACCES, errno.EPERM, errno.ENOENT}:
+                raise
     sync_directory(directory)
     for parent in directory.parents:
         if parent.stat().st_dev != device:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
+import sys
 from pathlib import Path
 from types import SimpleNamespace
 from unittest.mock import Mock
@@ -63,3 +64,11 @@ def test_only_a_block_that_stays_unreadable_is_damage(
     error = read_error(table, "Input/output error")
     assert type(error) is expected
     assert f"{table} cannot be read: Input/output error" in str(error)
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="it needs a file that has no sync")
+def test_a_stray_link_to_a_file_without_sync_is_left_out(tmp_path: Path) -> None:
+    (tmp_path / "stray").symlink_to("/proc/self/status")
+    with (tmp_path / "stray").open("rb") as file, pytest.raises(OSError, match="Invalid argument"):
+        os.fsync(file.fileno())
+    files.sync_all(tmp_path)
