@@ -71,7 +71,7 @@ class Unavailable(PaxosKVError):  # noqa: N818 - says what it is
     Attributes:
         maybe: the entry that may have been written all the same, or may yet be; None: the call
             certainly wrote nothing. ``KV.settle`` finds out which. After a ``set``, the same
-            ``set`` again does so too (rule R11).
+            ``set`` again does so too (rule R11), unless it was exclusive.
         proposal: identifies the write, so that ``KV.settle`` can tell that entry from an equal one
             of another writer.
     """

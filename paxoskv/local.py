@@ -23,7 +23,8 @@ from .tasks import Protected, background_nursery
 class LocalCluster:
     """Acceptors in this process. They serve on loopback TCP, and keep everything in memory.
 
-    Unlike those of ``paxoskv serve``, they do not catch up on what they missed.
+    Unlike those of ``paxoskv serve``, they do not catch up on what they missed. They connect to
+    each other, so ``n`` of them take about ``2 * n * n`` file descriptors.
 
     Attributes:
         addresses: the addresses of all acceptors, running or not, as ``open_kv`` takes them.

@@ -144,7 +144,7 @@ class Host:
         expiring: the values that expire.
         standing: its epoch.
         on_enter: what to call when it has entered an epoch.
-        unreachable: the ids of the members that it cannot reach, for its greeting.
+        unreachable: returns the ids of the members that it cannot reach, for its greeting.
 
     Raises:
         StoreDamaged, StoreError: as :meth:`Storage.open`.
@@ -155,7 +155,7 @@ class Host:
         self.lines = Lines()
         self.watches = Watches()
         self.on_enter: dict[Callable[[], object], None] = {}
-        self.unreachable: list[bytes] = []
+        self.unreachable: Callable[[], list[bytes]] = list
         self._storage = storage
         self._keep = keep
         # One for the journal and one for the rows. Look-ups of names may use up trio's own.

@@ -323,7 +323,7 @@ class Connection:
                 self._stream = await self._server.encrypt(self._stream)
             self._sender = _Sender(self._stream)
         host = self._host
-        await self._sender.send(encode_greeting(host.identity, self._epoch, host.unreachable))
+        await self._sender.send(encode_greeting(host.identity, self._epoch, host.unreachable()))
         async with trio.open_nursery() as nursery:
             notify = partial(self._notify, nursery)
             self._host.on_enter[notify] = None

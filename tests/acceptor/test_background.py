@@ -25,6 +25,7 @@ from paxoskv.limits import MAX_BACKGROUND_BACKOFF, WARNING_INTERVAL
 from paxoskv.paxos.messages import FAST, Accept
 from paxoskv.status import cluster_status
 from paxoskv.tasks import unwrapped
+from paxoskv.wire.greeting import encode_greeting
 from paxoskv.wire.stream import Stream
 
 from ..client.network import Member, Network, in_memory, network, refused
@@ -136,6 +137,22 @@ async def test_a_member_that_goes_and_returns_is_logged(
         "cannot reach the member at member2:1: connection refused",
         "reaches the member at member2:1 again",
     ]
+
+
+async def test_a_member_that_greets_and_hangs_is_logged_once(
+    autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def only_greet(stream: trio.abc.Stream) -> None:
+        await stream.send_all(encode_greeting(members[2].identity))
+        await trio.sleep_forever()
+
+    caplog.set_level(logging.INFO)
+    async with network() as members:
+        members[2].serve = only_greet
+        async with working(members[0]):
+            await trio.sleep(60)
+    (message,) = caplog.messages
+    assert message.startswith("cannot reach the member at member2:1: owed an answer")
 
 
 async def test_status_shows_who_cannot_reach_a_member_that_is_up(autojump_clock: MockClock) -> None:
