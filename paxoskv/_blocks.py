@@ -111,10 +111,10 @@ def _disown_all() -> None:
 os.register_at_fork(after_in_child=_disown_all)
 
 
-def holds_around(who: Who) -> list[Any]:
+def holds_around(who: Callable[[], Who]) -> list[Any]:
     """Return the holds of the blocks that the caller is in, from the outside in."""
     holds = []
-    for use in uses_around(who):
+    for use in uses_around(who()) if _holds else ():  # every call asks, and `who` is a system call
         if use.state.ended:  # Ctrl-C has cut its exit short
             use.running = False
         else:
@@ -156,7 +156,7 @@ class BlockProxy(Generic[HoldT]):
         if inner is not portal.opened():
             _, block = self._block = portal.opened(), self._new(portal.opened())
         hold = self._hold(self._client, portal, block.acquisition(), who)
-        if holds_around(who):
+        if holds_around(lambda: who):
             check_not_nested(hold.acquisition, who)
         if statement is not None:
             statement.on_skip, statement.state = hold.end, Uses(pooled=self._pooled)

@@ -195,7 +195,7 @@ class Block(BlockProxy[_Hold], AbstractContextManager[Held]):
 
 def _in_blocks(call: _Call[Any], action: Callable[[], T]) -> T:
     """Do something with a call, unless a block around it has lost what it held."""
-    holds: list[_Hold] = holds_around(_who())
+    holds: list[_Hold] = holds_around(_who)
     if not holds:
         return action()
     try:
