@@ -7,11 +7,14 @@ Cancelling it cancels the task. A thread cannot be cancelled, so its call is aba
 from __future__ import annotations
 
 import asyncio
+import os
 import threading
+import traceback
 from collections.abc import AsyncIterator, Callable
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+from contextlib import AbstractAsyncContextManager, aclosing, asynccontextmanager, closing, suppress
 from functools import partial
+from random import Random
 from typing import Any
 
 import trio
@@ -28,11 +31,14 @@ Opener = Callable[..., AbstractAsyncContextManager[KV]]
 """A function like ``paxoskv.open_kv``."""
 
 
-def opener(api: Feature) -> Opener:
-    """Return the ``open_kv`` of one of the ``APIS``, for use on trio."""
+def opener(api: Feature, rng: Random) -> Opener:
+    """Return the ``open_kv`` of one of the ``APIS``, for use on trio.
+
+    Where there is a ``connect``, half of the clients come from that.
+    """
     if api is Feature.TRIO:
         return paxoskv.open_kv
-    return partial(_open_kv, _Threads() if api is Feature.SYNC else _Tasks())
+    return partial(_open_kv, _Threads() if api is Feature.SYNC else _Tasks(), rng)
 
 
 class _Threads:
@@ -43,6 +49,10 @@ class _Threads:
 
     def __init__(self) -> None:
         self.call = ThreadPoolExecutor(MAX_THREADS).submit
+
+    @staticmethod
+    def connected(*args: Any, **kwargs: Any) -> Any:
+        return closing(sync.connect(*args, **kwargs))
 
     def hold(self, manager: Any, entered: Future[Any], leave: Future[None]) -> Future[None]:
         def block() -> None:
@@ -62,6 +72,10 @@ class _Tasks:
     def __init__(self) -> None:
         self._loop = asyncio.new_event_loop()
         threading.Thread(target=self._loop.run_forever, daemon=True).start()
+
+    @staticmethod
+    def connected(*args: Any, **kwargs: Any) -> Any:
+        return aclosing(aio.connect(*args, **kwargs))
 
     def call(self, function: Callable[[], Any]) -> Future[Any]:
         async def task() -> Any:
@@ -84,6 +98,23 @@ class _Adapter:
     def __init__(self, runtime: _Threads | _Tasks, kv: sync.KV | aio.KV) -> None:
         self._runtime = runtime
         self._kv = kv
+
+    async def in_child(self, function: Callable[[Any], object]) -> None:
+        """Fork, and call a function with the sync client in the child, which then closes that."""
+
+        def fork() -> None:
+            if child := os.fork():
+                assert os.waitpid(child, 0)[1] == 0, "a forked child has failed"
+                return
+            try:
+                with closing(self._kv):
+                    function(self._kv)
+            except BaseException:  # noqa: BLE001 - the parent fails
+                traceback.print_exc()
+                os._exit(1)
+            os._exit(0)
+
+        await _call(self._runtime, fork)
 
     def __getattr__(self, name: str) -> Callable[..., Any]:
         runtime, method = self._runtime, getattr(self._kv, name)
@@ -111,8 +142,11 @@ class _Entries(AsyncIterator[Entry]):
 
 
 @asynccontextmanager
-async def _open_kv(runtime: _Threads | _Tasks, *args: Any, **kwargs: Any) -> AsyncIterator[Any]:
-    async with _block(runtime, runtime.open_kv(*args, **kwargs)) as kv:
+async def _open_kv(
+    runtime: _Threads | _Tasks, rng: Random, *args: Any, **kwargs: Any
+) -> AsyncIterator[Any]:
+    manager = rng.choice([runtime.open_kv, runtime.connected])(*args, **kwargs)
+    async with _block(runtime, manager) as kv:
         yield _Adapter(runtime, kv)
 
 

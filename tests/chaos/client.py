@@ -19,11 +19,11 @@ from functools import partial
 from itertools import count
 from pathlib import Path
 from random import Random
-from typing import NamedTuple, TypeVar
+from typing import Any, NamedTuple, TypeVar, cast
 
 import trio
 
-from paxoskv import KV, Unavailable, WrongCluster, leases
+from paxoskv import KV, Unavailable, WrongCluster, leases, sync
 from tests.linearizability.history import Recorder, append_to
 
 from .adapters import opener
@@ -103,7 +103,7 @@ class Application:
         leases.now = lambda: self._skew.shown(time.monotonic())
         context = Tls(Path(spec.tls) if spec.tls else None).context()
         self._open_kv = partial(
-            opener(self._api), spec.addresses, timeout=self._timeout, ssl_context=context
+            opener(self._api, self._rng), spec.addresses, timeout=self._timeout, ssl_context=context
         )
         # A newcomer at the address of a lost member is a wrong acceptor, too.
         meets_strangers = self._features & {Feature.STRAYS, Feature.RECONFIGURATION}
@@ -184,6 +184,8 @@ class Application:
             if watches and self._api is not Feature.SYNC:
                 nursery.start_soon(self._repeat, self._cancel_watches, 4.0)
             if has(Feature.CLOSED_CLIENTS):
+                if self._api is Feature.SYNC:
+                    nursery.start_soon(self._repeat, self._fork, 2.0)
                 for _ in range(VISITORS):
                     nursery.start_soon(self._repeat, self._visit, 0.5)
 
@@ -233,6 +235,15 @@ class Application:
                     watcher = Watcher(kv, self._rng.choice(HOT), self._recorder, self._expected)
                     for _ in range(self._rng.randint(2, 5)):
                         await watcher.step()
+
+    async def _fork(self) -> None:
+        """Let a child use and close this client, while other threads call and hold locks."""
+
+        def write(kv: sync.KV) -> None:
+            with suppress(*self._expected):
+                kv.put(f"{EXPIRING}0", [self._name], ttl=self._ttls[0])
+
+        await cast("Any", self._kv).in_child(write)
 
     async def _say_goodbye(self, watchers: list[Watcher]) -> None:
         """Show that everything works again. The last line printed says what does not."""
