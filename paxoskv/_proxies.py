@@ -9,23 +9,29 @@ from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from functools import WRAPPER_ASSIGNMENTS, update_wrapper
 from inspect import signature
 from operator import length_hint
+from pathlib import Path
 from random import Random
+from ssl import SSLContext
 from typing import Any, Final, Generic, TypeVar
 
 import trio
 from outcome import Error, Value
 
 from ._forks import this_process
+from ._green import refuse_green_threads
 from ._portal import Outcome, Portal
 from .entry import Entry
 from .kv import KV, open_kv
 from .local import LocalCluster, open_local_cluster
+from .wire.tls import client_context
 
 T = TypeVar("T")
 FunctionT = TypeVar("FunctionT", bound=Callable[..., Any])
 
 READ_LINGER: Final = 2.0
 """For how many seconds a read goes on after its caller's timeout, so that polling gets entries."""
+
+_TLS_VARIABLES: Final = "PAXOSKV_CA", "PAXOSKV_CERT", "PAXOSKV_KEY"
 
 
 def like(
@@ -84,6 +90,7 @@ class ClientProxy(Proxy[KV]):
     """
 
     def __init__(self, addresses: Iterable[str], **options: Any) -> None:
+        refuse_green_threads()  # so that a server fails when it boots, not at each request
         self._addresses = [*addresses] if isinstance(addresses, Iterator) else addresses
         self._options = options
         self._process = this_process()
@@ -140,6 +147,18 @@ def cluster_addresses(addresses: str | Iterable[str] | None) -> Iterable[str]:
     if isinstance(addresses, str):
         return [each.strip() for each in addresses.split(",") if each.strip()]
     return addresses
+
+
+def context_from_environment() -> SSLContext | None:
+    """Return the TLS context of the variables that the command line reads too; None: none is set.
+
+    Raises:
+        ValueError: only some are set, or a file cannot be used.
+    """
+    files = [os.environ.get(name, "") for name in _TLS_VARIABLES]
+    if any(files) and not all(files):
+        raise ValueError(f"for TLS, set {', '.join(_TLS_VARIABLES)}: all three, or none")
+    return client_context(*map(Path, files)) if all(files) else None
 
 
 class ClusterProxy(Proxy[LocalCluster]):

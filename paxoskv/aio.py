@@ -38,6 +38,7 @@ from ._proxies import (
     Proxy,
     bind,
     cluster_addresses,
+    context_from_environment,
     like,
     stop_acceptor,
 )
@@ -152,16 +153,20 @@ class _Hold(Hold):
             self._cancelled = task.cancel()
 
     async def leave(self, raised: BaseException | None) -> None:
-        """Wait a bounded time for what follows :meth:`end`, and raise what the caller must know."""
+        """Wait for the clean-up, and raise what the caller must know."""
         task = _current_task()
         if self._cancelled and task is not None and task is self._task:
             ours_alone = task.uncancel() <= self._cancelling
             if ours_alone and isinstance(raised, asyncio.CancelledError):
                 raised = None
-        with suppress(LeaseLost, trio.ClosedResourceError):  # `report` tells
-            if task is not None and not self.portal.out_of_reach():
-                await _Call[None](self.portal).wait_for(self.release)
+        await self.wait_for_clean_up()
         self.report(raised)
+
+    async def wait_for_clean_up(self) -> None:
+        """Wait a bounded time for what follows :meth:`end`, where that is possible."""
+        with suppress(LeaseLost, trio.ClosedResourceError):  # `error` tells
+            if _current_task() is not None and not self.portal.out_of_reach():
+                await _Call[None](self.portal).wait_for(self.release)
 
 
 class Block(BlockProxy[_Hold], AbstractAsyncContextManager[Held]):
@@ -186,10 +191,12 @@ class Block(BlockProxy[_Hold], AbstractAsyncContextManager[Held]):
             hold.guard(_current_task())  # before the check, so that no loss is missed
             hold.check()
             uses.enter(hold.acquisition, who, hold)
-        except BaseException:
+        except BaseException as error:
             hold.end()
             if statement is not None:
                 statement.done()
+            if isinstance(error, asyncio.CancelledError):  # a server may then end without handlers
+                await hold.wait_for_clean_up()
             raise
         return held
 
@@ -270,7 +277,10 @@ async def _opened(proxy: ProxyT) -> AsyncIterator[ProxyT]:
     """
     try:
         portal = proxy._portal
-        await _Call[None](portal).wait_for(_nothing)
+        try:
+            await _Call[None](portal).wait_for(_nothing)
+        except trio.ClosedResourceError as closed:  # it has failed even before the block
+            raise await _close(proxy) or closed from None
         ended = _Call[None](portal)
         portal.soon(portal.tell_at_end, ended)
         limit = asyncio.timeout(None)
@@ -447,11 +457,15 @@ def connect(
         rng: as for :func:`open_kv`. A forked child uses a new one.
         fast: as for :func:`open_kv`.
         courtesy: as for :func:`open_kv`.
-        ssl_context: as for :func:`open_kv`.
+        ssl_context: as for :func:`open_kv`. If the addresses come from the environment, so do the
+            certificates by default: ``PAXOSKV_CA``, ``PAXOSKV_CERT`` and ``PAXOSKV_KEY``.
 
     Raises:
-        TypeError, ValueError: as for :func:`open_kv`.
+        TypeError, ValueError: as for :func:`open_kv`; or those files cannot be used.
+        RuntimeError: gevent or eventlet has monkey-patched this process.
     """
+    if addresses is None and ssl_context is None:
+        ssl_context = context_from_environment()
     return KV(
         cluster_addresses(addresses),
         timeout=timeout,

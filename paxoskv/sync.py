@@ -40,6 +40,7 @@ from ._proxies import (
     Proxy,
     bind,
     cluster_addresses,
+    context_from_environment,
     like,
     stop_acceptor,
 )
@@ -450,11 +451,15 @@ def connect(
         rng: as for :func:`open_kv`. A forked child uses a new one.
         fast: as for :func:`open_kv`.
         courtesy: as for :func:`open_kv`.
-        ssl_context: as for :func:`open_kv`.
+        ssl_context: as for :func:`open_kv`. If the addresses come from the environment, so do the
+            certificates by default: ``PAXOSKV_CA``, ``PAXOSKV_CERT`` and ``PAXOSKV_KEY``.
 
     Raises:
-        TypeError, ValueError: as for :func:`open_kv`.
+        TypeError, ValueError: as for :func:`open_kv`; or those files cannot be used.
+        RuntimeError: gevent or eventlet has monkey-patched this process.
     """
+    if addresses is None and ssl_context is None:
+        ssl_context = context_from_environment()
     return KV(
         cluster_addresses(addresses),
         timeout=timeout,

@@ -399,6 +399,32 @@ def test_a_waiter_that_an_outage_has_ended_leaves_the_queue(
 
 @pytest.mark.parametrize("api", [aio])
 @in_asyncio
+async def test_a_cancelled_waiter_has_left_when_its_task_ends(
+    kv: aio.KV, other: sync.KV, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """uvicorn ends its process right after that, without exit handlers."""
+
+    async def wait() -> None:
+        async with kv.lock("lock", ttl=LONG):
+            pytest.fail("another client has the lock")
+
+    async def write_late(*args: Any) -> None:
+        await trio.sleep(0.2)
+        await write(*args)
+
+    write = _agent.Agent._write
+    with other.lock("lock", ttl=LONG, owner="other"):
+        task = asyncio.create_task(wait())
+        while len(await kv.contenders("lock")) < 2:  # noqa: ASYNC110
+            await asyncio.sleep(0.005)
+        monkeypatch.setattr(_agent.Agent, "_write", write_late)
+        task.cancel()
+        await asyncio.wait([task])
+        assert other.contenders("lock") == ["other"]
+
+
+@pytest.mark.parametrize("api", [aio])
+@in_asyncio
 async def test_a_task_cancelled_at_any_step_leaves_nothing(kv: aio.KV, other: sync.KV) -> None:
     async def block() -> None:
         async with kv.lock("lock", ttl=LONG), kv.keep("key", 1, ttl=LONG):

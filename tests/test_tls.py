@@ -157,6 +157,24 @@ async def test_others_learn_why_they_are_not(
         await eventually(lambda: logged in caplog.text)
 
 
+async def test_connect_takes_the_certificates_of_the_environment_with_its_addresses(
+    folder: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with acceptors(Certificates(*files(folder, "one"))) as hosts:
+        monkeypatch.setenv("PAXOSKV_CLUSTER", *addresses(hosts))
+        for name, file in zip(("CA", "CERT", "KEY"), files(folder, "app"), strict=True):
+            monkeypatch.setenv(f"PAXOSKV_{name}", str(file))
+        kv = sync.connect(timeout=30)
+        try:
+            assert await trio.to_thread.run_sync(kv.put, "foo", 5) == Entry("foo", 0, 5)
+        finally:
+            await trio.to_thread.run_sync(kv.close)
+        monkeypatch.delenv("PAXOSKV_KEY")
+        with pytest.raises(ValueError, match="all three, or none"):
+            sync.connect()
+        sync.connect(addresses(hosts)).close()  # another cluster need not have them
+
+
 async def test_members_prove_themselves_to_each_other(folder: Path) -> None:
     member, stranger = (Certificates(*files(each, "one")) for each in (folder, folder / "other"))
     async with acceptors(member, member, member) as hosts, trio.open_nursery() as nursery:

@@ -32,7 +32,7 @@ async def site(tmp_path: Path) -> AsyncIterator[Deployment]:
 
 
 def test_no_example_is_left_out() -> None:
-    assert [*MODULES] == ["tls.py", "web.py", "tasks.py", "api.py"]
+    assert [*MODULES] == ["web.py", "tasks.py", "api.py"]
     assert [*COMMANDS] == ["gunicorn", "celery", "uvicorn"]
 
 
