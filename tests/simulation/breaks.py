@@ -316,9 +316,9 @@ def r10_an_acceptor_adopts_the_cluster_that_most_addresses_lead_to(right: Any) -
 
 @_breaks(KV, "set")
 def r11_the_same_value_of_another_client_is_an_error(right: Any) -> object:
-    async def broken(self: KV, key: str, ver: int, val: object) -> object:
+    async def broken(self: KV, key: str, ver: int, val: object, **options: bool) -> object:
         rounds = self._client.rounds.count
-        entry = await right(self, key, ver, val)
+        entry = await right(self, key, ver, val, **options)
         if self._client.rounds.count > rounds + 1:  # it was not the first to write it
             raise VersionTaken(entry)
         return entry
