@@ -111,7 +111,7 @@ async def cluster_status(
                         if link.up and link not in asked:
                             asked.add(link)
                             asking.start_soon(ask, link)
-                    missing = [link for link in cluster.members() if link not in asked]
+                    missing = [link for link in cluster.members() if not link.up]
                     may_come = cluster.searching or not all(each.unreachable for each in missing)
                     if cluster.sure and not (missing and may_come):
                         break
