@@ -37,7 +37,9 @@ async def report_peers(host: Host, client: Client, _: Random) -> NoReturn:
                 logger.info("reaches the member at %s again", link.reached)
         for link, count in checks.items():
             refusal = str(link.refused or "")
-            if count >= _CHECKS_UNTIL_LOST and reported.get(link) != refusal:
+            # One that has just greeted gets as long again to answer.
+            is_lost = count >= _CHECKS_UNTIL_LOST * (2 if link.up else 1)
+            if is_lost and reported.get(link) != refusal:
                 reported[link] = refusal
                 _warn(host, link)
 
