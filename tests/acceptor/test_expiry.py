@@ -277,7 +277,7 @@ async def test_a_saved_timer_does_not_count_after_a_restart(
         await trio.sleep(9)
         assert not [*host.expiring.expired()]
         assert all(host.acceptor.keys.timers([f"key {number}" for number in range(5)]))
-        host.acceptor.keys.finish(0)
+        host.stop()
 
 
 @pytest.mark.parametrize(("ttl", "watched"), [(11, False), (9.9, True)])
