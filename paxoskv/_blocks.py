@@ -14,10 +14,9 @@ import trio
 from ._forks import Process, this_process
 from ._portal import Portal
 from ._proxies import ClientProxy
-from ._statements import Statement
 from .errors import LeaseLost
 from .kv import KV
-from .locks import Acquisition, Block, Held, Use, Uses, check_not_nested, uses_around
+from .locks import Acquisition, Block, Held, Statement, Uses, check_not_nested, uses_around
 
 HoldT = TypeVar("HoldT", bound="Hold")
 
@@ -125,22 +124,18 @@ def holds_around(who: Callable[[], Who]) -> list[Any]:
 class BlockProxy(Generic[HoldT]):
     """Stands for a :class:`Block`, in whichever process uses it.
 
-    A ``with`` statement knows its own use. Explicit calls of the entry and the exit share one
-    :class:`Uses`, which matches them as far as that is safe.
-
     Args:
         client: the client.
         new: makes the block on trio.
     """
 
     _hold: type[HoldT]
-    _pooled: bool
 
     def __init__(self, client: ClientProxy, new: Callable[[KV], Block]) -> None:
         self._client = client
         self._new = new
         self._shared: dict[Process, Uses[HoldT]] = {}
-        self._explicit: list[HoldT] = []  # what was entered through these, and may still run
+        self._explicit: list[HoldT] = []  # entered without a statement, and may still run
         # A decorator in a module must not connect at the import.
         inner = client._portal.inner or _UNOPENED
         self._block = inner, new(inner)
@@ -158,9 +153,9 @@ class BlockProxy(Generic[HoldT]):
         hold = self._hold(self._client, portal, block.acquisition(), who)
         if holds_around(lambda: who):
             check_not_nested(hold.acquisition, who)
-        if statement is not None:
-            statement.on_skip, statement.state = hold.end, Uses(pooled=self._pooled)
-            return hold, statement.state
+        if statement is not None and statement.frame is not None:
+            statement.on_skip = hold.end
+            return hold, self._shared_uses()
         for each in self._explicit.copy():
             if each.ended:
                 with suppress(ValueError):  # another thread was first
@@ -168,31 +163,32 @@ class BlockProxy(Generic[HoldT]):
         self._explicit.append(hold)
         return hold, self._shared_uses()
 
-    def _uses_to_leave(self, who: Who, statement: Statement | None) -> Uses[HoldT] | None:
-        """Return where an exit is to be recorded; None: its entry was made before a fork."""
-        if statement is not None and statement.state is not None:
-            return cast("Uses[HoldT]", statement.state)
-        running = [each for each in self._explicit.copy() if not each.ended]
-        own = [each for each in running if each.who[1] == who[1]]
-        if own and own[-1].portal.inherited:
-            own[-1].end()
-            return None
-        if running and all(each.portal.inherited for each in running):
-            return None
-        return self._shared_uses()
-
-    def _end(
-        self, statement: Statement | None, own: Use[HoldT] | None, others: list[Use[HoldT]]
-    ) -> HoldT | None:
-        """End what :meth:`Uses.leave` has returned. Return the hold that the caller hears of."""
-        for use in others if own is None else [own, *others]:
-            use.state.end()
+    def _leave(self, who: Who, statement: Statement | None) -> HoldT | None:
+        """End a block, and return its hold; None: it was entered before a fork."""
+        hold = self._inherited(who, statement)
+        if hold is None:
+            own, freed = self._shared_uses().leave(who, statement)
+            hold = own.state
+            for use in freed:
+                use.state.end()
+        else:
+            hold.end()
         if statement is not None:
             statement.done()
-        return None if own is None or own.state.portal.inherited else own.state
+        return None if hold.portal.inherited else hold
+
+    def _inherited(self, who: Who, statement: Statement | None) -> HoldT | None:
+        """Return the hold that an exit ends, if that is one of the parent process."""
+        holds: list[HoldT]
+        if statement is not None and statement.use is not None:
+            holds = [statement.use.state]
+        else:
+            running = [each for each in self._explicit.copy() if not each.ended]
+            holds = [each for each in running if each.who[1] == who[1]] or running
+        return holds[-1] if holds and holds[-1].portal.inherited else None
 
     def _shared_uses(self) -> Uses[HoldT]:
-        return self._shared.setdefault(this_process(), Uses(pooled=self._pooled))
+        return self._shared.setdefault(this_process(), Uses())
 
 
 def check_not_generator(function: object) -> None:

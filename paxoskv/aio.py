@@ -42,11 +42,10 @@ from ._proxies import (
     like,
     stop_acceptor,
 )
-from ._statements import Statement, entering_statement, per_statement
 from .entry import Entry
 from .errors import LeaseLost
 from .limits import DEFAULT_TIMEOUT
-from .locks import Held
+from .locks import Held, Statement, entering_statement, per_statement
 
 __all__ = ["KV", "Block", "LocalCluster", "connect", "open_kv", "open_local_cluster"]
 
@@ -136,6 +135,7 @@ class _Hold(Hold):
     _task: asyncio.Task[Any] | None = None
     _cancelling = 0  # how often others had cancelled the task when the block began
     _cancelled = False
+    _left = False  # after an exit in doubt, it is held without a block
 
     def guard(self, task: asyncio.Task[Any] | None) -> None:
         """Cancel a task, whose block begins now, as soon as that must stop."""
@@ -149,12 +149,12 @@ class _Hold(Hold):
                 self._task.get_loop().call_soon_threadsafe(self._cancel, self._task)
 
     def _cancel(self, task: asyncio.Task[Any]) -> None:
-        if not self.ended:
+        if not (self.ended or self._left):
             self._cancelled = task.cancel()
 
     async def leave(self, raised: BaseException | None) -> None:
         """Wait for the clean-up, and raise what the caller must know."""
-        task = _current_task()
+        task, self._left = _current_task(), True
         if self._cancelled and task is not None and task is self._task:
             ours_alone = task.uncancel() <= self._cancelling
             if ours_alone and isinstance(raised, asyncio.CancelledError):
@@ -165,7 +165,7 @@ class _Hold(Hold):
     async def wait_for_clean_up(self) -> None:
         """Wait a bounded time for what follows :meth:`end`, where that is possible."""
         with suppress(LeaseLost, trio.ClosedResourceError):  # `error` tells
-            if _current_task() is not None and not self.portal.out_of_reach():
+            if self.ended and _current_task() is not None and not self.portal.out_of_reach():
                 await _Call[None](self.portal).wait_for(self.release)
 
 
@@ -181,7 +181,6 @@ class Block(BlockProxy[_Hold], AbstractAsyncContextManager[Held]):
     """
 
     _hold = _Hold
-    _pooled = False
 
     async def __aenter__(self) -> Held:
         statement, who = entering_statement(self), _who()
@@ -190,7 +189,7 @@ class Block(BlockProxy[_Hold], AbstractAsyncContextManager[Held]):
             held = await _Call[Held](hold.portal).wait_for(hold.acquire)
             hold.guard(_current_task())  # before the check, so that no loss is missed
             hold.check()
-            uses.enter(hold.acquisition, who, hold)
+            uses.enter(hold.acquisition, who, hold, statement)
         except BaseException as error:
             hold.end()
             if statement is not None:
@@ -210,9 +209,7 @@ class Block(BlockProxy[_Hold], AbstractAsyncContextManager[Held]):
         statement: Statement | None = None,
     ) -> Coroutine[Any, Any, None]:
         # This part is no coroutine: a statement drops its exit before it awaits the result.
-        who = _who()
-        uses = self._uses_to_leave(who, statement)
-        hold = None if uses is None else self._end(statement, *uses.leave(who))
+        hold = self._leave(_who(), statement)
         return _nothing(None) if hold is None else hold.leave(error)
 
     def __call__(

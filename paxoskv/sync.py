@@ -44,12 +44,11 @@ from ._proxies import (
     like,
     stop_acceptor,
 )
-from ._statements import Statement, entering_statement, per_statement
 from .arguments import check_wait
 from .entry import Entry
 from .errors import LeaseLost
 from .limits import DEFAULT_TIMEOUT
-from .locks import Held
+from .locks import Held, Statement, entering_statement, per_statement
 
 __all__ = ["KV", "Block", "LocalCluster", "Watch", "connect", "open_kv", "open_local_cluster"]
 
@@ -123,7 +122,7 @@ class _Hold(Hold):
     def wait_for_clean_up(self) -> None:
         """Wait a bounded time for what follows :meth:`end`, where that is possible."""
         with suppress(LeaseLost, trio.ClosedResourceError):  # `error` tells
-            if not self.portal.out_of_reach():
+            if self.ended and not self.portal.out_of_reach():
                 _Call[None](self.portal).wait_for(self.release)
 
 
@@ -139,7 +138,6 @@ class Block(BlockProxy[_Hold], AbstractContextManager[Held]):
     """
 
     _hold = _Hold
-    _pooled = True
 
     def __enter__(self) -> Held:
         statement, who = entering_statement(self), _who()
@@ -148,7 +146,7 @@ class Block(BlockProxy[_Hold], AbstractContextManager[Held]):
         try:
             held = _in_blocks(call, partial(call.wait_for, hold.acquire))
             hold.check()
-            uses.enter(hold.acquisition, who, hold)
+            uses.enter(hold.acquisition, who, hold, statement)
         except BaseException:
             hold.end()
             if statement is not None:
@@ -167,9 +165,7 @@ class Block(BlockProxy[_Hold], AbstractContextManager[Held]):
         *,
         statement: Statement | None = None,
     ) -> None:
-        who = _who()
-        uses = self._uses_to_leave(who, statement)
-        hold = None if uses is None else self._end(statement, *uses.leave(who))
+        hold = self._leave(_who(), statement)
         if hold is not None:
             hold.wait_for_clean_up()
             if hold.interrupted:

@@ -221,6 +221,62 @@ def test_an_exit_in_doubt_frees_nothing_that_is_held(kv: sync.KV, other: sync.KV
     assert other.contenders("lock") == []
 
 
+@both
+@in_asyncio
+async def test_a_stack_ends_the_use_that_it_has_entered(kv: Any, other: sync.KV) -> None:
+    async def enter(stack: AsyncExitStack) -> Any:
+        if isinstance(lock, aio.Block):
+            return await stack.enter_async_context(lock)
+        return stack.enter_context(lock)
+
+    async def replace(old: AsyncExitStack, new: AsyncExitStack) -> Any:
+        held = await enter(new)
+        with suppress(LeaseLost):
+            await old.aclose()
+        return held
+
+    lock, first, second = kv.lock("lock", ttl=SHORT), AsyncExitStack(), AsyncExitStack()
+    lost = await asyncio.create_task(enter(first))
+    other.delete("lock")
+    await asyncio.to_thread(until, lambda: lost.lost)
+    await asyncio.create_task(enter(second))
+    third = AsyncExitStack()
+    await second.aclose()  # while the lost use runs
+    assert other.contenders("lock") == []
+    held = await replace(first, third)
+    assert (held.lost, len(other.contenders("lock"))) == (False, 1)
+    await third.aclose()
+    assert other.contenders("lock") == []
+
+
+@pytest.mark.parametrize("api", [sync])
+@pytest.mark.parametrize("kind", ["stack", "generator", "manager"])
+def test_a_thread_may_wait_for_a_block_that_it_has_passed_on(
+    kv: sync.KV, other: sync.KV, kind: str
+) -> None:
+    def generator() -> Iterator[None]:
+        with lock:
+            yield
+
+    def finish() -> None:
+        until(lambda: len(other.contenders("lock")) == 2)
+        stack.close()
+
+    lock, stack = kv.lock("lock", ttl=LONG), ExitStack()
+    if kind == "stack":
+        stack.enter_context(lock)
+    elif kind == "generator":
+        next(suspended := generator())
+        stack.callback(next, suspended, None)
+    else:
+        (manager := contextmanager(generator)()).__enter__()
+        stack.push(manager)
+    with ThreadPoolExecutor(1) as pool:
+        pool.submit(finish)
+        with lock as held:
+            assert not held.lost
+
+
 @pytest.mark.parametrize("api", [sync])
 def test_dropping_an_exit_that_no_statement_has_fetched_frees_nothing(
     kv: sync.KV, other: sync.KV

@@ -31,7 +31,7 @@ FLOORS = (
     {"acceptor", "members"},
     {"_watch", "locks"},
     {"byhand", "kv", "local", "status"},
-    {"_forks", "_green", "_statements"},
+    {"_forks", "_green"},
     {"_portal"},
     {"_proxies"},
     {"_blocks"},

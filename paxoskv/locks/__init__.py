@@ -18,16 +18,17 @@ A wrapper for threads or asyncio does what :class:`Block` does, with its own *wh
 thread or task), and with :class:`Uses` to match each exit to its entry::
 
     # entry
+    statement = entering_statement(self)
     acquisition = block.acquisition()
     check_not_nested(acquisition, who)
     acquisition.on_interrupt = ...        # is called in the client's thread
     held = acquisition.acquire()          # in the client's thread
-    uses.enter(acquisition, who, state)   # state: whatever the wrapper needs at the exit
+    uses.enter(acquisition, who, state, statement)  # state: what the wrapper needs at the exit
 
-    # exit
-    own, others = uses.leave(who)
-    for use in others: use.acquisition.abandon()   # in the client's thread
-    if own: own.acquisition.release()              # in the client's thread; may raise LeaseLost
+    # exit, decorated with per_statement
+    own, freed = uses.leave(who, statement)
+    for use in freed: use.acquisition.abandon()    # in the client's thread
+    if own in freed: own.acquisition.release()     # in the client's thread; may raise LeaseLost
 
 If the entry or the exit is interrupted, the wrapper has ``abandon()`` called, which may be
 repeated. :func:`uses_around` tells which blocks the caller is in, so that only they hear of a loss.
@@ -40,20 +41,23 @@ from ._held import Held
 from ._keep import keep
 from ._lock import contenders, lock
 from ._queue import check_owner
-from ._uses import Use, Uses, check_not_nested, uses_around
+from ._statements import Statement, entering_statement, per_statement
+from ._uses import Uses, check_not_nested, uses_around
 
 __all__ = [
     "Acquisition",
     "Block",
     "Held",
     "Holdings",
-    "Use",
+    "Statement",
     "Uses",
     "check_not_nested",
     "check_owner",
     "contenders",
+    "entering_statement",
     "keep",
     "lock",
     "open_holdings",
+    "per_statement",
     "uses_around",
 ]

@@ -14,6 +14,7 @@ import trio
 from ..errors import LeaseLost
 from ._acquisition import Acquisition
 from ._held import Held
+from ._statements import Statement, entering_statement, per_statement
 from ._uses import Uses, check_not_nested
 
 ArgsT = ParamSpec("ArgsT")
@@ -32,7 +33,7 @@ class Block(AbstractAsyncContextManager[Held]):
 
     def __init__(self, new: Callable[[], Acquisition]) -> None:
         self._new = new
-        self._uses = Uses[None](pooled=False)
+        self._uses = Uses[None]()
 
     def acquisition(self) -> Acquisition:
         """Return a new acquisition, with ``acquire()`` and ``release()``. It cancels no task."""
@@ -40,33 +41,37 @@ class Block(AbstractAsyncContextManager[Held]):
 
     @trio.lowlevel.enable_ki_protection
     async def __aenter__(self) -> Held:
+        statement = entering_statement(self)
         acquisition, task = self._new(), trio.lowlevel.current_task()
         check_not_nested(acquisition, task)
         held = await acquisition.acquire()
-        self._uses.enter(acquisition, task, None)
+        self._uses.enter(acquisition, task, None, statement)
         acquisition.scope.__enter__()
         return held
 
+    @per_statement
     @trio.lowlevel.enable_ki_protection
     async def __aexit__(
         self,
         kind: type[BaseException] | None,
         error: BaseException | None,
         traceback: TracebackType | None,
+        *,
+        statement: Statement | None = None,
     ) -> None:
         task = trio.lowlevel.current_task()
-        own, others = self._uses.leave(task)
-        for use in others:
-            use.acquisition.abandon()
-        if own is None:
-            return
+        own, freed = self._uses.leave(task, statement)
+        for use in freed:
+            if use is not own:
+                use.acquisition.abandon()
         failed = True  # whether the block has an error of its own, which a loss must not hide
         try:
             caught = own.who is task and own.acquisition.scope.__exit__(kind, error, traceback)
             failed = error is not None and not caught
         finally:
             try:
-                await own.acquisition.release()
+                if own in freed:
+                    await own.acquisition.release()
             except LeaseLost as lost:
                 if not failed:
                     raise lost from None

@@ -1,26 +1,23 @@
 """The blocks that run through one shared object, and which of them an exit belongs to.
 
-Python does not tell ``__exit__`` which ``__enter__`` it ends. Nor does the thread: a web framework
-may run the two in different threads of a pool, which serve other requests in between. What stays
-the same is the frame with the ``with`` statement, so that is compared first.
+A ``with`` statement and an ``ExitStack`` know their own block: see ``_statements``. A bare call of
+``__exit__`` does not. Nor does its thread tell: a web framework may run entry and exit in different
+threads of a pool, which serve other requests in between.
 
 A *who* is the current thread or task, as any object that can be compared with ``==``.
 """
 
 from __future__ import annotations
 
-import inspect
 import threading
 from contextvars import ContextVar
 from dataclasses import dataclass
-from types import FrameType
 from typing import Any, Final, Generic, TypeVar
 
 from ._acquisition import Acquisition
+from ._statements import Statement, is_on_stack
 
 StateT = TypeVar("StateT")
-
-_PASSING_ON: Final = frozenset({"__enter__", "__exit__", "__aenter__", "__aexit__"})
 
 
 @dataclass(eq=False)
@@ -31,16 +28,16 @@ class Use(Generic[StateT]):
         acquisition: what it holds.
         who: the thread or task that has entered it.
         state: what that has stored for the exit.
-        frame: the frame that has entered it; None after its exit.
-        instruction: where that frame was at the time.
-        running: whether it is not known to have been left.
+        bare: whether a bare call has entered it.
+        frame: as :attr:`Statement.frame`.
+        running: whether no exit has been matched with it.
     """
 
     acquisition: Acquisition
     who: object
     state: StateT
-    frame: FrameType | None
-    instruction: int
+    bare: bool
+    frame: int | None
     running: bool = True
 
 
@@ -57,8 +54,14 @@ def uses_around(who: object) -> list[Use[Any]]:
 
 
 def check_not_nested(acquisition: Acquisition, who: object) -> None:
-    """Raise ``RuntimeError`` if the caller would wait for ever for a lock that it holds itself."""
-    if any(acquisition.waits_for_ever_for(use.acquisition) for use in uses_around(who)):
+    """Raise ``RuntimeError`` if the caller would wait for ever for a lock that it holds itself.
+
+    That is certain only inside a ``with`` statement. Any other block may be ended by somebody else.
+    """
+    if any(
+        acquisition.waits_for_ever_for(use.acquisition) and is_on_stack(use.frame)
+        for use in uses_around(who)
+    ):
         raise RuntimeError(
             f"the caller already holds {acquisition}, and would wait for itself for ever: "
             "locks are not reentrant, so take it only once"
@@ -66,82 +69,58 @@ def check_not_nested(acquisition: Acquisition, who: object) -> None:
 
 
 class Uses(Generic[StateT]):
-    """The running blocks of one reusable context manager. Any thread may call this.
+    """The running blocks of one reusable context manager. Any thread may call this."""
 
-    Call :meth:`enter` and :meth:`leave` directly from its ``__enter__`` and ``__exit__``, or from
-    their async counterparts, because they look at the frame that called those.
-
-    Args:
-        pooled: whether a who may serve several callers in turn, as threads do and tasks do not.
-    """
-
-    def __init__(self, *, pooled: bool) -> None:
-        self._pooled = pooled
-        self._uses: list[Use[StateT]] = []  # not yet returned by `leave`, oldest first
-        self._running = 0  # entries minus exits
+    def __init__(self) -> None:
+        self._uses: list[Use[StateT]] = []  # that a bare exit may belong to, until they are freed
         self._lock = threading.RLock()  # the garbage collector may end a block at any moment
 
-    def enter(self, acquisition: Acquisition, who: object, state: StateT) -> None:
+    def enter(
+        self, acquisition: Acquisition, who: object, state: StateT, statement: Statement | None
+    ) -> None:
         """Record that a block begins, with an acquisition that is held."""
-        use = Use(acquisition, who, state, *_caller())
+        frame = None if statement is None else statement.frame
+        use = Use(acquisition, who, state, bare=statement is None, frame=frame)
         _entered.set((*[each for each in _entered.get() if each.running], use))
-        with self._lock:
-            self._uses.append(use)
-            self._running += 1
+        if statement is not None:
+            statement.use = use
+        if frame is None:
+            with self._lock:
+                self._uses.append(use)
 
-    def leave(self, who: object) -> tuple[Use[StateT] | None, list[Use[StateT]]]:
-        """Record that a block ends, and return what is to be released.
+    def leave(
+        self, who: object, statement: Statement | None
+    ) -> tuple[Use[StateT], list[Use[StateT]]]:
+        """Record that a block ends.
 
-        If it is not certain which block ends, nothing is returned that is still held: that stays
-        until the last block has ended.
+        A bare exit is matched with the likeliest block. While a lost block runs, the exit may have
+        been that one's, so what is still held is not freed until no lost block runs any more.
 
         Returns:
-            The use of the caller, who is to hear of its loss, or None; and those of earlier exits.
+            The use of the caller; and all that are to be freed now, with or without that one.
 
         Raises:
             RuntimeError: no block runs.
         """
-        frame, instruction = _caller()
+        known: Use[StateT] | None = None if statement is None else statement.use
+        if known is not None and known.frame is not None:
+            known.running = False
+            return known, [known]
         with self._lock:
-            if not self._running:
-                raise RuntimeError("this block was left more often than it was entered")
-            self._running -= 1
-            own = self._certain(who, frame, instruction) or self._harmless(who)
-            others = [use for use in self._uses if use is not own]
-            self._uses, others = (others, []) if self._running else ([], others)
-        for use in others if own is None else [own, *others]:
-            use.running, use.frame = False, None
-        return own, others
-
-    def _certain(
-        self, who: object, frame: FrameType | None, instruction: int
-    ) -> Use[StateT] | None:
-        """Return the use that the caller has entered, if that can be told."""
-        # A frame that enters and leaves with one instruction is the loop of a pool or a scheduler.
-        found = [
-            use
-            for use in self._uses
-            if frame is not None and use.frame is frame and use.instruction != instruction
-        ]
-        if not found and not self._pooled:
-            found = [use for use in self._uses if use.who == who]
-        found = [use for use in found if use in _entered.get()] or found
-        return found[-1] if found else None
-
-    def _harmless(self, who: object) -> Use[StateT] | None:
-        """Return the likeliest use, unless another block might still rely on it."""
-        likely = [use for use in self._uses if use.who == who] or self._uses
-        lost = [use for use in likely if use.acquisition.lost]
-        found = lost or ([] if self._running else likely)
-        return found[0] if found else None
+            running = [use for use in self._uses if use.running]
+            own = known if known is not None and known in running else _likeliest(running, who)
+            own.running = False
+            in_doubt = any(use.running and use.acquisition.lost for use in running)
+            freed = [
+                use
+                for use in self._uses
+                if not use.running and (use is known or use.acquisition.lost or not in_doubt)
+            ]
+            self._uses = [use for use in self._uses if use not in freed]
+        return own, freed
 
 
-def _caller() -> tuple[FrameType | None, int]:
-    """Return the frame on whose behalf a context manager is called, and its instruction."""
-    frame = inspect.currentframe()
-    while frame is not None and (
-        frame.f_code.co_name in _PASSING_ON
-        or frame.f_globals.get("__name__") in {__name__, "contextlib"}
-    ):
-        frame = frame.f_back
-    return frame, -1 if frame is None else frame.f_lasti
+def _likeliest(running: list[Use[StateT]], who: object) -> Use[StateT]:
+    if not running:
+        raise RuntimeError("this block was left more often than it was entered")
+    return max(reversed(running), key=lambda use: (use.bare, use.who == who, use.acquisition.lost))

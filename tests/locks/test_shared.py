@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import AsyncExitStack, ExitStack, contextmanager
 from contextvars import copy_context
 from threading import current_thread
 from types import SimpleNamespace
@@ -15,7 +15,7 @@ import trio
 from trio.testing import MockClock
 
 from paxoskv import LeaseLost, LockTimeout
-from paxoskv.locks import Uses, uses_around
+from paxoskv.locks import Statement, Uses, entering_statement, per_statement, uses_around
 
 from ..expiring import expiring
 from .test_lock import hold_for_ever
@@ -69,6 +69,35 @@ async def test_a_block_that_has_lost_the_lock_frees_nothing_of_the_next_one(
             await trio.sleep(30)
             assert not held.lost
             assert await kv.contenders("foo") == ["me"]
+        assert await kv.contenders("foo") == []
+
+
+async def test_a_stack_ends_the_use_that_it_has_entered(autojump_clock: MockClock) -> None:
+    async with expiring() as (_, kv):
+        lock, old, new = kv.lock("foo", owner="me"), AsyncExitStack(), AsyncExitStack()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(old.enter_async_context, lock)
+        await kv.delete("foo")
+        async with new:
+            await new.enter_async_context(lock)
+            with pytest.raises(LeaseLost):
+                await old.aclose()
+            assert await kv.contenders("foo") == ["me"]
+        assert await kv.contenders("foo") == []
+
+
+async def test_a_bare_exit_frees_nothing_while_a_lost_use_runs(autojump_clock: MockClock) -> None:
+    async with expiring() as (_, kv):
+        lock = kv.lock("foo", owner="me")
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(lock.__aenter__)
+        await kv.delete("foo")
+        await lock.__aenter__()
+        await lock.__aexit__(None, None, None)
+        assert await kv.contenders("foo") == ["me"]
+        with pytest.raises(LeaseLost):
+            await lock.__aexit__(None, None, None)
+        await trio.sleep(1)
         assert await kv.contenders("foo") == []
 
 
@@ -130,17 +159,18 @@ class Shared:
     def __init__(self) -> None:
         self.entered: list[Any] = []
         self.released: list[int] = []
-        self._uses = Uses[int](pooled=True)
+        self._uses = Uses[int]()
 
     def __enter__(self) -> None:
         for earlier in self.entered:
             earlier.lost = True  # or this one could not have the lock
         self.entered.append(SimpleNamespace(lost=False))
-        self._uses.enter(self.entered[-1], current_thread(), len(self.entered) - 1)
+        number = len(self.entered) - 1
+        self._uses.enter(self.entered[-1], current_thread(), number, entering_statement(self))
 
-    def __exit__(self, *_: object) -> None:
-        own, others = self._uses.leave(current_thread())
-        self.released += [use.state for use in [own, *others] if use is not None]
+    @per_statement
+    def __exit__(self, *_: object, statement: Statement | None = None) -> None:
+        self.released += [use.state for use in self._uses.leave(current_thread(), statement)[1]]
 
 
 @contextmanager
