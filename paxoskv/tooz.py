@@ -25,6 +25,7 @@ from contextlib import (
 from functools import partial
 from pathlib import Path
 from queue import SimpleQueue
+from threading import Thread, current_thread
 from typing import Any, Final, Self, TypeVar
 from urllib.parse import quote_from_bytes, unquote_to_bytes
 
@@ -114,7 +115,8 @@ class PaxosKVDriver(coordination.CoordinationDriverCachedRunWatchers):
     def _stop(self) -> None:
         self._executor.shutdown()
         for lock in [*self._locks]:
-            lock.release()
+            while lock._holds:
+                lock.release()
         for key in [*self._held]:
             self._held.pop(key).end()
         super()._stop()
@@ -309,13 +311,17 @@ class PaxosKVDriver(coordination.CoordinationDriverCachedRunWatchers):
 
 
 class Lock(locking.Lock):
-    """A lock of a coordinator. Any of its threads may release it."""
+    """A lock of a coordinator. Any of its threads may release it.
+
+    Threads may share it. One that has acquired it releases only its own acquisition. Any other
+    releases a lost acquisition first, since that may be the one that it was handed.
+    """
 
     def __init__(self, coordinator: PaxosKVDriver, name: bytes) -> None:
         super().__init__(name)
         self._coordinator = coordinator
         self._key = coordinator._name("locks", name)
-        self._hold: _Hold | None = None
+        self._holds: dict[Thread, _Hold] = {}  # not yet released; all but one are lost
 
     def acquire(
         self, blocking: Any = True, shared: bool = False, timeout: float | None = None
@@ -329,7 +335,7 @@ class Lock(locking.Lock):
         lock = coordinator._kv._inner.lock(self._key, ttl=coordinator._ttl, wait=wait)
         with _told():
             try:
-                self._hold = coordinator.hold(lock)
+                self._holds[current_thread()] = coordinator.hold(lock)
             except LockTimeout:
                 return False
         coordinator._locks.add(self)
@@ -337,8 +343,13 @@ class Lock(locking.Lock):
 
     def release(self) -> bool:
         """Free the lock, and return whether this had it."""
-        hold, self._hold = self._hold, None
-        self._coordinator._locks.discard(self)
+        hold = self._holds.pop(current_thread(), None)
+        if hold is None and (holds := self._holds.copy()):
+            hold = self._holds.pop(max(holds, key=lambda each: holds[each].lost), None)
+        if not self._holds:
+            self._coordinator._locks.discard(self)
+            if self._holds:  # another thread has just acquired it
+                self._coordinator._locks.add(self)
         return hold is not None and hold.end()
 
     def break_(self) -> bool:
@@ -347,8 +358,10 @@ class Lock(locking.Lock):
             return self._coordinator._kv.delete(self._key) is not None
 
     def is_still_owner(self) -> bool:
-        """Return whether this has the lock."""
-        return self._hold is not None and not self._hold.lost
+        """Return whether this has the lock; to a thread that has acquired it, whether that has."""
+        holds = self._holds.copy()
+        own = holds.get(current_thread())
+        return any(not each.lost for each in ([own] if own else holds.values()))
 
 
 class _Hold(Call[None]):

@@ -7,6 +7,7 @@ import subprocess
 import sys
 import threading
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any
@@ -219,3 +220,17 @@ def test_a_forked_child_goes_on_without_the_locks_of_its_parent(
     """
     lines = scripts.run(script, paxoskv_cluster.addresses).splitlines()
     assert lines[-3:] == ["False False False", "{b'me'}", "True {b'me'}"]
+
+
+@pytest.mark.parametrize("releaser", ["loser", "third"])
+def test_releasing_a_lost_lock_does_not_free_another_thread(start: Start, releaser: str) -> None:
+    lock, rival = start(b"one").get_lock(b"lock"), start(b"two").get_lock(b"lock")
+    with ThreadPoolExecutor(1) as loser, ThreadPoolExecutor(1) as third:
+        assert loser.submit(lock.acquire).result()
+        rival.break_()
+        assert lock.acquire()
+        assert not loser.submit(lock.is_still_owner).result()
+        assert not (loser if releaser == "loser" else third).submit(lock.release).result()
+        assert not rival.acquire(blocking=False)
+        assert third.submit(lock.release).result()
+    assert rival.acquire(blocking=False)
