@@ -6,7 +6,6 @@ import math
 import os
 from collections.abc import Callable
 from contextlib import suppress
-from inspect import isasyncgenfunction, isgeneratorfunction
 from typing import Any, Final, Generic, TypeAlias, TypeVar, cast
 
 import trio
@@ -189,9 +188,3 @@ class BlockProxy(Generic[HoldT]):
 
     def _shared_uses(self) -> Uses[HoldT]:
         return self._shared.setdefault(this_process(), Uses())
-
-
-def check_not_generator(function: object) -> None:
-    """Raise ``TypeError`` for a generator function, whose body would run after the block."""
-    if isgeneratorfunction(function) or isasyncgenfunction(function):
-        raise TypeError("a generator cannot be decorated: use a `with` block in its caller")

@@ -28,7 +28,7 @@ from outcome import Error
 
 from . import kv as on_trio
 from . import local
-from ._blocks import BlockProxy, Hold, Who, check_not_generator
+from ._blocks import BlockProxy, Hold, Who
 from ._forks import this_process
 from ._portal import Call, Portal
 from ._proxies import (
@@ -45,7 +45,7 @@ from ._proxies import (
 from .entry import Entry
 from .errors import LeaseLost
 from .limits import DEFAULT_TIMEOUT
-from .locks import Held, Statement, entering_statement, per_statement
+from .locks import Held, Statement, check_not_generator, entering_statement, per_statement
 
 __all__ = ["KV", "Block", "LocalCluster", "connect", "open_kv", "open_local_cluster"]
 

@@ -18,19 +18,19 @@ import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
 from functools import partial, wraps
-from inspect import iscoroutinefunction
+from inspect import iscoroutine, iscoroutinefunction
 from queue import SimpleQueue
 from random import Random
 from ssl import SSLContext
 from types import TracebackType
-from typing import Any, Concatenate, ParamSpec, TypeVar
+from typing import Any, Concatenate, Final, ParamSpec, TypeVar
 
 import trio
 from outcome import Error
 
 from . import kv as on_trio
 from . import local
-from ._blocks import BlockProxy, Hold, Who, check_not_generator, holds_around
+from ._blocks import BlockProxy, Hold, Who, holds_around
 from ._forks import this_process
 from ._portal import Call, Portal, exiting
 from ._proxies import (
@@ -48,7 +48,7 @@ from .arguments import check_wait
 from .entry import Entry
 from .errors import LeaseLost
 from .limits import DEFAULT_TIMEOUT
-from .locks import Held, Statement, entering_statement, per_statement
+from .locks import Held, Statement, check_not_generator, entering_statement, per_statement
 
 __all__ = ["KV", "Block", "LocalCluster", "Watch", "connect", "open_kv", "open_local_cluster"]
 
@@ -57,6 +57,8 @@ T = TypeVar("T")
 InnerT = TypeVar("InnerT")
 EntriesT = TypeVar("EntriesT", bound="_Entries")
 ProxyT = TypeVar("ProxyT", bound=Proxy[Any])
+
+_NOT_ASYNC: Final = "waiting would block the event loop: use a client of paxoskv.aio"
 
 
 def _end_daemon_at_exit() -> None:
@@ -177,15 +179,20 @@ class Block(BlockProxy[_Hold], AbstractContextManager[Held]):
 
         Raises:
             TypeError: it is an async or a generator function, whose body would run after the block.
+                A call raises this too, if the function returns a coroutine.
         """
         check_not_generator(function)
         if iscoroutinefunction(function):
-            raise TypeError("waiting would block the event loop: use a client of paxoskv.aio")
+            raise TypeError(_NOT_ASYNC)
 
         @wraps(function)
         def in_block(*args: ArgsT.args, **kwargs: ArgsT.kwargs) -> T:
             with self:
-                return function(*args, **kwargs)
+                result = function(*args, **kwargs)
+                if iscoroutine(result):
+                    result.close()
+                    raise TypeError(_NOT_ASYNC)
+                return result
 
         return in_block
 

@@ -165,6 +165,20 @@ def test_what_cannot_work_is_refused_at_once(kv: Any) -> None:
 
 
 @both
+def test_a_wrapped_generator_is_refused(kv: Any) -> None:
+    with pytest.raises(TypeError, match="generator"):
+        kv.lock("lock")(outage)
+
+
+@pytest.mark.parametrize("api", [sync])
+def test_no_coroutine_escapes_from_a_decorated_function(kv: sync.KV) -> None:
+    lock, job = kv.lock("lock"), wraps(result)
+    with pytest.raises(TypeError, match=r"paxoskv\.aio"):
+        lock(job(lambda: result(5)))()
+    assert lock(job(lambda: asyncio.run(result(5))))() == 5
+
+
+@both
 def test_leaving_a_lost_lock_does_not_free_the_next_use(kv: Any, other: sync.KV) -> None:
     lock = kv.lock("lock", ttl=SHORT)
     first = Holder(lock)

@@ -36,7 +36,7 @@ repeated. :func:`uses_around` tells which blocks the caller is in, so that only 
 
 from ._acquisition import Acquisition
 from ._agent import Holdings, open_holdings
-from ._block import Block
+from ._block import Block, check_not_generator
 from ._held import Held
 from ._keep import keep
 from ._lock import contenders, lock
@@ -51,6 +51,7 @@ __all__ = [
     "Holdings",
     "Statement",
     "Uses",
+    "check_not_generator",
     "check_not_nested",
     "check_owner",
     "contenders",

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import AbstractAsyncContextManager
 from functools import wraps
-from inspect import isasyncgenfunction, isgeneratorfunction
+from inspect import isasyncgenfunction, isgeneratorfunction, unwrap
 from types import TracebackType
 from typing import Any, ParamSpec, TypeVar
 
@@ -84,8 +84,7 @@ class Block(AbstractAsyncContextManager[Held]):
         Raises:
             TypeError: it is a generator function, whose body would run after the block.
         """
-        if isasyncgenfunction(function) or isgeneratorfunction(function):
-            raise TypeError("a generator cannot be decorated: use `async with` in its caller")
+        check_not_generator(function)
 
         @wraps(function)
         async def in_block(*args: ArgsT.args, **kwargs: ArgsT.kwargs) -> ResultT:
@@ -93,3 +92,13 @@ class Block(AbstractAsyncContextManager[Held]):
                 return await function(*args, **kwargs)
 
         return in_block
+
+
+def check_not_generator(function: Callable[..., object]) -> None:
+    """Raise ``TypeError`` if a function is or wraps a generator, which runs after the block."""
+
+    def is_generator(each: object) -> bool:
+        return isgeneratorfunction(each) or isasyncgenfunction(each)
+
+    if is_generator(unwrap(function, stop=is_generator)):
+        raise TypeError("a generator cannot be decorated: take the block in it, or in its caller")
