@@ -219,6 +219,7 @@ with open("log", "w", buffering=1) as log:
 
 
 @pytest.mark.usefixtures("ctrl_c")
+@pytest.mark.usefixtures("ctrl_c")
 def test_in_a_terminal_each_sigint_reaches_the_command_once(
     paxoskv_cluster: sync.LocalCluster, tmp_path: Path
 ) -> None:
