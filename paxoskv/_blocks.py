@@ -42,7 +42,7 @@ class Hold:
         self.acquisition = acquisition
         self.who = who
         self.interrupted = self.ended = False
-        self._client = client  # which would be closed if nothing referred to it
+        self._client: ClientProxy | None = client  # which is closed if nothing refers to it
         self._held: Held | None = None
         acquisition.on_interrupt = self.interrupt
 
@@ -70,6 +70,7 @@ class Hold:
         """End the wait or the block. The client cleans up. This may be repeated, in any thread."""
         self.ended = True
         self.portal.post(self._abandon)
+        self._client = None
 
     # --- for the thread of the portal ----------------------------------------------------
 

@@ -8,6 +8,7 @@ import inspect
 import math
 import threading
 import time
+import weakref
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager, suppress
@@ -192,6 +193,15 @@ def test_leaving_a_lost_lock_does_not_free_the_next_use(kv: Any, other: sync.KV)
     assert len(other.contenders("lock")) == 1
     second.leave()
     assert other.contenders("lock") == []
+
+
+def test_a_block_that_has_ended_does_not_keep_its_client(paxoskv_cluster: LocalCluster) -> None:
+    client = sync.connect(paxoskv_cluster.addresses, timeout=PATIENCE)
+    with client.lock("lock"):
+        pass
+    dropped = weakref.ref(client)
+    del client
+    until(lambda: gc.collect() >= 0 and dropped() is None)
 
 
 # --- entry and exit in different threads or tasks ----------------------------------------

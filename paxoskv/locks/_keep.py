@@ -87,7 +87,8 @@ class KeepAgent(Agent[Keeper]):
             return new
         self._leasing = []
         # An equal value that another client has written is left for that client to delete.
-        return None if not holding and value in self._own else NOTHING
+        needed = any(not each.lost for each in holding)
+        return None if not needed and value in self._own else NOTHING
 
     def _check(self, value: bytes | None) -> Exception | None:
         """Return why a value must not be replaced; None: it may."""

@@ -135,3 +135,15 @@ async def test_nothing_is_restored_over_another_value(
                 await be_replaced(kv, seconds)
             await trio.sleep(20)
             assert (await kv.get("foo")).val == val
+
+
+async def test_a_lost_block_that_still_runs_keeps_nothing(autojump_clock: MockClock) -> None:
+    async with expiring() as (_, kv):
+        here = kv.keep("foo", 5)
+        held = await here.acquisition().acquire()
+        await kv.delete("foo")
+        await trio.sleep(5)
+        assert held.lost
+        async with here:
+            pass
+        assert await kv.get("foo") is None

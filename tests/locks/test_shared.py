@@ -14,7 +14,8 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from paxoskv import LeaseLost, LockTimeout
+from paxoskv import LeaseLost, LockTimeout, open_kv
+from paxoskv.client.link import Link
 from paxoskv.locks import Statement, Uses, entering_statement, per_statement, uses_around
 
 from ..expiring import expiring
@@ -148,6 +149,28 @@ async def test_nobody_waits_for_ever_for_a_lock_of_their_own(autojump_clock: Moc
                 await trio.sleep(1)
         assert await kv.contenders("foo") == ["child"]
         nursery.cancel_scope.cancel()
+
+
+async def test_a_process_may_end_as_soon_as_it_has_handed_a_lock_over(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def ask(link: Link, *args: Any, **kwargs: Any) -> Any:
+        sent_late.append(link in ended)
+        return right(link, *args, **kwargs)
+
+    right, ended, sent_late = Link.ask, [], []
+    monkeypatch.setattr(Link, "ask", ask)
+    async with expiring() as (members, kv), open_kv([members[0].address]) as other:
+        waiter = other.lock("foo", owner="next").acquisition()
+        async with trio.open_nursery() as nursery:
+            async with kv.lock("foo"):
+                nursery.start_soon(waiter.acquire)
+                await trio.sleep(1)
+            ended += kv._client.cluster.links.values()
+        assert await other.contenders("foo") == ["next"]
+        await trio.sleep(1)
+        assert not any(sent_late)
+        await waiter.release()
 
 
 # --- which entry an exit belongs to, for threads -------------------------------------------
