@@ -42,6 +42,8 @@ class Block(AbstractAsyncContextManager[Held]):
     @trio.lowlevel.enable_ki_protection
     async def __aenter__(self) -> Held:
         statement = entering_statement(self)
+        if statement is not None:
+            statement.done()  # trio skips no exit, and a callback would swallow Ctrl-C
         acquisition, task = self._new(), trio.lowlevel.current_task()
         check_not_nested(acquisition, task)
         held = await acquisition.acquire()
