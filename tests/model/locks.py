@@ -270,7 +270,7 @@ class _Client:
         me = name.ljust(ID_BYTES).encode()
         self.cluster = SimpleNamespace(me=me, links=(), explain=lambda _: "")
         self.timeout = math.inf
-        self.rounds = SimpleNamespace(send_commits=trio.lowlevel.checkpoint)
+        self.rounds = SimpleNamespace(tell_now=lambda: None, send_commits=trio.lowlevel.checkpoint)
         self._history = history
         self._faults = *OF_MESSAGES, *faults
 
