@@ -471,6 +471,13 @@ class Rounds:
             self._wake_by(self._tell_by)
 
     @trio.lowlevel.enable_ki_protection
+    def flush_commits(self) -> None:
+        """Write what is chosen to the sockets before this returns. Nobody waits for an answer."""
+        if self._chosen or self._commits:
+            frame, _ = self._send([])
+            for link in self._cluster.links.values():
+                link.forget(frame)
+
     async def send_commits(self) -> None:
         """Tell the acceptors what is chosen. Wait ``COMMIT_PATIENCE`` at most until they know."""
         with trio.move_on_after(COMMIT_PATIENCE):
@@ -509,9 +516,7 @@ class Rounds:
                     self._nursery.start_soon(self._run_rounds)
             self._end_rounds()
             if self._tell_by <= now:
-                frame, _ = self._send([])
-                for link in self._cluster.links.values():
-                    link.forget(frame)
+                self.flush_commits()
             moments = [
                 self._tell_by,
                 *self._pauses.values(),

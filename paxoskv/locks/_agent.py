@@ -19,7 +19,7 @@ from ..client.client import NOTHING, Client, Computed
 from ..errors import PaxosKVError, Unavailable
 from ..paxos.messages import NO_TOP
 from ..paxos.operation import Known
-from ..tasks import background_nursery, take_arrivals
+from ..tasks import background_nursery
 from ._acquisition import Acquisition, State
 
 CLOSE_PATIENCE: Final = 2.0
@@ -27,8 +27,6 @@ CLOSE_PATIENCE: Final = 2.0
 
 RETRY_PAUSE: Final = 0.05
 """How many seconds an agent pauses after a call has failed."""
-
-_COMMIT_PASSES: Final = 8  # of the scheduler, within which `Rounds.tell_now` has sent its frame
 
 AcquisitionT = TypeVar("AcquisitionT", bound=Acquisition)
 
@@ -172,8 +170,7 @@ class Agent(ABC, Generic[AcquisitionT]):
         self._conclude(written or self._basis, asked)
         if self._freeing and value_of(written) is not None:
             # Others wait to hear of this, and the process may end as soon as its release returns.
-            self._client.rounds.tell_now()
-            await take_arrivals(tasks=_COMMIT_PASSES)
+            self._client.rounds.flush_commits()
         for each in self._ending:
             self._remove(each, taken_away=not each.freed)
 

@@ -270,7 +270,9 @@ class _Client:
         me = name.ljust(ID_BYTES).encode()
         self.cluster = SimpleNamespace(me=me, links=(), explain=lambda _: "")
         self.timeout = math.inf
-        self.rounds = SimpleNamespace(tell_now=lambda: None, send_commits=trio.lowlevel.checkpoint)
+        self.rounds = SimpleNamespace(
+            flush_commits=lambda: None, send_commits=trio.lowlevel.checkpoint
+        )
         self._history = history
         self._faults = *OF_MESSAGES, *faults
 
