@@ -38,7 +38,7 @@ async def settle(host: Host, client: Client, rng: Random) -> NoReturn:
         client: its client.
         rng: draws the jitter, so that the acceptors do not all begin at once.
     """
-    unsettled: dict[str, int] = {}  # keys, each with the version to settle
+    unsettled: dict[Instance, None] = {}  # a key may have several
 
     async def step() -> None:
         if host.standing.is_member:
@@ -48,9 +48,9 @@ async def settle(host: Host, client: Client, rng: Random) -> NoReturn:
     await repeat(step, SETTLE_PAUSE, "settle unfinished writes", logger, rng)
 
 
-async def _look(host: Host, unsettled: dict[str, int]) -> None:
+async def _look(host: Host, unsettled: dict[Instance, None]) -> None:
     """Find the versions that are unsettled by now."""
-    votes = chain([*unsettled.items()], host.old_votes())
+    votes = chain([*unsettled], host.old_votes())
     unsettled.clear()
     for count, (key, ver) in enumerate(votes):
         if count % _VOTES == 0:
@@ -58,17 +58,19 @@ async def _look(host: Host, unsettled: dict[str, int]) -> None:
         if host.known(key) >= ver or not host.matters(key, ver):
             continue
         if len(unsettled) < MAX_MISSED_KEYS:
-            unsettled[key] = ver
+            unsettled[Instance(key, ver)] = None
         else:
             host.acceptor.missed_unnamed = True  # catching up goes through all keys
 
 
-async def _settle(host: Host, client: Client, unsettled: dict[str, int], key: str) -> None:
+async def _settle(
+    host: Host, client: Client, unsettled: dict[Instance, None], instance: Instance
+) -> None:
     """Settle a version, and learn what is chosen. If that fails, the version stays unsettled."""
-    ver = unsettled[key]
+    key, ver = instance
     decision = await client.settle(key, ver, None)
     if isinstance(decision, Compacted):
         ver, decision, _ = decision
     if decision is not None and host.known(key) < ver:
         await host.learn([Commit(Instance(key, ver), decision.id, decision)])
-    del unsettled[key]
+    del unsettled[instance]

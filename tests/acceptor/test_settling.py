@@ -84,6 +84,18 @@ async def test_who_watches_is_told_what_a_lost_writer_has_written(
         assert all([await each.knows("foo", 1) for each in members if each != members[away or 0]])
 
 
+async def test_a_later_vote_for_a_lower_version_does_not_hide_the_higher_one(
+    autojump_clock: MockClock,
+) -> None:
+    async with settling(3) as (members, _, watch):
+        for member in members:
+            await member.ask(VOTE._replace(instance=Instance("foo", 2)))
+            await member.ask(Accept(VOTE.instance, FAST, LOST), client=b"another client..")
+        with trio.fail_after(IN_TIME):
+            while (await anext(watch)).ver < 2:
+                pass
+
+
 async def test_a_vote_that_was_on_its_way_cannot_make_it_chosen_later(
     autojump_clock: MockClock,
 ) -> None:
