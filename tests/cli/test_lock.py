@@ -210,15 +210,14 @@ def test_contenders_shows_the_owners(
 
 COUNT_INTERRUPTS = """
 import signal, sys
-signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT, signal.SIGHUP])
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT, signal.SIGTERM])
 with open("log", "w", buffering=1) as log:
-    while signal.sigwait([signal.SIGINT, signal.SIGHUP]) == signal.SIGINT:
+    while signal.sigwait([signal.SIGINT, signal.SIGTERM]) == signal.SIGINT:
         log.write("interrupted\\n")
     sys.exit(signal.SIGINT in signal.sigpending())
 """
 
 
-@pytest.mark.usefixtures("ctrl_c")
 @pytest.mark.usefixtures("ctrl_c")
 def test_in_a_terminal_each_sigint_reaches_the_command_once(
     paxoskv_cluster: sync.LocalCluster, tmp_path: Path
@@ -239,8 +238,8 @@ def test_in_a_terminal_each_sigint_reaches_the_command_once(
         os.write(terminal, b"\x03")
         until(lambda: interrupts() == 2)
         process.send_signal(signal.SIGCONT)
-        time.sleep(0.3)  # SIGHUP must not overtake it
-        process.send_signal(signal.SIGHUP)
+        time.sleep(0.3)  # SIGTERM must not overtake it
+        process.send_signal(signal.SIGTERM)
         assert (process.wait(20), interrupts()) == (0, 2)
     finally:
         process.kill()
