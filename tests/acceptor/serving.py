@@ -25,6 +25,7 @@ from paxoskv.paxos.messages import Accept, Ballot, Instance, Proposal, ProposalI
 from paxoskv.paxos.requests import to_array, usual
 from paxoskv.storage.journal import Journal
 from paxoskv.storage.keys import COUNT, JOURNAL, Keys, Memory
+from paxoskv.wire.epochs import NOTICE
 from paxoskv.wire.frames import FrameBuffer, encode_requests, open_replies
 from paxoskv.wire.greeting import decode_greeting, encode_hello
 from tests.storage import disks
@@ -139,7 +140,10 @@ class Peer:
         """Receive an answer, part by part: the replies that are not the usual ones."""
         parts, more = [], True
         while more:
-            _, replies, more = open_replies(await self.receive())
+            payload = await self.receive()
+            if payload.startswith(NOTICE):  # a sign of progress, on a busy machine
+                continue
+            _, replies, more = open_replies(payload)
             parts.append(replies)
         return parts
 
