@@ -87,10 +87,9 @@ async def test_who_watches_is_told_what_a_lost_writer_has_written(
 async def test_a_later_vote_for_a_lower_version_does_not_hide_the_higher_one(
     autojump_clock: MockClock,
 ) -> None:
-    async with settling(3) as (members, _, watch):
-        for member in members:
-            await member.ask(VOTE._replace(instance=Instance("foo", 2)))
-            await member.ask(Accept(VOTE.instance, FAST, LOST), client=b"another client..")
+    async with settling(1) as ((member,), _, watch):
+        await trio.sleep(0.1)  # the watchers have read the key, and only wait
+        await member.ask(VOTE._replace(instance=Instance("foo", 2)), VOTE)
         with trio.fail_after(IN_TIME):
             while (await anext(watch)).ver < 2:
                 pass
