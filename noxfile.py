@@ -35,7 +35,7 @@ def _running_pythons() -> list[str]:
 def tests(session: nox.Session) -> None:
     """Run the tests on each CPython from 3.11 that runs on this machine."""
     session.install(".[test,bench]")
-    session.run("pytest", "-n", "auto", *session.posargs)
+    session.run("pytest", "-n", "auto", "--dist", "worksteal", *session.posargs)
 
 
 @nox.session(python=_running_pythons()[0])
