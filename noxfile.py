@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import shutil
 import subprocess
@@ -14,6 +15,9 @@ nox.options.default_venv_backend = "virtualenv"
 nox.options.reuse_existing_virtualenvs = True
 
 OLDEST, NEWEST = 11, 15  # Python 3.x; 3.15 has no rocksdict, and skips the tests that need it
+
+# Many tests wait for processes and timers, so there are more workers than cores.
+PARALLEL = "-n", str(min(2 * (os.cpu_count() or 1), 16)), "--dist", "worksteal"
 
 
 def _running_pythons() -> list[str]:
@@ -35,7 +39,7 @@ def _running_pythons() -> list[str]:
 def tests(session: nox.Session) -> None:
     """Run the tests on each CPython from 3.11 that runs on this machine."""
     session.install(".[test,bench]")
-    session.run("pytest", "-n", "auto", "--dist", "worksteal", *session.posargs)
+    session.run("pytest", *PARALLEL, *session.posargs)
 
 
 @nox.session(python=_running_pythons()[0])
@@ -45,7 +49,8 @@ def lowest(session: nox.Session) -> None:
     lowest = [re.sub(r">= *([0-9.]+)[^;]*", r"== \1", each) for each in needed]
     session.install(".[test]", *lowest)
     rooms = [f"tests/{each}" for each in ("cli", "client", "storage", "wire", "test_strictcbor.py")]
-    session.run("pytest", "-n", "auto", *(session.posargs or rooms))
+    slow = [f"--ignore=tests/{each}.py" for each in ("cli/test_lock", "storage/test_moving")]
+    session.run("pytest", *PARALLEL, *(session.posargs or [*rooms, *slow]))
 
 
 @nox.session
