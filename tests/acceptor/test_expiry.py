@@ -241,6 +241,13 @@ async def test_every_value_expires_though_too_many_others_are_renewed(
     autojump_clock: MockClock, disk: Disk, monkeypatch: pytest.MonkeyPatch, on_disk: bool
 ) -> None:
     """The renewed ones are always due sooner, and so would always have the room."""
+
+    async def without_thread(function: Any, *args: object, limiter: object) -> None:
+        await trio.lowlevel.checkpoint()
+        function(*args)
+
+    # The mock clock would jump ahead while a real thread works for the disk.
+    monkeypatch.setattr(trio.to_thread, "run_sync", without_thread)
     monkeypatch.setattr(_expiring, "MAX_EXPIRING", 10)
     async with in_memory() as everybody, trio.open_nursery() as nursery:
         member = everybody.run(IDENTITY, storage=disk if on_disk else None)
