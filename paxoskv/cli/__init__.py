@@ -20,7 +20,7 @@ import click
 from .._version import __version__
 from ..errors import Compacted, LockTimeout, PaxosKVError, Unavailable, VersionTaken
 from ..tasks import leaves, unwrapped
-from ._acceptor import init, serve
+from ._acceptor import serve
 from ._client import delete, get, history, propose, put, scan, set_, status, watch
 from ._demo import demo
 from ._exits import (
@@ -32,6 +32,7 @@ from ._exits import (
     EXIT_TAKEN,
     EXIT_UNAVAILABLE,
 )
+from ._init import init
 from ._lock import contenders, lock
 from ._members import join, members
 from ._output import drop, heard_or_not

@@ -1,12 +1,10 @@
-"""``paxoskv init`` and ``paxoskv serve``: make a cluster, run one of its acceptors."""
+"""``paxoskv serve``: run one acceptor."""
 
 from __future__ import annotations
 
 import errno
 import logging
-import mmap
 import os
-import resource
 import signal
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
@@ -23,64 +21,28 @@ from ..acceptor.host import Host
 from ..acceptor.listening import closed_at_the_end, listen
 from ..acceptor.server import Server
 from ..errors import DirectoryError, StoreDamaged, StoreError
-from ..identity import Address, Epoch, Identity, addresses_of, parse_address
+from ..identity import Address, Identity
 from ..limits import (
     DEFAULT_KEEP,
-    MAX_CONNECTIONS,
     MAX_KEEP,
-    MAX_OPEN_TABLES,
-    MIB,
-    MIN_CONNECTIONS,
 )
-from ..storage.directory import Directory, hold_directory, init_cluster
+from ..storage.directory import Directory, hold_directory
 from ..storage.disk import Disk
 from ..storage.keys import Memory
 from ..tasks import unwrapped
 from ..wire.tls import Certificates
+from ._epoch_log import report_epochs
 from ._garbage import collect_old_objects, look_at_young_objects_only
 from ._output import count
 from ._params import (
-    ADDRESS,
     LISTEN_ADDRESS,
     certificate_options,
     certificate_variables,
     certificates,
 )
+from ._process import check_rocksdb, raise_open_file_limit, receive_signals
 
 logger: Final = logging.getLogger(__name__)
-
-_OTHER_FILES: Final = 64  # files that an acceptor has open besides connections and tables, roughly
-
-_ADDRESS_SPACE: Final = 384 * MIB
-"""How much more address space RocksDB takes when it starts, mostly for its threads. It aborts the
-process if it does not get that."""
-
-
-@click.command()
-@click.argument("directory", type=click.Path(path_type=Path))
-@click.argument("addresses", type=ADDRESS, nargs=-1, required=True, metavar="HOST:PORT...")
-def init(directory: Path, addresses: tuple[Address, ...]) -> None:
-    """Make a new cluster with an acceptor at each HOST:PORT.
-
-    It makes DIRECTORY/1, DIRECTORY/2, and so on, one data directory for each acceptor.
-    Copy each to the machine of its acceptor and run `paxoskv serve` on it there. Clients
-    will look for the acceptors at these addresses. `paxoskv join` makes further ones. Three
-    acceptors go on working when one fails, five when two fail.
-    """
-    try:
-        parse_address(str(directory))
-    except ValueError:
-        pass  # as it should be
-    else:
-        raise click.UsageError(f"the directory comes first, and {directory} is an address")
-    check_rocksdb()
-    try:
-        paths = init_cluster(directory, addresses)
-    except ValueError as error:
-        raise click.UsageError(str(error)) from None
-    for path, address in zip(paths, addresses, strict=True):
-        click.echo(f"{path}  for the acceptor at {address}")
-    click.echo("Next: run `paxoskv serve DIRECTORY` on each of them.", err=True)
 
 
 @click.command()
@@ -126,7 +88,7 @@ def serve(
     """
     logging.basicConfig(format="%(asctime)s %(levelname)s %(message)s", level=logging.INFO)
     look_at_young_objects_only()
-    connections = _make_room_for_connections()
+    connections = raise_open_file_limit()
     check_rocksdb()
     with hold_directory(directory) as held, unwrapped():
         own = held.identity.address
@@ -139,51 +101,6 @@ def serve(
         trio.run(_serve, held, listen_on or own, memory, keep, connections, proof)
 
 
-def check_rocksdb() -> None:
-    """Check that RocksDB is installed, and has enough address space to start.
-
-    Raises:
-        StoreError: it cannot.
-    """
-    try:
-        import rocksdict  # noqa: F401
-    except ImportError as error:
-        raise StoreError(
-            f"an acceptor's directory needs the package rocksdict ({error}); install paxoskv with "
-            "Python 3.11 to 3.14 for this command, or run `pip install 'rocksdict < 0.4'` if it "
-            "has a wheel for this Python. Clients work without it"
-        ) from None
-    flags = mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS
-    try:
-        mmap.mmap(-1, _ADDRESS_SPACE, flags=flags, prot=mmap.PROT_READ).close()
-    except OSError:
-        raise StoreError(
-            f"too little memory: this process may not take {_ADDRESS_SPACE // MIB} MiB more of "
-            "address space; raise the limit (ulimit -v; for systemd, LimitAS=)"
-        ) from None
-
-
-def _make_room_for_connections() -> int:
-    """Raise the limit of open files as far as needed, and return how many connections it allows."""
-    needed = MAX_CONNECTIONS + MAX_OPEN_TABLES + _OTHER_FILES
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if soft != resource.RLIM_INFINITY and soft < needed:
-        wanted = needed if hard == resource.RLIM_INFINITY else min(needed, hard)
-        with suppress(ValueError, OSError):  # a system may allow less than its hard limit says
-            resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
-            soft = wanted
-        if soft < needed:
-            connections = max(MAX_CONNECTIONS - (needed - soft), MIN_CONNECTIONS)
-            click.echo(
-                f"only {soft} files may be open at a time, which is too few for "
-                f"{MAX_CONNECTIONS} connections: it takes {connections}, and may run short; raise "
-                f"the limit to {needed} (ulimit -n)",
-                err=True,
-            )
-            return connections
-    return MAX_CONNECTIONS
-
-
 async def _serve(
     directory: Directory,
     address: Address,
@@ -192,14 +109,7 @@ async def _serve(
     connections: int,
     proof: Certificates | None,
 ) -> None:
-    heard: list[int] = [signal.SIGTERM, signal.SIGHUP]
-    # Scripts start background jobs with SIGINT ignored: there, Ctrl-C is meant for other commands.
-    if signal.getsignal(signal.SIGINT) is not signal.SIG_IGN:
-        heard.append(signal.SIGINT)
-    for number in heard:
-        # trio restores this handler at the end of the block: from then on, signals are ignored.
-        signal.signal(number, signal.SIG_IGN)
-    with trio.open_signal_receiver(*heard) as signals:
+    with receive_signals() as signals:
         try:
             listeners = await listen(address)
         except OSError as error:
@@ -216,7 +126,7 @@ async def _serve(
                     bound = await nursery.start(server.serve, listeners)
                     background = Background(host, encrypt=proof.connect if proof else None)
                     nursery.start_soon(background.run)
-                    nursery.start_soon(_report_epochs, host, background)
+                    nursery.start_soon(report_epochs, host, background)
                     nursery.start_soon(collect_old_objects)
                     if proof:
                         nursery.start_soon(proof.watch_expiry)
@@ -259,53 +169,6 @@ def _os_errors_are_bugs() -> Iterator[None]:
         if group.subgroup(OSError) is None:
             raise
         raise AssertionError("an error of the system was not handled") from group
-
-
-async def _report_epochs(host: Host, background: Background) -> None:
-    """Log the epochs that the acceptor enters, until cancelled.
-
-    One that is removed in a change that it has seen stays, to show clients the way.
-
-    Raises:
-        DirectoryError: it was removed while it was away, and the others do not need it.
-    """
-    was_there = bool(host.standing.epoch.coming)  # started again in the middle of a change
-    gone = trio.Event()
-
-    def report() -> None:
-        nonlocal was_there
-        standing = host.standing
-        if not standing.is_removed:
-            was_there = True
-            logger.info("the members %s", _describe(standing.epoch))
-        elif was_there:
-            logger.warning("%s", _removed(standing.epoch))
-        else:
-            gone.set()
-
-    host.on_enter[report] = None
-    if not host.standing.is_removed:
-        await gone.wait()
-    logger.warning("this acceptor was removed, and ends once a quorum of the members knows that")
-    await background.dismissed.wait()
-    with suppress(StoreError):  # then it hears of it again
-        await host.durable()
-    raise DirectoryError(_removed(host.standing.epoch))
-
-
-def _describe(epoch: Epoch) -> str:
-    return (
-        f"change to {addresses_of(epoch.coming)}"
-        if epoch.coming
-        else f"are {addresses_of(epoch.members)}"
-    )
-
-
-def _removed(epoch: Epoch) -> str:
-    return (
-        f"this acceptor was removed from its cluster, whose members {_describe(epoch)}; it serves "
-        "nobody, and its directory can be deleted once `paxoskv members` no longer lists it"
-    )
 
 
 def _read_again(proof: Certificates | None) -> None:

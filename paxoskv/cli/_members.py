@@ -11,10 +11,10 @@ from ..identity import Address, Epoch
 from ..kv import KV
 from ..members import change_members, current_epoch
 from ..storage.directory import init_newcomer
-from ._acceptor import check_rocksdb
 from ._client import Client, with_client
 from ._output import show_members
 from ._params import ADDRESS
+from ._process import check_rocksdb
 
 
 @click.command()

@@ -1,0 +1,86 @@
+"""What a process that runs acceptors needs: RocksDB, file descriptors, and signal handling."""
+
+from __future__ import annotations
+
+import mmap
+import resource
+import signal
+from collections.abc import AsyncIterator, Iterator
+from contextlib import contextmanager, suppress
+from typing import Final
+
+import click
+import trio
+
+from ..errors import StoreError
+from ..limits import (
+    MAX_CONNECTIONS,
+    MAX_OPEN_TABLES,
+    MIB,
+    MIN_CONNECTIONS,
+)
+
+_OTHER_FILES: Final = 64  # files that an acceptor has open besides connections and tables, roughly
+
+_ADDRESS_SPACE: Final = 384 * MIB
+"""How much more address space RocksDB takes when it starts, mostly for its threads. It aborts the
+process if it does not get that."""
+
+
+def check_rocksdb() -> None:
+    """Check that RocksDB is installed, and has enough address space to start.
+
+    Raises:
+        StoreError: it cannot.
+    """
+    try:
+        import rocksdict  # noqa: F401
+    except ImportError as error:
+        raise StoreError(
+            f"an acceptor's directory needs the package rocksdict ({error}); install paxoskv with "
+            "Python 3.11 to 3.14 for this command, or run `pip install 'rocksdict < 0.4'` if it "
+            "has a wheel for this Python. Clients work without it"
+        ) from None
+    flags = mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS
+    try:
+        mmap.mmap(-1, _ADDRESS_SPACE, flags=flags, prot=mmap.PROT_READ).close()
+    except OSError:
+        raise StoreError(
+            f"too little memory: this process may not take {_ADDRESS_SPACE // MIB} MiB more of "
+            "address space; raise the limit (ulimit -v; for systemd, LimitAS=)"
+        ) from None
+
+
+def raise_open_file_limit() -> int:
+    """Raise the limit of open files as far as needed, and return how many connections it allows."""
+    needed = MAX_CONNECTIONS + MAX_OPEN_TABLES + _OTHER_FILES
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if soft != resource.RLIM_INFINITY and soft < needed:
+        wanted = needed if hard == resource.RLIM_INFINITY else min(needed, hard)
+        with suppress(ValueError, OSError):  # a system may allow less than its hard limit says
+            resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
+            soft = wanted
+        if soft < needed:
+            connections = max(MAX_CONNECTIONS - (needed - soft), MIN_CONNECTIONS)
+            click.echo(
+                f"only {soft} files may be open at a time, which is too few for "
+                f"{MAX_CONNECTIONS} connections: it takes {connections}, and may run short; raise "
+                f"the limit to {needed} (ulimit -n)",
+                err=True,
+            )
+            return connections
+    return MAX_CONNECTIONS
+
+
+@contextmanager
+def receive_signals() -> Iterator[AsyncIterator[int]]:
+    """Receive SIGTERM, SIGHUP and SIGINT in this block, and ignore them after it."""
+    handled: list[int] = [signal.SIGTERM, signal.SIGHUP]
+    # Scripts start background jobs with SIGINT ignored: there, Ctrl-C is meant for other commands.
+    if signal.getsignal(signal.SIGINT) is not signal.SIG_IGN:
+        handled.append(signal.SIGINT)
+    for number in handled:
+        # trio restores this handler at the end of the block: from then on, signals are ignored.
+        signal.signal(number, signal.SIG_IGN)
+    with trio.open_signal_receiver(*handled) as signals:
+        yield signals
