@@ -1,15 +1,17 @@
 """Where the real code meets the simulated world: the only place that replaces anything.
 
-The real code asks for six things from outside: look-ups of names, TCP connections, a thread to wait
-for the disk in, random ids, the clock and the seal of leases, and the order in which trio runs its
-tasks. Each is replaced for the time of a run, under the name by which the code finds it. So are
-some limits, that the code reaches them. If there is no such name any more, the run fails.
+The real code depends on name lookups, TCP connections, a thread in which to wait for the disk,
+random ids, clocks, the seal of leases, and the order in which trio runs its tasks. Each is replaced
+during a run, under the name by which the code finds it. Some limits are lowered so that the code
+reaches them. If such a name no longer exists, the run fails.
 """
 
 from __future__ import annotations
 
 import random
 import socket
+import sys
+import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
@@ -92,7 +94,27 @@ def simulated(network: Network, processes: Processes, seed: str, keep: int) -> I
             (_watching, "MAX_READS", rng.choice((1, 2, _watching.MAX_READS))),
         ):
             stack.enter_context(replaced(owner, name, double))
+        stack.enter_context(_simulated_clocks(trio.current_time))
         stack.enter_context(as_processes(processes, seed))
+        yield
+
+
+@contextmanager
+def _simulated_clocks(now: Callable[[], float]) -> Iterator[None]:
+    """Replace the clocks of the ``time`` module, wherever the package has imported them.
+
+    With a real clock, a run would depend on the load of the machine.
+    """
+    clocks = dict.fromkeys(("time", "monotonic", "perf_counter"), now)
+    real = [getattr(time, name) for name in clocks]
+    double = SimpleNamespace(**vars(time) | clocks)
+    with ExitStack() as stack:
+        for module in [each for name, each in sys.modules.items() if name.startswith("paxoskv")]:
+            for name, value in [*vars(module).items()]:
+                if value is time:
+                    stack.enter_context(replaced(module, name, double))
+                elif any(value is clock for clock in real):
+                    stack.enter_context(replaced(module, name, now))
         yield
 
 

@@ -82,17 +82,21 @@ def test_the_same_seed_is_the_same_run_byte_for_byte() -> None:
     assert list(first.trace.lines()) != list(other.trace.lines())
 
 
+RACING_CLOCKS = """
+import itertools, runpy, time
+for name in "time", "monotonic", "perf_counter":
+    setattr(time, name, itertools.count(0.0, 60.0).__next__)
+runpy.run_module("tests.simulation", run_name="__main__")
+"""
+
+
 def test_the_same_seed_is_the_same_run_in_other_processes() -> None:
-    """Even if sets of strings have another order there."""
-    command = [sys.executable, "-m", "tests.simulation", "--seed", "4", "--seconds", "2"]
+    """Even if sets of strings have another order there, and the machine stalls all the time."""
+    command = [sys.executable, "-c", RACING_CLOCKS, "--seed", "4", "--seconds", "2"]
     command += ["--work", "calls+changes"]
-    environments = [os.environ | {"PYTHONHASHSEED": each} for each in ("1", "2")]
-    told = [
-        subprocess.run(command, env=each, capture_output=True, text=True, check=True).stdout
-        for each in environments
-    ]
-    assert told[0] == told[1]
-    assert simulate(4, 2.0, work="calls+changes").trace.digest() in told[0]
+    environment = os.environ | {"PYTHONHASHSEED": "1"}
+    other = subprocess.run(command, env=environment, capture_output=True, text=True, check=True)
+    assert simulate(4, 2.0, work="calls+changes").trace.digest() in other.stdout
 
 
 def test_each_rule_has_two_breaks_at_least() -> None:
