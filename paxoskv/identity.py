@@ -131,11 +131,14 @@ class Identity(NamedTuple):
         acceptor: its own id.
         members: the acceptors that were made together, itself included: the first members of the
             cluster, or a newcomer alone.
+        token_base: what clients add to the version of a lock to get its fencing token. It is 0,
+            or for a cluster that was restored from a backup, that time in microseconds since 1970.
     """
 
     cluster: bytes
     acceptor: bytes
     members: tuple[Member, ...]
+    token_base: int = 0
 
     @property
     def address(self) -> Address:

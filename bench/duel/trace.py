@@ -193,7 +193,7 @@ class _Tap(Link):
 
     def _request(self, payload: bytes, sent: float) -> None:
         if not self._client:
-            self._client = decode_hello(payload)
+            self._client = decode_hello(payload).client
             return
         trace = self._recorder.trace
         _, number, arrays, chosen = open_requests(payload)

@@ -45,7 +45,7 @@ from ..paxos.messages import Follow, Forget, Turn, Watch
 from ..tasks import leaves
 from ..wire.epochs import NOTICE, encode_notice, open_notice
 from ..wire.frames import FrameBuffer, encode_farewell, encode_replies
-from ..wire.greeting import decode_hello, encode_greeting
+from ..wire.greeting import LOWEST, decode_hello, encode_greeting
 from ..wire.stream import Stream
 from ..wire.tls import Accept, begins_tls
 from ._answers import Answer
@@ -262,6 +262,7 @@ class Connection:
     Attributes:
         scope: the scope in which it is served. To cancel it is to close the connection.
         peer: the address of its client, as text for the log.
+        protocol: the version of the protocol that both sides use, once the client has greeted.
         held: how many bytes it holds in memory, as the server counts them.
         holds_since: when it began to hold any, on trio's clock.
         idle_since: since when it has been waiting for data from its client; ``math.inf`` if it is
@@ -271,6 +272,7 @@ class Connection:
     def __init__(self, server: Server, stream: Stream) -> None:
         self.scope = trio.CancelScope()
         self.peer = stream.peer
+        self.protocol = LOWEST
         self.held = 0
         self.holds_since = 0.0
         self.idle_since = math.inf
@@ -411,7 +413,7 @@ class Connection:
         for payload in frames:
             complete = True
             if not self._client:
-                self._client = decode_hello(payload)
+                self._client, self.protocol = decode_hello(payload, host.identity.token_base)
                 self._buffer.limit = MAX_FRAME_BYTES
                 self._notify(nursery)
                 continue

@@ -364,7 +364,7 @@ class Cluster:
         Raises:
             WrongCluster: the link should not lead to this acceptor.
         """
-        cluster, acceptor, epoch, _ = greeting
+        cluster, acceptor, epoch = greeting.cluster, greeting.acceptor, greeting.epoch
         self.enter(cluster, epoch)
         if link.closed:
             return None

@@ -47,7 +47,7 @@ from ..paxos.requests import FORGET, Array, to_request
 from ..tasks import leaves, take_arrivals
 from ..wire.epochs import NOTICE, encode_notice, open_notice
 from ..wire.frames import FrameBuffer, open_replies
-from ..wire.greeting import Greeting, decode_greeting, encode_hello
+from ..wire.greeting import LOWEST, UPGRADE_NOTICE, Greeting, decode_greeting, encode_hello
 from ..wire.stream import Stream
 from ..wire.tls import Connect, refusal
 from ._asked import Asked, Frame
@@ -152,6 +152,14 @@ class Link:
     def up(self) -> bool:
         """Whether the acceptor has greeted on a connection that is still open."""
         return self._down is None
+
+    @property
+    def protocol(self) -> int:
+        """The version of the protocol on the latest connection; the lowest before the first.
+
+        It may be lower on the next connection, on which unanswered frames are sent again.
+        """
+        return LOWEST if self.greeting is None else self.greeting.protocol
 
     @property
     def prompt(self) -> bool:
@@ -607,6 +615,8 @@ async def _receive_greeting(stream: Stream) -> Greeting:
         except ProtocolError:  # it does not begin with the length of a greeting
             raise ProtocolError("it does not greet as a paxoskv acceptor") from None
         for payload in payloads:
+            if payload == UPGRADE_NOTICE:
+                continue
             greeting = decode_greeting(payload)
             if buffer:
                 raise ProtocolError("an acceptor spoke before it was asked")

@@ -4,6 +4,9 @@ The acceptor speaks first. Each side says the lowest and the highest version of 
 speaks, and both use the highest that they have in common. So neighbouring releases work together,
 and a cluster can be upgraded one member at a time. Later versions may add items to a greeting;
 those are ignored.
+
+A cluster that was restored from a backup has a token base, which clients add to every fencing
+token. A client of protocol 6 would ignore it, so such a cluster does not speak that version.
 """
 
 from __future__ import annotations
@@ -13,16 +16,25 @@ from typing import Any, Final, NamedTuple
 
 from ..errors import ProtocolError
 from ..identity import Epoch, Identity
-from ..limits import MAX_ENVELOPE_DEPTH, MAX_REASON_LENGTH
+from ..limits import MAX_ENVELOPE_DEPTH, MAX_REASON_LENGTH, MAX_VERSION
 from ..strictcbor import NO_TAGS, decode_one, encode_one
 from .epochs import epoch_array, read_epoch
 from .frames import frame
-from .messages import identifier, shown, text
+from .messages import identifier, integer, shown, text
 
 PROTOCOL: Final = "paxoskv"
 LOWEST: Final = 6
-HIGHEST: Final = 6
+HIGHEST: Final = 7
 """The versions of the protocol that this release speaks."""
+
+_WITH_TOKEN_BASE: Final = 7
+"""The lowest version that a cluster with a token base speaks."""
+
+UPGRADE_NOTICE: Final = encode_one(
+    ["this cluster was restored from a backup; upgrade paxoskv on this client to use it"]
+)
+"""The payload that precedes the greeting of a cluster with a token base. Clients of protocol 6 take
+it for a farewell and show its text; later ones skip it."""
 
 
 class Greeting(NamedTuple):
@@ -33,21 +45,34 @@ class Greeting(NamedTuple):
         acceptor: its own id.
         epoch: its epoch. It need not be a member there.
         unreachable: the ids of the members that it cannot reach.
+        token_base: what the cluster's clients add to a version to get a fencing token.
+        protocol: the version of the protocol that both sides use on this connection.
     """
 
     cluster: bytes
     acceptor: bytes
     epoch: Epoch
     unreachable: tuple[bytes, ...] = ()
+    token_base: int = 0
+    protocol: int = HIGHEST
+
+
+class Hello(NamedTuple):
+    """How a client introduces itself: its id, and the version of the protocol that both use."""
+
+    client: bytes
+    protocol: int
 
 
 def encode_greeting(
     identity: Identity, epoch: Epoch | None = None, unreachable: Sequence[bytes] = ()
 ) -> bytes:
-    """Return the frame that an acceptor sends first on each connection; by default, in epoch 0."""
-    items: list[object] = [PROTOCOL, [LOWEST, HIGHEST], identity.cluster, identity.acceptor]
-    items += epoch_array(epoch or identity.first_epoch)
-    return frame(encode_one([*items, unreachable] if unreachable else items))
+    """Return what an acceptor sends first on each connection; by default, in epoch 0."""
+    versions = [_lowest(identity.token_base), HIGHEST]
+    items: list[object] = [PROTOCOL, versions, identity.cluster, identity.acceptor]
+    items += [*epoch_array(epoch or identity.first_epoch), unreachable, identity.token_base]
+    notice = frame(UPGRADE_NOTICE) if identity.token_base else b""
+    return notice + frame(encode_one(items))
 
 
 def decode_greeting(payload: bytes) -> Greeting:
@@ -57,14 +82,23 @@ def decode_greeting(payload: bytes) -> Greeting:
         ProtocolError: it is no greeting of this protocol, or there is no common version; or it is a
             farewell, and the message is what the acceptor says.
     """
-    match _open(payload, "acceptor"):
-        case [cluster, acceptor, members, number, coming, *more]:
+    protocol, items = _open(payload, "acceptor", LOWEST)
+    if protocol < _WITH_TOKEN_BASE:
+        items[5:] = [[], 0]  # its greeting ends with the epoch
+    match items:
+        case [cluster, acceptor, members, number, coming, list(listed), token_base, *_]:
             epoch = read_epoch([members, number, coming])
-            listed = more[0] if more and isinstance(more[0], list) else []
-            unreachable = tuple(each for each in epoch.everybody if each in listed)
-            return Greeting(identifier(cluster), identifier(acceptor), epoch, unreachable)
+            return Greeting(
+                identifier(cluster),
+                identifier(acceptor),
+                epoch,
+                tuple(each for each in epoch.everybody if each in listed),
+                integer(token_base, 0, MAX_VERSION),
+                protocol,
+            )
     raise ProtocolError(
-        "a greeting is [protocol, versions, cluster, acceptor, members, epoch, coming]"
+        "a greeting is [protocol, versions, cluster, acceptor, members, epoch, coming, "
+        "unreachable, token base]"
     )
 
 
@@ -73,31 +107,35 @@ def encode_hello(client: bytes) -> bytes:
     return frame(encode_one([PROTOCOL, [LOWEST, HIGHEST], client]))
 
 
-def decode_hello(payload: bytes) -> bytes:
-    """Decode the greeting of a client, and return its id.
+def decode_hello(payload: bytes, token_base: int = 0) -> Hello:
+    """Decode the greeting of a client. ``token_base``: that of the acceptor's cluster.
 
     Raises:
         ProtocolError: it is no greeting of this protocol, or there is no common version.
     """
-    match _open(payload, "client"):
-        case [client, *_]:
-            return identifier(client)
+    match _open(payload, "client", _lowest(token_base)):
+        case protocol, [client, *_]:
+            return Hello(identifier(client), protocol)
     raise ProtocolError("a client greets with [protocol, versions, client]")
 
 
-def _open(payload: bytes, who: str) -> list[Any]:
-    """Check how a greeting begins, and return the rest."""
+def _lowest(token_base: int) -> int:
+    return _WITH_TOKEN_BASE if token_base else LOWEST
+
+
+def _open(payload: bytes, who: str, our_lowest: int) -> tuple[int, list[Any]]:
+    """Check how a greeting begins. Return the version that both sides use, and the other items."""
     match decode_one(payload, NO_TAGS, MAX_ENVELOPE_DEPTH):
         case [protocol, versions, *rest] if protocol == PROTOCOL:
             match versions:
-                case [int(lowest), int(highest)] if lowest <= HIGHEST and highest >= LOWEST:
-                    return rest
+                case [int(lowest), int(highest)] if lowest <= HIGHEST and highest >= our_lowest:
+                    return min(highest, HIGHEST), rest
                 case [int(lowest), int(highest)]:
                     spoken = f"{lowest} to {highest}" if lowest < highest else f"{lowest}"
                 case _:
                     spoken = shown(versions)
             raise ProtocolError(
-                f"it speaks version {spoken} of the protocol, and this release {LOWEST} to "
+                f"it speaks version {spoken} of the protocol, and this release {our_lowest} to "
                 f"{HIGHEST}; run neighbouring releases of paxoskv on both sides"
             )
         case [farewell] if who == "acceptor":

@@ -213,7 +213,7 @@ class Member:
                 if client:
                     self.frames.append(Frame(client[0], *open_requests(payload)))
                 else:
-                    client.append(decode_hello(payload))
+                    client.append(decode_hello(payload).client)
 
         return note
 

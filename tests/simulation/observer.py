@@ -154,7 +154,7 @@ class Observer:
                 with suppress(ProtocolError):  # the acceptor will say so
                     self._hear_client(end, payload)
             else:
-                self._clients[end] = decode_hello(payload)
+                self._clients[end] = decode_hello(payload).client
 
     def _hear_notice(self, end: Stream, epoch: Epoch, number: int | None) -> None:
         if self.epochs.get(epoch.number) != epoch:

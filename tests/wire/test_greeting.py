@@ -13,6 +13,7 @@ from paxoskv.wire.frames import FrameBuffer
 from paxoskv.wire.greeting import (
     HIGHEST,
     LOWEST,
+    UPGRADE_NOTICE,
     decode_greeting,
     decode_hello,
     encode_greeting,
@@ -20,7 +21,7 @@ from paxoskv.wire.greeting import (
 )
 
 IDENTITY = new_cluster([Address("127.0.0.1", 1), Address("::1", 2)])[1]
-GREETING = IDENTITY.cluster, IDENTITY.acceptor, IDENTITY.first_epoch, ()
+GREETING = IDENTITY.cluster, IDENTITY.acceptor, IDENTITY.first_epoch, (), 0, HIGHEST
 CLIENT = b"c" * 16
 
 
@@ -32,13 +33,13 @@ def items_of(data: bytes) -> list[Any]:
 
 def test_both_sides_introduce_themselves() -> None:
     assert decode_greeting(cbor2.dumps(items_of(encode_greeting(IDENTITY)))) == GREETING
-    assert decode_hello(cbor2.dumps(items_of(encode_hello(CLIENT)))) == CLIENT
+    assert decode_hello(cbor2.dumps(items_of(encode_hello(CLIENT)))) == (CLIENT, HIGHEST)
 
 
 def test_an_acceptor_names_the_members_that_it_cannot_reach() -> None:
     member = IDENTITY.members[0].id
     items = items_of(encode_greeting(IDENTITY, None, [member, b"no member"]))
-    assert items[:7] == items_of(encode_greeting(IDENTITY)), "earlier releases read only these"
+    assert items[:7] == items_of(encode_greeting(IDENTITY))[:7], "protocol 6 reads only these"
     assert decode_greeting(cbor2.dumps(items)).unreachable == (member,)
 
 
@@ -46,8 +47,25 @@ def test_an_acceptor_names_the_members_that_it_cannot_reach() -> None:
 def test_a_later_release_may_speak_more_and_say_more(versions: list[int]) -> None:
     greeting, hello = items_of(encode_greeting(IDENTITY)), items_of(encode_hello(CLIENT))
     greeting[1] = hello[1] = versions
-    assert decode_greeting(cbor2.dumps([*greeting, "more"])) == GREETING
-    assert decode_hello(cbor2.dumps([*hello, {"more": 1}])) == CLIENT
+    common = min(max(versions), HIGHEST)
+    assert decode_greeting(cbor2.dumps([*greeting, "more"])) == (*GREETING[:-1], common)
+    assert decode_hello(cbor2.dumps([*hello, {"more": 1}])) == (CLIENT, common)
+
+
+def test_a_greeting_of_protocol_6_ends_with_the_epoch() -> None:
+    name, _, *items, _, _ = items_of(encode_greeting(IDENTITY))
+    greeting = decode_greeting(cbor2.dumps([name, [6, 6], *items]))
+    assert (greeting.protocol, greeting.token_base) == (6, 0)
+
+
+def test_a_cluster_with_a_token_base_refuses_protocol_6() -> None:
+    notice, greeting = FrameBuffer().feed(encode_greeting(IDENTITY._replace(token_base=10**15)))
+    assert notice == UPGRADE_NOTICE
+    assert decode_greeting(greeting).token_base == 10**15
+    with pytest.raises(ProtocolError, match="upgrade paxoskv"):
+        decode_greeting(notice)  # as a client of protocol 6 does
+    with pytest.raises(ProtocolError, match="speaks version 6"):
+        decode_hello(cbor2.dumps(["paxoskv", [6, 6], CLIENT]), 10**15)
 
 
 @pytest.mark.parametrize(
@@ -62,7 +80,7 @@ def test_without_a_common_version_both_sides_say_so(versions: Any, spoken: str) 
             decode(cbor2.dumps(items))
 
 
-@pytest.mark.parametrize("at", range(7))
+@pytest.mark.parametrize("at", [*range(7), 8])
 def test_a_greeting_with_a_bad_item_is_refused(at: int) -> None:
     greeting = items_of(encode_greeting(IDENTITY))
     greeting[at] = [["x"]]
@@ -71,14 +89,14 @@ def test_a_greeting_with_a_bad_item_is_refused(at: int) -> None:
 
 
 def test_an_epoch_has_one_list_of_different_members_and_a_change_two() -> None:
-    *head, members, _, _ = items_of(encode_greeting(IDENTITY))
+    *head, members, _, _, _, _ = items_of(encode_greeting(IDENTITY))
     assert (
-        decode_greeting(cbor2.dumps([*head, members[:1], 1, members])).epoch.coming
+        decode_greeting(cbor2.dumps([*head, members[:1], 1, members, [], 0])).epoch.coming
         == IDENTITY.members
     )
     for epoch in ([[], 0, []], [members, 1, []], [members, 2, members], [members * 2, 0, []]):
         with pytest.raises(ProtocolError):
-            decode_greeting(cbor2.dumps([*head, *epoch]))
+            decode_greeting(cbor2.dumps([*head, *epoch, [], 0]))
 
 
 def test_what_speaks_another_protocol_is_no_acceptor() -> None:
