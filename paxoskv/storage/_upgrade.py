@@ -1,8 +1,11 @@
-"""The upgrade of a data directory from format 4, which had no journal, to format 5.
+"""The upgrade of a data directory from formats 4 and 5 to format 6.
 
-The store of format 4 is a RocksDB with a write-ahead log of its own. Its rows of keys are those of
-format 5. But it may also have *bundles*: rows with the votes for many keys, each of which is not in
-the rows of its key yet.
+A directory of format 5 is a valid one of format 6, so it is only marked. The mark must be durable
+before any row of a new kind is written: release 0.2.0 would overlook such rows, and forget votes.
+
+Format 4 had no journal. Its store is a RocksDB with a write-ahead log of its own. Its rows of keys
+are those of format 5. But it may also have *bundles*: rows with the votes for many keys, each of
+which is not in the rows of its key yet.
 """
 
 from __future__ import annotations
@@ -24,6 +27,7 @@ from ..identity import Identity
 from ..limits import MAX_OPEN_TABLES
 from ..paxos.messages import NO_TOP
 from ._rocks import Database
+from .disk import owner_row
 from .files import is_there, read_error
 from .journal import Journal
 from .records import (
@@ -38,7 +42,8 @@ from .records import (
 
 logger: Final = logging.getLogger(__name__)
 
-_OLD, _NEW = 4, 5  # the formats
+_RELEASES: Final = {4: "0.1.0", 5: "0.2.0"}  # that wrote each of the earlier formats
+_WITHOUT_JOURNAL: Final = 4
 _IDENTITY: Final = b"identity"
 _COUNT: Final = b"keys"
 _JOURNAL: Final = b"journal"
@@ -47,11 +52,11 @@ _NO_SUMMARY: Final = dump_summary(NO_TOP, NO_TOP, 0, ())  # of a key that has no
 
 
 def upgrade(directory: Path, identity: Identity) -> None:
-    """Make a data directory of format 4 one of format 5. One of format 5 stays as it is.
+    """Bring a data directory of an earlier format to the current one. Any other stays as it is.
 
-    The row with the identity changes last. Before, the directory still has format 4, and if this is
-    cut off, it can simply be done again. It must come before all else that opens the store: on its
-    own, RocksDB takes some damage in its log for the end of the log.
+    The row with the identity changes last. Before, the directory still has its old format, and if
+    this is cut off, it can simply be done again. It must come before all else that opens the store:
+    on its own, RocksDB takes some damage in its log for the end of the log.
 
     Args:
         directory: the data directory. No other process may use it.
@@ -64,27 +69,31 @@ def upgrade(directory: Path, identity: Identity) -> None:
     """
     store = directory / "store"
     _empty_logs(store)
-    whose = [identity.cluster, identity.acceptor, sorted(member.id for member in identity.members)]
-    before, after = (cbor2.dumps([version, *whose]) for version in (_OLD, _NEW))
-    database = Database.open(store)
-    try:
+    with closing(Database.open(store)) as database:
         (row,) = database.get([_IDENTITY])
-        if row != before:
-            if row is not None and row[:2] == before[:2]:
+        for earlier, release in _RELEASES.items():
+            expected = owner_row(identity, earlier)
+            if row is None or row[:2] != expected[:2]:  # these bytes hold the format
+                continue
+            if row != expected:
                 raise DirectoryError(
                     f"{store} is the store of another acceptor, or of other members; put back the "
                     "one that was here, or its acceptor.toml"
                 )
-            return
-        with suppress(PermissionError):  # the directory may have another owner
-            directory.chmod(0o700)  # release 0.1.0 let others read it
-        _unpack_bundles(database)
-        Journal.create(directory)
-        database.write([(_JOURNAL, bytes(8)), (_IDENTITY, after)])
-        database.flush()
-        logger.info("upgraded %s: release 0.1.0 refuses it from now on", directory)
-    finally:
-        database.close()
+            if earlier == _WITHOUT_JOURNAL:
+                _add_journal(directory, database)
+            database.write([(_IDENTITY, owner_row(identity))])
+            database.flush()
+            logger.info("upgraded %s: release %s refuses it from now on", directory, release)
+
+
+def _add_journal(directory: Path, database: Database) -> None:
+    """Give a directory of format 4 all that one of format 5 has, except for the mark."""
+    with suppress(PermissionError):  # the directory may have another owner
+        directory.chmod(0o700)  # release 0.1.0 let others read it
+    _unpack_bundles(database)
+    Journal.create(directory)
+    database.write([(_JOURNAL, bytes(8))])
 
 
 # --- Bundles ------------------------------------------------------------------------------
@@ -173,10 +182,10 @@ def _open(store: Path, access: AccessType) -> Rdict:
 
 
 def _needs_log(store: Path) -> bool:
-    """Return whether a store may have had something in its log. That of format 5 is empty."""
+    """Return whether a store may have had something in its log. From format 5 on it is empty."""
     with closing(_open(store, AccessType.read_only())) as rocks:  # or RocksDB would make a new one
         row = rocks.get(_IDENTITY)
-    return row is None or cbor2.loads(row)[0] <= _OLD
+    return row is None or cbor2.loads(row)[0] <= _WITHOUT_JOURNAL
 
 
 def _check_logs(store: Path) -> bool:

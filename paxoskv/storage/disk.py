@@ -21,7 +21,7 @@ from .standing import standing_row
 if TYPE_CHECKING:  # imported where it is used: RocksDB may not be installed
     from ._rocks import Database
 
-FORMAT: Final = 5
+FORMAT: Final = 6
 """The version of the layout on disk."""
 
 STORE: Final = "store"
@@ -57,7 +57,7 @@ class Disk:
         """
         from ._rocks import Database
 
-        rows = [(_IDENTITY, _owner(identity)), (COUNT, cbor2.dumps(0))]
+        rows = [(_IDENTITY, owner_row(identity)), (COUNT, cbor2.dumps(0))]
         if joins is not None:
             rows.append((STANDING, standing_row(joins, has_served=False)))
         Database.create(directory / STORE, rows)
@@ -92,9 +92,9 @@ class Disk:
         path = self._directory / STORE
         if owner is None:
             raise StoreDamaged(f"{path} does not say whose it is")
-        if owner == _owner(self._identity):
+        if owner == owner_row(self._identity):
             return
-        if owner[:2] == _owner(self._identity)[:2]:
+        if owner[:2] == owner_row(self._identity)[:2]:
             raise DirectoryError(
                 f"{path} is the store of another acceptor, or of other members; put back the one "
                 "that was here, or its acceptor.toml"
@@ -119,6 +119,7 @@ class Disk:
         return next(rows, None) is None and next(journal.replay(keys.recorded), None) is None
 
 
-def _owner(identity: Identity) -> bytes:
+def owner_row(identity: Identity, version: int = FORMAT) -> bytes:
+    """Return the row that says whose a store is, and in which version of the format."""
     members = sorted(member.id for member in identity.members)  # no addresses: they may change
-    return cbor2.dumps([FORMAT, identity.cluster, identity.acceptor, members])
+    return cbor2.dumps([version, identity.cluster, identity.acceptor, members])

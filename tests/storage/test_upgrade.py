@@ -75,7 +75,7 @@ def identity_of(directory: Path) -> Identity:
 def remembered(directory: Path) -> dict[str, Any]:
     """Return what an acceptor remembers, as the release has written it down for format 4.
 
-    Check that its store has no other rows than those of format 5.
+    Check that its store has no other rows than those that format 5 had.
     """
     keys: dict[str, Any] = {}
     registers: defaultdict[str, dict[str, Any]] = defaultdict(dict)
@@ -99,7 +99,7 @@ def remembered(directory: Path) -> dict[str, Any]:
     identity = identity_of(directory)
     members = sorted(member.id for member in identity.members)
     assert others == {
-        b"identity": cbor2.dumps([5, identity.cluster, identity.acceptor, members]),
+        b"identity": cbor2.dumps([6, identity.cluster, identity.acceptor, members]),
         b"keys": cbor2.dumps(sum(key["top"] >= 0 for key in keys.values())),
         b"journal": bytes(8),
     }
