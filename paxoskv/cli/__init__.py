@@ -23,6 +23,7 @@ from ..tasks import leaves, unwrapped
 from ._acceptor import serve
 from ._client import delete, get, history, propose, put, scan, set_, status, watch
 from ._demo import demo
+from ._dev import dev
 from ._exits import (
     EXIT_BUG,
     EXIT_COMPACTED,
@@ -47,8 +48,7 @@ def cli() -> None:
 
     \b
     See it at work:    paxoskv demo
-    Make a cluster:    paxoskv init ./demo 127.0.0.1:3331 127.0.0.1:3332 127.0.0.1:3333
-    Run an acceptor:   paxoskv serve ./demo/1    (and 2, and 3)
+    Run a cluster:     paxoskv dev    (in production: paxoskv init, paxoskv serve)
     Write and read:    export PAXOSKV_CLUSTER=127.0.0.1:3331,127.0.0.1:3332,127.0.0.1:3333
                        paxoskv put foo '{"answer": 42}'
                        paxoskv get foo
@@ -65,6 +65,7 @@ def cli() -> None:
 
 
 for _command in (
+    dev,
     init,
     serve,
     get,

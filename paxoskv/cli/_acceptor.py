@@ -120,7 +120,7 @@ async def _serve(
         # Only now that it can listen: with --memory, this marks the directory for ever.
         with closed_at_the_end(listeners), closing(_storage(directory, memory)) as storage:
             host = _open(directory.identity, storage, keep, memory)
-            with _os_errors_are_bugs():
+            with os_errors_are_bugs():
                 async with trio.open_nursery() as nursery:
                     server = Server(host, connections, proof.accept if proof else None)
                     bound = await nursery.start(server.serve, listeners)
@@ -139,10 +139,10 @@ async def _serve(
                     with suppress(StoreError):  # only hints are left (rule R8)
                         await host.durable()
                     nursery.cancel_scope.cancel()
-            _stop(host, directory)
+            stop_host(host, directory)
 
 
-def _stop(host: Host, directory: Directory) -> None:
+def stop_host(host: Host, directory: Directory) -> None:
     """Leave the directory so that a second pass of ``rsync`` misses no vote.
 
     Raises:
@@ -158,7 +158,7 @@ def _stop(host: Host, directory: Directory) -> None:
 
 
 @contextmanager
-def _os_errors_are_bugs() -> Iterator[None]:
+def os_errors_are_bugs() -> Iterator[None]:
     """Report an ``OSError`` of a running acceptor as a bug, and not like a damaged disk.
 
     Its disk and its connections each handle their own errors, so none should get this far.
