@@ -23,9 +23,10 @@ import trio
 from ..errors import PaxosKVError, Unavailable
 from ..limits import MAX_ROUND_CALLS, WATCH_PAUSE
 from ..paxos.messages import END, AcceptorId, Changes
-from ..paxos.operation import Known, in_short
+from ..paxos.operation import Done, Known, in_short
 from ..paxos.requests import FIND
-from ._rounds import UNFINISHED, Call, Rounds
+from ._call import Call, Outcome
+from ._rounds import Rounds
 from ._waits import FeedWait, KeyWait, Wait
 from .cluster import Cluster
 
@@ -224,6 +225,6 @@ class Watching:
         request = FIND, wait.key, END, wait.ver
         call = Call("watch", request, None, deadline, writes=wait.unfinished)
         done = await self._rounds.perform(call)
-        wait.unfinished = done is UNFINISHED
-        if done is not None and done.result is not None and done.result.ver > wait.ver:
+        wait.unfinished = done is Outcome.UNFINISHED
+        if isinstance(done, Done) and done.result is not None and done.result.ver > wait.ver:
             wait.find(in_short(*done.result))

@@ -36,8 +36,9 @@ from ..paxos.scanner import Merged, Scanner
 from ..tasks import background_nursery, each_at_once
 from ..values import to_entry
 from ..wire.tls import Connect
+from ._call import Call, Outcome
 from ._remembered import Remembered
-from ._rounds import UNFINISHED, Call, Rounds
+from ._rounds import Rounds
 from ._turns import OwnTurns, Turns
 from ._watching import Watching
 from .cluster import Cluster
@@ -144,7 +145,7 @@ class Client:
             self._remembered,
             self._own_turns,
             nursery,
-            self.rounds.patience,
+            self.rounds.grace_period,
             waits=courtesy,
         )
         # Whether the last key that the client knew nothing of was new. Then a put to another such
@@ -226,7 +227,7 @@ class Client:
             beaten: whether it means that others write the key if another proposal has won.
         """
         operation = call.operation
-        key = call.first[1]
+        key = call.key
         won = chosen is not None and call.known is not None and chosen[1:3] == call.known[1:3]
         if isinstance(operation, Proposer | Appender):
             others = chosen is None or chosen[1] != self.cluster.me
@@ -264,14 +265,17 @@ class Client:
             own = ver, self.cluster.me, self._ballots.serial(), value
             call = Call(name, (ACCEPT, key, ver, 0, None, own[2], value, False), own, deadline)
             done = await self.rounds.perform(call)
-            dropped = done is not None and isinstance(done.result, Compacted)
-            chosen = own if done is None else None if dropped else in_short(ver, done.result)
             # That an old version is taken does not show that other clients write the key now.
-            if done is not None or turn is not None:
-                self._end_turn(call, chosen, turn, beaten=known is None or known[0] < ver)
-            if chosen is None:
-                assert done is not None
+            is_new = known is None or known[0] < ver
+            if not isinstance(done, Done):
+                chosen = own
+            elif isinstance(done.result, Compacted):
+                self._end_turn(call, None, turn, beaten=is_new)
                 return await self._up_to_date(key, done.result, deadline)
+            else:
+                chosen = in_short(ver, done.result)
+            if done is not Outcome.CONFIRMED or turn is not None:
+                self._end_turn(call, chosen, turn, beaten=is_new)
             self._remembered.keep(key, chosen)
             return chosen
         finally:
@@ -347,19 +351,21 @@ class Client:
     async def _decision(self, call: Call) -> Any:
         """Carry a call about one version to its end, and return what became of the version."""
         done = await self.rounds.perform(call)
-        if done is UNFINISHED:
+        if done is Outcome.UNFINISHED:
             done = await self._finish(call)
-        if done is not None and isinstance(done.result, Compacted):
-            return await self._up_to_date(call.first[1], done.result, call.deadline)
-        return None if done is None else done.result
+        if not isinstance(done, Done):
+            return None  # no acceptor of a quorum has voted
+        if isinstance(done.result, Compacted):
+            return await self._up_to_date(call.key, done.result, call.deadline)
+        return done.result
 
-    async def _finish(self, call: Call) -> Done[Any] | None:
+    async def _finish(self, call: Call) -> Done[Any] | Outcome:
         """Repeat a look-up that must finish a version which others have begun to write.
 
         That is to write. So it takes the turn to write the key, and looks again: meanwhile, another
         call of this client may have decided that version.
         """
-        key = call.first[1]
+        key = call.key
         if not self._own_turns.take(key):
             await self._wait_for_turn(call.name, key, call.deadline, first=True)
         try:
@@ -399,9 +405,9 @@ class Client:
         request = FIND, key, END, NO_TOP if known is None else known[0]
         call = Call(name, request, known, deadline, writes=writes)
         done = await self.rounds.perform(call)
-        if done is UNFINISHED:
+        if done is Outcome.UNFINISHED:
             done = await self._finish(call)
-        if done is None:
+        if not isinstance(done, Done):
             return known
         if done.result is None:
             return None
@@ -440,9 +446,12 @@ class Client:
         """
         call = Call(name, (FIND, key, below, NO_TOP), None, self.begin(), writes=False)
         done = await self.rounds.perform(call)
-        if done is UNFINISHED:
+        if done is Outcome.UNFINISHED:
             done = await self._finish(call)
-        return None if done is None or isinstance(done.result, Compacted) else done.result
+        if not isinstance(done, Done) or isinstance(done.result, Compacted):
+            return None
+        found: Latest | None = done.result
+        return found
 
     async def history(self, key: str) -> list[Latest]:
         """Return the versions of a key that are still kept, oldest first.
@@ -520,17 +529,17 @@ class Client:
             own = ver, self.cluster.me, self._ballots.serial(), value
             call = Call(name, (ACCEPT, key, ver, 0, None, own[2], value, True), own, deadline)
             done = await self.rounds.perform(call)
-            chosen = own if done is None else self._latest_of(call, done.result)
+            chosen = self._latest_of(call, done.result) if isinstance(done, Done) else own
             sure = False  # what another proposal has won may be an old version
             if chosen is not None:
                 self._remembered.keep(key, chosen)
             # To be beaten once may only mean that the client knew an old version.
-            if done is not None or turn is not None:
+            if done is not Outcome.CONFIRMED or turn is not None:
                 self._end_turn(call, chosen, turn, beaten=beaten)
             if chosen is not None and chosen[1:3] == own[1:3]:
                 # This may free a lock. If there are turns, passing one on tells of it.
                 if not blind and turn is None and lease_of(value) is not None:
-                    self.rounds.tell_now()
+                    self.rounds.notices.expedite()
                 return chosen
             if chosen is not None and chosen[0] < call.top:  # perhaps there are many more
                 known, sure = await self._look_up(name, key, deadline, writes=True), True
@@ -545,7 +554,7 @@ class Client:
         """
         if not isinstance(found, Doubtful):
             return None if found is None else in_short(*found)
-        key, own = call.first[1], call.known
+        key, own = call.key, call.known
         assert own is not None
         if found.latest is not None:
             self._remembered.keep(key, in_short(*found.latest))  # the next call begins behind it
@@ -573,7 +582,7 @@ class Client:
         begin = partial(Scanner, prefix, after)
         call = Call("scan of", (SCAN, prefix, after), None, deadline, begin=begin)
         done = await self.rounds.perform(call)
-        assert done is not None, "a scan has no usual answer"
+        assert isinstance(done, Done), "a scan has no usual answer"
         merged: Merged = done.result
         found: dict[str, Latest | ProtocolError | None] = {**merged.settled}
 

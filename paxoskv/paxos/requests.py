@@ -46,6 +46,9 @@ from .messages import (
 Array: TypeAlias = tuple[Any, ...]
 """A request as an array. Its first item is one of the kinds below."""
 
+KIND: Final = 0
+"""The index of the kind in an array."""
+
 READ: Final = 0  # key, version
 PREPARE: Final = 1  # key, version, number of the ballot
 ACCEPT: Final = 2  # key, version, number of the ballot, owner or None, serial, value, append
@@ -157,7 +160,7 @@ def usual(array: Array) -> Reply | None:
       answer shows one, that is above the known one.
     - Commit, Pass, Forget, Drop: it has arrived.
     """
-    kind = array[0]
+    kind = array[KIND]
     if kind == ACCEPT:
         return Voted(array[2])
     if kind == FIND:

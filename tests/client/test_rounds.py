@@ -244,6 +244,31 @@ async def test_if_some_of_many_are_cancelled_the_others_end_as_if_alone(
 # --- those who are late ------------------------------------------------------------------------
 
 
+def fan_out_tasks() -> int:
+    """Return how many tasks are waiting for the response of an acceptor."""
+    tasks = [trio.lowlevel.current_root_task()]
+    for task in tasks:
+        assert task is not None
+        tasks += [child for nursery in task.child_nurseries for child in nursery.child_tasks]
+    return sum(task is not None and "client.fanout" in task.name for task in tasks)
+
+
+@pytest.mark.parametrize("n", [3, 5])
+async def test_the_nursery_of_a_round_is_cancelled_at_its_quorum(
+    autojump_clock: MockClock, n: int
+) -> None:
+    async with network(n) as members, open_kv(addresses(members)) as kv:
+        await warm(kv)
+        for member in members[: n // 2]:
+            member.freeze()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(kv.get, "foo")
+            await trio.sleep(ROUND_TRIP / 2)
+            assert fan_out_tasks() == n
+        await trio.sleep(ROUND_TRIP / 10)
+        assert fan_out_tasks() == 0, "the tasks of the frozen acceptors must be gone"
+
+
 async def test_who_is_stopped_holds_up_writers_once_and_not_for_long(
     autojump_clock: MockClock,
 ) -> None:

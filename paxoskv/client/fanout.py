@@ -1,0 +1,65 @@
+"""Ask all acceptors at once, and stop waiting as soon as a quorum has answered.
+
+This is the network half of a Paxos round. One nursery holds one task per acceptor, and each task
+waits for the response of its acceptor. The task whose response completes the quorum cancels the
+nursery, and with it the tasks that still wait. A slow or dead acceptor therefore delays nothing
+that a quorum can decide, and leaves no task behind.
+
+Whether the responses so far are a quorum is decided without I/O, in `paxoskv.paxos.round`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import TypeAlias
+
+import trio
+
+from ..paxos.messages import AcceptorId
+from ._asked import Asked, Frame
+from .link import Link
+
+Count: TypeAlias = Callable[[AcceptorId, Asked], bool]
+"""Counts the response of an acceptor, and returns whether the round needs no further one."""
+
+
+class FanOut:
+    """One frame, sent to all acceptors.
+
+    Args:
+        frame: the requests.
+        links: the connection to each acceptor. Sending on a link never blocks.
+
+    Attributes:
+        links: the argument.
+        outstanding: the acceptors whose response has not been counted yet.
+    """
+
+    __slots__ = ("_frame", "_scope", "links", "outstanding")
+
+    def __init__(self, frame: Frame, links: Mapping[AcceptorId, Link]) -> None:
+        self._frame = frame
+        self.links = links
+        self.outstanding = {acceptor: link.ask(frame) for acceptor, link in links.items()}
+
+    async def until_quorum(self, count: Count) -> None:
+        """Count the responses in the order of their arrival, until there are enough."""
+        try:
+            async with trio.open_nursery() as nursery:
+                self._scope = nursery.cancel_scope
+                for acceptor in self.outstanding:
+                    nursery.start_soon(self._wait_for, acceptor, count)
+        finally:
+            for link in self.links.values():
+                link.forget(self._frame)  # or the link would resend it after a reconnect
+
+    @trio.lowlevel.enable_ki_protection
+    async def _wait_for(self, acceptor: AcceptorId, count: Count) -> None:
+        await self.outstanding[acceptor].answered.wait()
+        enough = count(acceptor, self.outstanding.pop(acceptor))
+        if enough:
+            self._scope.cancel()  # the quorum is complete: stop waiting for the other acceptors
+
+    def abandon(self) -> None:
+        """End :meth:`until_quorum` early, because no call needs the responses any more."""
+        self._scope.cancel()
