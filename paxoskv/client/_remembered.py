@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Final
 
 from ..limits import MAX_REMEMBERED_BYTES
-from ..paxos.operation import Known
+from ..paxos.operation import VALUE, VERSION, Known
 
 _OVERHEAD_BYTES: Final = 512  # of one entry in memory, roughly
 _GENERATION_BYTES: Final = MAX_REMEMBERED_BYTES // 2
@@ -43,10 +43,10 @@ class Remembered:
             before = self._before.pop(key, None)
             self._size += _OVERHEAD_BYTES + 4 * len(key)
         else:
-            self._size -= len(before[3] or b"")
-        if before is not None and before[0] > known[0]:
+            self._size -= len(before[VALUE] or b"")
+        if before is not None and before[VERSION] > known[VERSION]:
             known = before
         self._lately[key] = known
-        self._size += len(known[3] or b"")
+        self._size += len(known[VALUE] or b"")
         if self._size > _GENERATION_BYTES:
             self._before, self._lately, self._size = self._lately, {}, 0

@@ -9,7 +9,7 @@ import trio
 
 from ..limits import MAX_VERSION
 from ..paxos.messages import AcceptorId, Changes, Reply, Told
-from ..paxos.operation import Known, in_short
+from ..paxos.operation import VERSION, Known, in_short
 from ..paxos.requests import FOLLOW, WATCH, Array
 from ._subscriptions import Subscription
 from .cluster import Cluster
@@ -53,7 +53,7 @@ class Wait:
 
     def find(self, newer: Known) -> None:
         """End the wait with a newer version."""
-        if self.found is None or newer[0] > self.found[0]:
+        if self.found is None or newer[VERSION] > self.found[VERSION]:
             self.found = newer
         self.over.set()
 

@@ -29,9 +29,20 @@ from ..paxos.messages import (
     Proposal,
     ProposalId,
 )
-from ..paxos.operation import Done, Doubtful, Known, Latest, in_short, to_latest
+from ..paxos.operation import (
+    PROPOSER,
+    VALUE,
+    VERSION,
+    Done,
+    Doubtful,
+    Known,
+    Latest,
+    in_short,
+    same_proposal,
+    to_latest,
+)
 from ..paxos.proposer import Ballots, Proposer
-from ..paxos.requests import ACCEPT, FIND, READ, SCAN
+from ..paxos.requests import ACCEPT, FIND, READ, SCAN, Array
 from ..paxos.scanner import Merged, Scanner
 from ..tasks import background_nursery, each_at_once
 from ..values import to_entry
@@ -228,9 +239,9 @@ class Client:
         """
         operation = call.operation
         key = call.key
-        won = chosen is not None and call.known is not None and chosen[1:3] == call.known[1:3]
+        won = chosen is not None and call.known is not None and same_proposal(chosen, call.known)
         if isinstance(operation, Proposer | Appender):
-            others = chosen is None or chosen[1] != self.cluster.me
+            others = chosen is None or chosen[PROPOSER] != self.cluster.me
             duelled = operation.lost > 0 and (won or others)
             if operation.crowded or duelled or (beaten and others):
                 self._turns.note(key)
@@ -258,15 +269,15 @@ class Client:
             if key in self._turns.contended:
                 turn = await self._wait_in_line(name, key, deadline)
             known = self._remembered.known(key)
-            if known is not None and known[0] == ver:
+            if known is not None and known[VERSION] == ver:
                 self._turns.end(key, turn, None)
                 await trio.lowlevel.checkpoint()  # a caller that repeats this must let others run
                 return known
-            own = ver, self.cluster.me, self._ballots.serial(), value
-            call = Call(name, (ACCEPT, key, ver, 0, None, own[2], value, False), own, deadline)
+            own, accept = self._fast_accept(key, ver, value, append=False)
+            call = Call(name, accept, own, deadline)
             done = await self.rounds.perform(call)
             # That an old version is taken does not show that other clients write the key now.
-            is_new = known is None or known[0] < ver
+            is_new = known is None or known[VERSION] < ver
             if not isinstance(done, Done):
                 chosen = own
             elif isinstance(done.result, Compacted):
@@ -280,6 +291,14 @@ class Client:
             return chosen
         finally:
             self._own_turns.end(key)
+
+    def _fast_accept(
+        self, key: str, ver: int, value: bytes | None, *, append: bool
+    ) -> tuple[Known, Array]:
+        """Return a new proposal of this client, and the Accept for it at ballot 0."""
+        serial = self._ballots.serial()
+        own = ver, self.cluster.me, serial, value
+        return own, (ACCEPT, key, ver, 0, None, serial, value, append)
 
     async def decide_exclusively(
         self, key: str, ver: int, proposal: Proposal
@@ -382,9 +401,9 @@ class Client:
             latest = await self._look_up("get", key, deadline, writes=True)
         except Unavailable:
             return dropped  # that the version was dropped is certain all the same
-        if latest is None or latest[0] < dropped.latest:
+        if latest is None or latest[VERSION] < dropped.latest:
             raise ProtocolError(f"nobody else knows version {dropped.latest} of {key!r}")
-        return dropped._replace(latest=latest[0], proposal=to_latest(latest).proposal)
+        return dropped._replace(latest=latest[VERSION], proposal=to_latest(latest).proposal)
 
     # --- the latest version --------------------------------------------------------------
 
@@ -402,7 +421,7 @@ class Client:
         self, name: str, key: str, deadline: float, *, writes: bool = False
     ) -> Known | None:
         known = self._remembered.known(key)
-        request = FIND, key, END, NO_TOP if known is None else known[0]
+        request = FIND, key, END, NO_TOP if known is None else known[VERSION]
         call = Call(name, request, known, deadline, writes=writes)
         done = await self.rounds.perform(call)
         if done is Outcome.UNFINISHED:
@@ -426,7 +445,7 @@ class Client:
         """
         self.begin()
         known = self._remembered.known(key)
-        if known is not None and known[0] > ver:
+        if known is not None and known[VERSION] > ver:
             await trio.lowlevel.checkpoint()
             return known
         news = await self.watching.newer(key, ver)
@@ -504,7 +523,7 @@ class Client:
             if key in self._turns.contended:
                 turn = await self._wait_in_line(name, key, deadline)
             cached = self._remembered.known(key)
-            if known is None or (cached is not None and cached[0] > known[0]):
+            if known is None or (cached is not None and cached[VERSION] > known[VERSION]):
                 known = cached
             if known is None and not sure and not (blind and self._creating):
                 known, sure = await self._look_up(name, key, deadline, writes=True), True
@@ -523,11 +542,11 @@ class Client:
                     return None
                 known, sure = await self._look_up(name, key, deadline, writes=True), True
                 continue
-            ver = 0 if known is None else known[0] + 1
+            ver = 0 if known is None else known[VERSION] + 1
             if ver > MAX_VERSION:
                 raise TooLarge(f"no version of {key!r} is left after {MAX_VERSION}")
-            own = ver, self.cluster.me, self._ballots.serial(), value
-            call = Call(name, (ACCEPT, key, ver, 0, None, own[2], value, True), own, deadline)
+            own, accept = self._fast_accept(key, ver, value, append=True)
+            call = Call(name, accept, own, deadline)
             done = await self.rounds.perform(call)
             chosen = self._latest_of(call, done.result) if isinstance(done, Done) else own
             sure = False  # what another proposal has won may be an old version
@@ -536,12 +555,12 @@ class Client:
             # To be beaten once may only mean that the client knew an old version.
             if done is not Outcome.CONFIRMED or turn is not None:
                 self._end_turn(call, chosen, turn, beaten=beaten)
-            if chosen is not None and chosen[1:3] == own[1:3]:
+            if chosen is not None and same_proposal(chosen, own):
                 # This may free a lock. If there are turns, passing one on tells of it.
                 if not blind and turn is None and lease_of(value) is not None:
                     self.rounds.notices.expedite()
                 return chosen
-            if chosen is not None and chosen[0] < call.top:  # perhaps there are many more
+            if chosen is not None and chosen[VERSION] < call.top:  # perhaps there are many more
                 known, sure = await self._look_up(name, key, deadline, writes=True), True
             beaten = True
             self._creating = self._creating and ver > 0  # otherwise it was a bet, and lost
@@ -560,9 +579,9 @@ class Client:
             self._remembered.keep(key, in_short(*found.latest))  # the next call begins behind it
         absent = self.cluster.absent(())
         raise Unavailable(
-            f"{call.what}: later versions came about while version {own[0]} was being written"
-            f"{absent and '; '}{absent}",
-            to_entry(key, own[0], own[3]),
+            f"{call.what}: later versions came about while version {own[VERSION]} was being "
+            f"written{absent and '; '}{absent}",
+            to_entry(key, own[VERSION], own[VALUE]),
             to_latest(own).proposal,
         )
 

@@ -9,7 +9,7 @@ or the model checker.
 from __future__ import annotations
 
 from collections.abc import Set as AbstractSet
-from typing import Generic, NamedTuple, Protocol, TypeAlias, TypeVar
+from typing import Final, Generic, NamedTuple, Protocol, TypeAlias, TypeVar
 
 from .messages import AcceptorId, Commit, Proposal, ProposalId, Reply, Request
 from .quorums import Quorums
@@ -49,6 +49,17 @@ Known: TypeAlias = tuple[int, bytes, int, bytes | None]
 """A version and its proposal as a flat tuple: version, proposer, serial, and value.
 
 The garbage collector does not track such tuples, and a client may keep many thousands."""
+
+# The indexes of its fields.
+VERSION: Final = 0
+PROPOSER: Final = 1
+SERIAL: Final = 2
+VALUE: Final = 3
+
+
+def same_proposal(one: Known, other: Known) -> bool:
+    """Return whether two flat tuples have the same proposal id."""
+    return one[SERIAL] == other[SERIAL] and one[PROPOSER] == other[PROPOSER]
 
 
 def to_latest(known: Known) -> Latest:
