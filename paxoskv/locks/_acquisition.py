@@ -31,6 +31,13 @@ _MAX_SLEEP: Final = 1.0  # between two looks at the lease clock: a suspend stops
 _MIN_SLEEP: Final = 1e-6  # so that the clock advances
 
 
+def renewal_time(lease: Lease) -> float:
+    """Return when a lease is due for renewal; minus infinity if another process made it."""
+    if lease.until is None:
+        return -math.inf
+    return lease.until - (leases.RELIABLE - RENEWED) * lease.ttl
+
+
 class State(Enum):
     """The states of an acquisition, in their order. It may skip ``HOLDING``."""
 
@@ -195,7 +202,7 @@ class Acquisition(ABC):
                 self.fail(Unavailable(f"cannot hold {self}: {slow}"))
             return
         self._until = lease.until
-        self._renew_at = lease.until - (leases.RELIABLE - RENEWED) * lease.ttl
+        self._renew_at = renewal_time(lease)
         if self._held is None:
             self._held = Held(self._what, ver, lease.until)
             self.state = State.HOLDING

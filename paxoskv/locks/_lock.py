@@ -4,6 +4,11 @@ A lock is one key. Its value is the queue of those who want the lock, and the fi
 queue expires, as any value with a ttl. A client that writes a queue with a contender of its own in
 front makes a new lease, and that contender has the lock for as long as it may rely on the lease.
 All others copy the lease that is there, so a dead holder delays nobody for longer than its ttl.
+
+A handoff takes one write. Each id contains an *offer*, a lease that its contender made on arrival.
+The write that removes the first contender installs the offer of the next, which then holds the lock
+as soon as it sees that version. This is safe because a holder counts from when it made a lease, and
+acceptors from when they first see it, which is later whoever has written it.
 """
 
 from __future__ import annotations
@@ -14,16 +19,17 @@ from typing import Final
 
 import trio
 
+from .. import leases
 from ..client.client import NOTHING, Client, Computed
 from ..errors import LockTimeout, Unavailable
-from ..leases import lease_of, leased
+from ..leases import Lease, lease_of, leased
 from ..paxos.messages import NO_TOP
 from ..paxos.operation import Known
 from ..values import encode_value
-from ._acquisition import Acquisition, State
+from ._acquisition import Acquisition, State, renewal_time
 from ._agent import Agent, Holdings, value_of, version_of
 from ._block import Block
-from ._queue import MAX_QUEUE, Queue, new_contender, owner_of, to_queue
+from ._queue import MAX_QUEUE, Queue, new_contender, offer_of, owner_of, to_queue
 
 ATTEMPT_PATIENCE: Final = 2.0
 """How many seconds the first attempt to take a lock may last, however short the wait; and how many
@@ -60,7 +66,7 @@ class Contender(Acquisition):
         self, holdings: Holdings, name: str, ttl: float, wait: float, owner: str | None
     ) -> None:
         super().__init__(holdings, name, f"the lock {name!r}")
-        self.id = new_contender(owner)
+        self.id = new_contender(owner, ttl)
         self.ttl = ttl
         self.wait = wait
         self.answered = False
@@ -70,6 +76,17 @@ class Contender(Acquisition):
     def waits_for_ever_for(self, other: Acquisition) -> bool:
         same = other._holdings is self._holdings and other.subject == self.subject
         return same and self.wait == math.inf and other.wants_lease
+
+    def accept_handoff(self, ver: int, lease: Lease | None) -> None:
+        """Take the lock if a version in which this contender is first has its offer as the lease.
+
+        An offer that is due for renewal is not used, and the agent writes a new lease instead. So
+        a block starts with no less time left than any running block has before a renewal.
+        """
+        if self.state is not State.WAITING or lease is None or lease != lease_of(offer_of(self.id)):
+            return
+        if leases.now() < renewal_time(lease):
+            self.rely(ver, lease)
 
     def _new_agent(self) -> LockAgent:
         return LockAgent(self._holdings.client, self._name)
@@ -144,6 +161,8 @@ class LockAgent(Agent[Contender]):
         if first is not None and first.wants_lease:
             self._leasing = first
             return leased(encode_value(new), first.ttl)
+        if new[:1] != old[:1]:
+            value = _lease_for_successor(new[0], value)
         return leased(encode_value(new), None, value)
 
     def _conclude(self, latest: Known | None, asked: list[Contender]) -> None:
@@ -180,10 +199,23 @@ class LockAgent(Agent[Contender]):
         self._see(await self._client.newer(self._key, self._ver))
 
     def _see(self, latest: Known | None) -> bool:
-        """Take note of a version, and return whether it is that of a lock."""
+        """Record a chosen version, which may be a handoff. Return whether it is a lock's."""
         queue = to_queue(value_of(latest))
         self._ver, self._queue = version_of(latest), queue or []
+        if (first := self._first(self._queue)) is not None:
+            first.accept_handoff(self._ver, lease_of(value_of(latest)))
         return queue is not None
+
+
+def _lease_for_successor(successor: bytes, value: bytes | None) -> bytes | None:
+    """Return the offer of a contender that moves to the front, or else the lock's current value.
+
+    An offer with a longer ttl than the current lease is not installed: its contender may be dead,
+    and must not delay the queue for longer than the previous holder could have.
+    """
+    offer = offer_of(successor)
+    offered, current = lease_of(offer), lease_of(value)
+    return offer if offered and current and offered.ttl <= current.ttl else value
 
 
 def _no_lock(name: str) -> TypeError:

@@ -5,6 +5,7 @@ It is a list of ids, each a byte string, and it always has a ttl. An id consists
 - 16 random bytes;
 - the two bytes ``FF 4C``;
 - one byte, the length of the owner's name, and that name in UTF-8;
+- the contender's *offer*: a lease header, which its predecessor installs to hand the lock off;
 - any further bytes, which readers ignore. None are written so far.
 
 Ids of earlier releases end after the random bytes. Those releases compare ids as a whole and copy
@@ -19,7 +20,8 @@ from typing import Final, TypeAlias, TypeGuard
 
 from ..errors import ProtocolError
 from ..identity import ID_BYTES, new_id
-from ..leases import bare, lease_of
+from ..leases import bare, lease_of, leased
+from ..limits import LEASE_BYTES
 from ..values import decode_value, encode_value
 
 Queue: TypeAlias = list[bytes]
@@ -54,10 +56,17 @@ def check_owner(owner: object) -> str | None:
     return owner
 
 
-def new_contender(owner: str | None) -> bytes:
-    """Return a new id for an owner; None: ``HOST:PID`` of this process."""
+def new_contender(owner: str | None, ttl: float) -> bytes:
+    """Return a new id, whose offer starts now. The default owner is ``HOST:PID``."""
     name = (owner or f"{socket.gethostname()[:60]}:{os.getpid()}").encode(errors="replace")
-    return new_id() + _TAG + bytes([len(name)]) + name
+    return new_id() + _TAG + bytes([len(name)]) + name + leased(b"", ttl)
+
+
+def offer_of(contender: bytes) -> bytes:
+    """Return the lease header in an id. If the id has none, the result is not a valid header."""
+    if len(contender) == ID_BYTES:
+        return b""
+    return contender[_LENGTH_AT + 1 + contender[_LENGTH_AT] :][:LEASE_BYTES]
 
 
 def owner_of(contender: bytes) -> str:

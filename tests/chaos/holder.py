@@ -52,6 +52,7 @@ class Holder:
         is_cancelled: whether a block is cancelled as soon as it loses what it holds. If not, it
             looks at ``Held.lost``.
         connect: opens another client, to close it while a block waits or runs; None: it never does.
+        pace: scales how long its blocks and the pauses between them last.
     """
 
     kv: KV
@@ -62,6 +63,7 @@ class Holder:
     tolerated: tuple[type[Exception], ...] = ()
     is_cancelled: bool = True
     connect: Callable[[], AbstractAsyncContextManager[KV]] | None = None
+    pace: float = 1.0
     _locks: dict[tuple[float, float], Block] = field(default_factory=dict, init=False)
 
     async def step(self, rng: Random, ttls: Sequence[float]) -> None:
@@ -74,7 +76,7 @@ class Holder:
                 await trio.sleep(rng.random() * min(ttls))
         else:
             await self._any_block(rng, ttls)
-        await trio.sleep(rng.random() * min(ttls) / 2)
+        await trio.sleep(rng.random() * min(ttls) / 2 * self.pace)
 
     async def _visit(self, rng: Random, ttls: Sequence[float]) -> None:
         with suppress(trio.ClosedResourceError):
@@ -82,7 +84,7 @@ class Holder:
 
     async def _any_block(self, rng: Random, ttls: Sequence[float]) -> None:
         ttl = rng.choice(ttls)
-        seconds = ttl * rng.choice((0.0, 0.1, 0.5, 2.0)) * rng.random()
+        seconds = ttl * rng.choice((0.0, 0.1, 0.5, 2.0)) * rng.random() * self.pace
         with trio.move_on_after(rng.expovariate(1 / ttl) if rng.random() < 0.2 else math.inf):
             if rng.random() < 0.2:
                 key = f"{LOCK}.{rng.randbytes(8).hex()}"

@@ -13,7 +13,8 @@ from paxoskv.leases import Lease
 from paxoskv.locks import Acquisition, Held, Holdings, _acquisition, _keep, _lock
 from paxoskv.locks._acquisition import State
 from paxoskv.locks._agent import Agent
-from paxoskv.locks._lock import LockAgent
+from paxoskv.locks._lock import Contender, LockAgent
+from paxoskv.locks._queue import offer_of
 from paxoskv.paxos.messages import Commit, Instance
 from paxoskv.paxos.operation import to_latest
 from paxoskv.storage.keys import Keys
@@ -149,6 +150,35 @@ def _who_comes_last_is_served_next(right: Any) -> Any:
 @_replaces(Held, "__init__")
 def _the_token_is_always_the_same(right: Any) -> Any:
     return lambda self, what, _token, until: right(self, what, 0, until)
+
+
+# --- the handoff ---------------------------------------------------------------------------
+
+
+@_replaces(Contender, "accept_handoff")
+def _an_offer_counts_from_the_handoff(_: Any) -> Any:
+    def broken(self: Contender, ver: int, lease: Lease) -> None:
+        if self.state is State.WAITING and lease == leases.lease_of(offer_of(self.id)):
+            self.rely(ver, _from_now(lease.ttl))
+
+    return broken
+
+
+@_replaces(Contender, "accept_handoff")
+def _an_offer_counts_though_it_was_not_installed(right: Any) -> Any:
+    return lambda self, ver, _lease: right(self, ver, leases.lease_of(offer_of(self.id)))
+
+
+@_replaces(LockAgent, "_next_value")
+def _an_offer_is_installed_while_the_holder_stays(right: Any) -> Any:
+    def broken(self: LockAgent, value: bytes | None) -> Any:
+        new = right(self, value)
+        if not isinstance(new, bytes) or self._leasing is not None:
+            return new
+        *_, last = _lock.to_queue(new)
+        return offer_of(last) + leases.bare(new)
+
+    return broken
 
 
 # --- cleaning up ---------------------------------------------------------------------------

@@ -14,7 +14,7 @@ import trio
 from trio.testing import MockClock
 
 from paxoskv import KV, LeaseLost, LockTimeout, Unavailable, open_kv
-from paxoskv.limits import EXPIRY_PAUSE
+from paxoskv.limits import EXPIRY_PAUSE, LEASE_BYTES
 from paxoskv.locks import Held, _lock
 from paxoskv.paxos.requests import WATCH
 
@@ -308,7 +308,7 @@ async def test_contenders_are_listed_by_their_owners(autojump_clock: MockClock) 
             nursery.start_soon(hold_for_ever, kv.lock("foo", owner=owner))
             await trio.sleep(1)
         entry = await kv.update("foo", lambda queue: [*queue, OTHER, later_layout], renew=False)
-        assert entry.val[0][16:] == b"\xffL\x06" + "wéb-1".encode()
+        assert entry.val[0][16:-LEASE_BYTES] == b"\xffL\x06" + "wéb-1".encode()
         here = f"{socket.gethostname()[:60]}:{os.getpid()}"
         assert await kv.contenders("foo") == ["wéb-1", here, "unknown", "new\ufffd"]
         nursery.cancel_scope.cancel()

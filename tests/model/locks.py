@@ -84,6 +84,20 @@ SCENES: Final = {
         Block("Y", 0.1, 0.5),
         Block("Z", 0.2, 0.1, wait=0.6),
     ],
+    "a lock that is handed off": [
+        Block("X", 0, 0.05),
+        Block("Y", 0.01, 0.05),
+        Block("Z", 0.02, 0.4),
+    ],
+    "a lock that is handed off to one who gives up": [
+        Block("X", 0, 0.1),
+        Block("Y", 0.01, 0.05, wait=0.092),
+        Block("Z", 0.02, 0.05, ttl=0.5),
+    ],
+    "a lock, and a waiter with a longer ttl": [
+        Block("X", 0, 0.1, ttl=0.4),
+        Block("Y", 0.01, 0.9, ttl=3),
+    ],
     "a lock within one process": [Block("X", 0, 0.2, ttl=4), Block("X", 0.1, 0.5)],
     "a lock within one client": [
         Block("X", 0, 0.2, ttl=2, client="x"),
@@ -93,7 +107,7 @@ SCENES: Final = {
     ],
     "a lock, and one who is cancelled": [
         Block("X", 0, 4, ttl=LONG_TTL),
-        Block("Y", 0.1, 0.1, cancelled=0.1),
+        Block("Y", 0.1, 0.1, ttl=LONG_TTL, cancelled=0.1),
     ],
     "a lock, and clients that close": [
         Block("X", 0, 4, ttl=3, closed=0.1),

@@ -14,6 +14,8 @@ from .locks import SCENES, explore_locks
 LONG: Final = "a lock that is held for long"
 THREE: Final = "a lock, a waiter, and one who gives up"
 IMPATIENT: Final = "a lock, and one who is cancelled"
+HANDOFF: Final = "a lock that is handed off"
+LONGER: Final = "a lock, and a waiter with a longer ttl"
 GONE: Final = "gone while it is relied on"
 
 FOUND: Final = {
@@ -30,6 +32,9 @@ FOUND: Final = {
     "who joins or gives up makes new lease bytes": (LONG, "two holders"),
     "who joins copies the lease bytes but not the ttl": (LONG, "two holders"),
     "who comes last is served next": (THREE, "somebody jumps the line"),
+    "an offer counts from the handoff": (HANDOFF, GONE),
+    "an offer counts though it was not installed": (LONGER, GONE),
+    "an offer is installed while the holder stays": (LONG, "two holders"),
     "a release is taken for a theft": (LONG, "a false alarm"),
     "a write of unknown outcome is forgotten": (IMPATIENT, "left behind"),
     "closing frees what blocks still hold": ("a lock, and clients that close", "two holders"),

@@ -10,9 +10,10 @@ from random import Random
 import trio
 
 from paxoskv import KV, open_kv
+from paxoskv.limits import LEASE_BYTES
 from paxoskv.paxos.messages import MEMBERS
 from paxoskv.values import to_entry
-from tests.chaos.holder import Holder
+from tests.chaos.holder import LOCK, Holder
 from tests.linearizability.history import Event
 from tests.linearizability.holds import Version, check_holds, check_versions, holds
 
@@ -50,6 +51,8 @@ class Holders:
         self._processes = processes
         self._names = (f"h{number}" for number in count(1))
         self._timeout = rng.choice((0.1, 0.5, 5.0, math.inf))
+        # Short blocks with equal ttls pass the lock on by offers; the others mostly do not.
+        self._ttls, self._pace = rng.choice([(TTLS, 1.0), ([rng.choice(TTLS)], 0.1)])
 
     async def run(self, nursery: trio.Nursery, until: float) -> None:
         """Start processes in a nursery, kill and replace them until a time, and then kill all."""
@@ -74,7 +77,7 @@ class Holders:
     async def _live(self, host: str) -> None:
         async def work() -> None:
             while True:
-                await holder.step(rng, TTLS)
+                await holder.step(rng, self._ttls)
 
         def connect() -> AbstractAsyncContextManager[KV]:
             return open_kv(self._cluster.addresses, timeout=self._timeout, rng=rng)
@@ -83,13 +86,27 @@ class Holders:
         rng = Random(self._rng.random())
         async with connect() as kv, trio.open_nursery() as nursery:
             holder = Holder(kv, host, trio.current_time, self._processes.skew(host), self._write)
-            holder.connect = connect
+            holder.connect, holder.pace = connect, self._pace
             for _ in range(rng.choice((1, 2, 3))):
                 nursery.start_soon(work)
 
     def _write(self, event: Event) -> None:
         self.events.append(event)
         self._network.trace.note(event["who"], "holds", event)
+
+    def count_handoffs(self, observer: Observer) -> int:
+        """Return how many blocks began with an offer that a previous holder had installed."""
+
+        def queue_at(ver: int) -> list[bytes]:
+            chosen = observer.chosen.get((LOCK, ver))
+            return (chosen and to_entry(LOCK, ver, chosen.proposal.value).val) or []
+
+        def is_handoff(ver: int) -> bool:
+            first, *_ = queue_at(ver)
+            lease = observer.chosen[LOCK, ver].proposal.value[:LEASE_BYTES]
+            return first.endswith(lease) and first in queue_at(ver - 1)
+
+        return sum(is_handoff(hold.token) for hold in holds(self.events) if hold.key == LOCK)
 
     def check(self, observer: Observer) -> list[str]:
         """Return what is wrong, once all that the holders left behind must have expired."""

@@ -276,6 +276,7 @@ class _World:
         self.violations += holders.check(self._observer)
         await self._check_watchers(watchers)
         self._held["held"] = len(holds(holders.events))
+        self._held["handed off"] = holders.count_handoffs(self._observer)
 
     async def _end_early(self, run: trio.CancelScope) -> None:
         """End the run at the first violation: the next ones would only be its effects."""

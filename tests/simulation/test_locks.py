@@ -23,6 +23,7 @@ def test_some_seeds() -> None:
     reports = [simulate(seed, work="locks") for seed in range(5)]
     assert not [each for report in reports for each in report.violations]
     assert sum(report.outcomes["held"] for report in reports) > 10
+    assert sum(report.outcomes["handed off"] for report in reports) > 10
 
 
 def test_the_same_seed_is_the_same_run() -> None:

@@ -1,0 +1,101 @@
+"""The write that releases a lock also gives it to the next waiter, if that is safe."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+import pytest
+import trio
+from trio.testing import MockClock
+
+from paxoskv import KV, leases
+
+from ..expiring import expiring
+from .test_lock import OTHER, SOON, clients, hold_for_ever
+
+
+class Start(NamedTuple):
+    """How a block began: its token, and how many seconds its lease had left."""
+
+    token: int
+    left: float
+
+
+async def start_of(kv: KV, ttl: float, owner: str | None = None) -> Start:
+    async with kv.lock("foo", ttl=ttl, owner=owner) as held:
+        return Start(held.token, held.until - leases.now())
+
+
+@pytest.mark.parametrize(
+    ("ttl", "waited", "owner", "writes", "left"),
+    [
+        (30, 1, None, 1, 26),
+        (30, 1, "ü" * 127, 1, 26),
+        (15, 1, None, 1, 12.5),
+        (30, 9.5, None, 1, 17.5),
+        (30, 10.5, None, 2, 27),  # the offer is due for renewal
+        (30, 45, None, 2, 27),  # the offer has run out
+        (60, 1, None, 2, 54),  # the offer would outlast the lease of the previous holder
+    ],
+    ids=lambda value: str(value)[:4],
+)
+async def test_the_writes_of_a_handoff_and_the_lease_that_a_block_starts_with(
+    autojump_clock: MockClock,
+    ttl: float,
+    waited: float,
+    owner: str | None,
+    writes: int,
+    left: float,
+) -> None:
+    async def wait() -> None:
+        starts.append(await start_of(other, ttl, owner))
+
+    starts: list[Start] = []
+    async with expiring() as (members, kv), clients(members, 1) as (other,):
+        async with trio.open_nursery() as nursery, kv.lock("foo", ttl=30):
+            nursery.start_soon(wait)
+            await trio.sleep(waited)
+            before = await kv.get("foo")
+        assert before is not None
+        assert starts == [(before.ver + writes, pytest.approx(left, abs=0.2))]
+
+
+async def test_a_lock_that_was_handed_off_is_renewed(autojump_clock: MockClock) -> None:
+    async with (
+        expiring() as (members, kv),
+        clients(members, 1) as (other,),
+        trio.open_nursery() as nursery,
+    ):
+        async with kv.lock("foo", ttl=10):
+            nursery.start_soon(hold_for_ever, other.lock("foo", ttl=10, owner="next"))
+            await trio.sleep(3)
+        await trio.sleep(30)
+        assert await kv.contenders("foo") == ["next"]
+        nursery.cancel_scope.cancel()
+
+
+async def test_after_a_holder_of_an_earlier_release_the_waiter_writes_its_lease(
+    autojump_clock: MockClock,
+) -> None:
+    async def release() -> None:
+        await trio.sleep(1)
+        await other.update("foo", lambda queue: queue[1:], renew=False)
+
+    async with expiring() as (members, kv), clients(members, 1) as (other,):
+        await other.put("foo", [OTHER], ttl=10)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(release)
+            assert await start_of(kv, 10) == (3, pytest.approx(9, abs=0.2))
+
+
+@pytest.mark.parametrize("ttl", [10, 1000])
+async def test_a_dead_waiter_with_an_offer_delays_others_by_one_ttl_of_the_holder(
+    autojump_clock: MockClock, ttl: float
+) -> None:
+    async with expiring() as (_, kv):
+        async with kv.lock("foo", ttl=10):
+            dead = OTHER + b"\xffL\x01x" + leases.leased(b"", ttl)
+            await kv.update("foo", lambda queue: [*queue, dead], renew=False)
+        began = trio.current_time()
+        await start_of(kv, 10)
+        assert 9 <= trio.current_time() - began <= 10 + SOON
