@@ -40,8 +40,21 @@ QUICK: Final = Scale(
 )
 """What `quick` measures."""
 
-LONG: Final = ("stalls", "growth", "members")
-"""The workloads that `quick` leaves out, if nobody asks for them."""
+SHORT: Final = ("calls", "duel", "lock", "doors", "failover")
+"""The workloads that `quick` measures without ``--only``."""
+
+SMOKE: Final = Scale(
+    seconds=0.3,
+    repetitions=1,
+    callers=(2,),
+    proposers=(2,),
+    holders=(2,),
+    keys=(1_000,),
+    stall_seconds=1.0,
+    processes=2,
+    delays_ms=(5,),
+)
+"""What `smoke` measures."""
 
 ALIASES: Final = {"latency": "calls", "throughput": "calls", "recovery": "growth"}
 """Other names that ``--only`` accepts, each with the workload that measures it."""
@@ -78,7 +91,7 @@ async def measure(parts: Sequence[Part], tell: Callable[[Record], None]) -> None
             nursery.cancel_scope.cancel()
 
 
-def run(scale: Scale, names: Sequence[str]) -> None:
+def run(scale: Scale, names: Sequence[str], results: Path | None = None) -> None:
     """Measure workloads, save what comes, and print it as tables."""
     machine = describe()
     say(f"{sentence(machine)}; paxoskv is that of {Path(paxoskv.__file__).parent}")
@@ -87,7 +100,7 @@ def run(scale: Scale, names: Sequence[str]) -> None:
     minutes = {name: sum(part.seconds for part in parts) / 60 for name, parts in plan.items()}
     each = ", ".join(f"{name} {took:.1f}" for name, took in minutes.items())
     say(f"this takes about {sum(minutes.values()):.1f} minutes ({each})")
-    path = report.new_result(report.RESULTS)
+    path = report.new_result(results or report.RESULTS)
     records: list[Record] = []
 
     def tell(record: Record) -> None:
@@ -126,10 +139,17 @@ main.add_command(duel)
 def quick(only: tuple[str, ...]) -> None:
     """Measure paxoskv, etcd and the lock of ZooKeeper once, in about two minutes.
 
-    It leaves out `stalls`, `growth` and `members`, unless you ask for them with --only. Then it
-    takes few keys and little time.
+    It measures `calls`, `duel`, `lock`, `doors` and `failover`. With --only it measures any
+    workload, once and with at most 100,000 keys.
     """
-    run(QUICK, only or [name for name in WORKLOADS if name not in LONG])
+    run(QUICK, only or SHORT)
+
+
+@main.command()
+@only
+def smoke(only: tuple[str, ...]) -> None:
+    """Run every workload at a tiny size, to check that it works. `readme` ignores the result."""
+    run(SMOKE, only or list(WORKLOADS), report.RESULTS / "smoke")
 
 
 @main.command()
@@ -158,7 +178,7 @@ def quick(only: tuple[str, ...]) -> None:
     type=click.IntRange(min=1),
     default=Scale.repetitions,
     show_default=True,
-    help="How often `calls`, `duel`, `lock` and `failover` are measured.",
+    help="How often each short measurement is repeated.",
 )
 def full(
     only: tuple[str, ...], keys: int, most_keys: int | None, stall_seconds: float, repetitions: int

@@ -7,6 +7,7 @@ import signal
 import socket
 import sys
 import tempfile
+import tomllib
 from collections.abc import AsyncIterator, Sequence
 from contextlib import ExitStack, asynccontextmanager
 from pathlib import Path
@@ -15,13 +16,13 @@ from typing import NamedTuple
 import trio
 
 PAXOSKV = (sys.executable, "-m", "paxoskv")
-"""The command `paxoskv`, of the Python that runs here."""
+"""The command `paxoskv`, run by the current interpreter."""
 
 LISTENING = "listening on "
-"""What the line begins with in which an acceptor says where it listens."""
+"""The prefix of the log line that gives an acceptor's address."""
 
 START_TIMEOUT = 30.0
-"""Seconds until an acceptor must say where it listens."""
+"""Seconds that an acceptor may take to start listening."""
 
 
 class Address(NamedTuple):
@@ -32,6 +33,12 @@ class Address(NamedTuple):
 
     def __str__(self) -> str:
         return f"{self.host}:{self.port}"
+
+    @classmethod
+    def parse(cls, text: str) -> Address:
+        """Return the address ``HOST:PORT``."""
+        host, _, port = text.rpartition(":")
+        return cls(host, int(port))
 
 
 class Acceptor:
@@ -59,6 +66,13 @@ class Acceptor:
         self.process = process
         self.said = said
 
+    @property
+    def member_address(self) -> str:
+        """Its address in the cluster, which differs from ``address`` with ``--listen``."""
+        settings = tomllib.loads((self.directory / "acceptor.toml").read_text(encoding="utf-8"))
+        addresses: dict[str, str] = {each["id"]: each["address"] for each in settings["members"]}
+        return addresses[settings["acceptor"]]
+
     def signal(self, number: signal.Signals) -> None:
         """Send it a signal, if it still runs."""
         if self.process.poll() is None:
@@ -83,8 +97,8 @@ class Acceptor:
 def free_addresses(count: int) -> list[Address]:
     """Return ``count`` loopback addresses on which nothing listens.
 
-    Each is left with a connection that has just ended. So for a minute, the system gives its port
-    only to a server that asks for that very one.
+    Each port is left with a connection in TIME_WAIT. For a minute, the kernel therefore gives it
+    only to a server that asks for it by number.
     """
     addresses = []
     with ExitStack() as stack:
@@ -94,6 +108,20 @@ def free_addresses(count: int) -> list[Address]:
             with socket.create_connection(addresses[-1]):
                 listener.accept()[0].close()
     return addresses
+
+
+async def run_command(*arguments: str) -> None:
+    """Run the command `paxoskv` with these arguments.
+
+    Raises:
+        RuntimeError: it failed. The message includes its standard error.
+    """
+    done = await trio.run_process(
+        [*PAXOSKV, *arguments], capture_stdout=True, capture_stderr=True, check=False
+    )
+    if done.returncode:
+        stderr = done.stderr.decode(errors="replace").strip()
+        raise RuntimeError(f"paxoskv {' '.join(arguments)} exited with {done.returncode}: {stderr}")
 
 
 async def start_acceptor(directory: Path, *options: str) -> Acceptor:
@@ -107,7 +135,7 @@ async def start_acceptor(directory: Path, *options: str) -> Acceptor:
         RuntimeError: it ended instead. The message is what it printed.
         trio.TooSlowError: it did neither within ``START_TIMEOUT``.
     """
-    # A file and no pipe: nobody reads what it says later, and a full pipe would stop it.
+    # A file, not a pipe: later output is not read, and a full pipe would block the acceptor.
     log = directory.with_name(f"{directory.name}.log")
     with log.open("wb") as file:
         process = await trio.lowlevel.open_process(
@@ -117,7 +145,7 @@ async def start_acceptor(directory: Path, *options: str) -> Acceptor:
         with trio.fail_after(START_TIMEOUT):
             said = await _until_it_listens(process, log)
     except BaseException:
-        process.kill()  # nobody else knows this process
+        process.kill()  # the caller has no handle to this process
         with trio.CancelScope(shield=True):
             await process.wait()
         raise
@@ -125,7 +153,7 @@ async def start_acceptor(directory: Path, *options: str) -> Acceptor:
 
 
 async def _until_it_listens(process: trio.Process, log: Path) -> list[str]:
-    """Wait until an acceptor has said where it listens. Return its lines up to that one."""
+    """Wait until an acceptor has logged its address. Return its log up to that line."""
     while True:
         ended = process.poll() is not None
         text = await trio.Path(log).read_text()
@@ -148,14 +176,15 @@ async def acceptor_processes(count: int = 3, *options: str) -> AsyncIterator[lis
     Args:
         count: how many acceptors to run.
         options: further options of `paxoskv serve`.
+
+    Raises:
+        RuntimeError: `init` or `serve` failed. The message includes its standard error.
     """
     acceptors: list[Acceptor] = []
     with tempfile.TemporaryDirectory() as scratch:
         base = Path(scratch, "cluster")
         addresses = map(str, free_addresses(count))
-        await trio.run_process(
-            [*PAXOSKV, "init", str(base), *addresses], capture_stdout=True, capture_stderr=True
-        )
+        await run_command("init", str(base), *addresses)
         try:
             for number in range(1, count + 1):
                 acceptor = await start_acceptor(base / str(number), *options)

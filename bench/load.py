@@ -1,10 +1,9 @@
-"""Load on a cluster: :class:`Load` says what callers do; :func:`run` has client processes do it.
+"""Load on a cluster: :class:`Load` describes it, and :func:`run` has client processes generate it.
 
-Whatever the system is, all calls come from client processes. Such a process gets the load as
-options (:func:`options`), connects, prints the line ``ready``, waits for a line on standard input,
-and makes the calls. Then it writes float64 numbers to standard output: how many calls failed, and
-for each other call when it was completed, how long it took, and which caller of this process made
-it (:func:`write_samples`).
+A client process of any system gets the load as options (:func:`options`), connects, prints the line
+``ready``, waits for a line on standard input, and makes the calls. Then it writes float64 numbers
+to standard output: the number of failed calls and, for each other call, its completion time, its
+latency, and the caller that made it (:func:`write_samples`).
 """
 
 from __future__ import annotations
@@ -24,30 +23,45 @@ import trio
 
 from .usage import Usage, usage
 
-Operation = Literal["set", "put", "get", "first", "duel", "lock"]
+Operation = Literal["set", "put", "get", "first", "overwrite", "job", "duel", "lock"]
 """What a call does:
 
 - ``set``: write version 0 of a new key.
 - ``put``: put to a new key.
 - ``get``: read the latest version of the caller's own key, which never changes.
 - ``first``: read the latest version of a key that the client has neither read nor written.
+- ``overwrite``: put to one key that all callers share.
+- ``job``: write a new key and delete it.
 - ``duel``: write the next version of a key that all callers write, until the caller's own value is
   chosen. Each caller has a client of its own.
-- ``lock``: wait for a lock that all callers want, hold it for ``HOLD``, and free it. Each caller is
-  a process. Its sample is the time for which it held the lock, up to the call that frees it.
+- ``lock``: wait for a lock that all callers want, hold it, and release it. Each caller is
+  a process. Its sample is the time for which it held the lock, up to the call that releases it.
 """
 
+Client = Literal["", "trio", "sync", "go", "leader", "follower", "aetcd"]
+"""Which client makes the calls:
+
+- "": the usual client of each system.
+- ``trio``, ``sync``: paxoskv's ``open_kv``, or its blocking wrapper.
+- ``go``: etcd's Go client, which spreads its calls over all members.
+- ``leader``, ``follower``: the same, connected only to such a member.
+- ``aetcd``: a Python client of etcd, connected to the leader.
+"""
+
+SHARED_KEY = "shared"
+"""The key of ``overwrite``."""
+
 HOLD = 0.02
-"""For how many seconds a lock is held. By then, the holder before waits for it again."""
+"""Seconds for which a lock is held by default: long enough for the last holder to queue again."""
 
 READY_TIMEOUT = 300.0
 """Seconds until a client process must have connected and written what it is to read."""
 
-PATIENCE = 60.0
+EXIT_TIMEOUT = 60.0
 """Seconds that a client process may take beyond the time of its load."""
 
-REST = 0.1
-"""For how many seconds callers go on after the measured time, so that all work until its end."""
+COOL_DOWN = 0.1
+"""Seconds that callers continue after the measurement, so that all are active until its end."""
 
 
 @dataclass(frozen=True)
@@ -61,7 +75,10 @@ class Load:
         processes: how many client processes share the callers.
         warm_up: for how many seconds they make calls before that.
         size: the size of a value, in bytes.
-        name: what the names of the keys begin with, so that loads differ in them (duels do not).
+        name: the prefix of the keys that callers do not share.
+        client: which client makes the calls.
+        hold: for how many seconds a lock is held.
+        certificates: in a client process, the directory of its TLS files; "": no TLS.
     """
 
     operation: Operation
@@ -71,6 +88,9 @@ class Load:
     warm_up: float = 0.3
     size: int = 100
     name: str = "load"
+    client: Client = ""
+    hold: float = HOLD
+    certificates: str = ""
 
 
 @dataclass(frozen=True)
@@ -83,11 +103,11 @@ class Measured:
         began: when the measured time began, in seconds since the epoch.
         seconds: how long it was.
         completed: when each call was completed, in seconds since the epoch.
-        took: how long each call took, in seconds.
+        took: the latency of each call, in seconds.
         by: the number of its caller.
         callers: how many callers there were.
         errors: how many calls failed, those of the warm-up included.
-        used: the processor time that members and clients used in the measured time.
+        used: the CPU time that members and clients used in the measured time.
     """
 
     began: float
@@ -121,9 +141,10 @@ def options(load: Load) -> list[str]:
     return [
         f"--operation={load.operation}",
         f"--callers={load.callers}",
-        f"--seconds={load.warm_up + load.seconds + REST}",
+        f"--seconds={load.warm_up + load.seconds + COOL_DOWN}",
         f"--size={load.size}",
         f"--name={load.name}",
+        f"--hold={load.hold}",
     ]
 
 
@@ -135,6 +156,8 @@ def parse(arguments: Sequence[str]) -> tuple[Load, list[str]]:
     parser.add_argument("--seconds", type=float, required=True)
     parser.add_argument("--size", type=int, required=True)
     parser.add_argument("--name", required=True)
+    parser.add_argument("--hold", type=float, default=HOLD)
+    parser.add_argument("--certificates", default="")
     parser.add_argument("--addresses", required=True)
     given = vars(parser.parse_args(arguments))
     addresses = cast("str", given.pop("addresses")).split(",")
@@ -169,7 +192,7 @@ async def run(
     Args:
         target: the cluster.
         load: the load.
-        meanwhile: is started when the measured time begins, and runs beside the load.
+        meanwhile: starts when the measurement begins, and runs concurrently with the load.
 
     Raises:
         RuntimeError: a client process failed.
@@ -197,11 +220,11 @@ async def run(
             assert stdout is not None
             outputs[number] = b"".join([chunk async for chunk in stdout])
 
-        with trio.fail_after(load.warm_up + load.seconds + PATIENCE):
+        with trio.fail_after(load.warm_up + load.seconds + EXIT_TIMEOUT):
             async with trio.open_nursery() as nursery:
                 for number, process in enumerate(processes):
                     assert process.stdin is not None
-                    with suppress(trio.BrokenResourceError):  # its exit code will tell
+                    with suppress(trio.BrokenResourceError):  # reported by its exit code
                         await process.stdin.send_all(b"go\n")
                     nursery.start_soon(collect, number)
                 await trio.sleep(load.warm_up)
@@ -235,7 +258,7 @@ async def _until_ready(process: trio.Process) -> None:
 
 
 def measured(load: Load, outputs: Sequence[bytes], began: float, used: Usage) -> Measured:
-    """Put together what client processes have written, and keep what is of the measured time."""
+    """Merge the output of the client processes, and keep the calls of the measured interval."""
     completed, took, by = array("d"), array("d"), array("d")
     callers = load.callers // load.processes
     errors = 0

@@ -21,6 +21,15 @@ RESULTS: Final = Path(__file__).parent / "results"
 OURS: Final = "paxoskv"
 """The system of records that name none."""
 
+VARIANTS: Final = {
+    "client": "{}",
+    "delay_ms": "{} ms delay",
+    "tls": "TLS",
+    "down": "one member down",
+    "hold_ms": "held for {} ms",
+}
+"""The fields that a record has only if it departs from the default, and their labels."""
+
 
 class Column(NamedTuple):
     """A number of a record, as a column of a table."""
@@ -46,6 +55,9 @@ COLUMNS: Final[dict[str, tuple[Column, ...]]] = {
     "calls": (RATE, MEDIAN, P99, *COSTS, OTHERS, ERRORS),
     "duel": (RATE, FAIRNESS, MEDIAN, P99, *COSTS, OTHERS, ERRORS),
     "lock": (MEDIAN, P99, FAIRNESS, *COSTS, OTHERS),
+    **dict.fromkeys(
+        ("processes", "distance", "tls", "degraded"), (RATE, MEDIAN, P99, *COSTS, OTHERS, ERRORS)
+    ),
     "doors": (COSTS[0], Column("more", "more than on trio, µs")),
     "members": (
         Column("copy", "copy, s"),
@@ -142,7 +154,9 @@ def what(record: Record) -> str:
             keys = "one key" if record["operation"] == "duel" else "own keys"
             return f"{record['event']} {record['member']}, {keys}"
     callers = record["callers"]
-    return f"{record['operation']}, {'one caller' if callers == 1 else f'{callers} callers'}"
+    words = [record["operation"], "one caller" if callers == 1 else f"{callers} callers"]
+    words += [text.format(record[name]) for name, text in VARIANTS.items() if name in record]
+    return ", ".join(words)
 
 
 def line(record: Record) -> str:
@@ -152,7 +166,7 @@ def line(record: Record) -> str:
     numbers = [f"{column.heading} {column.show(record[column.field])}" for column in columns[:2]]
     if record.get("errors"):
         numbers.append(f"{record['errors']} errors")
-    return f"{workload:9}{record.get('system', OURS):10}{what(record):27}{'; '.join(numbers)}"
+    return f"{workload:10}{record.get('system', OURS):10}{what(record):32} {'; '.join(numbers)}"
 
 
 def tables(records: Iterable[Record]) -> str:

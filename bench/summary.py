@@ -9,7 +9,7 @@ from statistics import median
 from typing import Final, Literal
 
 from .machine import sentence
-from .report import OURS, Record, head, row
+from .report import OURS, VARIANTS, Record, head, row
 
 PEER: Final = "etcd"
 """The system that paxoskv is compared with."""
@@ -52,7 +52,7 @@ class Line:
             wanted["operation"] = INSTEAD[wanted["operation"]]
         members: dict[object, list[Record]] = defaultdict(list)
         for record in records:
-            if wanted.items() <= record.items():
+            if wanted.items() <= record.items() and record.keys() & VARIANTS <= wanted.keys():
                 members[record.get("member")].append(record)
         medians = [
             [median(record[field] for record in own) for field in self.fields]

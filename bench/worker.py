@@ -14,7 +14,8 @@ import trio
 
 from paxoskv import KV, PaxosKVError, open_kv
 
-from .load import HOLD, Load, Operation, parse, wait_for_go, write_samples
+from .certificates import client_context
+from .load import SHARED_KEY, Load, Operation, parse, wait_for_go, write_samples
 
 UNREAD = 50_000
 """How many keys there are for each second of the operation ``first``. A caller that reads faster
@@ -25,11 +26,18 @@ def call_of(kv: KV, load: Load, caller: int) -> Callable[[int], Awaitable[object
     """Return the function that makes the calls of a caller. It takes the number of the call."""
     value = b"v" * load.size
     own = f"{load.name}-{caller}"
+
+    async def job(number: int) -> object:
+        await kv.set(f"{own}-{number}", 0, value)
+        return await kv.delete(f"{own}-{number}", 1)
+
     calls: dict[Operation, Callable[[int], Awaitable[object]]] = {
         "set": lambda number: kv.set(f"{own}-{number}", 0, value),
         "put": lambda number: kv.put(f"{own}-{number}", value),
         "get": lambda _: kv.get(own),
         "first": lambda number: kv.get(f"unread-{number * load.callers + caller}"),
+        "overwrite": lambda _: kv.put(SHARED_KEY, value),
+        "job": job,
         "duel": lambda number: kv.update("duel", lambda _: f"{own}-{number}".ljust(load.size)),
     }
     return calls[load.operation]
@@ -59,14 +67,18 @@ async def work(load: Load, addresses: Sequence[str]) -> tuple[array[float], int]
         while True:
             async with kv.lock("lock"):
                 began = time.time()
-                await trio.sleep(HOLD)
+                await trio.sleep(load.hold)
                 now = time.time()
                 samples.extend((now, now - began, caller))
 
     calls = holder if load.operation == "lock" else one
     async with AsyncExitStack() as stack:
         clients = load.callers if load.operation == "duel" else 1
-        kvs = [await stack.enter_async_context(open_kv(addresses)) for _ in range(clients)]
+        context = client_context(load.certificates)
+        kvs = [
+            await stack.enter_async_context(open_kv(addresses, ssl_context=context))
+            for _ in range(clients)
+        ]
         for kv in kvs:
             await kv.get("duel")  # now the client is connected
         if load.operation == "get":
@@ -85,7 +97,7 @@ async def work(load: Load, addresses: Sequence[str]) -> tuple[array[float], int]
 async def write_unread(load: Load, addresses: Sequence[str]) -> None:
     """Write the keys for ``first``, unless an earlier load has done so.
 
-    Another client does this, because that of the callers must not know them.
+    A separate client writes them, because the callers' client must not have them in its cache.
     """
     last = math.ceil(UNREAD * load.seconds)
     numbers = iter(range(last + 1))

@@ -6,24 +6,29 @@ what was varied, and numbers.
 
 from __future__ import annotations
 
+import shutil
 import signal
 import time
-from collections.abc import Callable, Sequence
-from contextlib import AsyncExitStack
-from dataclasses import dataclass, replace
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager
+from dataclasses import asdict, dataclass, replace
 from itertools import count
+from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Any, Final, Protocol, TypeAlias
 
 import trio
 
-from . import doors
+from . import certificates, doors
 from .cluster import acceptor_processes
 from .growth import measure_growth
-from .load import Load, Operation, run
+from .load import HOLD, Client, Load, Operation, run
 from .members import measure_replacement
-from .progress import shown
+from .progress import say, shown
 from .statistics import fairness, handovers, longest_gap, longest_wait, percentile, summarize
-from .systems import System
+from .systems import Cluster, System
+from .systems.etcd import Etcd, aetcd_missing
+from .systems.paxoskv import PaxosKV
 
 Record: TypeAlias = dict[str, Any]
 Tell: TypeAlias = Callable[[Record], None]
@@ -32,8 +37,18 @@ Tell: TypeAlias = Callable[[Record], None]
 START: Final = 1.5
 """About how many seconds a cluster takes to start."""
 
-CONNECT: Final = 0.8
-"""About how many seconds the client processes of a load take to start and to end."""
+CONNECT: Final = 0.4
+PER_PROCESS: Final = 0.12
+"""About how many seconds a load takes to start and to end, and each of its processes adds."""
+
+CLIENTS: Final[dict[str, tuple[Client, ...]]] = {
+    "paxoskv": ("trio", "sync"),
+    "etcd": ("go", "leader", "follower", "aetcd"),
+}
+"""The clients of the systems that have several."""
+
+LONG_HOLD: Final = 0.15
+"""A hold time, in seconds, that exceeds the 100 ms at which etcd serves new watches."""
 
 SETTLE: Final = 1.0
 """The warm-up of callers that write one key, in seconds. They have to find each other first."""
@@ -72,6 +87,8 @@ class Scale:
         holders: the numbers of callers that want one lock, in `lock`.
         keys: the numbers of keys, in `growth`; `members` takes the highest.
         stall_seconds: how long `stalls` writes.
+        processes: the number of client processes, in `processes`.
+        delays_ms: the one-way delays, in `distance`.
     """
 
     peers: tuple[str, ...] = ("etcd", "ZooKeeper", "PySyncObj", "echo")
@@ -82,6 +99,8 @@ class Scale:
     holders: tuple[int, ...] = (2, 8)
     keys: tuple[int, ...] = (10_000, 100_000, 1_000_000)
     stall_seconds: float = 120.0
+    processes: int = 16
+    delays_ms: tuple[int, ...] = (1, 20)
 
 
 class Part(Protocol):
@@ -96,50 +115,101 @@ class Part(Protocol):
 
 
 @dataclass(frozen=True)
-class Turns:
-    """Loads on several systems, whose clusters run at once and take turns."""
+class Conditions:
+    """How a cluster differs from the default.
+
+    Attributes:
+        delay_ms: the one-way delay on every link.
+        tls: whether every link uses mutual TLS.
+        down: whether one member is down. It is not the leader.
+    """
+
+    delay_ms: int = 0
+    tls: bool = False
+    down: bool = False
+
+    @asynccontextmanager
+    async def start(self, system: System) -> AsyncIterator[Cluster]:
+        """Run a cluster under these conditions, for an ``async with`` block."""
+        async with AsyncExitStack() as stack:
+            directory = None
+            if self.tls:
+                directory = Path(stack.enter_context(TemporaryDirectory()))
+                await certificates.create(directory)
+            if self.tls or self.delay_ms:
+                assert isinstance(system, PaxosKV | Etcd)
+                starting = system.start(delay=self.delay_ms / 1e3, certificates=directory)
+                cluster: Cluster = await stack.enter_async_context(starting)
+            else:
+                cluster = await stack.enter_async_context(system.start())
+            if self.down:
+                leader = await cluster.leader() if system.has_leader else 0
+                follower = cluster.processes[leader - 1]
+                follower.kill()
+                await follower.wait()
+            yield cluster
+
+
+@dataclass(frozen=True)
+class Interleaved:
+    """Loads on several systems, whose clusters run at the same time and are measured in turn."""
 
     workload: str
     systems: Sequence[System]
     loads: Sequence[Load]
     repetitions: int
+    conditions: Conditions = Conditions()
 
     @property
     def seconds(self) -> float:
         """About how long it takes."""
         each = [
-            CONNECT + load.warm_up + load.seconds
+            CONNECT + PER_PROCESS * load.processes + load.warm_up + load.seconds
             for load in self.loads
             for system in self.systems
-            if load.operation in system.operations
+            if _supports(system, load)
         ]
         return START * len(self.systems) + self.repetitions * sum(each)
 
     async def measure(self, tell: Tell) -> None:
-        """Measure each load on each system that can do it, and repeat all of this."""
+        """Measure each load on each system that supports it, and repeat all of this."""
         async with AsyncExitStack() as stack:
             clusters = [
-                (system, await stack.enter_async_context(system.start())) for system in self.systems
+                (system, await stack.enter_async_context(self.conditions.start(system)))
+                for system in self.systems
             ]
             for _ in range(self.repetitions):
                 for load in self.loads:
                     for system, cluster in clusters:
-                        if load.operation not in system.operations:
-                            continue
-                        name = f"{self.workload}{next(_names)}"
-                        measured = await run(cluster, replace(load, name=name))
-                        if load.operation == "lock":
-                            measured = handovers(measured)
-                        record = {
-                            "workload": self.workload,
-                            "system": system.name,
-                            "operation": load.operation,
-                            "callers": load.callers,
-                            **summarize(measured),
-                        }
-                        if load.operation in ("duel", "lock"):
-                            record["fairness"] = fairness(measured)
-                        tell(record)
+                        if _supports(system, load):
+                            tell({"system": system.name, **await self._measure(cluster, load)})
+
+    async def _measure(self, cluster: Cluster, load: Load) -> Record:
+        if load.client in ("leader", "follower", "aetcd") and not self.conditions.down:
+            await cluster.leader()  # it may have changed
+        measured = await run(cluster, replace(load, name=f"{self.workload}{next(_names)}"))
+        if load.operation == "lock":
+            measured = handovers(measured)
+        variant = {
+            "client": load.client,
+            "hold_ms": load.hold != HOLD and round(load.hold * 1e3),
+            **asdict(self.conditions),
+        }
+        record = {
+            "workload": self.workload,
+            "operation": load.operation,
+            "callers": load.callers,
+            **{name: value for name, value in variant.items() if value},
+            **summarize(measured),
+        }
+        if load.operation in ("duel", "lock"):
+            record["fairness"] = fairness(measured)
+        return record
+
+
+def _supports(system: System, load: Load) -> bool:
+    clients = "", *CLIENTS.get(system.name, ())
+    return load.operation in system.operations and load.client in clients
 
 
 @dataclass(frozen=True)
@@ -165,7 +235,7 @@ class Outage:
 
     @property
     def _who(self) -> str:
-        if self.system.led:
+        if self.system.has_leader:
             return "the leader"
         return f"member {self.member + 1}" if self.operation == "duel" else "a member"
 
@@ -173,7 +243,7 @@ class Outage:
         """Measure it in a fresh cluster."""
         happened = 0.0
         async with self.system.start() as cluster:
-            member = await cluster.leader() if self.system.led else self.member
+            member = await cluster.leader() if self.system.has_leader else self.member
 
             async def strike() -> None:
                 nonlocal happened
@@ -292,7 +362,7 @@ def _calls(scale: Scale, systems: Sequence[System]) -> Sequence[Part]:
         for operation in operations
     ]
     loads.append(Load("first", 64, scale.seconds))
-    return [Turns("calls", _able(systems, "put"), loads, scale.repetitions)]
+    return [Interleaved("calls", _able(systems, "put"), loads, scale.repetitions)]
 
 
 def _duel(scale: Scale, systems: Sequence[System]) -> Sequence[Part]:
@@ -300,12 +370,82 @@ def _duel(scale: Scale, systems: Sequence[System]) -> Sequence[Part]:
         Load("duel", proposers, 2.5 * scale.seconds, min(proposers, PROCESSES), SETTLE)
         for proposers in scale.proposers
     ]
-    return [Turns("duel", _able(systems, "duel"), loads, scale.repetitions)]
+    return [Interleaved("duel", _able(systems, "duel"), loads, scale.repetitions)]
 
 
 def _lock(scale: Scale, systems: Sequence[System]) -> Sequence[Part]:
     loads = [Load("lock", callers, 2.5 * scale.seconds, callers) for callers in scale.holders]
-    return [Turns("lock", _able(systems, "lock"), loads, scale.repetitions)]
+    loads.append(Load("lock", 2, 2.5 * scale.seconds, 2, hold=LONG_HOLD))
+    return [Interleaved("lock", _able(systems, "lock"), loads, scale.repetitions)]
+
+
+def _processes(scale: Scale, systems: Sequence[System]) -> Sequence[Part]:
+    calls: list[tuple[Operation, Client]] = [
+        ("duel", "trio"),
+        ("duel", "go"),
+        ("set", "trio"),
+        ("set", "sync"),
+        ("put", "aetcd"),
+        ("get", "trio"),
+        ("get", "sync"),
+        ("get", "aetcd"),
+        ("overwrite", "trio"),
+        ("overwrite", "aetcd"),
+    ]
+    if missing := aetcd_missing():
+        say(missing)
+    number = scale.processes
+    loads = [
+        Load(operation, number, 2.5 * scale.seconds, number, SETTLE / 2, client=client)
+        for operation, client in calls
+        if not (missing and client == "aetcd")
+    ]
+    return [Interleaved("processes", _with_etcd(systems), loads, scale.repetitions)]
+
+
+def _set_and_get(callers: int, seconds: float, *etcd_clients: Client) -> list[Load]:
+    """Return the loads that write new keys and read known ones, in paxoskv and in etcd."""
+    calls: list[tuple[Operation, Client]] = [("set", "trio"), ("get", "trio")]
+    for client in etcd_clients:
+        calls += ("put", client), ("get", client)
+    return [Load(operation, callers, seconds, client=client) for operation, client in calls]
+
+
+def _distance(scale: Scale, systems: Sequence[System]) -> Sequence[Part]:
+    loads = _set_and_get(1, scale.seconds, "leader", "follower")
+    conditions = [Conditions(delay) for delay in scale.delays_ms]
+    conditions.append(Conditions(max(scale.delays_ms), down=True))
+    return [
+        Interleaved("distance", _with_etcd(systems), loads, scale.repetitions, each)
+        for each in conditions
+    ]
+
+
+def _against_default(
+    workload: str, conditions: Conditions, scale: Scale, systems: Sequence[System]
+) -> Sequence[Part]:
+    """Return the same loads under the default conditions and under the given ones."""
+    loads = [load for callers in (1, 64) for load in _set_and_get(callers, scale.seconds, "go")]
+    return [
+        Interleaved(workload, _with_etcd(systems), loads, scale.repetitions, each)
+        for each in (Conditions(), conditions)
+    ]
+
+
+def _tls(scale: Scale, systems: Sequence[System]) -> Sequence[Part]:
+    if not shutil.which("openssl"):
+        say("tls is skipped: apt-get install openssl")
+        return []
+    return _against_default("tls", Conditions(tls=True), scale, systems)
+
+
+def _degraded(scale: Scale, systems: Sequence[System]) -> Sequence[Part]:
+    return _against_default("degraded", Conditions(down=True), scale, systems)
+
+
+def _with_etcd(systems: Sequence[System]) -> list[System]:
+    """Return paxoskv and, if it is among the systems, etcd."""
+    return [system for system in systems if system.name in CLIENTS]
 
 
 def _failover(scale: Scale, systems: Sequence[System]) -> Sequence[Part]:
@@ -316,7 +456,7 @@ def _failover(scale: Scale, systems: Sequence[System]) -> Sequence[Part]:
                 # With keys of their own, it is all the same which member it is. But one member may
                 # have a special part for a key that all write.
                 outages.append(Outage(system, event, "put", repetition % 3))
-                members = 1 if system.led else 3
+                members = 1 if system.has_leader else 3
                 outages += [Outage(system, event, "duel", member) for member in range(members)]
     return outages
 
@@ -327,11 +467,7 @@ def _able(systems: Sequence[System], operation: Operation) -> list[System]:
 
 
 def _stalls(scale: Scale, systems: Sequence[System]) -> Sequence[Part]:
-    return [
-        Stalls(system, scale.stall_seconds)
-        for system in systems
-        if system.name in ("paxoskv", "etcd")
-    ]
+    return [Stalls(system, scale.stall_seconds) for system in _with_etcd(systems)]
 
 
 def _growth(scale: Scale, _: Sequence[System]) -> Sequence[Part]:
@@ -342,6 +478,10 @@ WORKLOADS: Final[dict[str, Callable[[Scale, Sequence[System]], Sequence[Part]]]]
     "calls": _calls,
     "duel": _duel,
     "lock": _lock,
+    "processes": _processes,
+    "distance": _distance,
+    "tls": _tls,
+    "degraded": _degraded,
     "doors": lambda _scale, _systems: [Doors()],
     "failover": _failover,
     "stalls": _stalls,

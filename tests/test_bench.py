@@ -35,7 +35,7 @@ from bench.systems.paxoskv import PaxosKV
 from bench.systems.pysyncobj import PySyncObj
 from bench.systems.zookeeper import ZooKeeper
 from bench.usage import Usage, busy, disk, memory, processor_time
-from bench.workloads import WORKLOADS, Outage, Scale, Turns
+from bench.workloads import WORKLOADS, Interleaved, Outage, Scale
 
 from .conftest import needs_rocksdict
 
@@ -179,7 +179,7 @@ async def test_every_operation_of_paxoskv_and_of_the_echo_is_measured() -> None:
         Load("lock", callers=2, seconds=0.2, warm_up=0.0, processes=2),
     ]
     records: list[dict[str, Any]] = []
-    await Turns("calls", [PaxosKV(), Echo()], loads, 1).measure(records.append)
+    await Interleaved("calls", [PaxosKV(), Echo()], loads, 1).measure(records.append)
     assert [(record["operation"], record["system"]) for record in records] == [
         ("set", "paxoskv"),
         ("put", "paxoskv"),
@@ -281,7 +281,7 @@ def recorded() -> list[dict[str, Any]]:
                     )
         stalls = {"operation": "set", "callers": 64, "p999": 9.0, "longest": 30.0 * factor}
         records.append({"workload": "stalls", **stalls, **base})
-    for workload in ("doors", "members"):
+    for workload in ("doors", "members", "processes", "distance", "tls", "degraded"):
         values = {column.field: 3.0 for column in report.COLUMNS[workload]}
         varied = {"operation": "get, threads", "callers": 1, "keys": 10}
         records.append({"workload": workload, "system": "paxoskv", **varied, **values})

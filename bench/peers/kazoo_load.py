@@ -1,4 +1,4 @@
-"""A client process of ZooKeeper: one caller, who takes kazoo's lock again and again."""
+"""A client process of ZooKeeper: one caller that takes kazoo's lock repeatedly."""
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ from collections.abc import Sequence
 
 from kazoo.client import KazooClient  # type: ignore[import, unused-ignore]
 
-from bench.load import HOLD, Load, parse, wait_for_go, write_samples
+from bench.load import Load, parse, wait_for_go, write_samples
 
-PRACTICE = 1.0
-"""Seconds in which it takes the lock without a pause beforehand, so that Java compiles that."""
+JIT_WARM_UP = 1.0
+"""Seconds for which it first takes the lock in a tight loop, so that the JVM compiles that path."""
 
 
 def work(load: Load, addresses: Sequence[str]) -> tuple[array[float], int]:
@@ -21,7 +21,7 @@ def work(load: Load, addresses: Sequence[str]) -> tuple[array[float], int]:
     client = KazooClient(",".join(addresses))
     client.start()
     lock = client.Lock("/lock")
-    end = time.time() + PRACTICE
+    end = time.time() + JIT_WARM_UP
     while time.time() < end:
         with lock:
             pass
@@ -31,7 +31,7 @@ def work(load: Load, addresses: Sequence[str]) -> tuple[array[float], int]:
     while time.time() < end:
         with lock:
             began = time.time()
-            time.sleep(HOLD)
+            time.sleep(load.hold)
             now = time.time()
             samples.extend((now, now - began, 0))
     client.stop()

@@ -1,4 +1,4 @@
-"""The systems that are measured, behind one small face: :class:`System` and :class:`Cluster`."""
+"""The systems that are measured, behind one interface: :class:`System` and :class:`Cluster`."""
 
 from __future__ import annotations
 
@@ -40,12 +40,12 @@ class System(Protocol):
     Attributes:
         name: as tables and pictures show it.
         operations: what its clients can do.
-        led: whether one of its members leads, so that its end hurts most.
+        has_leader: whether it has a leader, whose failure is the worst case.
     """
 
     name: str
     operations: frozenset[Operation]
-    led: bool
+    has_leader: bool
 
     def missing(self) -> str:
         """Return what is missing here and how to get it, in one line; "" if all is there."""
@@ -86,6 +86,6 @@ async def processes_in_scratch() -> AsyncIterator[tuple[Path, list[trio.Process]
 
 
 async def start_process(command: Sequence[str], log: Path) -> trio.Process:
-    """Start a member. What it says goes to a file."""
+    """Start a member. Its output goes to a file."""
     with log.open("ab") as file:
         return await trio.lowlevel.open_process(list(command), stdout=file, stderr=file)

@@ -37,7 +37,7 @@ class Echo:
 
     name = "echo"
     operations: frozenset[Operation] = frozenset({"put", "get"})
-    led = False
+    has_leader = False
 
     def missing(self) -> str:
         """Return "": nothing is missing."""

@@ -6,14 +6,17 @@ import json
 import os
 import shutil
 import subprocess
+import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
 import click
 import trio
 
+from ..certificates import CA, CERT, KEY
 from ..cluster import free_addresses
 from ..load import Load, Operation
 from ..relay import Link, relays
@@ -36,15 +39,31 @@ class EtcdCluster(Processes):
     """
 
     def __init__(
-        self, processes: list[trio.Process], urls: list[str], client_urls: list[str]
+        self,
+        processes: list[trio.Process],
+        urls: list[str],
+        client_urls: list[str],
+        certificates: Path | None,
     ) -> None:
         super().__init__(processes)
         self._urls = urls
         self.client_urls = client_urls
+        self._certificates = certificates
+        self._leader = 0  # as leader() last found it
 
     def client(self, load: Load) -> list[str]:
-        """Return the command of the client in Go."""
-        return [str(BUILT), f"--addresses={','.join(self.client_urls)}"]
+        """Return the command of the client in Go, or of the one in Python."""
+        members = [each for each, process in enumerate(self.processes) if process.poll() is None]
+        if load.client in ("leader", "aetcd"):
+            members = [self._leader]
+        elif load.client == "follower":
+            members = [next(each for each in members if each != self._leader)]
+        python = [sys.executable, "-m", "bench.peers.aetcd_load"]
+        return [
+            *(python if load.client == "aetcd" else [str(BUILT)]),
+            f"--addresses={','.join(self.client_urls[each] for each in members)}",
+            f"--certificates={self._certificates or ''}",
+        ]
 
     async def leader(self) -> int:
         """Return the number of the leader, once all members know it."""
@@ -55,7 +74,8 @@ class EtcdCluster(Processes):
                     break
                 await trio.sleep(0.1)
         ids = [each["header"]["member_id"] for each in statuses]
-        return ids.index(statuses[0]["leader"])
+        self._leader = ids.index(statuses[0]["leader"])
+        return self._leader
 
     async def _statuses(self) -> list[dict[str, Any]]:
         """Return the statuses of the members that answer, in order."""
@@ -63,6 +83,7 @@ class EtcdCluster(Processes):
             [
                 "etcdctl",
                 f"--endpoints={','.join(self._urls)}",
+                *_tls_options(self._certificates, "--cacert", "--cert", "--key"),
                 # A call that meets a member before it listens would try it again after 1 s.
                 *("endpoint", "status", "--write-out=json", "--command-timeout=0.5s"),
             ],
@@ -78,8 +99,8 @@ class Etcd:
     """etcd, from the packages of Debian."""
 
     name = "etcd"
-    operations: frozenset[Operation] = frozenset({"put", "get", "duel", "lock"})
-    led = True
+    operations: frozenset[Operation] = frozenset({"put", "get", "overwrite", "job", "duel", "lock"})
+    has_leader = True
 
     def missing(self) -> str:
         """Return what is missing. This builds the client if it can."""
@@ -104,17 +125,30 @@ class Etcd:
         return ""
 
     @asynccontextmanager
-    async def start(self, members: int = 3, delay: float = 0.0) -> AsyncIterator[EtcdCluster]:
+    async def start(
+        self, members: int = 3, delay: float = 0.0, certificates: Path | None = None
+    ) -> AsyncIterator[EtcdCluster]:
         """Start the members, and wait until they have a leader.
 
         Args:
             members: how many.
             delay: the one-way delay on every link, in seconds: to clients, and between members.
+            certificates: the directory with the files for mutual TLS on every link; None: no TLS.
         """
         listening = free_addresses(2 * members)
         advertised = free_addresses(2 * members) if delay else listening
         routes = dict(zip(advertised, listening, strict=True)) if delay else {}
-        own, public = ([f"http://{each}" for each in side] for side in (listening, advertised))
+        scheme = "https" if certificates else "http"
+        tls = [
+            option
+            for side in ("--", "--peer-")
+            for option in _tls_options(
+                certificates, f"{side}trusted-ca-file", f"{side}cert-file", f"{side}key-file"
+            )
+        ]
+        if certificates:
+            tls += "--client-cert-auth", "--peer-client-cert-auth"
+        own, public = ([f"{scheme}://{each}" for each in side] for side in (listening, advertised))
         cluster = ",".join(f"m{number}={url}" for number, url in enumerate(public[members:]))
         async with (
             relays(routes, lambda _: Link(delay)),
@@ -133,11 +167,23 @@ class Etcd:
                     f"--initial-cluster-token={scratch.name}",
                     "--quota-backend-bytes=8000000000",
                     "--log-level=error",
+                    *tls,
                 ]
                 processes.append(await start_process(command, scratch / "log"))
-            running = EtcdCluster(processes, own[:members], public[:members])
+            running = EtcdCluster(processes, own[:members], public[:members], certificates)
             await running.leader()
             yield running
+
+
+def _tls_options(directory: Path | None, ca: str, cert: str, key: str) -> list[str]:
+    """Return the three options, each with its file; none without a directory."""
+    files = {ca: CA, cert: CERT, key: KEY}
+    return [f"{option}={directory / name}" for option, name in files.items()] if directory else []
+
+
+def aetcd_missing() -> str:
+    """Return how to install etcd's Python client; "" if it is installed."""
+    return "" if find_spec("aetcd") else "etcd's Python client is skipped: pip install aetcd"
 
 
 def _is_built() -> bool:

@@ -5,10 +5,13 @@ from __future__ import annotations
 import sys
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
+from pathlib import Path
 from typing import get_args
 
-from ..cluster import acceptor_processes
+from ..certificates import CA, CERT, KEY
+from ..cluster import Acceptor, Address, acceptor_processes
 from ..load import Load, Operation
+from ..relay import Link, relays
 from . import Processes
 
 
@@ -16,15 +19,30 @@ class PaxosKVCluster(Processes):
     """Three `paxoskv serve` processes.
 
     Attributes:
-        addresses: where they listen.
+        addresses: where clients reach them. With a delay, these are the addresses of relays.
     """
 
-    addresses: Sequence[str]
+    def __init__(
+        self,
+        acceptors: Sequence[Acceptor],
+        addresses: Sequence[str] = (),
+        certificates: Path | None = None,
+    ) -> None:
+        super().__init__([acceptor.process for acceptor in acceptors])
+        self.addresses = addresses or [acceptor.address for acceptor in acceptors]
+        self._certificates = certificates
 
     def client(self, load: Load) -> list[str]:
-        """Return the command of the worker."""
-        addresses = ",".join(self.addresses)
-        return [sys.executable, "-m", "bench.worker", f"--addresses={addresses}"]
+        """Return the command of a worker."""
+        return [
+            *(
+                sys.executable,
+                "-m",
+                f"bench.{'sync_worker' if load.client == 'sync' else 'worker'}",
+            ),
+            f"--addresses={','.join(self.addresses)}",
+            f"--certificates={self._certificates or ''}",
+        ]
 
 
 class PaxosKV:
@@ -32,16 +50,33 @@ class PaxosKV:
 
     name = "paxoskv"
     operations: frozenset[Operation] = frozenset(get_args(Operation))
-    led = False
+    has_leader = False
 
     def missing(self) -> str:
         """Return "": nothing is missing."""
         return ""
 
     @asynccontextmanager
-    async def start(self) -> AsyncIterator[PaxosKVCluster]:
-        """Start the acceptors."""
-        async with acceptor_processes() as acceptors:
-            cluster = PaxosKVCluster([acceptor.process for acceptor in acceptors])
-            cluster.addresses = [acceptor.address for acceptor in acceptors]
-            yield cluster
+    async def start(
+        self, *, delay: float = 0.0, certificates: Path | None = None
+    ) -> AsyncIterator[PaxosKVCluster]:
+        """Start the acceptors.
+
+        Args:
+            delay: the one-way delay on every link, in seconds: to clients, and between members.
+            certificates: the directory with the files for mutual TLS on every link; None: no TLS.
+        """
+        options = ["--listen=127.0.0.1:0"] if delay else []
+        if certificates:
+            files = {"ca": CA, "cert": CERT, "key": KEY}
+            options += [f"--{option}={certificates / name}" for option, name in files.items()]
+        async with acceptor_processes(3, *options) as acceptors:
+            # With a delay, relays listen at the members' addresses, so no link bypasses them.
+            addresses = [acceptor.member_address for acceptor in acceptors]
+            routes = {
+                Address.parse(acceptor.member_address): Address.parse(acceptor.address)
+                for acceptor in acceptors
+                if delay
+            }
+            async with relays(routes, lambda _: Link(delay)):
+                yield PaxosKVCluster(acceptors, addresses, certificates)

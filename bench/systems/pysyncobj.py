@@ -44,7 +44,7 @@ class PySyncObj:
 
     name = "PySyncObj"
     operations: frozenset[Operation] = frozenset({"put", "get", "duel"})
-    led = True
+    has_leader = True
 
     def missing(self) -> str:
         """Return how to get it, if it is not there."""

@@ -43,7 +43,7 @@ class ZooKeeper:
 
     name = "ZooKeeper"
     operations: frozenset[Operation] = frozenset({"lock"})
-    led = True
+    has_leader = True
 
     def missing(self) -> str:
         """Return how to get it, if it is not there."""

@@ -19,26 +19,26 @@ import (
 
 	"go.etcd.io/etcd/clientv3"
 	"go.etcd.io/etcd/clientv3/concurrency"
+	"go.etcd.io/etcd/pkg/transport"
 	"go.uber.org/zap"
 )
 
-// A call that is given up is made again. etcd never answers what a lost leader had not yet
-// done, so that without this a caller would wait for long, whatever the cluster does.
+// A call that times out is retried. etcd never answers requests that were pending at a failed
+// leader, so without this timeout a caller would keep waiting after the cluster has recovered.
 const callTimeout = 300 * time.Millisecond
 
 const connectTimeout = 10 * time.Second
 const pauseAfterError = 20 * time.Millisecond
 
-// For how long a lock is held: HOLD in bench/load.py.
-const hold = 20 * time.Millisecond
-
 var (
 	addresses = flag.String("addresses", "", "comma-separated client URLs")
-	operation = flag.String("operation", "put", "put, get, duel, lock or propose")
+	operation = flag.String("operation", "put", "put, get, overwrite, job, duel, lock or propose")
 	callers   = flag.Int("callers", 1, "concurrent callers")
 	seconds   = flag.Float64("seconds", 1, "how long")
 	size      = flag.Int("size", 100, "bytes of a value")
-	name      = flag.String("name", "load", "begins the names of the keys")
+	name      = flag.String("name", "load", "the prefix of the keys")
+	hold      = flag.Float64("hold", 0.02, "seconds for which a lock is held")
+	tlsFiles  = flag.String("certificates", "", "the directory of bench/certificates.py; empty: no TLS")
 )
 
 var errNothing = errors.New("the key that is read has no value")
@@ -62,6 +62,13 @@ func (c *caller) call(ctx context.Context, number int, value string) (done bool,
 		var got *clientv3.GetResponse
 		if got, err = c.client.Get(ctx, c.own); err == nil && len(got.Kvs) == 0 {
 			err = errNothing
+		}
+	case "overwrite":
+		_, err = c.client.Put(ctx, "shared", value)
+	case "job":
+		key := fmt.Sprintf("%s-%d", c.own, number)
+		if _, err = c.client.Put(ctx, key, value); err == nil {
+			_, err = c.client.Delete(ctx, key)
 		}
 	case "duel":
 		return c.attempt(ctx, value)
@@ -130,7 +137,7 @@ func (c *caller) lock(end time.Time) {
 			fail(err)
 		}
 		began := time.Now()
-		time.Sleep(hold)
+		time.Sleep(time.Duration(*hold * float64(time.Second)))
 		c.sample(began)
 		if err := mutex.Unlock(context.Background()); err != nil {
 			fail(err)
@@ -138,7 +145,7 @@ func (c *caller) lock(end time.Time) {
 	}
 }
 
-// sample notes what began then and is completed now, and returns the time.
+// sample records a call that has just completed, and returns the current time.
 func (c *caller) sample(began time.Time) time.Time {
 	now := time.Now()
 	c.samples = append(c.samples,
@@ -154,8 +161,19 @@ func fail(err error) {
 func connect(endpoints []string) *clientv3.Client {
 	quiet := zap.NewProductionConfig()
 	quiet.Level.SetLevel(zap.FatalLevel)
-	client, err := clientv3.New(
-		clientv3.Config{Endpoints: endpoints, DialTimeout: connectTimeout, LogConfig: &quiet})
+	config := clientv3.Config{Endpoints: endpoints, DialTimeout: connectTimeout, LogConfig: &quiet}
+	if *tlsFiles != "" {
+		files := transport.TLSInfo{
+			TrustedCAFile: *tlsFiles + "/ca.pem",
+			CertFile:      *tlsFiles + "/cert.pem",
+			KeyFile:       *tlsFiles + "/key.pem",
+		}
+		var err error
+		if config.TLS, err = files.ClientConfig(); err != nil {
+			fail(err)
+		}
+	}
+	client, err := clientv3.New(config)
 	if err != nil {
 		fail(err)
 	}
@@ -178,7 +196,13 @@ func main() {
 			all[i].client = connect(list)
 		}
 		ctx, cancel := context.WithTimeout(context.Background(), connectTimeout)
-		if _, err := all[i].client.Put(ctx, all[i].own, value); err != nil {
+		var err error
+		if *operation == "job" { // it must leave no live key under its prefix
+			_, err = all[i].client.Get(ctx, all[i].own)
+		} else {
+			_, err = all[i].client.Put(ctx, all[i].own, value)
+		}
+		if err != nil {
 			fail(err)
 		}
 		cancel()
