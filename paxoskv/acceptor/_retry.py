@@ -5,8 +5,9 @@ from __future__ import annotations
 import logging
 import math
 from collections.abc import Awaitable, Callable, Collection
+from contextvars import ContextVar
 from random import Random
-from typing import NoReturn, TypeVar
+from typing import Final, NoReturn, TypeVar
 
 import trio
 
@@ -16,6 +17,9 @@ from ..tasks import leaves
 from .host import FATAL
 
 _ItemT = TypeVar("_ItemT")
+
+FAILURES: Final = ContextVar[dict[str, int]]("failures")
+"""Where :func:`repeat` counts failures, by the last part of its logger's name. Tasks inherit it."""
 
 
 async def repeat(
@@ -40,6 +44,8 @@ async def repeat(
     Raises:
         StoreDamaged, AssertionError, MemoryError: see ``FATAL``. They come in an exception group.
     """
+    counts, name = FAILURES.get({}), logger.name.rpartition(".")[-1]
+    counts.setdefault(name, 0)
     wait = interval
     failure: type[BaseException] | None = None  # the kind of error that was logged last
     warned = -math.inf
@@ -49,6 +55,7 @@ async def repeat(
         except* FATAL:
             raise
         except* Exception as group:
+            counts[name] += 1
             unexpected = [each for each in leaves(group) if not isinstance(each, PaxosKVError)]
             error = unexpected[0] if unexpected else next(leaves(group))
             now = trio.current_time()

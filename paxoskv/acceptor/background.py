@@ -20,7 +20,7 @@ import trio
 from ..client.client import Client, open_client
 from ..limits import CATCH_UP_PAUSE, DEFAULT_TIMEOUT
 from ..wire.tls import Connect
-from ._retry import repeat
+from ._retry import FAILURES, repeat
 from .catchup import catch_up, probe
 from .expiry import expire
 from .host import Host
@@ -71,6 +71,7 @@ class Background:
             StoreDamaged, AssertionError, MemoryError: see ``FATAL``. They come in an exception
                 group.
         """
+        FAILURES.set(self._host.counters.failures)
         await repeat(self._run_jobs, CATCH_UP_PAUSE, "work with the members", logger, self._rng)
 
     async def _run_jobs(self) -> None:

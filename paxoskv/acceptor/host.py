@@ -44,6 +44,7 @@ from ._answers import Answer, Answers
 from ._expiring import Expiring
 from ._lines import Lines
 from ._watches import Watches
+from .counters import Counters
 
 logger: Final = logging.getLogger(__name__)
 
@@ -143,6 +144,7 @@ class Host:
         watches: the clients that wait for newer versions.
         expiring: the values that expire.
         standing: its epoch.
+        counters: what has happened, for monitoring.
         on_enter: what to call when it has entered an epoch.
         unreachable: returns the ids of the members that it cannot reach, for its greeting.
 
@@ -154,6 +156,7 @@ class Host:
         self.identity = identity
         self.lines = Lines()
         self.watches = Watches()
+        self.counters = Counters()
         self.on_enter: dict[Callable[[], object], None] = {}
         self.unreachable: Callable[[], list[bytes]] = list
         self._storage = storage
@@ -325,6 +328,11 @@ class Host:
         await self.durable(me)
 
     @property
+    def is_refusing(self) -> bool:
+        """Whether it refuses requests, because its disk has failed or a checkpoint is overdue."""
+        return self._life.ended.is_set() or self._trouble.reason(_NOT_SERVING) is not None
+
+    @property
     def full(self) -> bool:
         """Whether no frame can be answered at the moment. Then await :meth:`room` first."""
         return self._answers.size >= MAX_GATHERED_BYTES or self._must_turn
@@ -424,6 +432,7 @@ class Host:
                 await self._in_thread(journal.sync)
             # A moving average: one slow write does not mean that the next one is slow.
             took = trio.current_time() - began
+            self.counters.add_sync(took)
             self._write_time += _SMOOTHING * (took - self._write_time)
             self._durable = number
         except StoreError as error:

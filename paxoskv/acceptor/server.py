@@ -51,6 +51,7 @@ from ..wire.tls import Accept, begins_tls
 from ._answers import Answer
 from ._lines import Place
 from ._watches import News
+from .counters import Reason
 from .host import FATAL, Host, Storage
 
 logger: Final = logging.getLogger(__name__)
@@ -114,7 +115,7 @@ class Server:
     ) -> None:
         self.host = host
         self.encrypt = encrypt
-        self._most = connections
+        self.max_connections = connections
         self._connections: dict[Connection, None] = {}  # without those that were given up
         self._held = 0  # bytes that all connections hold in memory
         self._complaints = _ThrottledLog(logging.WARNING)
@@ -156,14 +157,16 @@ class Server:
         except* (trio.BrokenResourceError, trio.ClosedResourceError):
             logger.debug("the connection from %s broke", peer)
         except* Exception as group:  # noqa: BLE001 - it must not end the other connections
+            self.host.counters.refusals[Reason.INTERNAL_ERROR] += 1
             self._bugs.log(f"closed the connection from {peer} after an unexpected error", group)
 
     def _make_room(self) -> bool:
         """Return whether one more connection can be served, if need be in place of an idle one."""
-        if len(self._connections) < self._most:
+        if len(self._connections) < self.max_connections:
             return True
+        self.host.counters.refusals[Reason.CONNECTION_LIMIT] += 1
         self.complain(
-            f"all {self._most} connections are in use; a higher limit of open files "
+            f"all {self.max_connections} connections are in use; a higher limit of open files "
             f"(ulimit -n) allows more, up to {MAX_CONNECTIONS}"
         )
         longest = min(self._connections, key=lambda each: each.idle_since)
@@ -195,6 +198,7 @@ class Server:
             now = trio.current_time()
             most = max(self._connections, key=lambda each: (each.burden(now), each.held))
             self.complain(f"closed the connection from {most.peer}: it holds {most.held} bytes")
+            self.host.counters.refusals[Reason.MEMORY_LIMIT] += 1
             self._give_up(most)
 
     def _give_up(self, connection: Connection) -> None:
@@ -305,17 +309,19 @@ class Connection:
         except* FATAL:
             raise
         except* StoreError as group:
+            self._host.counters.refusals[Reason.DISK] += 1
             farewell = str(next(leaves(group)))
         except* ProtocolError as group:
             farewell = str(next(leaves(group)))
-            self._closed(farewell)
+            self._closed(Reason.PROTOCOL, farewell)
         except* trio.TooSlowError:
-            self._closed("it stalled")
+            self._closed(Reason.STALLED, "it stalled")
         if farewell:
             with trio.move_on_after(FAREWELL_PATIENCE) as self.scope, suppress(trio.TooSlowError):
                 await self._sender.send(encode_farewell(farewell))
 
-    def _closed(self, why: str) -> None:
+    def _closed(self, reason: Reason, why: str) -> None:
+        self._host.counters.refusals[reason] += 1
         self._server.complain(f"closed the connection from {self.peer}: {why}")
 
     async def _converse(self) -> None:
@@ -428,6 +434,7 @@ class Connection:
             if host.acceptor.epoch < self._epoch.number:  # its disk has failed before it had that
                 host.enter(self._epoch)
             answer = host.answer(self._client, payload)
+            host.counters.add_answer(answer)
             rests = rests or answer.rests
             asked += 1 + answer.asked
             size = len(answers) + answer.size

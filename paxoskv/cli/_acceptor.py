@@ -7,7 +7,7 @@ import logging
 import os
 import signal
 from collections.abc import Iterator
-from contextlib import closing, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -16,7 +16,7 @@ import click
 import trio
 
 from .._version import __version__
-from ..acceptor.background import Background
+from ..acceptor.background import JOBS, Background, Job
 from ..acceptor.host import Host
 from ..acceptor.listening import closed_at_the_end, listen
 from ..acceptor.server import Server
@@ -41,6 +41,7 @@ from ._params import (
     certificates,
 )
 from ._process import check_rocksdb, raise_open_file_limit, receive_signals
+from ._systemd import ServiceManager
 
 logger: Final = logging.getLogger(__name__)
 
@@ -67,12 +68,19 @@ logger: Final = logging.getLogger(__name__)
     metavar="K",
     help="How many of the newest versions of each key to keep.",
 )
+@click.option(
+    "--metrics",
+    type=LISTEN_ADDRESS,
+    metavar="HOST:PORT",
+    help="Serve /metrics (Prometheus), /livez and /readyz there, over plain HTTP.",
+)
 @certificate_options(variables=False)
 def serve(
     directory: Path,
     listen_on: Address | None,
     memory: bool,
     keep: int,
+    metrics: Address | None,
     ca_file: Path | None,
     cert_file: Path | None,
     key_file: Path | None,
@@ -80,7 +88,7 @@ def serve(
     """Run the acceptor of DIRECTORY, which `init` or `join` made, until SIGTERM or SIGINT.
 
     What it promised and voted for is on disk before anybody hears of it. When it is ready,
-    a line on standard error says `listening on HOST:PORT`.
+    a line on standard error says `listening on HOST:PORT`, and NOTIFY_SOCKET (systemd) is told.
 
     With --ca, --cert and --key (mutual TLS), it serves only clients with a certificate of that CA,
     and each of those has full rights. It refuses to start with a certificate that the other
@@ -98,33 +106,35 @@ def serve(
                 "serves WITHOUT TLS, to anybody: only clients read %s; give --ca, --cert and --key",
                 ", ".join(ignored),
             )
-        trio.run(_serve, held, listen_on or own, memory, keep, connections, proof)
+        trio.run(_serve, held, listen_on or own, metrics, memory, keep, connections, proof)
 
 
 async def _serve(
     directory: Directory,
     address: Address,
+    metrics: Address | None,
     memory: bool,
     keep: int,
     connections: int,
     proof: Certificates | None,
 ) -> None:
-    with receive_signals() as signals:
-        try:
-            listeners = await listen(address)
-        except OSError as error:
-            reason = error.strerror or str(error)
-            what = "stop what has it, or give" if error.errno == errno.EADDRINUSE else "give"
-            other = "--listen" if address == directory.identity.address else "another --listen"
-            raise DirectoryError(f"cannot listen on {address}: {reason}; {what} {other}") from None
+    manager = ServiceManager()
+    with receive_signals() as signals, ExitStack() as ports:
+        option = "--listen" if address == directory.identity.address else "another --listen"
+        listeners = await _listen(address, option, ports)
+        http_listeners = await _listen(metrics, "another --metrics", ports) if metrics else []
         # Only now that it can listen: with --memory, this marks the directory for ever.
-        with closed_at_the_end(listeners), closing(_storage(directory, memory)) as storage:
+        with closing(_storage(directory, memory)) as storage:
             host = _open(directory.identity, storage, keep, memory)
             with os_errors_are_bugs():
                 async with trio.open_nursery() as nursery:
                     server = Server(host, connections, proof.accept if proof else None)
                     bound = await nursery.start(server.serve, listeners)
-                    background = Background(host, encrypt=proof.connect if proof else None)
+                    jobs = [*JOBS]
+                    if http_listeners:
+                        path = None if memory else directory.path
+                        jobs.append(_start_monitor(server, path, proof, http_listeners, nursery))
+                    background = Background(host, jobs, encrypt=proof.connect if proof else None)
                     nursery.start_soon(background.run)
                     nursery.start_soon(report_epochs, host, background)
                     nursery.start_soon(collect_old_objects)
@@ -132,14 +142,49 @@ async def _serve(
                         nursery.start_soon(proof.watch_expiry)
                     if not host.standing.is_removed:
                         click.echo(f"listening on {bound}", err=True)
+                    nursery.start_soon(manager.report_ready)
                     async for number in signals:
                         if number != signal.SIGHUP:
                             break
                         _read_again(proof)
+                    await manager.report_stopping()
                     with suppress(StoreError):  # only hints are left (rule R8)
                         await host.durable()
                     nursery.cancel_scope.cancel()
             stop_host(host, directory)
+
+
+async def _listen(address: Address, option: str, ports: ExitStack) -> list[trio.SocketListener]:
+    """Listen on an address until ``ports`` is closed.
+
+    Raises:
+        DirectoryError: that is not possible. The message suggests to give ``option``.
+    """
+    try:
+        listeners = await listen(address)
+    except OSError as error:
+        reason = error.strerror or str(error)
+        what = "stop what has it, or give" if error.errno == errno.EADDRINUSE else "give"
+        raise DirectoryError(f"cannot listen on {address}: {reason}; {what} {option}") from None
+    ports.enter_context(closed_at_the_end(listeners))
+    return listeners
+
+
+def _start_monitor(
+    server: Server,
+    directory: Path | None,
+    proof: Certificates | None,
+    listeners: list[trio.SocketListener],
+    nursery: trio.Nursery,
+) -> Job:
+    """Serve the endpoints of --metrics, and return the background job that they need."""
+    from ..monitoring import Monitor  # no other command pays for importing prometheus_client
+
+    monitor = Monitor(server, directory, proof)
+    nursery.start_soon(monitor.serve, listeners)
+    host, port, *_ = listeners[0].socket.getsockname()
+    click.echo(f"metrics at http://{Address(host, port)}/metrics", err=True)
+    return monitor.probe
 
 
 def stop_host(host: Host, directory: Directory) -> None:

@@ -72,6 +72,11 @@ class Credentials:
         if host is not None:
             self._validities[cert].append(self._connect_to_itself(host))
 
+    def expiry(self) -> dict[str, float]:
+        """Return when the first certificate in "ca" and in "cert" ends, in seconds since 1970."""
+        files = {"ca": self._validities[self._ca], "cert": self._validities[self._cert]}
+        return {name: min(each.end for each in found) for name, found in files.items() if found}
+
     def warnings(self) -> list[str]:
         """Return a warning for each file with a certificate that has expired or soon will."""
         now, found = time.time(), []

@@ -90,6 +90,10 @@ class Certificates:
             stream.abort()
         return True
 
+    def expiry(self) -> dict[str, float]:
+        """Return when the certificates in use expire: see :meth:`.Credentials.expiry`."""
+        return self._credentials.expiry()
+
     def warn_of_expiry(self, *, repeat_after: float = 0.0) -> None:
         """Log which certificates have expired or soon will.
 

@@ -1,0 +1,60 @@
+"""What an acceptor counts for monitoring. These are plain numbers, so counting is nearly free."""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from enum import StrEnum
+from typing import Final
+
+from ..paxos.messages import Refusal
+from ._answers import Answer
+
+SYNC_BUCKETS: Final = (
+    *(0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05),
+    *(0.1, 0.25, 0.5, 1.0, 2.5, 5.0),
+)
+"""The upper bounds of the histogram of fsync latency, in seconds. A last bucket has the rest."""
+
+
+class Reason(StrEnum):
+    """Why an acceptor has refused or closed a connection."""
+
+    DISK = "disk"
+    PROTOCOL = "protocol"  # a failed TLS handshake, too
+    STALLED = "stalled"
+    CONNECTION_LIMIT = "connection_limit"
+    MEMORY_LIMIT = "memory_limit"
+    INTERNAL_ERROR = "internal_error"
+
+
+class Counters:
+    """What has happened at one acceptor since its process began.
+
+    Attributes:
+        requests: how many requests it has received.
+        conflicts: how many Prepares and Accepts it has refused.
+        refusals: how many connections it has refused or closed, for each reason.
+        syncs: how many syncs of the journal fell into each of ``SYNC_BUCKETS``, or above all.
+        sync_seconds: how long they took together.
+        failures: how often each background job has failed.
+    """
+
+    def __init__(self) -> None:
+        self.requests = 0
+        self.conflicts = 0
+        self.refusals = dict.fromkeys(Reason, 0)
+        self.syncs = [0] * (len(SYNC_BUCKETS) + 1)
+        self.sync_seconds = 0.0
+        self.failures: dict[str, int] = {}
+
+    def add_answer(self, answer: Answer) -> None:
+        """Count the requests of a frame."""
+        self.requests += answer.asked
+        for _, reply in answer.replies:
+            if type(reply) is Refusal:
+                self.conflicts += 1
+
+    def add_sync(self, seconds: float) -> None:
+        """Count a sync of the journal that took so long."""
+        self.syncs[bisect_left(SYNC_BUCKETS, seconds)] += 1
+        self.sync_seconds += seconds

@@ -1,0 +1,55 @@
+"""What ``paxoskv serve --metrics`` adds to an acceptor: ``/metrics``, ``/livez`` and ``/readyz``.
+
+Only that option imports this package, and with it ``prometheus_client``. No page shows a key, a
+value, or the text of an error, which might quote one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from http import HTTPStatus
+from pathlib import Path
+from typing import NoReturn
+
+import trio
+
+from ..acceptor.server import Server
+from ..wire.tls import Certificates
+from ._health import Health
+from ._http import Response, serve_pages
+from ._metrics import Metrics
+
+
+class Monitor:
+    """The monitoring endpoints of one acceptor.
+
+    Args:
+        server: the acceptor.
+        directory: its data directory; None: it keeps everything in memory.
+        certificates: its certificates; None: it serves without TLS.
+
+    Attributes:
+        probe: a job that the acceptor's :class:`.Background` must run, or it is never ready.
+    """
+
+    def __init__(
+        self, server: Server, directory: Path | None, certificates: Certificates | None
+    ) -> None:
+        self._health = Health(server.host, directory)
+        self._metrics = Metrics(server, self._health, certificates)
+        self.probe = self._health.probe
+
+    async def serve(self, listeners: Sequence[trio.SocketListener]) -> NoReturn:
+        """Answer HTTP requests until cancelled. The caller closes the listeners."""
+        pages = {"/metrics": self._metrics.page, "/livez": _livez, "/readyz": self._readyz}
+        await serve_pages(listeners, pages)
+
+    def _readyz(self) -> Response:
+        if problem := self._health.problem():
+            return Response(HTTPStatus.SERVICE_UNAVAILABLE, f"not ready: {problem}\n".encode())
+        return Response(HTTPStatus.OK, b"ready\n")
+
+
+def _livez() -> Response:
+    """Succeed. This runs in the event loop that serves clients, so any answer shows it alive."""
+    return Response(HTTPStatus.OK, b"alive\n")

@@ -1,0 +1,127 @@
+"""Whether an acceptor is ready: it is a member, its disk works, and it reaches a quorum.
+
+An open connection proves nothing, because the process at its other end may be stopped. So each
+member is asked to read, again and again, and counts only while it answers.
+"""
+
+from __future__ import annotations
+
+import math
+import shutil
+from contextlib import suppress
+from pathlib import Path
+from random import Random
+from typing import Final, NamedTuple, NoReturn
+
+import trio
+
+from ..acceptor.host import Host
+from ..client.client import Client
+from ..client.cluster import Cluster
+from ..errors import StoreError
+from ..limits import MAX_VERSION, MIB
+from ..paxos.messages import AcceptorId
+from ..paxos.requests import READ
+
+PROBE_INTERVAL: Final = 0.5
+"""Seconds between two probes of each member, and of the acceptor's own disk."""
+
+PROBE_TIMEOUT: Final = 3.0
+"""How many seconds a member, or the disk, counts as working after it last answered."""
+
+MIN_FREE_BYTES: Final = 16 * MIB
+"""With less, a disk counts as full. The journal has its space reserved, so the acceptor may still
+serve for a while; but its next checkpoint will probably fail, and so would a restart."""
+
+_PROBE: Final = READ, "is anybody there?", MAX_VERSION  # nobody ever writes it
+
+
+class Space(NamedTuple):
+    """The size of a file system, and how much of it is free, in bytes."""
+
+    total: int
+    free: int
+
+
+class Health:
+    """The health of one acceptor. Reading it never waits for the network.
+
+    Args:
+        host: the acceptor.
+        directory: its data directory; None: it keeps everything in memory.
+    """
+
+    def __init__(self, host: Host, directory: Path | None) -> None:
+        self._host = host
+        self._directory = directory
+        self._cluster: Cluster | None = None  # while the probes run
+        self._synced = -math.inf  # when all that was answered was last known to be on disk
+
+    async def probe(self, host: Host, client: Client, _: Random) -> NoReturn:
+        """Probe the members and the disk until cancelled: a job of the acceptor's background."""
+        cluster = self._cluster = client.cluster
+        try:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._probe_disk)
+                while True:
+                    for acceptor, link in cluster.links.items():
+                        if acceptor != host.identity.acceptor:
+                            cluster.ask_once(link, _PROBE)  # the answer sets `link.served`
+                    await trio.sleep(PROBE_INTERVAL)
+        finally:
+            self._cluster = None
+
+    async def _probe_disk(self) -> NoReturn:
+        """Notice a sync that never returns, which raises no error."""
+        while True:
+            with suppress(StoreError):
+                await self._host.durable()
+                self._synced = trio.current_time()
+            await trio.sleep(PROBE_INTERVAL)
+
+    def problem(self) -> str | None:
+        """Return why the acceptor is not ready, or None if it is."""
+        standing, space = self._host.standing, self.space()
+        if not standing.is_member:
+            return "it was removed" if standing.is_removed else "it is not a member yet"
+        if space is not None and space.free < MIN_FREE_BYTES:
+            return "its disk is full"
+        if self._host.is_refusing:
+            return "its disk is full, too slow or failing; its log says which"
+        if self._cluster is None:
+            return "it is starting"
+        if not self.serves():
+            return "its disk does not respond"
+        reachable, quorums = self.reachable(), self._cluster.quorums
+        if not quorums.reached(reachable):
+            needed = quorums.needed(reachable)
+            return f"it reaches {len(reachable)} of {quorums.n} members, and a quorum is {needed}"
+        return None
+
+    def serves(self) -> bool:
+        """Return whether the acceptor answers requests."""
+        return not self._host.is_refusing and _is_recent(self._synced)
+
+    def reachable(self) -> list[AcceptorId]:
+        """Return the members that answer, with this acceptor if it is one and serves."""
+        links = {} if self._cluster is None else self._cluster.links
+        me = self._host.identity.acceptor
+        return [
+            acceptor
+            for acceptor, link in links.items()
+            if (self.serves() if acceptor == me else link.up and _is_recent(link.served))
+        ]
+
+    def space(self) -> Space | None:
+        """Return the space on the acceptor's file system; None: it has none, or that is unknown."""
+        if self._directory is None:
+            return None
+        try:
+            total, _, free = shutil.disk_usage(self._directory)
+        except OSError:
+            return None
+        return Space(total, free) if total else None  # some file systems report only zeros
+
+
+def _is_recent(moment: float) -> bool:
+    return trio.current_time() - moment < PROBE_TIMEOUT
