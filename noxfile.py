@@ -48,7 +48,8 @@ def lowest(session: nox.Session) -> None:
     needed = nox.project.load_toml("pyproject.toml")["project"]["dependencies"]
     lowest = [re.sub(r">= *([0-9.]+)[^;]*", r"== \1", each) for each in needed]
     session.install(".[test]", *lowest)
-    rooms = [f"tests/{each}" for each in ("cli", "client", "storage", "wire", "test_strictcbor.py")]
+    parts = "cli", "client", "monitoring", "storage", "wire", "test_strictcbor.py"
+    rooms = [f"tests/{each}" for each in parts]
     slow = [f"--ignore=tests/{each}.py" for each in ("cli/test_lock", "storage/test_moving")]
     session.run("pytest", *PARALLEL, *(session.posargs or [*rooms, *slow]))
 
@@ -97,6 +98,13 @@ def applications(session: nox.Session) -> None:
     frameworks = "flask", "gunicorn", "celery", "fastapi", "uvicorn", "gevent", "eventlet"
     session.install(".[test]", *frameworks)
     session.run("pytest", "tests/applications", *session.posargs)
+
+
+@nox.session
+def deployment(session: nox.Session) -> None:
+    """Check docs/deploy/ with systemd-analyze, promtool and prometheus, which must be installed."""
+    session.install(".[test]")
+    session.run("pytest", "tests/deployment", *session.posargs)
 
 
 @nox.session

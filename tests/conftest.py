@@ -20,7 +20,7 @@ settings.register_profile(
 )
 settings.load_profile("patient")
 
-collect_ignore = ["applications"]  # they need more packages: `nox -s applications`
+collect_ignore = ["applications", "deployment"]  # they need more, and have nox sessions
 
 UNWIND_SECONDS = 30
 """How long a test that has timed out may take to clean up, before it is interrupted again."""

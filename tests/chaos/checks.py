@@ -16,6 +16,7 @@ from tests.linearizability.history import Event, Operation
 
 from .keys import FOREIGN, UNRECORDED
 from .machines import PATIENCE, Acceptor, gist
+from .scraper import fetch
 
 MAX_EXAMPLES = 3
 """How many keys a problem names."""
@@ -37,6 +38,20 @@ async def leftover_watches(acceptors: Iterable[Acceptor], patience: float = PATI
     async def look() -> list[str]:
         counts = {each.log.stem: await each.watches() for each in acceptors}
         return [f"{name} holds {count} leftover watches" for name, count in counts.items() if count]
+
+    return await _eventually_none(look, patience)
+
+
+async def unready(acceptors: Iterable[Acceptor], patience: float = PATIENCE) -> list[str]:
+    """Every member reports that it is ready."""
+
+    async def look() -> list[str]:
+        pages = {each.log.stem: await fetch(each, "/readyz") for each in acceptors}
+        return [
+            f"{name} does not become ready: {page}"
+            for name, page in pages.items()
+            if page is None or page.status != 200
+        ]
 
     return await _eventually_none(look, patience)
 

@@ -113,8 +113,11 @@ class Cluster:
         directory, log = (
             self._scratch / each for each in (f"cluster/{number}", f"acceptor{number}.log")
         )
-        self.made.append(Acceptor(directory, proxy, self.tls, log, self.nursery))
-        return self.made[-1]
+        acceptor = Acceptor(directory, proxy, self.tls, log, self.nursery)
+        if Feature.METRICS in self._features:
+            acceptor.options += ["--metrics", "127.0.0.1:0"]
+        self.made.append(acceptor)
+        return acceptor
 
     async def _start(self, *acceptors: Acceptor) -> None:
         await start_all(acceptors)

@@ -24,6 +24,7 @@ class Feature(StrEnum):
     KILLED_CLIENTS = "killed-clients"
     RECONFIGURATION = "reconfiguration"
     STRAYS = "strays"  # acceptors of another cluster answer at the addresses of members
+    METRICS = "metrics"  # a monitor scrapes the acceptors
 
 
 Features = frozenset[Feature]

@@ -16,6 +16,8 @@ from pathlib import Path
 
 import trio
 
+from paxoskv.identity import Address
+
 from .client import IDLE, READY, Spec
 from .proxy import Proxy
 from .tls import Tls
@@ -28,6 +30,7 @@ UNAVAILABLE, REFUSED = 4, 6
 """Exit codes."""
 
 LISTENING = re.compile(rb"^listening on .*:(\d+)\n", re.MULTILINE)
+METRICS = re.compile(rb"^metrics at http://.*:(\d+)/metrics\n", re.MULTILINE)
 WATCHES = re.compile(rb"watches: (\d+)\n")
 
 
@@ -143,6 +146,7 @@ class Acceptor(Machine):
     """A ``paxoskv serve`` process behind its proxy.
 
     Attributes:
+        options: those of ``paxoskv serve``.
         is_leaving: whether it may be removed.
         startup: how many seconds its last start took.
     """
@@ -151,7 +155,7 @@ class Acceptor(Machine):
         self, directory: Path, proxy: Proxy, tls: Tls, log: Path, nursery: trio.Nursery
     ) -> None:
         super().__init__(log, nursery)
-        self._options = ["--listen", "127.0.0.1:0", *tls.options("acceptor")]
+        self.options = ["--listen", "127.0.0.1:0", *tls.options("acceptor")]
         self.directory = directory
         self.proxy = proxy
         self._limit = resource.RLIM_INFINITY
@@ -159,6 +163,12 @@ class Acceptor(Machine):
         self.is_leaving = self._is_scrapped = False
         self._starting = trio.Lock()
         self.startup = 0.0
+
+    @property
+    def metrics_address(self) -> Address | None:
+        """Where it serves its metrics, if it does."""
+        found = METRICS.search(self.said) if self.runs else None
+        return Address("127.0.0.1", int(found[1])) if found else None
 
     async def scrap(self) -> None:
         """Kill it, and never start it again."""
@@ -178,7 +188,7 @@ class Acceptor(Machine):
 
     async def _start(self) -> None:
         began = trio.current_time()
-        await self._open(["tests.chaos.acceptor", "serve", str(self.directory), *self._options])
+        await self._open(["tests.chaos.acceptor", "serve", str(self.directory), *self.options])
         if not await self._until(lambda: LISTENING.search(self.said) or self._left(self.said)):
             raise RuntimeError(f"{self.log.stem} did not start: {self.said.decode()}")
         self.startup = trio.current_time() - began

@@ -27,11 +27,12 @@ from tests.linearizability.versions import check
 from . import checks
 from .client import Spec
 from .cluster import Cluster, open_cluster
-from .features import APIS, Features
+from .features import APIS, Feature, Features
 from .keys import MARKER
 from .machines import Client, ending
 from .nemesis import Nemesis
 from .reader import read_all
+from .scraper import scrape
 from .strays import SHARED
 
 PROGRESS = 5.0
@@ -105,6 +106,8 @@ async def run(
             nemesis = Nemesis(cluster, callers, features, faults, log, seed, longest=seconds / 4)
             async with trio.open_nursery() as talk:
                 talk.start_soon(_progress, faults, seconds, say)
+                if Feature.METRICS in features:
+                    talk.start_soon(scrape, cluster.made, problems)
                 await nemesis.run(seconds, exhaustive=exhaustive)
                 talk.cancel_scope.cancel()
             problems += nemesis.problems
@@ -114,6 +117,8 @@ async def run(
             recovery = trio.current_time() - healed
             if not any(caller.problems for caller in callers):  # else one may still watch
                 problems += await checks.leftover_watches(cluster.acceptors)
+            if Feature.METRICS in features:
+                problems += await checks.unready(cluster.acceptors)
             await _all(caller.close for caller in callers)
         problems += await _last_reader(scratch, cluster)
         machines = [*cluster.made, *cluster.strays.made, *callers]

@@ -1,0 +1,59 @@
+# Prometheus alert rules for paxoskv. They expect a scrape job named "paxoskv".
+groups:
+  - name: paxoskv
+    rules:
+      - alert: PaxoskvMemberDown
+        expr: up{job="paxoskv"} == 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} does not answer. Start it, or replace it."
+
+      - alert: PaxoskvNotReady
+        expr: paxoskv_ready == 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} reaches no quorum or cannot serve. Its /readyz says why."
+
+      - alert: PaxoskvMemberUnreachable
+        expr: paxoskv_members_reachable < paxoskv_members
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} does not reach every member. Run `paxoskv status`."
+
+      - alert: PaxoskvDiskLow
+        # Compaction needs the size of the store plus 128 MiB, and never more than 2 GiB.
+        expr: paxoskv_disk_free_bytes < clamp_max(2 * paxoskv_store_bytes + 256 * 2^20, 2 * 2^30)
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has only {{ $value | humanize1024 }}B of disk left."
+
+      - alert: PaxoskvSlowDisk
+        expr: histogram_quantile(0.99, rate(paxoskv_fsync_duration_seconds_bucket[5m])) > 0.25
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The 99th percentile of fsync at {{ $labels.instance }} is {{ $value | humanizeDuration }}."
+
+      - alert: PaxoskvBackgroundWorkFails
+        expr: rate(paxoskv_background_failures_total[2m]) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.task }} keeps failing at {{ $labels.instance }}. Its log says why."
+
+      - alert: PaxoskvConnectionsNearLimit
+        expr: paxoskv_connections > 0.9 * paxoskv_connections_limit
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has {{ $value }} connections. Share clients within a process."
+
+      - alert: PaxoskvCertificateExpiring
+        expr: paxoskv_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "A certificate in --{{ $labels.file }} of {{ $labels.instance }} expires within 14 days."

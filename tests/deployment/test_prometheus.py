@@ -1,0 +1,97 @@
+"""Prometheus scrapes a real cluster, and the alert rules fire and resolve."""
+
+from __future__ import annotations
+
+import json
+import re
+import resource
+import signal
+import subprocess
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+
+import trio
+
+from bench.cluster import acceptor_processes, free_addresses
+from paxoskv import Unavailable, open_kv
+from paxoskv.identity import Address
+
+from ..certificates import certify, make_ca
+from ..monitoring.scraping import endpoint, exchange, get, until
+
+RULES = Path(__file__).parents[2] / "docs/deploy/alerts.yml"
+
+
+def test_each_rule_fires_when_it_should() -> None:
+    subprocess.run(["promtool", "check", "rules", RULES], check=True)
+    cases = Path(__file__).with_name("alerts_test.yml")
+    subprocess.run(["promtool", "test", "rules", cases], check=True)
+
+
+async def until_firing(prometheus: Address, name: str, *instances: Address) -> None:
+    """Wait until an alert fires for exactly these instances."""
+    with trio.fail_after(120):
+        while True:
+            with suppress(OSError, ValueError):  # it is starting
+                response = await exchange(prometheus, b"GET /api/v1/alerts HTTP/1.0\r\n\r\n")
+                _, body = response.split(b"\r\n\r\n", 1)
+                alerts = json.loads(body)["data"]["alerts"]
+                firing = [each["labels"] for each in alerts if each["state"] == "firing"]
+                found = {each["instance"] for each in firing if each["alertname"] == name}
+                if found == {*map(str, instances)}:
+                    return
+            await trio.sleep(0.5)
+
+
+async def test_alerts_follow_a_cluster(tmp_path: Path, nursery: trio.Nursery) -> None:
+    tls = certify(make_ca(tmp_path, "ca"), "acceptor", days=(-1, 7))
+    async with acceptor_processes(3, "--metrics", "127.0.0.1:0", *tls.options) as acceptors:
+        _, second, third = acceptors
+        one, two, three = targets = [*map(endpoint, acceptors)]
+        page = await get(one, "/metrics")
+        await trio.run_process(["promtool", "check", "metrics"], stdin=page.text.encode())
+
+        (tmp_path / "alerts.yml").write_text(re.sub(r"for: \w+", "for: 2s", RULES.read_text()))
+        job = {"job_name": "paxoskv", "static_configs": [{"targets": [*map(str, targets)]}]}
+        config = {
+            "global": {"scrape_interval": "1s", "evaluation_interval": "1s"},
+            "rule_files": ["alerts.yml"],
+            "scrape_configs": [job],
+        }
+        (tmp_path / "prometheus.yml").write_text(json.dumps(config))
+        (web,) = free_addresses(1)
+        command = ["prometheus", "--config.file=prometheus.yml", f"--web.listen-address={web}"]
+        await nursery.start(
+            partial(trio.run_process, [*command, "--storage.tsdb.path=data"], cwd=tmp_path)
+        )
+        firing = partial(until_firing, Address(*web))
+
+        await firing("PaxoskvCertificateExpiring", one, two, three)
+        await third.kill()
+        await firing("PaxoskvMemberDown", three)
+        await firing("PaxoskvMemberUnreachable", one, two)
+        await firing("PaxoskvNotReady")
+        second.signal(signal.SIGSTOP)
+        await firing("PaxoskvMemberDown", two, three)
+        await firing("PaxoskvNotReady", one)
+        assert (await get(one, "/readyz")).status == 503
+        assert (await get(one, "/livez")).status == 200
+        second.signal(signal.SIGCONT)
+        await firing("PaxoskvMemberDown", three)
+        await firing("PaxoskvNotReady")
+
+
+async def test_not_ready_while_writes_to_the_disk_fail() -> None:
+    async with acceptor_processes(1, "--metrics", "127.0.0.1:0") as (acceptor,):
+        address, pid = endpoint(acceptor), acceptor.process.pid
+        await until(address, "/readyz", lambda page: page.status == 200)
+        limits = _, hard = resource.prlimit(pid, resource.RLIMIT_FSIZE)
+        resource.prlimit(pid, resource.RLIMIT_FSIZE, (0, hard))
+        async with open_kv([acceptor.address], timeout=1) as kv:
+            with suppress(Unavailable):
+                await kv.put("foo", 1)
+        await until(address, "/readyz", lambda page: page.status == 503 and "disk" in page.text)
+        await until(address, "/metrics", lambda page: page.samples["serving"] == 0)
+        resource.prlimit(pid, resource.RLIMIT_FSIZE, limits)
+        await until(address, "/readyz", lambda page: page.status == 200)

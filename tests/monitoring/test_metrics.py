@@ -1,0 +1,111 @@
+"""The metrics follow what happens, and are those that the manual and the alert rules name."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+from random import Random
+
+import pytest
+import trio
+from trio.testing import MockClock
+
+from paxoskv.acceptor.background import Background
+from paxoskv.acceptor.server import Server
+from paxoskv.monitoring._health import Health
+from paxoskv.monitoring._metrics import Metrics
+from paxoskv.paxos.messages import FAST, Accept, Watch
+from paxoskv.storage import journal
+from paxoskv.wire.tls import Certificates
+
+from ..acceptor.serving import SlowDisk, accept, serving
+from ..acceptor.test_expiry import commit
+from ..certificates import certify, make_ca, needs_openssl
+from ..client.network import network
+from ..storage.disks import PAGE
+from .scraping import Page
+
+DOCS = Path(__file__).parents[2] / "docs"
+
+
+def scrape(server: Server, directory: Path | None = None, tls: Certificates | None = None) -> Page:
+    return Page(200, Metrics(server, Health(server.host, directory), tls).page().body.decode())
+
+
+async def test_requests_and_syncs_are_counted(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(journal, "MAX_RECORD_BYTES", 16 * PAGE)
+    disk = SlowDisk()
+    with disk.used():
+        async with serving(disk) as server:
+            peer = await server.connect()
+            disk.hold()
+            await peer.send(accept("secret-a", n=2), accept("secret-b"), accept("secret-a", n=1))
+            await trio.sleep(0.3)
+            disk.go_on()
+            await peer.parts()
+            await peer.send(Watch("secret-c", -1))
+            assert await peer.is_silent()
+            page = scrape(server.server)
+            disk.fail()
+            await peer.send(accept("secret-d"))
+            await peer.is_dropped()
+            assert scrape(server.server).samples["refusals_total:disk"] == 1
+    assert "secret" not in page.text
+    expected = {
+        "requests_total": 4,
+        "conflicts_total": 1,
+        "keys": 2,
+        "watches": 1,
+        "connections": 1,
+        "fsync_duration_seconds_bucket:0.25": 0,
+        "fsync_duration_seconds_bucket:0.5": 1,
+        "fsync_duration_seconds_count": 1,
+        "fsync_duration_seconds_sum": pytest.approx(0.3),
+    }
+    assert {name: page.samples[name] for name in expected} == expected
+
+
+async def test_refusals_are_counted_by_reason(autojump_clock: MockClock) -> None:
+    async with serving(connections=1) as server:
+        peer = await server.connect()
+        await peer.stream.send_all(b"\xff" * 8)
+        await peer.is_dropped()
+        for _ in range(3):  # the first never greets, and the others find no room
+            server.open()
+        await trio.sleep(60)
+        samples = scrape(server.server).samples
+    counted = {name: count for name, count in samples.items() if "refusals" in name and count}
+    assert counted == {
+        "refusals_total:protocol": 1,
+        "refusals_total:stalled": 1,
+        "refusals_total:connection_limit": 2,
+    }
+
+
+async def test_background_failures_are_counted_by_task(autojump_clock: MockClock) -> None:
+    async with network() as (me, *others), trio.open_nursery() as nursery:
+        nursery.start_soon(Background(me.host, rng=Random(1)).run)
+        await trio.sleep(5)
+        assert scrape(Server(me.host)).samples["background_failures_total:settling"] == 0
+        for each in others:
+            each.stop()
+        instance, _, proposal = commit("abandoned", 0, 1)
+        await me.ask(Accept(instance, FAST, proposal))
+        await trio.sleep(30)
+        assert scrape(Server(me.host)).samples["background_failures_total:settling"] > 1
+        assert scrape(Server(me.host)).samples["background_failures_total:expiry"] == 0
+        nursery.cancel_scope.cancel()
+
+
+@needs_openssl
+async def test_the_manual_lists_all_metrics_and_the_rules_use_no_other(tmp_path: Path) -> None:
+    tls = Certificates(*certify(make_ca(tmp_path, "ca"), "one"), host="127.0.0.1")
+    async with serving() as server:
+        text = scrape(server.server, tmp_path, tls).text
+    names = {*re.findall(r"^# TYPE (?!paxoskv_process_)(\w+)", text, re.MULTILINE)}
+    manual = (DOCS / "monitoring.md").read_text()
+    assert {*re.findall(r"^\| `(paxoskv_\w+)`", manual, re.MULTILINE)} == names
+    used = re.findall(r"paxoskv_\w+", (DOCS / "deploy/alerts.yml").read_text())
+    assert {each.removesuffix("_bucket") for each in used} <= names
