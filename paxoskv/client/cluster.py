@@ -41,6 +41,7 @@ class _Candidate:
         self.id = cluster
         self.links: dict[AcceptorId, Link] = {}
         self.greeted: set[AcceptorId] = set()
+        self.token_base = 0  # known once an acceptor has greeted
         self.enter(epoch)
 
     def enter(self, epoch: Epoch) -> None:
@@ -156,6 +157,12 @@ class Cluster:
         """The id of the cluster. The members must be known already."""
         assert self._ours is not None
         return self._ours.id
+
+    @property
+    def token_base(self) -> int:
+        """What to add to a version to get a fencing token. An acceptor must have answered."""
+        assert self._ours is not None
+        return self._ours.token_base
 
     @property
     def epoch(self) -> Epoch:
@@ -375,6 +382,7 @@ class Cluster:
             if self._adopted.is_set():
                 raise _belongs_to(cluster)
             candidate = _Candidate(cluster, epoch)
+        candidate.token_base = max(candidate.token_base, greeting.token_base)
         is_current = epoch.number == candidate.epoch.number
         if is_current and epoch.everybody.keys() != candidate.members.keys():
             raise WrongCluster("it has other members for the same cluster")

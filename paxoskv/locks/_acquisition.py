@@ -203,13 +203,14 @@ class Acquisition(ABC):
             return
         self._until = lease.until
         self._renew_at = renewal_time(lease)
+        token = self._holdings.client.cluster.token_base + ver
         if self._held is None:
-            self._held = Held(self._what, ver, lease.until)
+            self._held = Held(self._what, token, lease.until)
             self.state = State.HOLDING
             self._decided.set()
             self._holdings.nursery.start_soon(self._watch_clock)
         elif restored or self._held.lost:
-            self._held.token = ver
+            self._held.token = token
         self._held._until = lease.until
         self._set_deadline()
         self._alarm.cancel()

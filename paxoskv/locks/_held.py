@@ -13,6 +13,7 @@ class Held:
             than that of any earlier holder. Send it with all that you write elsewhere, and let the
             receiver reject any token below the highest that it has seen. With ``restore=True`` it
             stays the same during a gap, and then becomes the version that restored the value.
+            In a cluster that was restored from a backup, a large constant is added to the version.
     """
 
     def __init__(self, what: str, token: int, until: float) -> None:

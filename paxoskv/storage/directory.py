@@ -14,17 +14,18 @@ import secrets
 import shutil
 import time
 import tomllib
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import IO, Any, Final
 
 from ..errors import DirectoryError, StoreError
 from ..identity import ID_BYTES, Address, Epoch, Identity, Member, new_cluster, parse_address
-from .disk import STORE, Disk
+from ..limits import MAX_VERSION
+from .disk import STORE, Disk, copy_store
 from .files import is_there, sync_all, sync_directory
 from .journal import NAMES
-from .keys import Memory
+from .keys import Keys, Memory
 
 FORMAT: Final = 1
 """The version of the layout of a data directory."""
@@ -34,7 +35,7 @@ MEMORY_MARK: Final = "served-from-memory"
 
 _PRIVATE: Final = 0o700  # for others, the values in a directory may be secrets
 
-_SETTINGS: Final = {"format", "cluster", "acceptor", "acceptors", "members"}
+_SETTINGS: Final = {"format", "cluster", "acceptor", "acceptors", "token_base", "members"}
 _MEMBER: Final = {"id", "address"}
 """The settings in ``acceptor.toml``, and those of each member there."""
 
@@ -59,6 +60,20 @@ class Directory:
     def disk(self) -> Disk:
         """Return what the acceptor has on disk, which is not open yet. The caller must close it."""
         return Disk(self.path, self.identity)
+
+    def copy_to(self, target: Path) -> None:
+        """Copy the store and the journal into an empty directory, to be read and never served.
+
+        What is missing here is missing there: opening the copy tells.
+
+        Raises:
+            OSError: they cannot be copied.
+        """
+        if is_there(self.path / STORE):
+            copy_store(self.path, target)
+        for name in NAMES:
+            if is_there(self.path / name):
+                shutil.copyfile(self.path / name, target / name)
 
     def touch_journal(self) -> None:
         """Give the journal a later modification time than any copy of it has. This takes a second.
@@ -96,10 +111,11 @@ class Directory:
 
 
 @contextmanager
-def hold_directory(path: Path) -> Iterator[Directory]:
+def hold_directory(path: Path, *, sync: bool = True) -> Iterator[Directory]:
     """Hold a data directory, so that no other process can, and make all of it durable.
 
     It may be a copy that is only in the page cache so far. No answer may depend on that (R1).
+    Whoever only reads it needs no ``sync``.
 
     Raises:
         DirectoryError: ``init`` did not make the directory, it is in use, its identity is damaged,
@@ -132,13 +148,18 @@ def hold_directory(path: Path) -> Iterator[Directory]:
                 "it promised then; make a new cluster with `paxoskv init`, or replace it with "
                 "`paxoskv join`"
             )
-        try:
-            sync_all(path)
-            if (path / STORE).is_dir():  # opening it tells if it is gone
-                sync_all(path / STORE)
-        except OSError as error:
-            raise StoreError(f"{error.filename} cannot be synced: {error.strerror}") from None
+        if sync:
+            _sync(path)
         yield Directory(path, identity)
+
+
+def _sync(path: Path) -> None:
+    try:
+        sync_all(path)
+        if (path / STORE).is_dir():  # opening it tells if it is gone
+            sync_all(path / STORE)
+    except OSError as error:
+        raise StoreError(f"{error.filename} cannot be synced: {error.strerror}") from None
 
 
 def _locked(file: Path, mode: str = "rb") -> IO[bytes]:
@@ -168,7 +189,12 @@ def _locked(file: Path, mode: str = "rb") -> IO[bytes]:
     return opened
 
 
-def init_cluster(base: Path, addresses: Sequence[Address]) -> list[Path]:
+def init_cluster(
+    base: Path,
+    addresses: Sequence[Address],
+    token_base: int = 0,
+    load: Callable[[Keys], None] | None = None,
+) -> list[Path]:
     """Make the data directories of a new cluster: ``base/1``, ``base/2``, and so on.
 
     It makes all of them or none, and changes nothing that exists.
@@ -177,6 +203,8 @@ def init_cluster(base: Path, addresses: Sequence[Address]) -> list[Path]:
         base: where to make them: a path that does not exist yet, or an empty directory, which is
             filled and not replaced.
         addresses: where clients will find each acceptor.
+        token_base: see :class:`.Identity`.
+        load: saves the keys that the cluster starts with, if it is restored from a backup.
 
     Returns:
         The directories, in the order of the addresses.
@@ -186,16 +214,22 @@ def init_cluster(base: Path, addresses: Sequence[Address]) -> list[Path]:
             not find an acceptor at one of them.
         DirectoryError: the directories cannot be made.
     """
-    identities = new_cluster(addresses)
+    identities = [each._replace(token_base=token_base) for each in new_cluster(addresses)]
+    command = "init" if load is None else "restore"
     base = Path(os.path.abspath(base))  # noqa: PTH100 - keeps a symbolic link as it is
-    with _making(base, "init") as aside:
-        for number, identity in enumerate(identities, 1):
-            (aside / str(number)).mkdir()
-            _fill(aside / str(number), identity, f"Acceptor {number} of {len(identities)}")
+    with _making(base, command) as aside:
+        made = {aside / str(number): each for number, each in enumerate(identities, 1)}
+        for path, identity in made.items():
+            path.mkdir()
+            _fill(path, identity, f"Acceptor {path.name} of {len(made)}", command)
+        if load is not None:
+            Disk.preload(made, load)
     return [base / str(number) for number, _ in enumerate(identities, 1)]
 
 
-def init_newcomer(path: Path, address: Address, cluster: bytes, epoch: Epoch) -> None:
+def init_newcomer(
+    path: Path, address: Address, cluster: bytes, epoch: Epoch, token_base: int = 0
+) -> None:
     """Make the data directory of an acceptor that is to become a member of a cluster.
 
     Args:
@@ -203,6 +237,7 @@ def init_newcomer(path: Path, address: Address, cluster: bytes, epoch: Epoch) ->
         address: where clients will find the acceptor.
         cluster: the id of the cluster.
         epoch: an epoch of the cluster.
+        token_base: that of the cluster.
 
     Raises:
         ValueError: clients could not find an acceptor at this address.
@@ -211,15 +246,17 @@ def init_newcomer(path: Path, address: Address, cluster: bytes, epoch: Epoch) ->
     (alone,) = new_cluster([address])
     path = Path(os.path.abspath(path))  # noqa: PTH100 - keeps a symbolic link as it is
     with _making(path, "join") as aside:
-        _fill(aside, alone._replace(cluster=cluster), "A further acceptor", epoch)
+        identity = alone._replace(cluster=cluster, token_base=token_base)
+        _fill(aside, identity, "A further acceptor", "join", epoch)
         with suppress(FileNotFoundError, PermissionError):  # a volume may have another owner
             path.chmod(_PRIVATE)
 
 
-def _fill(directory: Path, identity: Identity, title: str, joins: Epoch | None = None) -> None:
+def _fill(
+    directory: Path, identity: Identity, title: str, command: str, joins: Epoch | None = None
+) -> None:
     """Make a data directory of an empty one."""
     directory.chmod(_PRIVATE)
-    command = "init" if joins is None else "join"
     _write_file(directory / IDENTITY_FILE, _identity_text(title, command, identity))
     Disk.create(directory, identity, joins)
     (directory / STORE).chmod(_PRIVATE)  # it may be moved into a volume that others can read
@@ -293,6 +330,12 @@ def _identity_text(title: str, command: str, identity: Identity) -> str:
         f'\n[[members]]\nid = "{member.id.hex()}"\naddress = "{member.address}"\n'
         for member in identity.members
     )
+    restored = ""
+    if identity.token_base:
+        restored = (
+            "\n# The cluster was restored from a backup. Its fencing tokens start at this number.\n"
+            f"token_base = {identity.token_base}\n"
+        )
     return f"""\
 # {title} of a paxoskv cluster, made by `paxoskv {command}`.
 #
@@ -305,7 +348,7 @@ format = {FORMAT}
 cluster = "{identity.cluster.hex()}"
 acceptor = "{identity.acceptor.hex()}"
 acceptors = {len(identity.members)}
-
+{restored}
 # The acceptors that were made together; `paxoskv members` shows who the members are now.
 # Votes are counted by the ids. The addresses are where clients look for each.
 {members}"""
@@ -346,7 +389,10 @@ def _read_identity(file: Path, data: bytes) -> Identity:
         members.append(Member(_id(member["id"]), address))
     if table["acceptors"] != len(members):
         raise ValueError(f"it lists {len(members)} of {table['acceptors']} acceptors")
-    identity = Identity(_id(table["cluster"]), _id(table["acceptor"]), (*members,))
+    token_base = table.get("token_base", 0)
+    if type(token_base) is not int or not 0 <= token_base <= MAX_VERSION:
+        raise slip("token_base", token_base, "write the token_base that the other members have")
+    identity = Identity(_id(table["cluster"]), _id(table["acceptor"]), (*members,), token_base)
     identity.check()
     return identity
 

@@ -5,7 +5,9 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
+import shutil
+from collections.abc import Callable
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -13,6 +15,7 @@ import cbor2
 
 from ..errors import DirectoryError, StoreDamaged, StoreError
 from ..identity import Epoch, Identity, new_id
+from .files import sync_all
 from .journal import Journal
 from .keys import COUNT, JOURNAL, STANDING, Keys
 from .records import REGISTER
@@ -29,6 +32,7 @@ STORE: Final = "store"
 
 _IDENTITY: Final = b"identity"
 _SEED: Final = b"journal seed"  # of the checksums in the journal; no client may know it
+_TOKEN_BASE: Final = b"token base"  # only in a cluster that has one
 
 
 class Disk:
@@ -58,9 +62,37 @@ class Disk:
         from ._rocks import Database
 
         rows = [(_IDENTITY, owner_row(identity)), (COUNT, cbor2.dumps(0))]
+        if identity.token_base:
+            rows.append((_TOKEN_BASE, cbor2.dumps(identity.token_base)))
         if joins is not None:
             rows.append((STANDING, standing_row(joins, has_served=False)))
         Database.create(directory / STORE, rows)
+
+    @staticmethod
+    def preload(directories: dict[Path, Identity], load: Callable[[Keys], None]) -> None:
+        """Give the same keys to the first members of a cluster, whose stores were just created.
+
+        Args:
+            directories: their data directories, each with its identity.
+            load: saves the keys, durably. It is called once; the other stores are copies.
+
+        Raises:
+            StoreError, OSError: the disk fails. The caller may remove what there is.
+        """
+        from ._rocks import Database
+
+        first, *others = directories
+        with closing(Database.open(first / STORE)) as database:
+            database.write([(JOURNAL, bytes(8))])
+            load(Keys(database))
+        for directory in others:
+            shutil.rmtree(directory / STORE)
+            copy_store(first, directory)
+            with closing(Database.open(directory / STORE)) as database:
+                database.write([(_IDENTITY, owner_row(directories[directory]))])
+                database.flush()
+        for directory in directories:
+            sync_all(directory / STORE)
 
     def open(self) -> tuple[Keys, Journal]:
         """Open the keys, and the journal with what they lack. What was open before is closed.
@@ -77,8 +109,9 @@ class Disk:
         self.close()
         upgrade(self._directory, self._identity)
         self._database = database = Database.open(self._directory / STORE)
-        owner, seed = database.get([_IDENTITY, _SEED])
+        owner, seed, token_base = database.get([_IDENTITY, _SEED, _TOKEN_BASE])
         self._check(owner)
+        self._check_token_base(0 if token_base is None else cbor2.loads(token_base))
         if seed is None:
             Journal.create(self._directory)
             seed = new_id()
@@ -101,6 +134,13 @@ class Disk:
             )
         raise DirectoryError(f"{path} was made by another release of paxoskv; run that one")
 
+    def _check_token_base(self, stored: int) -> None:
+        """Check that nobody has edited the token base: fencing tokens would go back."""
+        if stored != self._identity.token_base:
+            raise DirectoryError(
+                f"the acceptor.toml in {self._directory} must have the line token_base = {stored}"
+            )
+
     def close(self) -> None:
         """Close the files. What no answer rested on may be lost."""
         if self._journal is not None:
@@ -117,6 +157,18 @@ class Disk:
         assert self._database is not None
         rows = self._database.rows(REGISTER)  # the names of summaries sort above these
         return next(rows, None) is None and next(journal.replay(keys.recorded), None) is None
+
+
+def copy_store(source: Path, target: Path) -> None:
+    """Copy the closed store of one data directory into another, for its owner alone.
+
+    Raises:
+        OSError: it cannot be copied.
+    """
+    (target / STORE).mkdir(0o700)
+    for file in (source / STORE).iterdir():
+        if file.is_file():
+            shutil.copyfile(file, target / STORE / file.name)
 
 
 def owner_row(identity: Identity, version: int = FORMAT) -> bytes:
