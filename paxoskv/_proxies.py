@@ -21,6 +21,7 @@ from ._forks import this_process
 from ._green import refuse_green_threads
 from ._portal import Outcome, Portal
 from .entry import Entry
+from .identity import split_addresses
 from .kv import KV, open_kv
 from .local import LocalCluster, open_local_cluster
 from .wire.tls import client_context
@@ -145,7 +146,7 @@ def cluster_addresses(addresses: str | Iterable[str] | None) -> Iterable[str]:
         if not addresses.strip():
             raise ValueError("pass the addresses of the cluster, or set PAXOSKV_CLUSTER")
     if isinstance(addresses, str):
-        return [each.strip() for each in addresses.split(",") if each.strip()]
+        return split_addresses(addresses)
     return addresses
 
 

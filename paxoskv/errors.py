@@ -83,10 +83,16 @@ class Unavailable(PaxosKVError):  # noqa: N818 - says what it is
         self.maybe = maybe
         self.proposal = proposal
 
+    @property
+    def reason(self) -> str:
+        """The message, without the advice on how to settle the write."""
+        message, *_ = self.args
+        return str(message)
+
     def _describe(self) -> str:
         if self.maybe is None:
-            return str(self.args[0])
-        return f"{self.args[0]}; it may have been written all the same: settle(error) tells"
+            return self.reason
+        return f"{self.reason}; it may have been written all the same: settle(error) tells"
 
 
 class LeaseLost(PaxosKVError):  # noqa: N818 - says what it is

@@ -77,6 +77,11 @@ def parse_address(text: object, *, lowest_port: int = 1) -> Address:
     return Address(host, port)
 
 
+def split_addresses(text: str) -> list[str]:
+    """Split a list of addresses at commas, semicolons and white space, and drop empty items."""
+    return re.findall(r"[^\s,;]+", text)
+
+
 def parse_addresses(texts: Iterable[object], *, may_be_none: bool = False) -> tuple[Address, ...]:
     """Parse addresses, and drop repeated ones.
 

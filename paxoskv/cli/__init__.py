@@ -21,7 +21,8 @@ from .._version import __version__
 from ..errors import Compacted, LockTimeout, PaxosKVError, Unavailable, VersionTaken
 from ..tasks import leaves, unwrapped
 from ._acceptor import serve
-from ._client import delete, get, history, propose, put, scan, set_, status, watch
+from ._client import get, history, propose, put, scan, set_, status, watch
+from ._delete import delete
 from ._demo import demo
 from ._dev import dev
 from ._exits import (
@@ -112,7 +113,7 @@ def _run() -> int:
         if error.maybe is None:
             return _fail(str(error), EXIT_UNAVAILABLE)
         look = "look with `paxoskv get` before you write it again"
-        message = f"{error.args[0]}; it may have been written all the same: {look}"
+        message = f"{error.reason}; it may have been written all the same: {look}"
         return _fail(message, EXIT_UNAVAILABLE)
     except PaxosKVError as error:
         return _fail(str(error), _exit_code(error))

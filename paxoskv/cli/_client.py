@@ -8,31 +8,43 @@ from functools import wraps
 from itertools import count
 from pathlib import Path
 from ssl import SSLContext
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar
 
 import click
 import trio
 
 from ..entry import Entry
+from ..identity import Address
 from ..kv import KV, open_kv
 from ..limits import DEFAULT_TIMEOUT
 from ..status import cluster_status
 from ..wire.tls import client_context
 from ._exits import EXIT_NOTHING, EXIT_UNAVAILABLE
-from ._output import show_entry, show_nothing, show_raw, show_status
+from ._output import show_entry, show_key, show_nothing, show_raw, show_status
 from ._params import (
-    CLUSTER,
+    ADDRESSES,
+    JSON_OPTION,
     KEY,
     LIMIT,
     PREFIX,
     TIMEOUT,
+    TTL,
     VERSION,
     certificate_options,
     certificates,
+    join_lists,
+    last_only,
 )
 from ._values import WithValue, with_value
 
 _ResultT = TypeVar("_ResultT")
+
+_TTL_OPTION: Final = click.option(
+    "--ttl",
+    type=TTL,
+    metavar="SECONDS",
+    help="Delete the value after this time, unless a newer version is written.",
+)
 
 
 class Client(NamedTuple):
@@ -58,10 +70,7 @@ class Client(NamedTuple):
 
 def _with_client(function: Callable[..., Any]) -> Callable[..., Any]:
     """Give a command that prints something a client, and the options of all such commands."""
-    option = click.option(
-        "--json", "as_json", is_flag=True, help="JSON objects, also in a terminal."
-    )
-    return with_client(option(function))
+    return with_client(JSON_OPTION(function))
 
 
 def with_client(function: Callable[..., Any]) -> Callable[..., Any]:
@@ -69,7 +78,7 @@ def with_client(function: Callable[..., Any]) -> Callable[..., Any]:
 
     @wraps(function)
     def command(
-        cluster: list[str],
+        cluster: tuple[Address, ...],
         timeout: float,
         ca_file: Path | None,
         cert_file: Path | None,
@@ -77,7 +86,7 @@ def with_client(function: Callable[..., Any]) -> Callable[..., Any]:
         **others: Any,
     ) -> Any:
         context = certificates(client_context, ca_file, cert_file, key_file)
-        return function(client=Client(cluster, timeout, context), **others)
+        return function(client=Client([*map(str, cluster)], timeout, context), **others)
 
     for option in (
         certificate_options(variables=True),
@@ -91,7 +100,9 @@ def with_client(function: Callable[..., Any]) -> Callable[..., Any]:
         ),
         click.option(
             "--cluster",
-            type=CLUSTER,
+            type=ADDRESSES,
+            multiple=True,
+            callback=join_lists,
             envvar="PAXOSKV_CLUSTER",
             show_envvar=True,
             required=True,
@@ -107,28 +118,41 @@ def with_client(function: Callable[..., Any]) -> Callable[..., Any]:
 @click.argument("key", type=KEY)
 @click.argument("ver", type=VERSION)
 @with_value
+@_TTL_OPTION
 @click.option("--exclusive", is_flag=True, help="Exit with 3 also if an equal value is there.")
 @_with_client
-def set_(key: str, ver: int, value: Any, exclusive: bool, client: Client, as_json: bool) -> None:
+def set_(
+    key: str,
+    ver: int,
+    value: Any,
+    ttl: float | None,
+    exclusive: bool,
+    client: Client,
+    as_json: bool,
+) -> None:
     """Write version VER of KEY; exit with 3 if it holds another value.
 
     VALUE is read as JSON if it is JSON, else as a string. Writing the same value again succeeds,
     whoever wrote it first. With --exclusive, only one call succeeds: a compare-and-set.
     """
-    show_entry(client.call(lambda kv: kv.set(key, ver, value, exclusive=exclusive)), as_json)
+    entry = client.call(lambda kv: kv.set(key, ver, value, ttl=ttl, exclusive=exclusive))
+    show_entry(entry, as_json)
 
 
 @click.command(cls=WithValue)
 @click.argument("key", type=KEY)
 @click.argument("ver", type=VERSION)
 @with_value
+@_TTL_OPTION
 @_with_client
-def propose(key: str, ver: int, value: Any, client: Client, as_json: bool) -> None:
+def propose(
+    key: str, ver: int, value: Any, ttl: float | None, client: Client, as_json: bool
+) -> None:
     """Propose VALUE for version VER of KEY, and print what that version holds in the end.
 
     VALUE is read as JSON if it is JSON, else as a string.
     """
-    show_entry(client.call(lambda kv: kv.propose(key, ver, value)), as_json)
+    show_entry(client.call(lambda kv: kv.propose(key, ver, value, ttl=ttl)), as_json)
 
 
 @click.command()
@@ -154,25 +178,14 @@ def get(key: str, ver: int | None, raw: bool, client: Client, as_json: bool) -> 
 @click.command(cls=WithValue)
 @click.argument("key", type=KEY)
 @with_value
+@_TTL_OPTION
 @_with_client
-def put(key: str, value: Any, client: Client, as_json: bool) -> None:
+def put(key: str, value: Any, ttl: float | None, client: Client, as_json: bool) -> None:
     """Write VALUE as the next version of KEY, after the latest.
 
     VALUE is read as JSON if it is JSON, else as a string.
     """
-    show_entry(client.call(lambda kv: kv.put(key, value)), as_json)
-
-
-@click.command()
-@click.argument("key", type=KEY)
-@_with_client
-def delete(key: str, client: Client, as_json: bool) -> None:
-    """Delete KEY: write a next version without a value. If KEY has no value, do nothing."""
-    entry: Entry | None = client.call(lambda kv: kv.delete(key))
-    if entry is None:
-        show_nothing(key, None)
-    else:
-        show_entry(entry, as_json)
+    show_entry(client.call(lambda kv: kv.put(key, value, ttl=ttl)), as_json)
 
 
 @click.command()
@@ -192,11 +205,13 @@ def history(key: str, client: Client, as_json: bool) -> int:
 @click.argument("prefix", type=PREFIX, default="")
 @click.option("--after", type=PREFIX, metavar="KEY", help="Begin after this key.")
 @click.option("--limit", type=LIMIT, metavar="N", help="Print at most so many.")
+@click.option("--keys-only", is_flag=True, help="Print only the keys, as plain text unless --json.")
 @_with_client
 def scan(
     prefix: str,
     after: str | None,
     limit: int | None,
+    keys_only: bool,
     client: Client,
     as_json: bool,
 ) -> None:
@@ -207,14 +222,23 @@ def scan(
 
     async def show_all(kv: KV) -> None:
         async for entry in kv.scan(prefix, limit=limit, after=after):
-            show_entry(entry, as_json)
+            if keys_only:
+                show_key(entry.key, as_json)
+            else:
+                show_entry(entry, as_json)
 
     client.call(show_all)
 
 
 @click.command()
 @click.argument("key", type=KEY, required=False)
-@click.option("--prefix", type=PREFIX, help="Watch all keys that begin with this, in place of KEY.")
+@click.option(
+    "--prefix",
+    type=PREFIX,
+    multiple=True,
+    callback=last_only,
+    help="Watch all keys that begin with this, in place of KEY.",
+)
 @click.option("--after", type=VERSION, metavar="VER", help="Leave out versions up to this one.")
 @click.option("--limit", type=LIMIT, metavar="N", help="End after so many.")
 @_with_client

@@ -6,17 +6,22 @@ from pathlib import Path
 
 import click
 
-from ..identity import Address, parse_address
+from ..identity import Address, parse_addresses, split_addresses
 from ..storage.directory import init_cluster
-from ._params import (
-    ADDRESS,
-)
+from ._params import ADDRESSES, join_lists
 from ._process import check_rocksdb
 
 
 @click.command()
 @click.argument("directory", type=click.Path(path_type=Path))
-@click.argument("addresses", type=ADDRESS, nargs=-1, required=True, metavar="HOST:PORT...")
+@click.argument(
+    "addresses",
+    type=ADDRESSES,
+    callback=join_lists,
+    nargs=-1,
+    required=True,
+    metavar="HOST:PORT...",
+)
 def init(directory: Path, addresses: tuple[Address, ...]) -> None:
     """Make a new cluster with an acceptor at each HOST:PORT.
 
@@ -26,7 +31,7 @@ def init(directory: Path, addresses: tuple[Address, ...]) -> None:
     acceptors go on working when one fails, five when two fail.
     """
     try:
-        parse_address(str(directory))
+        parse_addresses(split_addresses(str(directory)))
     except ValueError:
         pass  # as it should be
     else:

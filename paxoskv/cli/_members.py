@@ -13,7 +13,7 @@ from ..members import change_members, current_epoch
 from ..storage.directory import init_newcomer
 from ._client import Client, with_client
 from ._output import show_members
-from ._params import ADDRESS
+from ._params import ADDRESS, ADDRESSES, JSON_OPTION, join_lists
 from ._process import check_rocksdb
 
 
@@ -49,15 +49,21 @@ def join(directory: Path, address: Address, client: Client) -> None:
 @click.command()
 @click.option(
     "--add",
-    type=ADDRESS,
+    type=ADDRESSES,
+    callback=join_lists,
     multiple=True,
     metavar="HOST:PORT",
     help="Add the newcomer that runs there.",
 )
 @click.option(
-    "--remove", type=ADDRESS, multiple=True, metavar="HOST:PORT", help="Remove this member."
+    "--remove",
+    type=ADDRESSES,
+    callback=join_lists,
+    multiple=True,
+    metavar="HOST:PORT",
+    help="Remove this member.",
 )
-@click.option("--json", "as_json", is_flag=True, help="JSON objects, also in a terminal.")
+@JSON_OPTION
 @with_client
 def members(
     add: tuple[Address, ...], remove: tuple[Address, ...], client: Client, as_json: bool

@@ -50,6 +50,22 @@ def show_entry(entry: Entry, as_json: bool) -> None:
         click.echo(f"{key} version {entry.ver} {shown}")
 
 
+def show_key(key: str, as_json: bool) -> None:
+    """Print a key on a line of its own. One that could be misread is printed as a JSON string."""
+    if as_json:
+        click.echo(_dump({"key": key}))
+    else:
+        click.echo(_dump(key) if _strange(key) or key.startswith('"') else key)
+
+
+def show_deleted(prefix: str, deleted: int, as_json: bool) -> None:
+    """Print how many keys with a prefix were deleted."""
+    if as_json or not sys.stdout.isatty():
+        click.echo(_dump({"prefix": prefix, "deleted": deleted}))
+    else:
+        click.echo(f"deleted {count(deleted, 'key')} with the prefix {_dump(prefix)}")
+
+
 def show_raw(value: Any) -> None:
     """Print a text or bytes alone, to the letter, and anything else as JSON. Add no newline."""
     if not isinstance(value, bytes):
@@ -164,10 +180,15 @@ def _strange(key: str) -> bool:
     return not key.isprintable() or key != key.strip()
 
 
+def note(text: str) -> None:
+    """Print a line on standard error, if that can be written."""
+    with heard_or_not():
+        click.echo(text, err=True)
+
+
 def warn(what: str) -> None:
     """Print a warning on standard error. It changes nothing about the result."""
-    with heard_or_not():
-        click.echo(f"paxoskv: warning: {what}", err=True)
+    note(f"paxoskv: warning: {what}")
 
 
 @contextmanager

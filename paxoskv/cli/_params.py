@@ -5,7 +5,8 @@ from __future__ import annotations
 import os
 import re
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from itertools import chain
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
@@ -19,7 +20,8 @@ from ..arguments import (
     check_version,
     check_wait,
 )
-from ..identity import Address, parse_address, parse_addresses
+from ..identity import Address, parse_address, split_addresses
+from ._output import warn
 from ._values import may_be_option
 
 _T = TypeVar("_T")
@@ -136,8 +138,25 @@ def _read_address_or_port_0(text: str) -> Address:
     return parse_address(text, lowest_port=0)
 
 
-def _read_addresses(text: str) -> list[str]:
-    return [str(address) for address in parse_addresses(map(str.strip, text.split(",")))]
+def _read_addresses(text: str) -> list[Address]:
+    return [parse_address(each) for each in split_addresses(text)]
+
+
+def join_lists(
+    ctx: click.Context, param: click.Parameter, lists: Sequence[list[Address]]
+) -> tuple[Address, ...]:
+    """Join the lists of a repeatable ``ADDRESSES`` parameter. This is a callback for click."""
+    addresses = tuple(chain.from_iterable(lists))
+    if lists and not addresses:
+        raise click.BadParameter("at least one address is needed", ctx, param)
+    return addresses
+
+
+def last_only(_ctx: click.Context, param: click.Parameter, values: Sequence[_T]) -> _T | None:
+    """Return the last value of an option, and warn if it was repeated. A callback for click."""
+    if len(values) > 1:
+        warn(f"--{param.name} was given {len(values)} times, and only the last one is used")
+    return values[-1] if values else None
 
 
 KEY: Final = _Key("key", check_key)
@@ -149,4 +168,8 @@ TIMEOUT: Final = _Checked("seconds", _seconds(check_timeout))
 TTL: Final = _Checked("seconds", _seconds(check_ttl))
 WAIT: Final = _Checked("seconds", _seconds(check_wait))
 LISTEN_ADDRESS: Final = _Checked("host:port", _read_address_or_port_0)
-CLUSTER: Final = _Checked("host:port,...", _read_addresses)
+ADDRESSES: Final = _Checked("host:port,...", _read_addresses)
+
+JSON_OPTION: Final = click.option(
+    "--json", "as_json", is_flag=True, help="Print JSON objects, even in a terminal."
+)

@@ -35,6 +35,17 @@ _DIGEST: Final = re.compile(r"(?=\w{7})[0-9]+e[0-9]+")
 _PYTHON: Final = {"True": "true", "False": "false", "None": "null"}
 """What Python writes otherwise than JSON."""
 
+_OPTION: Final = re.compile(r"(--?|[\u2013\u2014])[A-Za-z][\w-]*(=.*)?")
+"""A word that looks like an option, also after a word processor has replaced its hyphens."""
+
+_JSON_AFTER_PREAMBLE: Final = re.compile(
+    r"""
+    (?: [\s\ufeff] | (?://|\#|```).* | /\*(?s:.*?)\*/ )++  # comments, or a Markdown fence
+    (?: \{ \s*+ ["/}] | \[ [\s\[]*+ ["/{\]0-9] )
+    """,
+    re.VERBOSE,
+)
+
 _AFTER_DASHES: Final = "paxoskv.after_dashes"
 """The item of a context's ``meta`` that has the names of the arguments after ``--``."""
 
@@ -84,7 +95,11 @@ class WithValue(click.Command):
 
 def may_be_option(ctx: click.Context, name: str, text: str) -> bool:
     """Return whether an argument looks like an option, and does not come after ``--``."""
-    return text.startswith("-") and name not in ctx.meta.get(_AFTER_DASHES, ())
+    return text.startswith("-") and not _follows_dashes(ctx, name)
+
+
+def _follows_dashes(ctx: click.Context, name: str) -> bool:
+    return name in ctx.meta.get(_AFTER_DASHES, ())
 
 
 def with_value(command: CommandT) -> CommandT:
@@ -117,8 +132,14 @@ def _from_argument(ctx: click.Context, parameter: click.Parameter, text: str | N
     doubts = ctx.meta[_DOUBTS] = []
     if text == "-" and may_be_option(ctx, "value", text):
         doubts.append("the value is a minus sign; for standard input, write --file - instead")
+    is_text = bool(ctx.params.get("string"))
+    if _OPTION.fullmatch(text) and not is_text and not _follows_dashes(ctx, "value"):
+        doubts.append(
+            f"{text} is not an option of this command, and is written as the value; see --help, "
+            "or add --string if that is intended"
+        )
     try:
-        return _read(text, bool(ctx.params.get("string")), doubts)
+        return _read(text, is_text, doubts)
     except ValueError as error:
         raise click.BadParameter(str(error)) from None
 
@@ -132,6 +153,10 @@ def _read_file(path: str, is_text: bool, doubts: list[str]) -> Any:
         raise ValueError(error.strerror or str(error)) from None
     if len(data) > _MAX_FILE_BYTES:
         raise TooLarge(f"{path} has more than {_MAX_FILE_BYTES} bytes, which is no value")
+    if not is_text and (encoding := _foreign_encoding(data)):
+        doubts.append(
+            f"the file is in {encoding}, so it is not read as JSON or plain text; save it as UTF-8"
+        )
     try:
         text = data.decode()
     except UnicodeDecodeError:
@@ -140,6 +165,27 @@ def _read_file(path: str, is_text: bool, doubts: list[str]) -> Any:
         encode_value(data)
         return data
     return _read(text, is_text, doubts)
+
+
+def _foreign_encoding(data: bytes) -> str | None:
+    """Return the encoding of data that is evidently JSON or text, but not in UTF-8."""
+    encoding = json.detect_encoding(data)
+    try:
+        text = data.decode(encoding)
+    except UnicodeDecodeError:
+        return "an 8-bit encoding" if _is_json(data.decode("latin-1")) else None
+    has_bom = encoding in {"utf-16", "utf-32"}
+    if not encoding.startswith("utf-8") and (has_bom or _is_json(text)):
+        return encoding.upper()
+    return None
+
+
+def _is_json(text: str) -> bool:
+    try:
+        json.loads(text, parse_int=str)
+    except (ValueError, RecursionError):
+        return False
+    return True
 
 
 def _read(text: str, is_text: bool, doubts: list[str]) -> Any:
@@ -194,7 +240,12 @@ def _read_json(text: str, doubts: list[str]) -> Any:
     except ValueError as error:
         begun = text[: getattr(error, "pos", 0)].strip(" \t\r\n[{")
         bare = text.strip(" \t\r\n\ufeff")
-        if bare[:1] + bare[-1:] in {"{}", "[]"} or (begun and bare[0] in "{["):
+        if (
+            bare[:1] + bare[-1:] in {"{}", "[]"}
+            or (begun and bare[0] in "{[")
+            or _JSON_AFTER_PREAMBLE.match(text)
+            or (text.startswith("\ufeff") and _is_json(bare))
+        ):
             doubts.append(f"this is text, and no JSON ({error}); if you mean that, add --string")
         elif bare in _PYTHON:
             doubts.append(f"{bare} is text; JSON has {_PYTHON[bare]}")

@@ -5,13 +5,14 @@ from __future__ import annotations
 import math
 import socket
 from collections.abc import Callable
+from contextlib import closing
 from datetime import UTC, datetime
 from threading import Event, Thread
 from typing import Any
 
 import pytest
 
-from paxoskv.sync import LocalCluster, open_kv, open_local_cluster
+from paxoskv.sync import LocalCluster, connect, open_kv, open_local_cluster
 
 from .shell import Done, command
 
@@ -54,6 +55,39 @@ def test_the_latest_version(run: Callable[..., Done]) -> None:
     assert run("get", "键😀", "--ver", "2").json == [tombstone]
     assert run("get", "键😀", "--ver", "2", "--raw", code=1).output == b""
     assert run("history", "键😀").json == [first, second, tombstone]
+
+
+def test_writes_with_a_ttl(run: Callable[..., Done]) -> None:
+    for ver, args in enumerate((["put", "a"], ["set", "a", "1"], ["propose", "a", "2"])):
+        entry = {"key": "a", "ver": ver, "val": 5, "ttl": 3600}
+        assert run(*args, "5", "--ttl", "3600").json == run("get", "a").json == [entry]
+
+
+def test_a_scan_of_keys_only(run: Callable[..., Done]) -> None:
+    keys = ['"quoted"', "a b", "two\nlines", "键"]
+    for key in keys:
+        run("put", key, "5")
+    lines = run("scan", "--keys-only").output.decode().splitlines()
+    assert lines == [r'"\"quoted\""', "a b", r'"two\nlines"', "键"]
+    assert run("scan", "--keys-only", "--json").json == [{"key": key} for key in keys]
+
+
+def test_every_address_counts_however_they_are_listed(
+    paxoskv_cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    up, down = paxoskv_cluster.addresses[0], "127.0.0.1:1"
+    assert command("put", "a", "5", "--cluster", up, "--cluster", down).code == 0
+    for text in (f"{down},{up},", f"{down} , {up}", f"{up}\n{down}\n", f"{down}; {up}"):
+        assert command("get", "a", "--cluster", text).code == 0
+        assert command("get", "a", PAXOSKV_CLUSTER=text).code == 0
+    monkeypatch.setenv("PAXOSKV_CLUSTER", f"{down} {up}")
+    with closing(connect()) as kv:
+        assert kv.get("a") is not None
+
+
+def test_a_repeated_prefix_is_not_dropped_silently(paxoskv_cluster: LocalCluster) -> None:
+    args = "watch", "--prefix", "a", "--prefix", "b", "--limit", "0"
+    assert "only the last one" in command(*args, cluster=paxoskv_cluster.addresses).error
 
 
 def test_watches(run: Callable[..., Done], paxoskv_cluster: LocalCluster) -> None:

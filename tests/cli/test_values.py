@@ -23,6 +23,7 @@ def test_json_if_it_is_json(paxoskv_cluster: LocalCluster) -> None:
         "7" + "0" * 5000: 7 * 10**5000,
         "plain text": "plain text",
         "[draft] a title": "[draft] a title",
+        "# hosts\n[web]\nport = 80": "# hosts\n[web]\nport = 80",
         "5 apples": "5 apples",
         "NaN": "NaN",
         "1e400": float("inf"),
@@ -54,6 +55,10 @@ def test_json_if_it_is_json(paxoskv_cluster: LocalCluster) -> None:
         ("{'a': 1}", None, "this is text"),
         ('{"a": 1', None, "this is text"),
         ("\ufeff{}", None, "this is text"),
+        ("\ufeff5", None, "this is text"),
+        ('// web\n/* two\nlines */ {"port": 80}', None, "this is text"),
+        ("# ports\n[80, 443]", None, "this is text"),
+        ("7e400", float("inf"), "becomes Infinity"),
         ("True", None, "True is text; JSON has true"),
         ('{"a": 1, "a": 2}', {"a": 2}, "a key occurs twice"),
         ('{"$bytes": "AP8="}', {"$bytes": "AP8="}, "$bytes has a meaning in output only"),
@@ -80,8 +85,12 @@ def test_a_warning_if_it_is_rarely_meant_so(
     ("text", "warning"),
     [
         ("-", "for standard input, write --file - instead"),
-        ("--flag", ""),
-        ("-h", ""),
+        ("--stdin", "--stdin is not an option of this command"),
+        ("--fiel=x.json", "is written as the value"),
+        ("-h", "see --help"),
+        ("\u2014json", "is not an option"),
+        ("-----BEGIN CERTIFICATE-----", ""),
+        ("- an item", ""),
     ],
 )
 def test_a_value_may_look_like_an_option(
@@ -95,6 +104,18 @@ def test_a_value_may_look_like_an_option(
         assert latest(paxoskv_cluster) == (ver, text)
     assert command("put", "foo", "--", text, cluster=cluster).error == ""
     assert latest(paxoskv_cluster) == (3, text)
+    assert text == "-" or command("put", "foo", text, "--string", cluster=cluster).error == ""
+
+
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "utf-32-be", "cp1252"])
+def test_a_warning_for_json_in_another_encoding(
+    paxoskv_cluster: LocalCluster, encoding: str
+) -> None:
+    cluster, data = paxoskv_cluster.addresses, '{"city": "Zürich"}'.encode(encoding)
+    done = command("put", "foo", "--file", "-", cluster=cluster, given=data)
+    assert (done.code, done.error.count("\n")) == (0, 1)
+    assert "save it as UTF-8" in done.error
+    assert latest(paxoskv_cluster) == (0, data)
 
 
 def test_the_largest_value_goes_in_and_out(paxoskv_cluster: LocalCluster, tmp_path: Path) -> None:

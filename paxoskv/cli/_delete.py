@@ -1,0 +1,89 @@
+"""``paxoskv delete``: delete one key, or all keys with a prefix."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Final
+
+import click
+import trio
+
+from ..errors import Compacted, Unavailable, VersionTaken
+from ..kv import KV
+from ..limits import MAX_VERSION
+from ..tasks import each_at_once
+from ._client import Client, with_client
+from ._output import count, note, show_deleted, show_entry, show_nothing
+from ._params import JSON_OPTION, KEY, PREFIX
+
+_BATCH_KEYS: Final = 1000  # how many keys are deleted concurrently
+_PROGRESS_INTERVAL: Final = 2.0  # seconds between two progress reports
+
+
+@click.command(short_help="Delete a key, or all keys with a prefix.")
+@click.argument("key", type=KEY, required=False)
+@click.option(
+    "--prefix",
+    "prefixes",
+    type=PREFIX,
+    multiple=True,  # or click would silently ignore all but the last
+    help="Delete all keys that begin with PREFIX, instead of KEY. Not atomic.",
+)
+@with_client
+@JSON_OPTION
+def delete(key: str | None, prefixes: tuple[str, ...], client: Client, as_json: bool) -> None:
+    """Delete KEY by writing a tombstone as its next version. If KEY has no value, do nothing.
+
+    With --prefix, delete the keys in batches, and print how many were deleted. Readers may see a
+    partial result, and keys written meanwhile may remain. If it is interrupted, run it again.
+    """
+    if len(prefixes) + (key is not None) != 1:
+        raise click.UsageError("give either KEY or one --prefix")
+    if key is None:
+        (prefix,) = prefixes
+        if not prefix:  # most likely an unset shell variable
+            raise click.UsageError("the prefix is empty, which would delete every key")
+        show_deleted(prefix, client.call(lambda kv: delete_prefix(kv, prefix)), as_json)
+    elif entry := client.call(lambda kv: kv.delete(key)):
+        show_entry(entry, as_json)
+    else:
+        show_nothing(key, None)
+
+
+async def delete_prefix(kv: KV, prefix: str) -> int:
+    """Delete the keys with a prefix, report progress on standard error, and return their number."""
+    deleted = 0
+
+    async def delete_one(scanned: tuple[str, int]) -> None:
+        nonlocal deleted
+        if await _delete_after(kv, *scanned):
+            deleted += 1
+
+    next_report = trio.current_time() + _PROGRESS_INTERVAL
+    batch: list[tuple[str, int]] = []  # not entries: their values may be large
+    try:
+        async for entry in kv.scan(prefix):
+            batch.append((entry.key, entry.ver))
+            if len(batch) < _BATCH_KEYS:
+                continue
+            await each_at_once(delete_one, batch)
+            batch.clear()
+            if trio.current_time() >= next_report:
+                note(f"deleted {count(deleted, 'key')} so far, up to {entry.key!r}")
+                next_report = trio.current_time() + _PROGRESS_INTERVAL
+        await each_at_once(delete_one, batch)
+    except BaseException as error:
+        note(f"stopped after deleting at least {count(deleted, 'key')}; run it again to finish")
+        if isinstance(error, Unavailable):  # the outcome for one key of many is of no interest
+            raise Unavailable(error.reason) from None
+        raise
+    return deleted
+
+
+async def _delete_after(kv: KV, key: str, ver: int) -> bool:
+    """Delete a key whose latest version was ``ver``, and return whether this call did so."""
+    if ver < MAX_VERSION:
+        # Naming the version saves reading the value again.
+        with suppress(VersionTaken, Compacted):  # it was written since the scan
+            return await kv.delete(key, ver + 1) is not None
+    return await kv.delete(key) is not None

@@ -1,0 +1,68 @@
+"""`paxoskv delete --prefix`."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+
+import pytest
+
+from paxoskv import KV, Entry
+from paxoskv.sync import LocalCluster, open_kv
+
+from .shell import command
+
+KEYS = [f"a/{number}" for number in range(7)]
+
+
+@pytest.fixture
+def cluster(paxoskv_cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch) -> list[str]:
+    """Return the addresses of a cluster that has several batches of keys."""
+    monkeypatch.setattr("paxoskv.cli._delete._BATCH_KEYS", 3)
+    monkeypatch.setattr("paxoskv.cli._delete._PROGRESS_INTERVAL", 0)
+    with open_kv(paxoskv_cluster.addresses) as kv:
+        for key in ("a", *KEYS, "a0"):
+            kv.put(key, 0)
+    return paxoskv_cluster.addresses
+
+
+def keys(cluster: list[str]) -> list[str]:
+    return command("scan", "--keys-only", cluster=cluster).output.decode().split()
+
+
+def test_it_deletes_exactly_the_keys_with_the_prefix(cluster: list[str]) -> None:
+    done = command("delete", "--prefix", "a/", cluster=cluster)
+    assert (done.code, done.json) == (0, [{"prefix": "a/", "deleted": 7}])
+    assert "deleted 6 keys so far" in done.error
+    assert keys(cluster) == ["a", "a0"]
+    again = command("delete", "--prefix", "a/", cluster=cluster, terminal="utf-8")
+    assert (again.code, again.output) == (0, b'deleted 0 keys with the prefix "a/"\n')
+
+
+def test_an_empty_or_ambiguous_prefix_is_refused(cluster: list[str]) -> None:
+    for args in (["--prefix", ""], ["a", "--prefix", "a/"], ["--prefix=a/", "--prefix=a"], []):
+        assert command("delete", *args, cluster=cluster).code == 2
+    assert len(keys(cluster)) == 9
+
+
+def test_keys_that_change_after_the_scan(
+    cluster: list[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    scan = KV.scan
+
+    async def racing_scan(kv: KV, prefix: str) -> AsyncIterator[Entry]:
+        async for entry in scan(kv, prefix):
+            await kv.put(entry.key, "renewed")
+            if entry.key == "a/0":
+                await kv.delete(entry.key)
+            yield entry
+
+    with monkeypatch.context() as patch:
+        patch.setattr(KV, "scan", racing_scan)
+        assert command("delete", "--prefix", "a/", cluster=cluster).json[0]["deleted"] == 6
+    assert keys(cluster) == ["a", "a0"]
+
+
+def test_an_outage_says_how_to_finish() -> None:
+    done = command("delete", "--prefix", "a/", "--timeout", "0.1", cluster=["127.0.0.1:1"])
+    assert (done.code, done.output) == (4, b"")
+    assert "at least 0 keys; run it again" in done.error
