@@ -366,11 +366,18 @@ class Keys(Protocol):
         ...
 
     def note(self, name: str, key: Key) -> None:
-        """Take note that a key has changed, or is about to."""
+        """Take note that a key has changed."""
         ...
 
     def after(self, prefix: str, after: str) -> Iterator[tuple[str, Key]]:
         """Iterate, in order, over the keys that begin with ``prefix`` and sort after ``after``."""
+        ...
+
+    def live(self, prefix: str, after: str) -> Iterator[tuple[str, Key | None]]:
+        """Iterate as :meth:`after` does, but dead keys may be left out, or come as None.
+
+        A key is dead if its top is a tombstone that is known to be chosen, or ``NO_TOP``.
+        """
         ...
 
     def statistics(self) -> tuple[int, int]:
@@ -419,17 +426,18 @@ class Acceptor:
                 self._check(request.ballot)
                 name = request.instance.key
                 key = self.keys.get(name)
+                reply = key.answer(request, zero)
                 self.keys.note(name, key)
-                return key.answer(request, zero)
+                return reply
             case Read(instance):
                 return self.keys.get(instance.key).answer(request, zero)
             case Find(name, below):
                 return self.keys.get(name).find(below, zero)
             case Commit((name, ver), id_, proposal):
                 key = self.keys.get(name)
-                self.keys.note(name, key)
                 if not key.commit(ver, id_, proposal, self.keep):
                     self.miss(name)
+                self.keys.note(name, key)
                 return Noted()
             case Scan(prefix, after):
                 return self._scan(prefix, after, zero)
@@ -451,8 +459,8 @@ class Acceptor:
                 return self._fetch(instances)
             case Drop((name, ver)):
                 key = self.keys.get(name)
-                self.keys.note(name, key)
                 key.drop_below(ver)
+                self.keys.note(name, key)
                 return Noted()
             case Trace():
                 return Traced(b"", 0, None)  # whoever keeps a trail answers otherwise

@@ -22,11 +22,14 @@ from typing import Any, Final, Protocol
 from rocksdict import (
     BlockBasedIndexType,
     BlockBasedOptions,
+    BottommostLevelCompaction,
     Cache,
+    CompactOptions,
     DBCompressionType,
     Env,
     Options,
     Rdict,
+    ReadOptions,
     WriteBatch,
     WriteOptions,
 )
@@ -60,6 +63,14 @@ level below it."""
 _COMPACTION_NICENESS: Final = 10
 """With this, compaction gets a tenth of the CPU time of a thread that competes with it."""
 
+_COMPACTED_TABLES: Final = 8
+"""How many tables a step of :meth:`Rows.compact` covers. A step cannot be cancelled."""
+
+_MARKER_WINDOW, _MARKERS = 512, 480
+"""A table is compacted at once if, among so many consecutive rows, so many are deletion markers.
+An iterator steps over each marker and the row that it hides, until compaction drops both. The
+markers of dropped versions alternate with new versions, and so trigger nothing."""
+
 Row = tuple[bytes, bytes]
 """The name and the content of a row."""
 
@@ -88,8 +99,22 @@ class Rows(Protocol):
     def backlog(self) -> str | None:
         """Return why further writes should wait for compaction, or None if they need not."""
 
-    def rows(self, start: bytes, *, backwards: bool = False) -> Iterator[Row]:
-        """Yield the rows as they are now, from the name ``start`` on, or back from it."""
+    def rows(
+        self, start: bytes, end: bytes | None = None, *, backwards: bool = False
+    ) -> Iterator[Row]:
+        """Yield the rows as they are now, from the name ``start`` on, or back from it.
+
+        Only names below ``end`` are read, so rows that were deleted beyond it cost no time.
+        """
+
+    def compact(self, start: bytes) -> bytes | None:
+        """Free the space of overwritten and deleted rows in the next part of the store.
+
+        This may run in another thread.
+
+        Returns:
+            The name at which the next part starts; None: this was the last.
+        """
 
     def size(self) -> int:
         """Return how many bytes there are on disk."""
@@ -191,12 +216,17 @@ class Database:
             "the disk is too full"
         )
 
-    def rows(self, start: bytes, *, backwards: bool = False) -> Iterator[Row]:
-        """Yield the rows as they are now, from the name ``start`` on, or back from it."""
+    def rows(
+        self, start: bytes, end: bytes | None = None, *, backwards: bool = False
+    ) -> Iterator[Row]:
+        """Yield the rows as they are now, from ``start`` to before ``end``, or back from it."""
         found: Any = None
+        options = ReadOptions()
+        if end is not None:
+            options.set_iterate_upper_bound(end)
         try:
             with _told(self._path):
-                found = self._rocks.iter()
+                found = self._rocks.iter(options)
                 (found.seek_for_prev if backwards else found.seek)(start)
                 while found.valid():
                     yield found.key(), found.value()
@@ -204,6 +234,19 @@ class Database:
                 found.status()
         finally:
             del found  # else a traceback may keep it, and it keeps RocksDB open
+
+    def compact(self, start: bytes) -> bytes | None:
+        """Compact the next ``_COMPACTED_TABLES`` tables, and return where the rest starts."""
+        options = CompactOptions()
+        options.set_exclusive_manual_compaction(False)
+        # A table may have reached the last level without a merge, and still have its markers.
+        options.set_bottommost_level_compaction(BottommostLevelCompaction.force_optimized())
+        with _told(self._path):
+            firsts = sorted(table["start_key"] for table in self._rocks.live_files())
+            end = next(iter([name for name in firsts if name > start][_COMPACTED_TABLES:]), None)
+            self._rocks.compact_range(start, end, options)
+            self._rocks.write(WriteBatch(raw_mode=True))  # raises if the compaction has failed
+        return end
 
     def size(self) -> int:
         """Return how many bytes there are on disk."""
@@ -231,6 +274,7 @@ def _options() -> Options:
     # New tables are merged with a level of about their size, so no row is written very often.
     options.set_level_zero_file_num_compaction_trigger(MERGED_TABLES)
     options.set_max_bytes_for_level_base(MERGED_TABLES * TABLE_BYTES)
+    options.add_compact_on_deletion_collector_factory(_MARKER_WINDOW, _MARKERS, 0.0)
     options.set_paranoid_checks(True)
     options.set_write_buffer_size(WRITE_BUFFER_BYTES)
     # Most votes are for new keys, so most look-ups are for rows that do not exist.

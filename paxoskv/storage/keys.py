@@ -4,6 +4,10 @@ A key in memory is one object, which is changed in place. The journal has the ch
 disk follow later. When the files of the journal turn, all keys that have changed by then are
 *saved*: a few at a time, between requests. A key that changes often is saved once a turn.
 
+A key is *dead* if its top is a tombstone that is known to be chosen, or if it has only promises.
+Dead keys are kept apart from the others, in memory and on disk, so that a scan need not step over
+them. They are never forgotten: versions and fencing tokens must go on from where they were.
+
 An acceptor without a disk has no rows. All its keys have changed and are never saved, so they stay.
 """
 
@@ -11,10 +15,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from heapq import merge
-from itertools import islice
+from itertools import chain, islice
 from operator import itemgetter
 from sys import getsizeof
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import cbor2
 from sortedcontainers import SortedDict, SortedList
@@ -24,7 +28,9 @@ from ..limits import KIB, MAX_NEAR_BYTES, SAVED_VERSIONS
 from ..paxos.acceptor import First, Key, Register, Registers
 from ..paxos.messages import NO_TOP
 from .records import (
+    DEAD,
     EXPIRING,
+    SUMMARY,
     dump_only,
     dump_register,
     dump_summary,
@@ -50,14 +56,25 @@ JOURNAL: Final = b"journal"
 STANDING: Final = b"members"
 """The name of the row with the epoch. The first members of a cluster have none in epoch 0."""
 
+MIGRATED: Final = b"migrated"
+"""The name of the row with the key up to which :meth:`Keys.migrate` has come; empty: it is done."""
+
 _KEY_BYTES: Final = 512  # what a key takes in memory besides its name and its values, roughly
 _NUMBER_BYTES: Final = 40  # what an integer takes in a tuple
 _FORGOTTEN: Final = 512  # so many keys are forgotten at a time: all at once would take too long
+_BEYOND: Final = b"\xff"  # sorts above every byte of UTF-8
 _FEW: Final = 64  # up to so many versions are deleted without a search for those that exist
 
 _SMALL: Final = KIB
 """The largest value that shares a row with the summary of its key, in bytes. It comes into memory
 with the summary, and any change of the key keeps it there until the key is saved."""
+
+
+class _Row(NamedTuple):
+    """The summary of a key as it is on disk, and whether it is among those of the dead keys."""
+
+    data: bytes
+    dead: bool
 
 
 class _StoredRegisters(Registers):
@@ -69,15 +86,17 @@ class _StoredRegisters(Registers):
         floor: the floor of the key as it was saved last. Rows of versions below it are gone.
         only: whether the key has a single version with a small value, and so a single row.
         counted: whether the key counts among those that have more than promises.
+        dead: whether its summary is among those of the dead keys.
     """
 
-    __slots__ = ("_name", "_rows", "counted", "floor", "only")
+    __slots__ = ("_name", "_rows", "counted", "dead", "floor", "only")
 
-    def __init__(self, rows: Rows, name: str, key: Key, *, only: bool) -> None:
+    def __init__(self, rows: Rows, name: str, key: Key, *, only: bool, dead: bool) -> None:
         self._rows = rows
         self._name = name
         self.floor = key.floor
         self.only = only
+        self.dead = dead
         self.counted = key.top != NO_TOP
 
     def __missing__(self, ver: int) -> Register | First:
@@ -101,12 +120,17 @@ class _StoredRegisters(Registers):
             yield version_of(name)
 
 
-class _Changed(dict[str, Key]):
-    """Keys that have changed. They are put in order when somebody asks for that, not before."""
+class _Ordered(dict[str, Key]):
+    """Keys that are put in order when somebody asks for that, not before."""
 
     def __init__(self) -> None:
         super().__init__()
-        self._names: SortedList[str] = SortedList()
+        self._names: SortedList[str] = SortedList()  # of the keys that came first
+
+    def remove(self, name: str) -> None:
+        """Remove a key if it is here."""
+        if self.pop(name, None) is not None:
+            self._names.discard(name)
 
     def after(self, prefix: str, after: str) -> Iterator[tuple[str, Key]]:
         """Yield the keys that begin with ``prefix`` and sort after ``after``, in order."""
@@ -116,6 +140,29 @@ class _Changed(dict[str, Key]):
             if not name.startswith(prefix):
                 break
             yield name, self[name]
+
+
+class _Changed(_Ordered):
+    """Keys that have changed. Those that :meth:`Keys.note` found dead are in ``dead`` instead.
+
+    A key that has changed again since may be in both.
+    """
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.dead = _Ordered()
+
+    def __bool__(self) -> bool:
+        return len(self) + len(self.dead) > 0
+
+    def find(self, name: str) -> Key | None:
+        """Return a key, dead or not; None: it has not changed."""
+        return self.get(name) or self.dead.get(name)
+
+    def each(self) -> Iterator[tuple[str, Key]]:
+        """Iterate over all keys, dead or not."""
+        dead = ((name, key) for name, key in self.dead.items() if name not in self)
+        return chain(self.items(), dead)
 
 
 class Keys:
@@ -129,6 +176,8 @@ class Keys:
         changed: the keys with changes since the files of the journal turned last.
         expiring: the keys of which it is new since then that their latest value expires (True), or
             that it no longer does (False).
+        obsolete: about how many rows of live keys have become obsolete since then, because these
+            keys are dead. Scans step over them until after the next checkpoint.
         recorded: the number of the last record of the journal that the rows contained at first.
         standing: the row with the epoch, or None. It is saved along with any keys, so that none of
             them is ever found with a vote of a later epoch.
@@ -142,6 +191,7 @@ class Keys:
         self.near: dict[str, Key] = {}
         self.changed = _Changed()
         self.expiring: SortedDict[str, bool] = SortedDict()
+        self.obsolete = 0
         self._far: dict[str, Key] = {}  # used before those in `near`
         self._old: dict[str, Key] = {}  # used before those, and forgotten a few at a time
         self._size = 0  # of what came to `near`, in bytes, roughly
@@ -152,12 +202,17 @@ class Keys:
         self._timers: dict[str, bytes] = {}  # only if there are no rows
         self._count = self.recorded = 0  # of the keys on disk that have more than promises
         self.standing: bytes | None = None
+        self._has_dead_rows = False  # until it has, a new key takes one look-up instead of two
+        self._migrated: str | None = None  # the key after which `migrate` goes on; None: it is done
         if rows is not None:
             count, recorded, self.standing = rows.get([COUNT, JOURNAL, STANDING])
             if count is None or recorded is None:
                 raise _damaged(COUNT if count is None else JOURNAL)
             self._count = cbor2.loads(count)
             self.recorded = int.from_bytes(recorded, "big")
+            self._has_dead_rows = any(rows.rows(DEAD, DEAD + _BEYOND))
+            (migrated,) = rows.get([MIGRATED])
+            self._migrated = "" if migrated is None else migrated.decode() or None
 
     # --- Reading -----------------------------------------------------------------------
 
@@ -169,26 +224,44 @@ class Keys:
 
     def bring(self, names: Iterable[str]) -> None:
         """Bring keys near, with one look-up for all that are only on disk."""
-        near = self.near
+        near, changed, saving = self.near, self.changed, self._saving
         absent = []
         for name in names:
-            key = self._far.pop(name, None) or self.changed.get(name) or self._saving.get(name)
+            key = (
+                self._far.pop(name, None)
+                or changed.get(name)
+                or saving.get(name)
+                or changed.dead.get(name)
+                or saving.dead.get(name)
+            )
             if key is None:
                 absent.append(name)
             else:
                 near[name] = key
                 self._size += _KEY_BYTES + getsizeof(name) + _size_of_versions(key)
         self._size += _KEY_BYTES * len(absent) + sum(map(getsizeof, absent))
-        if self._rows is None:
-            near.update([(name, Key()) for name in absent])
-        elif absent:
-            found = self._rows.get([summary_name(name) for name in absent])
-            for name, data in zip(absent, found, strict=True):
-                if data is None:
-                    near[name] = Key()
-                else:
-                    near[name] = key = self._load(name, data)
-                    self._size += _size_of_versions(key)
+        if absent and self._rows is not None:
+            absent = self._bring_stored(absent, dead=False)
+        if absent and self._has_dead_rows:
+            absent = self._bring_stored(absent, dead=True)
+        for name in absent:
+            near[name] = Key()
+
+    def _bring_stored(self, names: list[str], *, dead: bool) -> list[str]:
+        """Bring keys near from the live or the dead ones on disk. Return the missing ones."""
+        assert self._rows is not None
+        kind = DEAD if dead else SUMMARY
+        found = self._rows.get([kind + name.encode() for name in names])
+        if found.count(None) == len(names):
+            return names
+        absent = []
+        for name, data in zip(names, found, strict=True):
+            if data is None:
+                absent.append(name)
+            else:
+                self.near[name] = key = self._load(name, data, dead=dead)
+                self._size += _size_of_versions(key)
+        return absent
 
     def make_room(self, size: int) -> None:
         """Forget the keys that were not used lately, if there are too many in memory.
@@ -205,26 +278,39 @@ class Keys:
 
     def after(self, prefix: str, after: str) -> Iterator[tuple[str, Key]]:
         """Iterate, in order, over the keys that begin with ``prefix`` and sort after ``after``."""
-        everywhere: list[Iterator[tuple[str, Key | bytes]]] = [
-            iter(self.changed.after(prefix, after)),
-            iter(self._saving.after(prefix, after)),
-            self._stored(prefix, after),
-        ]
+        unsaved = self.changed, self.changed.dead, self._saving, self._saving.dead
+        stored = [self._stored(prefix, after, dead=dead) for dead in (False, True)]
+        return self._merged(*(keys.after(prefix, after) for keys in unsaved), *stored)
+
+    def live(self, prefix: str, after: str) -> Iterator[tuple[str, Key | None]]:
+        """Iterate as :meth:`after` does, but without most dead keys. The others come as None."""
+        unsaved = [keys.after(prefix, after) for keys in (self.changed, self._saving)]
+        for name, key in self._merged(*unsaved, self._stored(prefix, after, dead=False)):
+            yield name, None if _is_dead(key) else key
+
+    def _merged(self, *sources: Iterator[tuple[str, Key | _Row]]) -> Iterator[tuple[str, Key]]:
+        """Merge keys and rows that are each in order. A key that has changed replaces its row."""
         last = None
-        for name, key in merge(*everywhere, key=itemgetter(0)):
-            if name != last:  # what is on disk of a key that has changed is older
-                yield name, key if isinstance(key, Key) else self._load(name, key)
+        for name, key in merge(*sources, key=itemgetter(0)):
+            if name != last:
+                if isinstance(key, _Row):
+                    key = self._changed(name) or self._load(name, key.data, dead=key.dead)
+                yield name, key
             last = name
 
-    def _stored(self, prefix: str, after: str) -> Iterator[tuple[str, Key | bytes]]:
-        """Yield the names and the rows of the keys on disk, as :meth:`after` does."""
+    def _changed(self, name: str) -> Key | None:
+        """Return a key if its rows may be out of date."""
+        return self.changed.find(name) or self._saving.find(name)
+
+    def _stored(self, prefix: str, after: str, *, dead: bool) -> Iterator[tuple[str, _Row]]:
+        """Yield the names and the rows of the live or dead keys on disk, as :meth:`after` does."""
         if self._rows is None:
             return
-        start = summary_name(prefix)
-        for name, data in self._rows.rows(max(start, summary_name(after) + b"\0")):
-            if not name.startswith(start):
-                break
-            yield name[1:].decode(), data
+        first = summary_name(prefix, dead=dead)
+        start, end = max(first, summary_name(after, dead=dead) + b"\0"), first + _BEYOND
+        if start < end:
+            for name, data in self._rows.rows(start, end):
+                yield name[1:].decode(), _Row(data, dead)
 
     def may_expire(self, after: str, most: int) -> list[str]:
         """Return some of the keys behind ``after`` whose latest value expires, in order.
@@ -261,39 +347,45 @@ class Keys:
 
     def statistics(self) -> tuple[int, int]:
         """Return how many keys have more than promises, and how many bytes are on disk."""
-        new = [key for key in self.changed.values() if key.top != NO_TOP and not _is_counted(key)]
+        new = [key for _, key in self.changed.each() if key.top != NO_TOP and not _is_counted(key)]
         new += [
             key
-            for name, key in self._saving.items()
-            if key.top != NO_TOP and not _is_counted(key) and name not in self.changed
+            for name, key in self._saving.each()
+            if key.top != NO_TOP and not _is_counted(key) and self.changed.find(name) is None
         ]
         return self._count + len(new), 0 if self._rows is None else self._rows.size()
 
-    def _load(self, name: str, data: bytes) -> Key:
+    def _load(self, name: str, data: bytes, *, dead: bool) -> Key:
         """Make a key from its row."""
         assert self._rows is not None
         key = Key()
         try:
             key.top, key.reach, key.floor, key.chosen = load_summary(data)
         except ValueError as error:
-            raise _damaged(summary_name(name)) from error
+            raise _damaged(summary_name(name, dead=dead)) from error
         only = register_of_only(data)
-        key.registers = _StoredRegisters(self._rows, name, key, only=only is not None)
+        key.registers = _StoredRegisters(self._rows, name, key, only=only is not None, dead=dead)
         if only is not None:
-            key.registers[key.reach] = _load_register(summary_name(name), only)
+            key.registers[key.reach] = _load_register(summary_name(name, dead=dead), only)
         return key
 
     # --- Saving ------------------------------------------------------------------------
 
     def note(self, name: str, key: Key) -> None:
-        """Take note that a key has changed, or is about to."""
-        self.changed[name] = key
+        """Take note that a key has changed. For a live one, setting ``changed`` does the same."""
+        if not _is_dead(key):
+            self.changed[name] = key
+            return
+        self.changed.remove(name)
+        self.changed.dead[name] = key
+        self.obsolete += isinstance(key.registers, _StoredRegisters) and not key.registers.dead
 
     def turn(self) -> None:
         """Begin to save all that has changed by now. What was to be saved before must be saved."""
         assert not self._saving, "the last turn must be saved"
         self._saving, self.changed = self.changed, _Changed()
         self._saving_expiring, self.expiring = self.expiring, SortedDict()
+        self.obsolete = 0
         self.save_again()
 
     def backlog(self) -> str | None:
@@ -303,7 +395,7 @@ class Keys:
 
     def save_again(self) -> None:
         """Begin to save the same keys from the start, after that has failed."""
-        self._unsaved = iter(self._saving.items())
+        self._unsaved = self._saving.each()
 
     def save(self, most: int) -> bool:
         """Save further keys, until they have ``most`` versions. Return False if none was left.
@@ -371,17 +463,20 @@ class Keys:
             and not key.floor
             and _size_of(before[key.reach]) <= _SMALL
         )
-        kept = _StoredRegisters(self._rows, name, key, only=only)
+        dead = _is_dead(key)
+        summary = summary_name(name, dead=dead)
+        self._has_dead_rows |= dead
+        if isinstance(before, _StoredRegisters) and before.dead != dead:
+            rows.append((summary_name(name, dead=before.dead), None))
+        kept = _StoredRegisters(self._rows, name, key, only=only, dead=dead)
         if key.reach in before:
             kept[key.reach] = before[key.reach]
         if only:
             ver = key.reach
             known = bool(key.chosen)
-            rows.append(
-                (summary_name(name), dump_only(ver, known, dump_register(before[ver], known)))
-            )
+            rows.append((summary, dump_only(ver, known, dump_register(before[ver], known))))
             return kept
-        rows.append((summary_name(name), dump_summary(key.top, key.reach, key.floor, key.chosen)))
+        rows.append((summary, dump_summary(key.top, key.reach, key.floor, key.chosen)))
         prefix = registers_prefix(name)
         chosen = key.chosen if isinstance(key.chosen, range) else {*key.chosen}
         for ver, register in before.items():
@@ -398,6 +493,65 @@ class Keys:
             return range(before.floor, key.floor)
         return [ver for ver in before.below(key.floor) if ver not in before]
 
+    # --- Maintenance -------------------------------------------------------------------
+
+    def migrate(self, most: int) -> bool:
+        """Move dead keys that an earlier format has left among the live ones, on disk.
+
+        Scans are correct without this, but slow. It resumes after a restart.
+
+        Args:
+            most: how many keys to look at.
+
+        Returns:
+            Whether there are more.
+        """
+        if self._rows is None or self._migrated is None:
+            return False
+        found = [*islice(self._stored("", self._migrated, dead=False), most)]
+        dead = {}
+        for name, (data, _) in found:
+            key = self._load(name, data, dead=False)
+            if key.top == key.latest and (key.top == NO_TOP or _is_tombstone(key, key.top)):
+                dead[name] = data
+        last = None if len(found) < most else max(name for name, _ in found)
+        rows: list[tuple[bytes, bytes | None]] = [(MIGRATED, (last or "").encode())]
+        for name, data in dead.items():
+            rows += (summary_name(name), None), (summary_name(name, dead=True), data)
+        self._rows.write(rows)
+        self._migrated = last
+        self._has_dead_rows |= bool(dead)
+        self.obsolete += len(dead)
+        for name in dead:
+            cached = self.near.get(name) or self._far.get(name) or self._changed(name)
+            if cached is not None:
+                assert isinstance(cached.registers, _StoredRegisters), "it has a row"
+                cached.registers.dead = True
+        return last is not None
+
+    def compact(self, start: bytes) -> bytes | None:
+        """Free disk space, a part at a time: see :meth:`.Rows.compact`."""
+        return None if self._rows is None else self._rows.compact(start)
+
+
+def _is_dead(key: Key) -> bool:
+    """Return whether a key is dead, without reading the disk.
+
+    The answer is False for a dead key that :meth:`Keys.migrate` has still to move.
+    """
+    top, registers = key.top, key.registers
+    if top != key.latest:
+        return False
+    if top == NO_TOP:
+        return True
+    if top in registers:
+        return _is_tombstone(key, top)
+    return isinstance(registers, _StoredRegisters) and registers.dead  # its top is as it was saved
+
+
+def _is_tombstone(key: Key, ver: int) -> bool:
+    return _value_in(key.registers[ver]) is None
+
 
 def _size_of_versions(key: Key) -> int:
     """Return how many bytes the values of a key and the numbers of its versions take in memory."""
@@ -407,12 +561,16 @@ def _size_of_versions(key: Key) -> int:
 
 def _size_of(register: Register | First) -> int:
     """Return how many bytes the value in a register has."""
+    return len(_value_in(register) or b"")
+
+
+def _value_in(register: Register | First) -> bytes | None:
+    """Return the value that is chosen or voted for in a register, if any."""
     if isinstance(register, Register):
         proposal = register.chosen or (register.voted and register.voted.proposal)
-        value = proposal and proposal.value
-    else:
-        value = register[2]
-    return len(value or b"")
+        return None if proposal is None else proposal.value
+    _, _, value, _, _ = register
+    return value
 
 
 def _is_counted(key: Key) -> bool:

@@ -19,6 +19,7 @@ from ..paxos.messages import FAST, Ballot, Proposal, ProposalId, Vote
 REGISTER: Final = b"r"
 SUMMARY: Final = b"s"
 EXPIRING: Final = b"t"
+DEAD: Final = b"x"
 
 _NONE: Final = struct.Struct(">c3q")  # a summary without a chosen version
 _RUN: Final = struct.Struct(">c5q")  # a summary whose chosen versions are consecutive
@@ -31,9 +32,9 @@ _FIRST: Final = struct.Struct(f">c{_PROPOSAL}")  # only a vote for an append at 
 _CHOSEN: Final = struct.Struct(f">c{_PROPOSAL}")
 
 
-def summary_name(key: str) -> bytes:
-    """Return the name of a key's summary. These names sort as the keys do."""
-    return SUMMARY + key.encode()
+def summary_name(key: str, *, dead: bool = False) -> bytes:
+    """Return the name of a key's summary. Live and dead keys each sort as the keys do."""
+    return (DEAD if dead else SUMMARY) + key.encode()
 
 
 def expiring_name(key: str) -> bytes:

@@ -239,11 +239,17 @@ class Rows:
         self._check()
         return self._disk.backlog
 
-    def rows(self, start: bytes, *, backwards: bool = False) -> Iterator[tuple[bytes, bytes]]:
+    def rows(
+        self, start: bytes, end: bytes | None = None, *, backwards: bool = False
+    ) -> Iterator[tuple[bytes, bytes]]:
         self._check()
         first, last = (None, start) if backwards else (start, None)
         names = [*self._rows.irange(first, last, reverse=backwards)]
-        yield from [(name, self._rows[name]) for name in names]
+        yield from [(name, self._rows[name]) for name in names if end is None or name < end]
+
+    def compact(self, start: bytes) -> bytes | None:
+        self._check()
+        return None if start else b"s"  # two steps
 
     def size(self) -> int:
         self._check()

@@ -11,7 +11,7 @@ import pytest
 
 from paxoskv.errors import ProtocolError, StoreDamaged
 from paxoskv.limits import MAX_KEEP
-from paxoskv.paxos.acceptor import Acceptor
+from paxoskv.paxos.acceptor import Acceptor, Key
 from paxoskv.paxos.messages import (
     END,
     FAST,
@@ -79,6 +79,11 @@ def any_request(rng: Random) -> Request:
     )
 
 
+def is_dead(key: Key) -> bool:
+    _, proposal = key.told()
+    return key.top == key.latest and (proposal is None or proposal.value is None)
+
+
 def told(acceptor: Acceptor, request: Request) -> Reply | str:
     try:
         return acceptor.handle(request)
@@ -102,6 +107,9 @@ def test_keys_on_disk_are_as_good_as_keys_in_memory(
         request = any_request(rng)
         assert told(on_disk, request) == told(in_memory, request)
         assert keys.statistics()[0] == memory.statistics()[0]
+        live = [name for name, key in memory.after("", "") if not is_dead(key)]
+        for each in keys, memory:
+            assert [name for name, key in each.live("", "") if key] == live
         if not saving and rng.random() < 0.1:
             keys.turn()
             saving, number = True, number + 1
