@@ -1,4 +1,4 @@
-"""What the ``lock`` and ``keep`` of ``sync`` and ``aio`` share. The work is done in ``locks``."""
+"""``lock`` and ``keep`` as shared by ``sync`` and ``aio``. The I/O is done in ``locks``."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import math
 import os
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, Final, Generic, TypeAlias, TypeVar, cast
+from typing import Any, Final, Generic, NamedTuple, TypeVar, cast
 
 import trio
 
@@ -15,41 +15,47 @@ from ._portal import Portal
 from ._proxies import ClientProxy
 from .errors import LeaseLost
 from .kv import KV
-from .locks import Acquisition, Block, Held, Statement, Uses, check_not_nested, uses_around
+from .locks import Acquisition, Block, Held, Statement, Uses, check_not_nested, enclosing_uses
 
 HoldT = TypeVar("HoldT", bound="Hold")
 
-Who: TypeAlias = tuple[Process, object]
-"""A thread or a task, and its process: a forked child is in none of its parent's blocks."""
 
-_UNOPENED: Final = KV(cast("Any", None), cast("Any", None))  # checks arguments, and does no more
+class Caller(NamedTuple):
+    """A thread or task, with its process: a forked child is in none of its parent's blocks."""
 
-_holds: Final[set[Hold]] = set()  # that this process has acquired and not ended
+    process: Process
+    thread_or_task: object
+
+
+_UNOPENED: Final = KV(cast("Any", None), cast("Any", None))  # only validates arguments
+
+_holds: Final[set[Hold]] = set()  # acquired by this process and not yet ended
 
 
 class Hold:
     """One use of a lock or a kept value by a thread or an asyncio task.
 
     Attributes:
-        interrupted: whether its block must stop: it is lost, or the client closes.
-        ended: whether its wait or its block has ended.
+        interrupted: whether the block must stop, because the lease is lost or the client is
+            closing.
+        ended: whether the wait or the block has ended.
     """
 
     def __init__(
-        self, client: ClientProxy, portal: Portal[KV], acquisition: Acquisition, who: Who
+        self, client: ClientProxy, portal: Portal[KV], acquisition: Acquisition, caller: Caller
     ) -> None:
         self.portal = portal
         self.acquisition = acquisition
-        self.who = who
+        self.caller = caller
         self.interrupted = self.ended = False
-        self._client: ClientProxy | None = client  # which is closed if nothing refers to it
+        self._client: ClientProxy | None = client  # keeps it from being garbage collected
         self._held: Held | None = None
         acquisition.on_interrupt = self.interrupt
 
-    # --- for the caller ------------------------------------------------------------------
+    # --- called by the caller ------------------------------------------------------------
 
     def error(self) -> Exception | None:
-        """Return why its block must stop; None: it may go on."""
+        """Return why the block must stop, or None if it may continue."""
         if self.acquisition.lost:
             return LeaseLost(str(self.acquisition))
         return trio.ClosedResourceError("this client is closed") if self.interrupted else None
@@ -60,22 +66,22 @@ class Hold:
             raise error from None
 
     def report(self, raised: BaseException | None) -> None:
-        """Raise :meth:`error` at the end of the block, or add it to what the block has raised."""
+        """Raise :meth:`error` at the end of the block, or note it on the block's own error."""
         if raised is None:
             self.check()
         elif (error := self.error()) and repr(error) != repr(raised):
             raised.add_note(f"Besides: {error!r}")
 
     def end(self) -> None:
-        """End the wait or the block. The client cleans up. This may be repeated, in any thread."""
+        """End the wait or the block; the client cleans up. Idempotent and thread-safe."""
         self.ended = True
         self.portal.post(self._abandon)
         self._client = None
 
-    # --- for the thread of the portal ----------------------------------------------------
+    # --- called in the portal thread -----------------------------------------------------
 
     async def acquire(self, _: KV) -> Held:
-        """Wait until it is held."""
+        """Wait until the lock or value is held."""
         held = self._held = await self.acquisition.acquire()
         if not self.ended:
             _holds.add(self)
@@ -102,7 +108,7 @@ class Hold:
 
 
 def _disown_all() -> None:
-    """Let a child rely on nothing that its parent holds, who may free it at any time."""
+    """Invalidate the holds that a child inherits: the parent may release them at any time."""
     while _holds:
         _holds.pop()._disown()
 
@@ -110,11 +116,11 @@ def _disown_all() -> None:
 os.register_at_fork(after_in_child=_disown_all)
 
 
-def holds_around(who: Callable[[], Who]) -> list[Any]:
-    """Return the holds of the blocks that the caller is in, from the outside in."""
+def enclosing_holds(caller: Callable[[], Caller]) -> list[Any]:
+    """Return the holds of the blocks that enclose the caller, outermost first."""
     holds = []
-    for use in uses_around(who()) if _holds else ():  # every call asks, and `who` is a system call
-        if use.state.ended:  # Ctrl-C has cut its exit short
+    for use in enclosing_uses(caller()) if _holds else ():  # on the hot path, and `caller` is slow
+        if use.state.ended:  # Ctrl-C interrupted its exit
             use.running = False
         else:
             holds.append(use.state)
@@ -122,11 +128,11 @@ def holds_around(who: Callable[[], Who]) -> list[Any]:
 
 
 class BlockProxy(Generic[HoldT]):
-    """Stands for a :class:`Block`, in whichever process uses it.
+    """A proxy for a :class:`Block` that works in any process, including forked children.
 
     Args:
         client: the client.
-        new: makes the block on trio.
+        new: creates the trio block.
     """
 
     _hold: type[HoldT]
@@ -135,39 +141,39 @@ class BlockProxy(Generic[HoldT]):
         self._client = client
         self._new = new
         self._shared: dict[Process, Uses[HoldT]] = {}
-        self._explicit: list[HoldT] = []  # entered without a statement, and may still run
-        # A decorator in a module must not connect at the import.
+        self._explicit: list[HoldT] = []  # entered without `with`, and possibly still running
+        # A module-level decorator must not connect at import time.
         inner = client._portal.inner or _UNOPENED
         self._block = inner, new(inner)
 
-    def _begin(self, who: Who, statement: Statement | None) -> tuple[HoldT, Uses[HoldT]]:
-        """Return a new hold, and where its entry is to be recorded.
+    def _begin(self, caller: Caller, statement: Statement | None) -> tuple[HoldT, Uses[HoldT]]:
+        """Return a new hold, and the registry in which to record its entry.
 
         Raises:
-            RuntimeError: it would wait for ever for a lock that the caller holds.
+            RuntimeError: the caller already holds the lock, and would deadlock.
         """
         portal = self._client._portal
         inner, block = self._block
         if inner is not portal.opened():
             _, block = self._block = portal.opened(), self._new(portal.opened())
-        hold = self._hold(self._client, portal, block.acquisition(), who)
-        if holds_around(lambda: who):
-            check_not_nested(hold.acquisition, who)
+        hold = self._hold(self._client, portal, block.acquisition(), caller)
+        if enclosing_holds(lambda: caller):
+            check_not_nested(hold.acquisition, caller)
         if statement is not None and statement.frame is not None:
             statement.on_skip = hold.end
             return hold, self._shared_uses()
         for each in self._explicit.copy():
             if each.ended:
-                with suppress(ValueError):  # another thread was first
+                with suppress(ValueError):  # another thread has removed it
                     self._explicit.remove(each)
         self._explicit.append(hold)
         return hold, self._shared_uses()
 
-    def _leave(self, who: Who, statement: Statement | None) -> HoldT | None:
-        """End a block, and return its hold; None: it was entered before a fork."""
-        hold = self._inherited(who, statement)
+    def _leave(self, caller: Caller, statement: Statement | None) -> HoldT | None:
+        """End a block and return its hold, or None if it was entered before a fork."""
+        hold = self._inherited(caller, statement)
         if hold is None:
-            own, freed = self._shared_uses().leave(who, statement)
+            own, freed = self._shared_uses().leave(caller, statement)
             hold = own.state
             for use in freed:
                 use.state.end()
@@ -177,14 +183,16 @@ class BlockProxy(Generic[HoldT]):
             statement.done()
         return None if hold.portal.inherited else hold
 
-    def _inherited(self, who: Who, statement: Statement | None) -> HoldT | None:
-        """Return the hold that an exit ends, if that is one of the parent process."""
+    def _inherited(self, caller: Caller, statement: Statement | None) -> HoldT | None:
+        """Return the hold that an exit ends, if it belongs to the parent process."""
         holds: list[HoldT]
         if statement is not None and statement.use is not None:
             holds = [statement.use.state]
         else:
             running = [each for each in self._explicit.copy() if not each.ended]
-            holds = [each for each in running if each.who[1] == who[1]] or running
+            holds = [
+                each for each in running if each.caller.thread_or_task == caller.thread_or_task
+            ] or running
         return holds[-1] if holds and holds[-1].portal.inherited else None
 
     def _shared_uses(self) -> Uses[HoldT]:

@@ -1,7 +1,7 @@
-"""What a forked child must know, and what it must give up.
+"""Fork handling: process identity, and closing the parent's connections in the child.
 
-A child inherits the memory of a client, but not its thread. It never runs that client: two
-processes with one client id would share ballots (rule R5).
+A child inherits a client's memory but not its thread. It must never run that client: two processes
+with one client id would share ballots (rule R5).
 """
 
 from __future__ import annotations
@@ -16,20 +16,20 @@ import trio
 
 Process: TypeAlias = tuple[int, int]
 
-_forks = 0  # between the process that imported this module and this one
-_sockets: Final[dict[int, tuple[int, int]]] = {}  # by descriptor; some have been closed since
+_forks = 0  # the number of forks since this module was imported
+_sockets: Final[dict[int, tuple[int, int]]] = {}  # inodes by descriptor; some may be closed
 
 
 def this_process() -> Process:
-    """Return what tells this process from all its ancestors.
+    """Return a value that distinguishes this process from all its ancestors.
 
-    A pid alone may be reused. The count alone misses forks in C that skip Python's hooks.
+    A pid alone may be reused. The fork count alone misses forks in C that skip Python's hooks.
     """
     return os.getpid(), _forks
 
 
 class UninheritedSockets(trio.abc.SocketFactory):
-    """Makes sockets that a forked child does not keep open, on Linux."""
+    """Creates sockets that a forked child does not keep open (Linux only)."""
 
     def socket(
         self,
@@ -37,10 +37,10 @@ class UninheritedSockets(trio.abc.SocketFactory):
         type: int = socket.SOCK_STREAM,  # noqa: A002
         proto: int = 0,
     ) -> trio.socket.SocketType:
-        made = socket.socket(family, type, proto)
+        created = socket.socket(family, type, proto)
         if sys.platform == "linux":  # elsewhere, sockets need not have distinct inodes
-            _sockets[made.fileno()] = _inode(made.fileno())
-        return trio.socket.from_stdlib_socket(made)
+            _sockets[created.fileno()] = _inode(created.fileno())
+        return trio.socket.from_stdlib_socket(created)
 
 
 def _inode(descriptor: int) -> tuple[int, int]:
@@ -52,14 +52,14 @@ def _in_child() -> None:
     global _forks
     _forks += 1
     for descriptor, inode in _sockets.items():
-        with suppress(OSError):  # it is closed
+        with suppress(OSError):  # already closed
             if _inode(descriptor) == inode:
                 _disconnect(descriptor)
     _sockets.clear()
 
 
 def _disconnect(descriptor: int) -> None:
-    """Drop a socket, but keep its number taken: an inherited object still owns that."""
+    """Close a socket but keep its descriptor allocated, since an inherited object owns it."""
     null = os.open(os.devnull, os.O_RDONLY)
     os.dup2(null, descriptor, inheritable=False)
     os.close(null)

@@ -16,7 +16,7 @@ def refuse_green_threads() -> None:
     """Check that monkey patching has left what trio needs. Patched sockets alone do no harm.
 
     Raises:
-        RuntimeError: it has not.
+        RuntimeError: gevent or eventlet has replaced threads, queues or the poller.
     """
     if library := _patched_by():
         raise RuntimeError(

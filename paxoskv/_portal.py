@@ -1,11 +1,12 @@
-"""A thread that runs trio, for callers that do not: other threads, and asyncio.
+"""A thread that runs trio on behalf of callers that do not: other threads, and asyncio.
 
-A :class:`Call` begins there, and tells its caller what it wants on the way, and at last its
-outcome. So a part of it can run where the caller is, such as the function of an update.
+A :class:`Call` runs in that *portal thread*. It sends its caller any number of requests and then
+its outcome, so that part of it, such as the function of an update, can run in the caller's thread.
 
-In the main thread, a signal handler may raise an exception after almost any step. So a caller never
-changes shared state in two steps that belong together, and takes no lock that is written in Python.
-Whatever goes wrong between the beginning of a call and its outcome, it cancels the call.
+In the main thread, a signal handler may raise an exception after almost any bytecode. So a caller
+never changes shared state in two steps that must be atomic, and takes no lock that is implemented
+in Python. If anything goes wrong between the start of a call and its outcome, the caller cancels
+the call.
 """
 
 from __future__ import annotations
@@ -36,27 +37,27 @@ ResultT = TypeVar("ResultT")
 
 Outcome: TypeAlias = Value[T] | Error
 
-EXIT_PATIENCE: Final = 5.0
-"""How many seconds the interpreter waits at its exit for all clients to close."""
+EXIT_TIMEOUT: Final = 5.0
+"""Seconds that the exiting interpreter waits for all clients to close."""
 
-FORK_PATIENCE: Final = 1.0
-"""How many seconds a fork waits for a portal to pause, and the portal for the fork."""
+FORK_TIMEOUT: Final = 1.0
+"""Seconds that a fork waits for a portal to pause, and that the portal waits for the fork."""
 
 
 class Portal(Generic[InnerT]):
     """A thread that runs trio, and holds a context manager open until :meth:`end`.
 
-    The thread starts when it is first needed. After the context manager is closed, calls that are
-    still under way are cancelled.
+    The thread starts on first use. Once the context manager is closed, calls that are still in
+    progress are cancelled.
 
     Args:
         manager: the context manager.
-        ends_at_exit: whether the interpreter ends it, and waits for that, when it exits.
+        ends_at_exit: whether to end the portal, and wait for it, when the interpreter exits.
 
     Attributes:
-        inner: what the context manager has opened; None: nothing so far.
-        failure: the error that has ended it, if any.
-        successors: portals that were made to replace it. The first one counts.
+        inner: the value of the context manager; None until it is entered.
+        failure: the error that ended the portal, if any.
+        successors: portals created to replace this one. If threads race, the first one wins.
     """
 
     def __init__(
@@ -69,65 +70,66 @@ class Portal(Generic[InnerT]):
         self.nursery: trio.Nursery
         self._manager = manager
         self._process = this_process()
-        self._to_do: deque[tuple[Callable[..., object], tuple[Any, ...]]] = deque()
-        # To wake the thread costs most, so that is done once for all that comes until it looks.
-        self._looks = 0  # how often it has begun to look at what to do
-        self._woken_at = 0  # equal to that if it will look again, as it does when it begins
+        self._pending: deque[tuple[Callable[..., object], tuple[Any, ...]]] = deque()
+        # Waking the thread is the main cost, so all submissions before the next drain share a wake-
+        # up.
+        self._drains = 0  # how many drains of `_pending` have started
+        self._woken_at = 0  # equals `_drains` if another drain is due, as at startup
         self._started = self._must_end = self._ended = False
         self._ending = trio.Event()
-        self._told_at_end: list[Call[None]] = []
-        self._calls: deque[Call[Any]] = deque()  # that no task has taken yet
-        self._idle = trio.lowlevel.ParkingLot()  # where tasks wait for calls
+        self._end_waiters: list[Call[None]] = []
+        self._calls: deque[Call[Any]] = deque()  # not yet taken by a worker task
+        self._idle = trio.lowlevel.ParkingLot()  # worker tasks that wait for calls
         self._token: trio.lowlevel.TrioToken
-        self._claim = threading.Lock()  # several callers may start a thread; one thread gets this
+        self._claim = threading.Lock()  # callers may race to start threads; only one runs
         self._thread: threading.Thread | None = None
         self._ident: int | None = None
         self._owner: weakref.ref[object] | None = None
 
     @property
     def inherited(self) -> bool:
-        """Whether it belongs to an ancestor of this process."""
+        """Whether the portal belongs to an ancestor of this process."""
         return self._process != this_process()
 
     @property
     def used(self) -> bool:
-        """Whether its thread was started."""
+        """Whether the thread was started."""
         return self._started or self._thread is not None
 
     def opened(self) -> InnerT:
-        """Return what the context manager has opened. Wait for that, which needs no network.
+        """Wait until the context manager is entered, which needs no network, and return its value.
 
         Raises:
-            Exception: what a call would raise, if it has ended without opening anything.
+            Exception: what a call would raise, if the portal ended without entering it.
         """
         if self.inner is None:
-            looked: SimpleQueue[None] = SimpleQueue()
-            self.soon(looked.put, None)
-            looked.get()
+            drained: SimpleQueue[None] = SimpleQueue()
+            self.soon(drained.put, None)
+            drained.get()
         if self.inner is None:
             raise self._refusal().error
         return self.inner
 
     def end(self) -> None:
-        """Let the thread end, without waiting for that. This may be repeated."""
+        """Ask the thread to end, without waiting for it. Idempotent."""
         self._must_end = True
         self.post(self._end)
         self._owner = None
 
     def end_with(self, owner: object) -> None:
-        """End when an object is garbage collected, if not before."""
+        """End the portal at the latest when ``owner`` is garbage collected."""
         self._owner = weakref.ref(owner, lambda _: self.end())
 
     def join(self, timeout: float | None = None) -> None:
-        """Wait for the end of the thread, if it runs."""
+        """Wait for the thread to end, if it is running."""
         if self._thread is not None:
             self._thread.join(timeout)
 
-    def out_of_reach(self) -> str:
-        """Return why nobody can wait for the thread here; "" if one can."""
+    def unreachable(self) -> str:
+        """Return why the caller cannot wait for the portal thread, or "" if it can."""
         if self._process != this_process():
             return "this process was forked from the one that began this: begin it again here"
-        # After its end, another thread may get the same number.
+        # Once the thread has ended, another one may get the same id.
         if threading.get_ident() == self._ident and not self._ended:
             return (
                 "this is the thread that carries out all calls, so none can wait here; if a "
@@ -136,58 +138,58 @@ class Portal(Generic[InnerT]):
         return "the interpreter is ending" if sys.is_finalizing() else ""
 
     def soon(self, function: Callable[..., object], *args: Any) -> None:
-        """Call a plain function in the thread, after all that it was told before.
+        """Schedule a plain function in the portal thread. Functions run in submission order.
 
         Raises:
-            RuntimeError: the thread is :meth:`out_of_reach`, or cannot be started.
+            RuntimeError: the thread is :meth:`unreachable`, or cannot be started.
         """
-        if reason := self.out_of_reach():
+        if reason := self.unreachable():
             raise RuntimeError(reason)
         if not self._started:
             refuse_green_threads()
-            # As a daemon, it does not keep a program alive that never closes its client.
+            # A daemon thread does not block the exit of a program that never closes its client.
             threading.Thread(target=self._run, name="paxoskv", daemon=True).start()
-            self._started = True  # only now that it is true
+            self._started = True  # last, in case of Ctrl-C
         self._submit(function, args)
 
     def post(self, function: Callable[..., object], *args: Any) -> None:
-        """Like :meth:`soon`, for a clean-up that nobody waits for. This never raises.
+        """Like :meth:`soon`, for a clean-up that is not awaited. This never raises.
 
-        It works in the thread itself too, where the garbage collector may end a block.
+        It also works in the portal thread itself, where the garbage collector may end a block.
         """
         if not self.inherited and not sys.is_finalizing():
             self._submit(function, args)
 
     def _submit(self, function: Callable[..., object], args: tuple[Any, ...]) -> None:
-        self._to_do.append((function, args))
+        self._pending.append((function, args))
         if self._ended:
             try:
-                self._to_do.remove((function, args))
-            except ValueError:  # the thread has taken it with its last look
+                self._pending.remove((function, args))
+            except ValueError:  # the thread took it in its final drain
                 return
-            function(*args)  # the caller must hear of the end
-        elif (looks := self._looks) != self._woken_at:
+            function(*args)  # the caller must learn that the portal has ended
+        elif (drains := self._drains) != self._woken_at:
             self._wake()
-            self._woken_at = looks  # only now that it is true
+            self._woken_at = drains  # last, in case of Ctrl-C
 
     def _wake(self) -> None:
         try:
-            self._token.run_sync_soon(self._look)
+            self._token.run_sync_soon(self._drain)
         except trio.RunFinishedError:
-            pass  # it is about to end, and looks then
+            pass  # the thread is about to end, and drains the queue then
         except BaseException:
-            # Python 3.14 runs signal handlers between the `__enter__` of a lock and its block. Then
-            # this thread still has trio's lock, and no other one could ever wake trio again.
-            with suppress(RuntimeError, AttributeError):  # it has not; or trio has changed
+            # Python 3.14 runs signal handlers between a lock's `__enter__` and its block. This
+            # thread then still holds trio's lock, and no other thread could ever wake trio again.
+            with suppress(RuntimeError, AttributeError):  # not held, or trio has changed
                 self._token._reentry_queue.lock.release()
             raise
 
-    def _look(self) -> None:
-        """Do what the thread was told to do."""
-        self._looks += 1  # before it looks, so that nothing is missed
+    def _drain(self) -> None:
+        """Run all pending functions."""
+        self._drains += 1  # first, so that no submission is missed
         while True:
             try:
-                function, args = self._to_do.popleft()
+                function, args = self._pending.popleft()
             except IndexError:
                 return
             function(*args)
@@ -203,10 +205,10 @@ class Portal(Generic[InnerT]):
         except Exception as error:  # noqa: BLE001 - for example, there are too many open files
             self.failure = error
         finally:
-            self._ended = True  # before it looks
-            self._look()
-            for call in self._told_at_end:
-                self.tell_at_end(call)
+            self._ended = True  # before the final drain
+            self._drain()
+            for call in self._end_waiters:
+                self.notify_at_end(call)
             _running.discard(self)
 
     async def _main(self) -> None:
@@ -215,9 +217,9 @@ class Portal(Generic[InnerT]):
         async with trio.open_nursery() as self.nursery:
             try:
                 async with self._manager as self.inner:
-                    self._look()
+                    self._drain()
                     await self._ending.wait()
-            except Exception as error:  # noqa: BLE001 - whoever closes it raises that
+            except Exception as error:  # noqa: BLE001 - raised to the caller that closes it
                 self.failure = error
             self.nursery.cancel_scope.cancel()
 
@@ -225,19 +227,19 @@ class Portal(Generic[InnerT]):
         if self.running:
             self._ending.set()
 
-    # --- for the thread ----------------------------------------------------------------------
+    # --- called in the portal thread -----------------------------------------------------
 
     @property
     def running(self) -> bool:
         """Whether the context manager is still open, or being closed."""
         return not (self._ended or self.nursery.cancel_scope.cancel_called)
 
-    def tell_at_end(self, call: Call[None]) -> None:
-        """Tell a call how the portal has ended, as soon as it has."""
+    def notify_at_end(self, call: Call[None]) -> None:
+        """Send a call the portal's own outcome, as soon as the portal has ended."""
         if self._ended:
-            call.tell(Value(None) if self.failure is None else Error(self.failure))
+            call.send(Value(None) if self.failure is None else Error(self.failure))
         else:
-            self._told_at_end.append(call)
+            self._end_waiters.append(call)
 
     def _refusal(self) -> Error:
         if self.inner is None and self.failure is not None:
@@ -247,9 +249,9 @@ class Portal(Generic[InnerT]):
         return refusal
 
     def begin(self, call: Call[Any]) -> None:
-        """Let a task carry out a call."""
+        """Hand a call to a worker task."""
         if not self.running:
-            call.tell(self._refusal())
+            call.send(self._refusal())
             return
         self._calls.append(call)
         if self._idle:
@@ -263,10 +265,10 @@ class Portal(Generic[InnerT]):
             call.scope.cancel()
         elif call in self._calls:
             self._calls.remove(call)
-            call.tell(_closed())
+            call.send(_closed())
 
     async def _work(self) -> None:
-        """Carry out one call after the other. A new task and scope for each would cost more."""
+        """Run calls one after another. A new task and scope for each would cost more."""
         while True:
             with trio.CancelScope() as scope:
                 while not scope.cancel_called:
@@ -276,30 +278,30 @@ class Portal(Generic[InnerT]):
 
 
 class Call(Generic[T]):
-    """A call of an async function in the thread of a portal.
+    """A call of an async function in the portal thread.
 
-    Each kind of caller has its own way to be told things, and to wait for them.
+    Subclasses define how messages reach the caller, and how the caller waits for them.
 
     Attributes:
-        scope: cancels the call while it is carried out; None: it is not.
+        scope: cancels the call while it runs; None at other times.
     """
 
     def __init__(self, portal: Portal[Any]) -> None:
         self.scope: trio.CancelScope | None = None
-        self._never = False  # whether it must not begin
+        self._aborted = False  # whether it was aborted and must not start
         self._portal = portal
         self._function: Callable[[Any], Awaitable[T]]
         self._answered: trio.Event
         self._answer: Outcome[Any]
 
-    def tell(self, message: object) -> None:
-        """Tell the caller what the call asks, or its outcome. This never waits."""
+    def send(self, message: object) -> None:
+        """Send the caller a request or the outcome. This never blocks."""
         raise NotImplementedError
 
-    # --- for the caller ------------------------------------------------------------------
+    # --- called by the caller ------------------------------------------------------------
 
     def begin(self, function: Callable[[Any], Awaitable[T]]) -> None:
-        """Call a function with what the portal has opened. After its end, that fails at once."""
+        """Start a function on the portal's ``inner``. If the portal has ended, it fails at once."""
         self._function = function
         self._portal.soon(self._portal.begin, self)
 
@@ -307,55 +309,55 @@ class Call(Generic[T]):
         """Cancel the call. If it has not begun, or has ended, this does nothing."""
         self._portal.post(self._portal.cancel, self)
 
-    def end_early(self) -> None:
-        """Cancel the call, from any thread. If it has not begun yet, it never will."""
-        self._never = True
+    def abort(self) -> None:
+        """Cancel the call from any thread. If it has not started yet, it never will."""
+        self._aborted = True
         self.cancel()
 
     def answer(self, answer: Outcome[Any]) -> None:
-        """Answer what the call has asked."""
+        """Reply to the call's pending request."""
         self._answer = answer
         self._portal.soon(self._answered.set)
 
     def run(self, function: Callable[[], object]) -> None:
-        """Run a function that the call has asked for, and answer with its outcome."""
+        """Run a function that the call has requested, and reply with its outcome."""
         try:
             answer: Outcome[Any] = Value(function())
         except Exception as error:  # noqa: BLE001 - the call raises it, or asks again
             answer = Error(error)
         self.answer(answer)
 
-    # --- for the thread ------------------------------------------------------------------
+    # --- called in the portal thread -----------------------------------------------------
 
     async def perform(self, scope: trio.CancelScope) -> None:
-        """Carry out the call in this scope, which is its own until it ends."""
-        if self._never:
-            self.tell(_closed())
+        """Run the call in a cancel scope that no other call uses meanwhile."""
+        if self._aborted:
+            self.send(_closed())
             return
         self.scope = scope
         try:
             result = await self._function(self._portal.inner)
         except Exception as error:  # noqa: BLE001 - the caller raises it
-            self.tell(Error(error))
+            self.send(Error(error))
         except BaseException:
-            self.tell(_closed())
+            self.send(_closed())
             raise
         else:
-            self.tell(Value(result))
+            self.send(Value(result))
         finally:
             self.scope = None
 
-    async def ask(self, question: object) -> Any:
-        """Ask the caller something, and wait for the answer: a value, or an error to raise."""
+    async def ask(self, request: object) -> Any:
+        """Send the caller a request, and return its reply or raise its error."""
         self._answered = trio.Event()
-        self.tell(question)
+        self.send(request)
         await self._answered.wait()
         return self._answer.unwrap()
 
-    def elsewhere(
+    def in_caller(
         self, function: Callable[ArgsT, ResultT]
     ) -> Callable[ArgsT, Coroutine[Any, Any, ResultT]]:
-        """Return a coroutine function that runs a plain function where the caller is."""
+        """Wrap a plain function in a coroutine function that runs it in the caller's thread."""
 
         def call(*args: ArgsT.args, **kwargs: ArgsT.kwargs) -> Coroutine[Any, Any, ResultT]:
             return self.ask(partial(function, *args, **kwargs))
@@ -370,15 +372,15 @@ def _closed() -> Error:
 # --- the portals of this process -------------------------------------------------------------
 
 _running: Final[set[Portal[Any]]] = set()
-_inherited: Final[list[Portal[Any]]] = []  # kept, so that no finalizer of a parent's task runs here
-_paused: Final[dict[int, list[SimpleQueue[None]]]] = {}  # by the thread that forks
+_inherited: Final[list[Portal[Any]]] = []  # keeps the parent's tasks from being finalized here
+_paused: Final[dict[int, list[SimpleQueue[None]]]] = {}  # by the id of the forking thread
 _exiting = False
 
 
 class _AfterExitHandlers:
     """Ends all portals after the last ``atexit`` handler, since any of those may use a client.
 
-    Python drops the handlers when all have run, and only then stops daemon threads.
+    Python releases the handlers after all have run, and only then stops daemon threads.
     """
 
     def __init__(self) -> None:
@@ -393,7 +395,7 @@ class _AfterExitHandlers:
 
 
 def exiting() -> bool:
-    """Return whether the interpreter closes the clients, because it is about to exit."""
+    """Return whether the clients are being closed because the interpreter is exiting."""
     return _exiting
 
 
@@ -401,7 +403,7 @@ def _end_all() -> None:
     global _exiting
     _exiting = True
     portals = [each for each in _running.copy() if each.ends_at_exit and not each.inherited]
-    deadline = time.monotonic() + EXIT_PATIENCE
+    deadline = time.monotonic() + EXIT_TIMEOUT
     for portal in portals:
         portal.end()
     for portal in portals:
@@ -409,17 +411,17 @@ def _end_all() -> None:
 
 
 def _pause_all() -> None:
-    """Stop all portals between two steps. Within one, they may hold a lock, such as OpenSSL's."""
+    """Pause all portals between task steps. Mid-step they may hold a lock, such as OpenSSL's."""
     resumes = _paused[threading.get_ident()] = []
     paused: SimpleQueue[None] = SimpleQueue()
 
     def pause(portal: Portal[Any], resume: SimpleQueue[None]) -> None:
         paused.put(None)
-        if portal.running:  # otherwise this may be the thread that forks
+        if portal.running:  # otherwise this may be running in the forking thread
             _wait(resume)
 
     for portal in _running.copy():
-        if not portal.out_of_reach():
+        if not portal.unreachable():
             resumes.append(SimpleQueue())
             portal.post(pause, portal, resumes[-1])
     for _ in resumes:
@@ -428,7 +430,7 @@ def _pause_all() -> None:
 
 def _wait(queue: SimpleQueue[None]) -> None:
     with suppress(Empty):
-        queue.get(timeout=FORK_PATIENCE)
+        queue.get(timeout=FORK_TIMEOUT)
 
 
 def _resume_all() -> None:

@@ -1,4 +1,4 @@
-"""What ``sync`` and ``aio`` share: objects that stand for those in the thread of a portal."""
+"""Shared by ``sync`` and ``aio``: proxies for objects that live in a portal thread."""
 
 from __future__ import annotations
 
@@ -30,19 +30,19 @@ T = TypeVar("T")
 FunctionT = TypeVar("FunctionT", bound=Callable[..., Any])
 
 READ_LINGER: Final = 2.0
-"""For how many seconds a read goes on after its caller's timeout, so that polling gets entries."""
+"""Seconds that a read continues after its caller's timeout, so that polling makes progress."""
 
 _TLS_VARIABLES: Final = "PAXOSKV_CA", "PAXOSKV_CERT", "PAXOSKV_KEY"
 
 
-def like(
+def mirrors(
     function: Callable[..., Any], *, returns: str | None = None
 ) -> Callable[[FunctionT], FunctionT]:
-    """Decorate a function with the name, the description and the signature of one on trio.
+    """Decorate a function with the name, docstring and signature of its trio counterpart.
 
     Args:
-        function: the one on trio.
-        returns: the annotation of what the decorated one returns, if that differs.
+        function: the trio counterpart.
+        returns: the return annotation of the decorated function, if it differs.
     """
     assigned = [name for name in WRAPPER_ASSIGNMENTS if name != "__module__"]
 
@@ -62,7 +62,7 @@ def bind(method: Callable[..., T], /, *args: Any, **kwargs: Any) -> Callable[[An
 
 
 class Proxy(Generic[T]):
-    """Stands for something in the thread of a portal."""
+    """A proxy for an object in a portal thread."""
 
     def __init__(self, portal: Portal[T]) -> None:
         self._latest_portal = portal
@@ -76,14 +76,14 @@ class Proxy(Generic[T]):
         return self._portal.opened()
 
     def _end(self) -> Portal[T] | None:
-        """Let the portal end. Return it if there is a thread that the caller can wait for."""
+        """Ask the portal to end. Return it if the caller can wait for its thread."""
         portal = self._portal
         portal.end()
-        return portal if portal.used and not portal.out_of_reach() else None
+        return portal if portal.used and not portal.unreachable() else None
 
 
 class ClientProxy(Proxy[KV]):
-    """A client with a portal, and so a client id, of its own in each process that uses it.
+    """A client with a separate portal, and so a separate client id, in each process.
 
     Args:
         addresses: as for ``open_kv``.
@@ -101,18 +101,19 @@ class ClientProxy(Proxy[KV]):
 
     @property
     def rounds(self) -> int:
-        """How many rounds this client has begun. Each sends one frame to all acceptors."""
+        """How many rounds this client has started. Each sends one frame to all acceptors."""
         return self._inner.rounds
 
     @property
     def attempts(self) -> int:
-        """How many ballots the operations of this client have begun, ballot 0 included."""
+        """How many ballots this client's operations have started, including ballot 0."""
         return self._inner.attempts
 
     @property
     def _portal(self) -> Portal[KV]:
         portal = self._latest_portal
-        # One that could not even start, for lack of descriptors say, must not spoil later calls.
+        # Replace a portal that failed to start, say for lack of descriptors, so later calls can
+        # work.
         while portal.inherited or (portal.inner is None and portal.failure and not self._closed):
             if not portal.successors:
                 portal.successors.append(self._new_portal())
@@ -121,7 +122,7 @@ class ClientProxy(Proxy[KV]):
 
     def _new_portal(self) -> Portal[KV]:
         options = self._options
-        if self._process != this_process():  # or all children would back off in step
+        if self._process != this_process():  # otherwise all children would back off in lockstep
             options = {**options, "rng": Random()}  # noqa: S311 - jitter
         portal = Portal(open_kv(self._addresses, **options))
         if self._closed:
@@ -136,7 +137,7 @@ class ClientProxy(Proxy[KV]):
 
 
 def cluster_addresses(addresses: str | Iterable[str] | None) -> Iterable[str]:
-    """Return what ``open_kv`` takes for the addresses that ``connect`` takes.
+    """Convert the ``addresses`` argument of ``connect`` to that of ``open_kv``.
 
     Raises:
         ValueError: there are none, not even in the environment.
@@ -151,7 +152,7 @@ def cluster_addresses(addresses: str | Iterable[str] | None) -> Iterable[str]:
 
 
 def context_from_environment() -> SSLContext | None:
-    """Return the TLS context of the variables that the command line reads too; None: none is set.
+    """Return a TLS context from the same variables as the CLI, or None if none is set.
 
     Raises:
         ValueError: only some are set, or a file cannot be used.
@@ -163,7 +164,7 @@ def context_from_environment() -> SSLContext | None:
 
 
 class ClusterProxy(Proxy[LocalCluster]):
-    """A cluster in this process. It serves until the very end, for the clients that close then."""
+    """An in-process cluster. It keeps serving at interpreter exit, while clients close."""
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(Portal(open_local_cluster(*args, **kwargs), ends_at_exit=False))
@@ -174,17 +175,17 @@ class ClusterProxy(Proxy[LocalCluster]):
         return self._inner.addresses
 
 
-@like(LocalCluster.stop)
+@mirrors(LocalCluster.stop)
 async def stop_acceptor(cluster: LocalCluster, index: int) -> None:
     cluster.stop(index)
 
 
 class ReadAhead:
-    """An async iterator of trio, for callers elsewhere. One task reads for all of them.
+    """Buffers a trio async iterator for callers in other threads. One task reads for all.
 
     Attributes:
-        portal: where it is.
-        items: what has come and nobody has taken yet, each as an outcome.
+        portal: the portal in which the iterator runs.
+        items: the outcomes that were read and not yet consumed.
     """
 
     def __init__(self, portal: Portal[KV], iterator: AsyncIterator[Entry]) -> None:
@@ -197,7 +198,7 @@ class ReadAhead:
         self._closed = False
 
     async def wait(self, _: KV, timeout: float = math.inf) -> None:
-        """Wait until a read has ended, which may bring items. A timeout does not end the read."""
+        """Wait until a read ends, which may add items. A timeout does not cancel the read."""
         if self.items or self._closed:
             return
         if self._reading is None:
@@ -216,13 +217,13 @@ class ReadAhead:
                 reading.deadline = trio.current_time() + linger
 
     def close(self) -> None:
-        """End all waits, now and later."""
+        """End all current and future waits."""
         self._closed = True
         if self._reading is not None:
             self._reading.cancel()
 
     async def _run(self, scope: trio.CancelScope) -> None:
-        """Wait for the next item, and take all that then come without waiting."""
+        """Wait for the next item, then take all further items that are ready."""
         try:
             with scope:
                 await self._take()
@@ -235,16 +236,16 @@ class ReadAhead:
     async def _take(self) -> None:
         try:
             self.items.append(Value(await anext(self._iterator)))
-        except Exception as error:  # noqa: BLE001 - the caller raises it, when its turn has come
+        except Exception as error:  # noqa: BLE001 - the caller raises it, in order
             self.items.append(Error(error))
 
 
 class IteratorProxy:
-    """Stands for an iterator of a client. In a forked child it goes on if it can tell where.
+    """A proxy for a client's iterator. In a forked child it resumes if its position is known.
 
     Args:
         client: the client.
-        method: the method of :class:`KV` that makes the iterator, with these further arguments.
+        method: the :class:`KV` method that creates the iterator from the remaining arguments.
     """
 
     def __init__(
@@ -276,7 +277,7 @@ class IteratorProxy:
         raise RuntimeError(f"this {name} began before the process was forked: begin a new one")
 
     def _take(self, source: ReadAhead) -> Entry | None:
-        """Return the next entry if it has come, or raise the error in its place."""
+        """Return the next buffered entry or raise the buffered error; None if there is neither."""
         try:
             item = source.items.popleft()
         except IndexError:

@@ -6,8 +6,8 @@
 
     kv = paxoskv.aio.connect("10.0.0.1:3333,10.0.0.2:3333")  # or without a block
 
-All have the arguments, results and errors of those on trio. One client serves them, in a thread of
-its own.
+Arguments, results and errors are those of the trio API. One trio client serves all calls, in a
+background thread.
 """
 
 from __future__ import annotations
@@ -17,7 +17,6 @@ import math
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
-from functools import wraps
 from random import Random
 from ssl import SSLContext
 from types import TracebackType
@@ -28,7 +27,7 @@ from outcome import Error
 
 from . import kv as on_trio
 from . import local
-from ._blocks import BlockProxy, Hold, Who
+from ._blocks import BlockProxy, Caller, Hold
 from ._forks import this_process
 from ._portal import Call, Portal
 from ._proxies import (
@@ -39,13 +38,13 @@ from ._proxies import (
     bind,
     cluster_addresses,
     context_from_environment,
-    like,
+    mirrors,
     stop_acceptor,
 )
 from .entry import Entry
 from .errors import LeaseLost
 from .limits import DEFAULT_TIMEOUT
-from .locks import Held, Statement, check_not_generator, entering_statement, per_statement
+from .locks import AsyncBlock, Held, Statement, entering_statement, per_statement
 
 __all__ = ["KV", "Block", "LocalCluster", "connect", "open_kv", "open_local_cluster"]
 
@@ -56,18 +55,18 @@ ProxyT = TypeVar("ProxyT", bound=Proxy[Any])
 
 
 class _Call(Call[T]):
-    """A call that a task of asyncio waits for."""
+    """A call that an asyncio task waits for."""
 
     def __init__(self, portal: Portal[Any]) -> None:
         super().__init__(portal)
-        self._block: asyncio.Timeout | None = None  # what it cancels if it ends
+        self._block: asyncio.Timeout | None = None  # cancelled if the call fails
         self._loop = asyncio.get_running_loop()
-        self._told: deque[Any] = deque()
-        self._arrived: asyncio.Future[None] | None = None  # what `hear` waits for
+        self._inbox: deque[Any] = deque()
+        self._arrived: asyncio.Future[None] | None = None  # what `receive` waits for
 
-    def tell(self, message: object) -> None:
-        self._told.append(message)  # not in the loop, where Ctrl-C could drop it
-        with suppress(RuntimeError):  # the loop is closed, so nobody waits
+    def send(self, message: object) -> None:
+        self._inbox.append(message)  # here, since Ctrl-C could drop a loop callback
+        with suppress(RuntimeError):  # the loop is closed, so no task is waiting
             self._loop.call_soon_threadsafe(self._arrive)
 
     def _arrive(self) -> None:
@@ -76,69 +75,71 @@ class _Call(Call[T]):
         self.guard(self._block)
 
     def guard(self, block: asyncio.Timeout | None) -> None:
-        """Cancel a block as soon as the call has failed.
+        """Cancel a block as soon as the call fails.
 
-        No task waits for that: whoever cancels all tasks would end the call before the block.
+        This uses no watcher task, which a shutdown that cancels all tasks would end before the
+        block.
         """
         self._block = block
-        if block is not None and self._told and isinstance(self._told[0], Error):
+        if block is not None and self._inbox and isinstance(self._inbox[0], Error):
             with suppress(RuntimeError):  # the block has ended
                 block.reschedule(0)
 
-    async def hear(self) -> Any:
-        """Wait for what the call asks, or for its outcome."""
-        if self._told:
-            await asyncio.sleep(0)  # every call lets other tasks run
-        while not self._told:
-            await self.wait_for_news()
-        return self._told.popleft()
+    async def receive(self) -> Any:
+        """Wait for the call's next request, or its outcome."""
+        if self._inbox:
+            await asyncio.sleep(0)  # every call yields to the event loop
+        while not self._inbox:
+            await self.wait_for_message()
+        return self._inbox.popleft()
 
     @property
-    def has_news(self) -> bool:
-        """Whether there is something to :meth:`hear`."""
-        return bool(self._told)
+    def has_message(self) -> bool:
+        """Whether a message is ready for :meth:`receive`."""
+        return bool(self._inbox)
 
-    def wait_for_news(self) -> Awaitable[None]:
-        """Wait until the call tells something more."""
+    def wait_for_message(self) -> Awaitable[None]:
+        """Wait until another message arrives."""
         self._arrived = self._loop.create_future()
         return self._arrived
 
     async def wait_for(self, function: Callable[[Any], Awaitable[T]]) -> T:
-        """Call a function, and wait for its end. What it asks for runs here."""
+        """Call a function in the portal and wait for it, running its requests here."""
         try:
             self.begin(function)
-            while callable(heard := await self.hear()):
-                self.run(heard)
+            while callable(received := await self.receive()):
+                self.run(received)
         except BaseException:  # a cancellation, or Ctrl-C
             self.cancel()
             raise
-        return heard.unwrap()  # type: ignore[no-any-return]
+        return received.unwrap()  # type: ignore[no-any-return]
 
 
 def _current_task() -> asyncio.Task[Any] | None:
-    """Return the task that calls; None also without a loop, where a block may be collected."""
+    """Return the current task, or None, as when a block is garbage collected outside a loop."""
     with suppress(RuntimeError):
         return asyncio.current_task()
     return None
 
 
-def _who() -> Who:
-    return this_process(), _current_task()
+def _current_caller() -> Caller:
+    return Caller(this_process(), _current_task())
 
 
 class _Hold(Hold):
-    """What the block of a task holds.
+    """The hold of a task's block.
 
-    No task waits for its loss: whoever cancels all tasks would end that one before the block.
+    No task watches for a lost lease: a shutdown that cancels all tasks would end it before the
+    block.
     """
 
     _task: asyncio.Task[Any] | None = None
-    _cancelling = 0  # how often others had cancelled the task when the block began
+    _cancelling = 0  # the task's pending cancellations when the block began
     _cancelled = False
-    _left = False  # after an exit in doubt, it is held without a block
+    _left = False  # after an ambiguous exit, the lease outlives its block
 
     def guard(self, task: asyncio.Task[Any] | None) -> None:
-        """Cancel a task, whose block begins now, as soon as that must stop."""
+        """Arrange to cancel the task that is entering the block, when the block must stop."""
         if task is not None:
             self._task, self._cancelling = task, task.cancelling()
 
@@ -153,7 +154,7 @@ class _Hold(Hold):
             self._cancelled = task.cancel()
 
     async def leave(self, raised: BaseException | None) -> None:
-        """Wait for the clean-up, and raise what the caller must know."""
+        """Wait for the clean-up, and report a lost lease or a closed client."""
         task, self._left = _current_task(), True
         if self._cancelled and task is not None and task is self._task:
             ours_alone = task.uncancel() <= self._cancelling
@@ -163,38 +164,38 @@ class _Hold(Hold):
         self.report(raised)
 
     async def wait_for_clean_up(self) -> None:
-        """Wait a bounded time for what follows :meth:`end`, where that is possible."""
-        with suppress(LeaseLost, trio.ClosedResourceError):  # `error` tells
-            if self.ended and _current_task() is not None and not self.portal.out_of_reach():
+        """Wait a bounded time for the clean-up after :meth:`end`, if waiting is possible."""
+        with suppress(LeaseLost, trio.ClosedResourceError):  # `error` reports these
+            if self.ended and _current_task() is not None and not self.portal.unreachable():
                 await _Call[None](self.portal).wait_for(self.release)
 
 
-class Block(BlockProxy[_Hold], AbstractAsyncContextManager[Held]):
+class Block(BlockProxy[_Hold], AsyncBlock):
     """Holds a lock or a value while an ``async with`` block, or a decorated function, runs.
 
-    It may be stored, and shared by tasks and loops. Each use is an acquisition of its own, and
-    yields its own :class:`~paxoskv.Held`. Another task may leave a block than the one that has
+    It may be stored and shared between tasks and loops. Each use is a separate acquisition, and
+    yields its own :class:`~paxoskv.Held`. A block may be exited by a task other than the one that
     entered it.
 
-    If what it holds is lost, the task that has entered it is cancelled. The end of the block raises
-    :class:`LeaseLost`, unless the block has an error of its own.
+    If the lease is lost, the task that entered the block is cancelled. The end of the block raises
+    :class:`LeaseLost`, unless the block raises its own error.
     """
 
     _hold = _Hold
 
     async def __aenter__(self) -> Held:
-        statement, who = entering_statement(self), _who()
-        hold, uses = self._begin(who, statement)
+        statement, caller = entering_statement(self), _current_caller()
+        hold, uses = self._begin(caller, statement)
         try:
             held = await _Call[Held](hold.portal).wait_for(hold.acquire)
             hold.guard(_current_task())  # before the check, so that no loss is missed
             hold.check()
-            uses.enter(hold.acquisition, who, hold, statement)
+            uses.enter(hold.acquisition, caller, hold, statement)
         except BaseException as error:
             hold.end()
             if statement is not None:
                 statement.done()
-            if isinstance(error, asyncio.CancelledError):  # a server may then end without handlers
+            if isinstance(error, asyncio.CancelledError):  # exit handlers may never run
                 await hold.wait_for_clean_up()
             raise
         return held
@@ -208,34 +209,18 @@ class Block(BlockProxy[_Hold], AbstractAsyncContextManager[Held]):
         *,
         statement: Statement | None = None,
     ) -> Coroutine[Any, Any, None]:
-        # This part is no coroutine: a statement drops its exit before it awaits the result.
-        hold = self._leave(_who(), statement)
+        # Not a coroutine function: `async with` releases its exit object before awaiting the
+        # result.
+        hold = self._leave(_current_caller(), statement)
         return _nothing(None) if hold is None else hold.leave(error)
-
-    def __call__(
-        self, function: Callable[ArgsT, Awaitable[T]]
-    ) -> Callable[ArgsT, Coroutine[Any, Any, T]]:
-        """Decorate an async function, so that each call runs in a block.
-
-        Raises:
-            TypeError: it is a generator function, whose body would run after the block.
-        """
-        check_not_generator(function)
-
-        @wraps(function)
-        async def in_block(*args: ArgsT.args, **kwargs: ArgsT.kwargs) -> T:
-            async with self:
-                return await function(*args, **kwargs)
-
-        return in_block
 
 
 def _awaiting(
     method: Callable[Concatenate[InnerT, ArgsT], Awaitable[T]],
 ) -> Callable[Concatenate[Proxy[InnerT], ArgsT], Coroutine[Any, Any, T]]:
-    """Return a method that calls one on trio, and waits for it."""
+    """Return an asyncio method that wraps a trio method."""
 
-    @like(method)
+    @mirrors(method)
     async def call(self: Proxy[InnerT], /, *args: ArgsT.args, **kwargs: ArgsT.kwargs) -> T:
         return await _Call[T](self._portal).wait_for(lambda inner: method(inner, *args, **kwargs))
 
@@ -243,7 +228,7 @@ def _awaiting(
 
 
 class _Entries(IteratorProxy, AsyncIterator[Entry]):
-    """An iterator of trio, for ``async for``. Several tasks may share it."""
+    """An asyncio iterator over a trio iterator. Several tasks may share it."""
 
     async def __anext__(self) -> Entry:
         source = self._source
@@ -255,9 +240,9 @@ class _Entries(IteratorProxy, AsyncIterator[Entry]):
 def _iterating(
     method: Callable[Concatenate[on_trio.KV, ArgsT], AsyncIterator[Entry]],
 ) -> Callable[Concatenate[ClientProxy, ArgsT], AsyncIterator[Entry]]:
-    """Return a method that iterates over what one on trio iterates over."""
+    """Return a method that wraps an iterator method of the trio client."""
 
-    @like(method)
+    @mirrors(method)
     def call(
         self: ClientProxy, /, *args: ArgsT.args, **kwargs: ArgsT.kwargs
     ) -> AsyncIterator[Entry]:
@@ -268,18 +253,18 @@ def _iterating(
 
 @asynccontextmanager
 async def _opened(proxy: ProxyT) -> AsyncIterator[ProxyT]:
-    """Keep what a proxy stands for open while an ``async with`` block runs.
+    """Keep a proxy's target open while an ``async with`` block runs.
 
-    If it fails meanwhile, the block is cancelled, as on trio.
+    If the target fails meanwhile, the block is cancelled, as on trio.
     """
     try:
         portal = proxy._portal
         try:
             await _Call[None](portal).wait_for(_nothing)
-        except trio.ClosedResourceError as closed:  # it has failed even before the block
+        except trio.ClosedResourceError as closed:  # it failed before the block began
             raise await _close(proxy) or closed from None
         ended = _Call[None](portal)
-        portal.soon(portal.tell_at_end, ended)
+        portal.soon(portal.notify_at_end, ended)
         limit = asyncio.timeout(None)
         try:
             async with limit:
@@ -294,7 +279,7 @@ async def _opened(proxy: ProxyT) -> AsyncIterator[ProxyT]:
         if failure := await _close(proxy):
             raise failure
     finally:
-        proxy._end()  # a cancellation or Ctrl-C may have come before the block, or after it
+        proxy._end()  # a cancellation or Ctrl-C may have arrived before or after the block
 
 
 async def _nothing(_: object) -> None:
@@ -302,23 +287,23 @@ async def _nothing(_: object) -> None:
 
 
 async def _close(proxy: Proxy[Any]) -> Exception | None:
-    """Close what a proxy stands for, and return the error that has ended it, if any.
+    """Close a proxy's target, and return the error that ended it, if any.
 
-    That takes a bounded time, so a cancellation waits for it: the loop might end otherwise, before
-    the blocks that are ending have freed their locks.
+    This takes a bounded time and defers cancellation. Otherwise the loop might stop before the
+    exiting blocks have released their locks.
     """
     portal = proxy._end()
     if portal is None or _current_task() is None:
         return None
     ended = _Call[None](portal)
-    portal.soon(portal.tell_at_end, ended)
+    portal.soon(portal.notify_at_end, ended)
     cancelled = None
-    while not ended.has_news:
+    while not ended.has_message:
         try:
-            await ended.wait_for_news()
+            await ended.wait_for_message()
         except asyncio.CancelledError as error:
             cancelled = error
-    portal.join()  # it has nothing left to do
+    portal.join()  # the thread is about to exit
     if cancelled is not None:
         raise cancelled
     return portal.failure
@@ -346,16 +331,16 @@ class KV(ClientProxy):
     watch_prefix = _iterating(on_trio.KV.watch_prefix)
 
     def keep(self, key: str, val: Any, *, ttl: float = 10.0, restore: bool = False) -> Block:
-        """Keep a value while an ``async with`` block runs: others see that somebody is alive.
+        """Keep a value while an ``async with`` block runs: an ephemeral key, to show liveness.
 
-        The value is written at the beginning, renewed in time, and deleted at the end. If this
+        The value is written on entry, renewed in the background, and deleted on exit. If this
         process dies or cannot reach the acceptors, they delete it after about ``ttl`` seconds.
 
         Args:
             key: as for :meth:`set`.
             val: as for :meth:`set`.
             ttl: as for :meth:`set`.
-            restore: whether the block goes on if the value expires or is deleted. The value is
+            restore: whether the block continues if the value expires or is deleted. The value is
                 then written again as soon as possible, but never over another value.
                 ``held.lost`` is true from the end of the lease until then.
 
@@ -363,7 +348,7 @@ class KV(ClientProxy):
             A context manager and decorator, which may be stored and shared.
 
         Raises:
-            LeaseLost: somebody has written another value; or, without ``restore``, the value was
+            LeaseLost: another client has overwritten the value; or, without ``restore``, it was
                 deleted or could not be renewed in time. :class:`Block` says when this is raised.
         """
         return Block(self, bind(on_trio.KV.keep, key, val, ttl=ttl, restore=restore))
@@ -371,16 +356,16 @@ class KV(ClientProxy):
     def lock(
         self, name: str, *, ttl: float = 10.0, wait: float = math.inf, owner: str | None = None
     ) -> Block:
-        """Hold a lock while an ``async with`` block runs. It has one holder at a time.
+        """Hold a lock while an ``async with`` block runs. It has at most one holder.
 
-        Waiters are served in the order of their arrival. If a holder dies, the lock is free after
-        about ``ttl`` seconds, and waiters of different clients line up again in any order.
-        A holder that is cut off is cancelled before that, unless its loop is blocked or its
-        process is stopped: against these, use the fencing token ``held.token``.
+        Waiters are served in arrival order. If a holder dies, the lock is free after
+        about ``ttl`` seconds, and waiters of different clients requeue in any order.
+        A partitioned holder is cancelled before that, unless its loop is blocked or its process
+        is stopped. To guard against those cases, use the fencing token ``held.token``.
 
         Args:
-            name: the key of the lock. Nobody else may write it.
-            ttl: how many seconds the lock stays with a holder that is dead or cut off.
+            name: the key of the lock. Do not write it in any other way.
+            ttl: seconds until the lock of a dead or partitioned holder expires.
             wait: how many seconds the acquisition may take; 0: do not wait for others. The first
                 attempt may take 2 s in any case, and leaving the queue 2 s more.
             owner: what :meth:`contenders` shows, at most 255 bytes; None: ``HOST:PID``.
@@ -389,16 +374,16 @@ class KV(ClientProxy):
             A context manager and decorator, which may be stored and shared. It is not reentrant.
 
         Raises:
-            LockTimeout: others had the lock for as long as ``wait`` says.
+            LockTimeout: others held the lock for ``wait`` seconds.
             Unavailable: no quorum answered within ``wait``, or within the client's timeout.
             LeaseLost: the lock could not be renewed in time. :class:`Block` says when this is
                 raised.
-            TypeError: the key holds other data, which stays as it is.
+            TypeError: the key holds other data, which is left unchanged.
             RuntimeError: this task holds the lock already, and ``wait`` has no limit.
         """
         return Block(self, bind(on_trio.KV.lock, name, ttl=ttl, wait=wait, owner=owner))
 
-    @like(on_trio.KV.update)
+    @mirrors(on_trio.KV.update)
     async def update(  # noqa: D102
         self,
         key: str,
@@ -409,21 +394,21 @@ class KV(ClientProxy):
     ) -> Entry:
         compute = on_trio.computing(function, ttl=ttl, renew=renew)
         call = _Call[Entry](self._portal)
-        update = bind(on_trio.update, key, call.elsewhere(compute))
+        update = bind(on_trio.update, key, call.in_caller(compute))
         return await call.wait_for(update)
 
     async def aclose(self) -> None:
-        """Close the client. This may be repeated, and a cancellation waits for it.
+        """Close the client. Idempotent; a cancellation takes effect once it is closed.
 
-        Its waiters leave the queues of locks, and blocks of :meth:`lock` and :meth:`keep` get 2.5 s
-        at most to end. What one still holds then is not freed, but expires. Calls that still wait,
-        and all later ones, raise ``trio.ClosedResourceError``.
+        Its waiters leave their lock queues, and :meth:`lock` and :meth:`keep` blocks get at most
+        2.5 s to end. A lease that is still held then is left to expire. Pending calls, and all
+        later ones, raise ``trio.ClosedResourceError``.
         """
         await _close(self)
 
 
 class LocalCluster(ClusterProxy):
-    """Acceptors in this process. :func:`open_local_cluster` makes them.
+    """An in-process cluster for asyncio; see :func:`open_local_cluster`.
 
     See :class:`paxoskv.LocalCluster`.
     """
@@ -441,11 +426,11 @@ def connect(
     courtesy: bool = True,
     ssl_context: SSLContext | None = None,
 ) -> KV:
-    """Return a client that needs no block, so that it can live in a module.
+    """Return a client that needs no ``with`` block, so that it can be a module global.
 
-    It connects when it is first used, and again in each forked child. It needs no
-    running event loop, and serves whichever loop calls it. It is closed by :meth:`KV.aclose`,
-    when it is garbage collected, or when the interpreter exits.
+    It connects on first use, and again in each forked child. It needs no running event loop, and
+    serves whichever loop calls it. It is closed by :meth:`KV.aclose`, when it
+    is garbage collected, or when the interpreter exits.
 
     Args:
         addresses: ``HOST:PORT`` of one or more acceptors, in a list or in one string with commas;
@@ -476,9 +461,9 @@ def connect(
 def _opening(
     function: Callable[ArgsT, object], new: Callable[..., ProxyT]
 ) -> Callable[ArgsT, AbstractAsyncContextManager[ProxyT]]:
-    """Return a function like one on trio, that opens a proxy for the time of a block."""
+    """Return the counterpart of a trio ``open_*`` function, which yields a proxy."""
 
-    @like(function)
+    @mirrors(function)
     def call(*args: ArgsT.args, **kwargs: ArgsT.kwargs) -> AbstractAsyncContextManager[ProxyT]:
         return _opened(new(*args, **kwargs))
 

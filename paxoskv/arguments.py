@@ -1,4 +1,4 @@
-"""Checks of the arguments of calls, except values. They run before anything is sent."""
+"""Argument validation, which runs before anything is sent. `paxoskv.values` checks values."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ def check_key(key: object) -> str:
     """Check a key, and return it as a plain ``str``.
 
     Raises:
-        TypeError: it is no ``str``.
+        TypeError: it is not a ``str``.
         ValueError: it is empty, or not Unicode (a lone surrogate).
         TooLarge: it is longer than ``MAX_KEY_BYTES`` in UTF-8.
     """
@@ -26,15 +26,15 @@ def check_key(key: object) -> str:
         raise ValueError(f"the key {key!a} is not valid Unicode") from None
     if size > MAX_KEY_BYTES:
         raise TooLarge(f"a key of {size} bytes is over the limit of {MAX_KEY_BYTES}")
-    return str.__str__(key)  # of a subclass, the text that all others will see
+    return str.__str__(key)  # for a subclass, the text that other clients will see
 
 
 def check_prefix(prefix: object, what: str) -> str:
-    """Check a text that is a key or "", such as a prefix of keys, and return it.
+    """Check a string that is a key or empty, such as a key prefix, and return it.
 
     Args:
-        prefix: the text.
-        what: what the error message calls it.
+        prefix: the string.
+        what: its name in error messages.
 
     Raises:
         TypeError, ValueError, TooLarge: as :func:`check_key`, but it may be empty.
@@ -48,7 +48,7 @@ def check_version(ver: object) -> int:
     """Check a version, and return it as a plain ``int``.
 
     Raises:
-        TypeError: it is no ``int``, or a ``bool``.
+        TypeError: it is not an ``int``, or a ``bool``.
         ValueError: it is outside 0 … ``MAX_VERSION``.
     """
     return check_int(ver, "a version", 0, MAX_VERSION)
@@ -59,18 +59,18 @@ def check_int(number: object, what: str, low: int, high: int) -> int:
 
     Args:
         number: the integer.
-        what: what error messages call it.
-        low: the lowest that is allowed.
-        high: the highest that is allowed.
+        what: its name in error messages.
+        low: the minimum, inclusive.
+        high: the maximum, inclusive.
 
     Raises:
-        TypeError: it is no ``int``, or a ``bool``.
+        TypeError: it is not an ``int``, or a ``bool``.
         ValueError: it is outside ``low`` … ``high``.
     """
     if not isinstance(number, int) or isinstance(number, bool):
         raise TypeError(f"{what} is an int, not {type(number).__name__}")
     if not low <= number <= high:
-        # Python refuses to make a text of a very long integer.
+        # Python refuses to convert a very long integer to a string.
         shown = f"{number}" if number.bit_length() <= 64 else "one so far from it"
         raise ValueError(f"{what} is between {low} and {high}, not {shown}")
     return int.__int__(number)
@@ -81,10 +81,10 @@ def check_timeout(timeout: object, what: str = "a timeout") -> float:
 
     Args:
         timeout: the number.
-        what: what error messages call it.
+        what: its name in error messages.
 
     Raises:
-        TypeError: it is no ``int`` or ``float``, or it is a ``bool``.
+        TypeError: it is not an ``int`` or ``float``, or it is a ``bool``.
         ValueError: it is not above zero, or too large for a ``float``.
     """
     if isinstance(timeout, bool) or not isinstance(timeout, int | float):
@@ -99,20 +99,20 @@ def check_timeout(timeout: object, what: str = "a timeout") -> float:
 
 
 def check_wait(wait: object) -> float:
-    """Check how many seconds to wait for something; 0: not at all, ``math.inf``: for ever.
+    """Check a waiting time in seconds; 0 means do not wait, and ``math.inf`` no limit.
 
     Raises:
-        TypeError: it is no ``int`` or ``float``, or it is a ``bool``.
+        TypeError: it is not an ``int`` or ``float``, or it is a ``bool``.
         ValueError: it is below zero, or too large for a ``float``.
     """
     return 0.0 if type(wait) in (int, float) and wait == 0 else check_timeout(wait, "a wait")
 
 
 def check_ttl(ttl: object) -> float | None:
-    """Check after how many seconds a value expires, and return it as a ``float``; None: never.
+    """Check a time to live in seconds, and return it as a ``float``; None means no expiry.
 
     Raises:
-        TypeError: it is no ``int`` or ``float``, or it is a ``bool``.
+        TypeError: it is not an ``int`` or ``float``, or it is a ``bool``.
         ValueError: it is not above zero, or above ``MAX_TTL``.
     """
     if ttl is None:

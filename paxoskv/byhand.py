@@ -6,9 +6,9 @@
             accepted = await x.accept("from x", acceptors=[0, 1])
             assert accepted.chosen
 
-The caller decides which ballot to use, which acceptors to ask, and when. The proposer keeps the
-rules all the same: it has an id of its own, uses each ballot for one proposal, proposes what rule
-R4 obliges it to, and stops when rule R9 says so.
+The caller decides which ballot to use, which acceptors to ask, and when. The proposer still
+enforces the rules: it has a unique id, uses each ballot for one proposal (R5), proposes a value
+that may already be chosen if there is one (R4), and stops once the version is compacted (R9).
 """
 
 from __future__ import annotations
@@ -61,8 +61,8 @@ class _Phase:
         refusals: the ballot that each refusing acceptor has promised, by the acceptor's number.
         decided: the proposal that an acceptor knows to be chosen, or None. If there is one,
             nothing is left to do (rule R3).
-        compacted: whether an acceptor has dropped this version, for there are newer ones. If so,
-            nothing may be proposed for it any more (rule R9).
+        compacted: whether an acceptor has compacted this version away. If so, nothing more may be
+            proposed for it (rule R9).
     """
 
     ballot: Ballot
@@ -81,14 +81,14 @@ class Prepared(_Phase):
     """The result of phase 1.
 
     An acceptor that is neither in ``promises`` nor in ``refusals`` was not asked, did not answer in
-    time, or has said that the version is chosen or dropped.
+    time, or replied that the version is chosen or compacted.
 
     Attributes:
         promises: the vote that each promising acceptor had cast before (None: it had not voted),
             by the acceptor's number.
         quorum: whether a quorum promised, so that phase 2 may begin.
-        bound: the proposal that phase 2 must propose (rule R4). None: the choice is free, or there
-            is no quorum.
+        bound: the proposal that phase 2 must propose (rule R4). None if any value may be
+            proposed, or there is no quorum.
     """
 
     promises: dict[int, Vote | None]
@@ -122,7 +122,7 @@ def value_of(proposal: Proposal) -> object:
 
 
 class Phases:
-    """The two phases of one proposer, without I/O: what to send, and what the replies say.
+    """The two phases of one proposer, without I/O: builds requests and evaluates replies.
 
     Args:
         id_: the id in its ballots, which no other proposer has (rule R5).
@@ -136,24 +136,24 @@ class Phases:
         self._id = id_
         self._instance = instance
         self.prepared: Prepared | None = None
-        self._proposal: Proposal | None = None  # of the current ballot, once there is one
+        self._proposal: Proposal | None = None  # the current ballot's, once phase 2 has begun
         self._votes: set[int] = set()  # numbers of the acceptors that voted for it
         self._serial = 0
-        self._dropped = False  # whether any acceptor has said that it dropped the version (R9)
+        self._compacted = False  # whether any acceptor has reported the version compacted (R9)
 
     def begin_phase_1(self, n: int, epoch: int = 0) -> Prepare:
         """Begin phase 1 at ballot ``n`` of an epoch, and return the request to send.
 
-        The ballot counts as used from now on, whatever comes of it.
+        The ballot counts as used from now on, whatever the outcome.
 
         Raises:
-            TypeError, ValueError: ``n`` is no ``int``, not above all ballots used before, or above
-                ``MAX_BALLOT_BY_HAND``.
+            TypeError, ValueError: ``n`` is not an ``int``, not above all ballots used before, or
+                above ``MAX_BALLOT_BY_HAND``.
         """
         used = 0 if self.prepared is None else self.prepared.ballot.n
         era = ballots_of(epoch)
         low, high = max(used + 1, era.start), era.start - 1 + min(len(era) // 2, MAX_BALLOT_BY_HAND)
-        # It may be counted from the start of the era, or be a whole number as results show them.
+        # `n` is either relative to the start of the era, or absolute as results show it.
         start = era.start - 1 if isinstance(n, int) and n < era.start else 0
         ballot = Ballot(
             start + check_int(n, "the next ballot", low - start, high - start), self._id
@@ -170,10 +170,10 @@ class Phases:
         Args:
             replies: the replies, by the numbers of the acceptors.
             quorums: the quorums of the cluster.
-            ids: the ids of the acceptors, in order. They matter only while the members change.
+            ids: the ids of the acceptors, in order. They matter only during a reconfiguration.
 
         Raises:
-            ProtocolError: the acceptors show two proposals at one ballot, against rule R5.
+            ProtocolError: the acceptors report two proposals at one ballot, violating rule R5.
         """
         assert self.prepared is not None
         for number, reply in replies.items():
@@ -190,9 +190,9 @@ class Phases:
         """Return the result of phase 1, if phase 2 may follow.
 
         Raises:
-            RuntimeError: phase 1 has not reached a quorum, or the version was dropped.
+            RuntimeError: phase 1 has not reached a quorum, or the version was compacted.
         """
-        if self._dropped:
+        if self._compacted:
             raise RuntimeError("this version was dropped; nothing may be proposed here any more")
         if self.prepared is None:
             raise RuntimeError("phase 2 needs the promises of a quorum: prepare first")
@@ -207,10 +207,10 @@ class Phases:
 
         Args:
             value: the encoded value to propose. It is ignored if the ballot has a proposal already,
-                or if rule R4 obliges to another one.
+                or if rule R4 requires another one.
 
         Raises:
-            RuntimeError: phase 1 has not reached a quorum, or the version was dropped.
+            RuntimeError: phase 1 has not reached a quorum, or the version was compacted.
         """
         prepared = self.check_promised()
         if self._proposal is None:
@@ -220,11 +220,11 @@ class Phases:
         return Accept(self._instance, prepared.ballot, self._proposal)
 
     def hear(self, number: int, reply: Reply) -> None:
-        """Take a reply as soon as it comes, for the phase may be cancelled before its end."""
+        """Record a reply as soon as it arrives, because the phase may be cancelled."""
         if isinstance(reply, Voted):
             self._votes.add(number)
         elif isinstance(reply, Compacted):
-            self._dropped = True
+            self._compacted = True
 
     def end_phase_2(
         self, replies: Mapping[int, Reply], quorums: Quorums, ids: Sequence[bytes] = _ANY_IDS
@@ -234,7 +234,7 @@ class Phases:
         Args:
             replies: the replies, by the numbers of the acceptors.
             quorums: the quorums of the cluster.
-            ids: the ids of the acceptors, in order. They matter only while the members change.
+            ids: the ids of the acceptors, in order. They matter only during a reconfiguration.
         """
         assert self.prepared is not None
         assert self._proposal is not None
@@ -255,7 +255,7 @@ def _phase(
 
 
 class ManualProposer:
-    """A proposer of one instance that runs a phase when told to. :func:`open_proposer` makes it.
+    """A proposer of one instance that runs each phase on request; see :func:`open_proposer`.
 
     One task at a time may use it.
 
@@ -269,7 +269,7 @@ class ManualProposer:
         self.instance = instance
         self._phases = Phases(self.id, instance)
         self._cluster = cluster
-        self._links: dict[bytes, Link] = {}  # to the members at the latest phase 1
+        self._links: dict[bytes, Link] = {}  # to the members as of the latest phase 1
         self._timeout = timeout
         self._busy = self._closed = False
         self._waiting: set[trio.CancelScope] = set()
@@ -284,9 +284,9 @@ class ManualProposer:
 
         Raises:
             Unavailable: no cluster was found in time.
-            trio.ClosedResourceError: the block of the proposer has ended.
+            trio.ClosedResourceError: the proposer is closed.
         """
-        with self._in_time():
+        with self._with_timeout():
             await self._cluster.known()
         if not self._cluster.links:
             raise Unavailable(self._cluster.explain(()))
@@ -298,18 +298,18 @@ class ManualProposer:
         If this is cancelled, the ballot may be used up, and acceptors may have promised it.
 
         Args:
-            n: the number of the ballot, above all that this proposer used before (rule R5). Once
-                the members have changed, results show it with the start of its era added.
+            n: the number of the ballot, above all that this proposer used before (rule R5). After
+                a reconfiguration, results show it with the start of its era added.
             acceptors: the numbers of the acceptors to ask; None: all.
 
         Raises:
             TypeError, ValueError: ``n`` cannot be the next ballot, or there is no such acceptor.
             Unavailable: no cluster was found in time.
-            ProtocolError: the acceptors show two proposals at one ballot, against rule R5.
+            ProtocolError: the acceptors report two proposals at one ballot, violating rule R5.
             trio.BusyResourceError: another task is running a phase of this proposer.
-            trio.ClosedResourceError: the block of the proposer has ended.
+            trio.ClosedResourceError: the proposer is closed.
         """
-        with self._alone():
+        with self._exclusive():
             numbers = await self._numbers(acceptors)
             quorums = self._cluster.quorums
             request = self._phases.begin_phase_1(n, quorums.epoch)
@@ -329,15 +329,15 @@ class ManualProposer:
             acceptors: the numbers of the acceptors to ask; None: all.
 
         Raises:
-            RuntimeError: phase 1 has not reached a quorum, the version was dropped, or the members
-                have changed since.
+            RuntimeError: phase 1 has not reached a quorum, the version was compacted, or the
+                members have changed since.
             TypeError, ValueError, TooLarge: the value cannot be stored, or there is no such
                 acceptor.
             Unavailable: no cluster was found in time.
             trio.BusyResourceError: another task is running a phase of this proposer.
-            trio.ClosedResourceError: the block of the proposer has ended.
+            trio.ClosedResourceError: the proposer is closed.
         """
-        with self._alone():
+        with self._exclusive():
             self._phases.check_promised()
             encoded = encode_value(val)
             numbers = await self._numbers(acceptors)
@@ -348,10 +348,10 @@ class ManualProposer:
             return self._phases.end_phase_2(replies, quorums, [*self._links])
 
     @contextmanager
-    def _alone(self) -> Iterator[None]:
-        """Let only one phase run at a time.
+    def _exclusive(self) -> Iterator[None]:
+        """Allow only one phase at a time.
 
-        Two could take each other's ballot for their own (rules R4 and R5).
+        Concurrent phases could mix up their ballots (rules R4 and R5).
         """
         if self._busy:
             raise trio.BusyResourceError("another task is in a phase of this proposer")
@@ -362,8 +362,8 @@ class ManualProposer:
             self._busy = False
 
     @contextmanager
-    def _in_time(self) -> Iterator[None]:
-        """Limit a ``with`` block to the timeout.
+    def _with_timeout(self) -> Iterator[None]:
+        """Apply the proposer's timeout to a ``with`` block.
 
         Raises:
             trio.ClosedResourceError: the proposer is closed, or is closed meanwhile.
@@ -382,7 +382,7 @@ class ManualProposer:
             raise trio.ClosedResourceError("this proposer is closed")
 
     def close(self) -> None:
-        """End the phases that still wait, and let no new one begin."""
+        """End any phase that is still waiting, and reject new ones."""
         self._closed = True
         for scope in self._waiting:
             scope.cancel()
@@ -394,7 +394,7 @@ class ManualProposer:
         return [check_int(each, "the number of an acceptor", 0, n - 1) for each in set(acceptors)]
 
     async def _ask(self, request: Request, acceptors: Collection[int]) -> dict[int, Reply]:
-        """Ask acceptors, and return the replies that come in time, by the acceptors' numbers."""
+        """Send a request to acceptors, and return the timely replies by acceptor number."""
         replies: dict[int, Reply] = {}
         links, epoch = [*self._links.values()], self._cluster.epoch.number
         array = to_array(request, self.id)
@@ -405,7 +405,7 @@ class ManualProposer:
                 replies[number] = reply
                 self._phases.hear(number, reply)
 
-        with self._in_time():
+        with self._with_timeout():
             async with trio.open_nursery() as nursery:
                 for number in acceptors:
                     nursery.start_soon(ask, number)
@@ -428,9 +428,9 @@ async def _open_proposer(
 def open_proposer(
     addresses: Iterable[str], key: str, ver: int, *, timeout: float = DEFAULT_TIMEOUT
 ) -> AbstractAsyncContextManager[ManualProposer]:
-    """Open a proposer of one instance that runs a phase when told to, for an ``async with`` block.
+    """Open a manual proposer of one instance, for an ``async with`` block.
 
-    A wrong argument raises at the call, before the block begins.
+    An invalid argument raises at the call, before the block begins.
 
     Args:
         addresses: ``HOST:PORT`` of one or more acceptors of the cluster.
@@ -439,7 +439,7 @@ def open_proposer(
         timeout: seconds that a phase waits for the acceptors that it asks.
 
     Raises:
-        TypeError, ValueError, TooLarge: an argument cannot be used.
+        TypeError, ValueError, TooLarge: an argument is invalid.
     """
     instance = Instance(check_key(key), check_version(ver))
     return _open_proposer(parse_addresses(addresses), instance, check_timeout(timeout))

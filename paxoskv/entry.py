@@ -1,4 +1,4 @@
-"""What a call returns to the user: :class:`Entry`."""
+""":class:`Entry`, the result of most client calls."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ class Entry:
         ver: its version, counted from 0.
         val: the value; None for a tombstone.
         deleted: whether this version is a tombstone, which marks the key as deleted.
-        ttl: after how many seconds the acceptors delete the value, unless it is renewed; None: it
-            does not expire.
-        until: until when this process may rely on the value, on the clock of ``leases.now()``;
-            None: it does not expire, or another process has written or renewed it. This does not
-            count when entries are compared.
+        ttl: seconds until the acceptors delete the value unless it is renewed; None if it does
+            not expire.
+        until: the time until which this process may rely on the value, on the clock of
+            ``leases.now()``; None if it does not expire, or another process wrote or renewed it.
+            Comparisons of entries ignore this field.
     """
 
     key: str
@@ -31,7 +31,7 @@ class Entry:
     until: float | None = field(default=None, compare=False)
 
     def __repr__(self) -> str:
-        """Leave out what only entries have that expire."""
+        """Omit ``ttl`` and ``until`` if they are None."""
         shown = f"key={self.key!r}, ver={self.ver!r}, val={self.val!r}, deleted={self.deleted!r}"
         for name in ("ttl", "until"):
             if (value := getattr(self, name)) is not None:
@@ -40,10 +40,10 @@ class Entry:
 
 
 def _unpickle(entry: Entry, state: list[Any]) -> None:
-    """Set the fields of an entry. Those that release 0.1.0 pickled lack ``ttl`` and ``until``."""
+    """Restore an entry's fields. Pickles of release 0.1.0 lack ``ttl`` and ``until``."""
     for each, value in zip_longest(fields(entry), state):
         object.__setattr__(entry, each.name, value)
 
 
-# Not in the class: before Python 3.11.4, `dataclass` replaces the `__setstate__` that it finds.
+# Assigned here because, before Python 3.11.4, `dataclass` overwrites a class's `__setstate__`.
 Entry.__setstate__ = _unpickle  # type: ignore[attr-defined]

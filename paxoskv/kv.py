@@ -29,7 +29,7 @@ from .errors import Compacted, ProtocolError, Unavailable, VersionTaken
 from .identity import Address, parse_addresses
 from .leases import alike, bare, leased
 from .limits import DEFAULT_TIMEOUT
-from .locks import Block, Holdings, check_owner, contenders, keep, lock, open_holdings
+from .locks import Block, LeaseManager, check_owner, contenders, keep, lock, open_lease_manager
 from .members import change_members, current_epoch
 from .paxos import messages
 from .paxos.operation import Known, Latest, in_short
@@ -103,9 +103,9 @@ async def _open_kv(
         open_client(
             addresses, timeout, rng, fast=fast, courtesy=courtesy, encrypt=encrypt
         ) as client,
-        open_holdings(client) as holdings,
+        open_lease_manager(client) as lease_manager,
     ):
-        yield KV(client, holdings)
+        yield KV(client, lease_manager)
 
 
 class KV:
@@ -128,9 +128,9 @@ class KV:
     - ``trio.ClosedResourceError``: the client is closed.
     """
 
-    def __init__(self, client: Client, holdings: Holdings) -> None:
+    def __init__(self, client: Client, lease_manager: LeaseManager) -> None:
         self._client = client
-        self._holdings = holdings
+        self._lease_manager = lease_manager
 
     @property
     def rounds(self) -> int:
@@ -404,7 +404,7 @@ class KV:
         """
         if not isinstance(restore, bool):
             raise TypeError(f"restore is True or False, not {type(restore).__name__}")
-        return keep(self._holdings, check_key(key), val, _check_lease(ttl), restore=restore)
+        return keep(self._lease_manager, check_key(key), val, _check_lease(ttl), restore=restore)
 
     def lock(
         self, name: str, *, ttl: float = 10.0, wait: float = math.inf, owner: str | None = None
@@ -437,7 +437,9 @@ class KV:
             RuntimeError: the caller holds this lock already, and ``wait`` has no limit.
         """
         seconds = _check_lease(ttl)
-        return lock(self._holdings, check_key(name), seconds, check_wait(wait), check_owner(owner))
+        return lock(
+            self._lease_manager, check_key(name), seconds, check_wait(wait), check_owner(owner)
+        )
 
     @trio.lowlevel.enable_ki_protection
     async def contenders(self, name: str) -> list[str]:

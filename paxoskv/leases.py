@@ -1,12 +1,12 @@
-"""Leases: how a value says that it expires, and until when its writer may rely on it.
+"""Leases: how a value is marked as expiring, and how long its writer may rely on it.
 
-An encoded value that expires begins with a head that acceptors can read: its ttl, and its *lease
-bytes*. Each acceptor counts the ttl from when it first sees these bytes, and then deletes the
-value. To renew a value is to write it with new lease bytes.
+An expiring value starts with a header that acceptors can read: its ttl and its *lease id*. Each
+acceptor counts the ttl from when it first sees that id, and then deletes the value. A renewal
+writes the value again with a new lease id.
 
-Lease bytes are the time at which they were made, on the clock of their maker, and a seal that only
-its process can make. So a process knows its own lease bytes again, however often they were sent or
-copied, and needs no memory for that. Nobody else can tell how old they are.
+A lease id is its creation time on the creator's clock, plus a *seal*: a MAC under a secret of the
+creating process. So a process recognizes its own leases without storing them, however often they
+were resent or copied. No other process can tell their age.
 """
 
 from __future__ import annotations
@@ -23,26 +23,26 @@ LEASED: Final = 0xFF
 """The first byte of a value that expires. No CBOR item begins with it."""
 
 RELIABLE: Final = 0.9
-"""For this part of the ttl, a writer may rely on its value. The rest is for clocks that differ: one
-may be 5 % fast and the other 5 % slow."""
+"""The fraction of the ttl for which a writer may rely on its value. The rest allows for clock
+drift: one clock may be 5 % fast and the other 5 % slow."""
 
-_HEAD: Final = struct.Struct(">BQ8s8s")  # LEASED, the ttl in milliseconds, and the lease bytes
-assert _HEAD.size == LEASE_BYTES
+_HEADER: Final = struct.Struct(">BQ8s8s")  # LEASED, the ttl in milliseconds, the lease id
+assert _HEADER.size == LEASE_BYTES
 
-_SEALED_FROM: Final = _HEAD.size - 16  # where the lease bytes begin
+_SEALED_FROM: Final = _HEADER.size - 16  # the offset of the lease id
 
-# Python's other clocks stand still while the machine is suspended. On macOS, this one does not.
+# Python's other clocks stop while the machine is suspended. On macOS, the monotonic one does not.
 _CLOCK: Final[int] = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 
 
 class Lease(NamedTuple):
-    """What the head of a value says.
+    """The parsed header of an expiring value.
 
     Attributes:
-        ttl: after how many seconds the value expires.
-        bytes: the lease bytes.
-        until: until when this process may rely on the value, on the clock of :func:`now`; None:
-            another process has made the lease bytes.
+        ttl: seconds until the value expires.
+        bytes: the lease id.
+        until: the time until which this process may rely on the value, on the clock of :func:`now`;
+            None if another process created the lease.
     """
 
     ttl: float
@@ -51,43 +51,44 @@ class Lease(NamedTuple):
 
 
 def now() -> float:
-    """Return the time in seconds, on a clock that goes on while the machine is suspended."""
+    """Return the time in seconds, on a clock that keeps running while the machine is suspended."""
     return time.clock_gettime(_CLOCK)
 
 
 def leased(value: bytes, ttl: float | None, old: bytes | None = None) -> bytes:
-    """Return an encoded value that expires.
+    """Return an encoded value with a lease header.
 
     Args:
         value: the encoded value.
-        ttl: after how many seconds it expires; None: never.
-        old: an encoded value. If it expires, its ttl and its lease bytes are taken instead.
+        ttl: seconds until it expires; None: it never does, and gets no header.
+        old: another encoded value. If that has a header, the header is copied and ``ttl`` is
+            ignored.
     """
     if old and old[0] == LEASED:
         return old[:LEASE_BYTES] + value
     if ttl is None:
         return value
-    made = round(now() * 1e9).to_bytes(8)
-    return _HEAD.pack(LEASED, max(1, round(ttl * 1000)), made, _seal(made)) + value
+    created = round(now() * 1e9).to_bytes(8)
+    return _HEADER.pack(LEASED, max(1, round(ttl * 1000)), created, _seal(created)) + value
 
 
 def lease_of(value: bytes | None) -> Lease | None:
     """Return the lease of an encoded value, or None if it does not expire."""
     if not value or value[0] != LEASED or len(value) < LEASE_BYTES:
         return None
-    _, milliseconds, made, seal = _HEAD.unpack_from(value)
+    _, milliseconds, created, seal = _HEADER.unpack_from(value)
     ttl = milliseconds / 1000
-    until = int.from_bytes(made) / 1e9 + RELIABLE * ttl if seal == _seal(made) else None
-    return Lease(ttl, made + seal, until)
+    until = int.from_bytes(created) / 1e9 + RELIABLE * ttl if seal == _seal(created) else None
+    return Lease(ttl, created + seal, until)
 
 
 def bare(value: bytes) -> bytes:
-    """Return an encoded value without its head, if it has one."""
+    """Return an encoded value without its lease header, if it has one."""
     return value[LEASE_BYTES:] if value[:1] == b"\xff" else value
 
 
 def alike(value: bytes | None, other: bytes | None) -> bool:
-    """Return whether two encoded values and their ttls are the same, whatever their lease bytes."""
+    """Return whether two encoded values and their ttls are equal, ignoring the lease ids."""
     return value == other or (
         value is not None
         and other is not None
@@ -100,13 +101,13 @@ def alike(value: bytes | None, other: bytes | None) -> bool:
 _secret = os.urandom(16)
 
 
-def _seal(made: bytes) -> bytes:
-    """Return what marks lease bytes as those of this process."""
-    return blake2b(made, digest_size=8, key=_secret).digest()
+def _seal(created: bytes) -> bytes:
+    """Return the MAC that marks a lease id as created by this process."""
+    return blake2b(created, digest_size=8, key=_secret).digest()
 
 
 def _forked() -> None:
-    """Make a secret of its own for a process that was forked."""
+    """Give a forked child its own secret."""
     global _secret
     _secret = os.urandom(16)
 

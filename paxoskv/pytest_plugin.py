@@ -1,6 +1,6 @@
 """The pytest plugin of paxoskv: the fixture ``paxoskv_cluster``.
 
-pytest loads it in all test runs, also where nobody uses it. So it loads the rest when it is used.
+pytest loads this module in every run, so paxoskv is imported only when the fixture is used.
 """
 
 from __future__ import annotations
@@ -16,9 +16,9 @@ if TYPE_CHECKING:
 
 @pytest.fixture
 def paxoskv_cluster() -> Iterator[LocalCluster]:
-    """Run a fresh cluster in this process: ``open_kv(paxoskv_cluster.addresses)`` is a client.
+    """Run a fresh in-process cluster. Connect with ``open_kv(paxoskv_cluster.addresses)``.
 
-    It serves tests with and without asyncio or trio. ``.stop(index)`` and ``.start(index)`` stop
+    It works in plain, asyncio and trio tests. ``.stop(index)`` and ``.start(index)`` stop
     and start one of its three acceptors.
     """
     from .sync import open_local_cluster

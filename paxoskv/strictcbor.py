@@ -1,15 +1,16 @@
-"""Decode CBOR from strangers: exactly one item, and only what the caller allows.
+"""Decode untrusted CBOR: exactly one item, within the caller's limits.
 
-A few bytes must not cost much memory or time. With its strictest settings, cbor2 still leaves two
-ways to attack. A frame of tiny items grows to 70 times its size in memory. And Python randomizes
-the hashes of str and bytes only: a stranger can choose other keys so that they collide in a dict,
-even small integers (a dict looks at their lowest bits first), and then building the dict takes
-quadratic time.
+A small input must not cost much memory or time. Even with its strictest settings, cbor2 allows two
+attacks. A frame of tiny items grows to 70 times its size in memory. And Python randomizes only the
+hashes of str and bytes, so an attacker can choose other keys that collide in a dict, even small
+integers (a dict probes by their lowest bits first). Building the dict then takes quadratic time.
 
-So a scan goes first. It goes from the head of one item to the next, counts the items and checks
-the keys, but builds nothing. It is slow, for it is written in Python, and is left out where it
-could find nothing: data of at most ``max_items`` bytes cannot hold more items than that, and where
-only str and bytes may be keys, cbor2 refuses other keys before it hashes them.
+So the data is scanned first. The scan walks the item headers, counts items and checks keys, but
+builds nothing. It is slow because it is written in Python, so it is skipped where it cannot find
+anything: data of at most ``max_items`` bytes cannot hold more items than that, and where only str
+and bytes may be keys, cbor2 rejects other keys before it hashes them.
+
+A *weak key* is a map key that is neither str nor bytes, so that its hash is predictable.
 
 Encode with :func:`encode_one`, because ``cbor2.dumps`` can lose a Ctrl-C.
 """
@@ -30,7 +31,7 @@ from .limits import MAX_ENVELOPE_ITEMS
 
 
 class AllowedTags(dict[int, Callable[[Any, bool], Any]]):
-    """Tag decoders for cbor2 that refuse every tag but the allowed ones.
+    """Tag decoders for cbor2 that reject every tag but the allowed ones.
 
     Args:
         *allowed: the tags that may occur. cbor2 decodes them itself.
@@ -55,10 +56,10 @@ NO_TAGS: Final = AllowedTags()
 
 @trio.lowlevel.enable_ki_protection
 def encode_one(item: object) -> bytes:
-    """Encode an item, on trio, without losing a Ctrl-C.
+    """Encode an item under trio without losing a Ctrl-C.
 
-    For each list and tuple cbor2 asks whether it is a ``Mapping``. That runs Python code, and so
-    signal handlers, and cbor2 discards what they raise.
+    cbor2 checks whether each list and tuple is a ``Mapping``. That check runs Python code, and
+    therefore signal handlers, and cbor2 discards what they raise.
     """
     return cbor2.dumps(item)
 
@@ -112,11 +113,11 @@ def decode_one(
 def _is_interrupt(error: BaseException) -> bool:
     """Return whether an error that cbor2 blames on the data came from a signal handler.
 
-    Valid data runs no Python code but the look-up of tags, which raises no error of its own.
+    Decoding valid data runs no Python code except the tag lookup, which raises no error itself.
     """
     trace = error.__traceback__
-    in_look_up = trace is not None and trace.tb_frame.f_code is AllowedTags.__missing__.__code__
-    return in_look_up or not isinstance(error, Exception)
+    in_lookup = trace is not None and trace.tb_frame.f_code is AllowedTags.__missing__.__code__
+    return in_lookup or not isinstance(error, Exception)
 
 
 def _is_scalar(data: bytes) -> bool:
@@ -130,7 +131,7 @@ def _is_scalar(data: bytes) -> bool:
 _MIDDLE_STRINGS: Final = 0x58, 0x78  # the second byte is their length
 _FIRST_CONTAINER: Final = b"\x80"  # integers and strings begin with lower bytes
 
-# How many bytes an item has, by its first byte; 0 if that alone does not tell.
+# The size of an item in bytes, indexed by its first byte; 0 if that does not determine it.
 _SIZES: Final = bytearray(256)
 _SIZES[0x00:0x1C] = _SIZES[0x20:0x3C] = bytes([1] * 24 + [2, 3, 5, 9])  # integers
 _SIZES[0x40:0x58] = _SIZES[0x60:0x78] = bytes(range(1, 25))  # short strings
@@ -139,44 +140,46 @@ _SIZES[0xF9:0xFC] = b"\3\5\x09"  # floats
 
 
 def _scan(data: bytes, max_depth: int, max_items: int, max_weak_keys: int) -> None:
-    """Refuse data that would cost too much to decode. Leave all other checks to cbor2.
+    """Reject data that would cost too much to decode. Leave all other checks to cbor2.
 
-    A tag counts as an item, besides the item that it marks.
+    A tag counts as an item, in addition to the item that it tags.
 
     Raises:
-        ProtocolError: the data is refused; the message says why.
+        ProtocolError: the data is rejected; the message says why.
     """
     sizes = _SIZES
-    at = 0
-    items = max_items - 1  # how many more the containers may announce
-    left = 1  # items to come in this container; in a map, a key is next if the number is even
+    offset = 0
+    items = max_items - 1  # how many more items the containers may declare
+    left = 1  # items remaining in this container; in a map, a key is next if this is even
     is_map = False
-    weak = True  # whether the keys of this map may be neither str nor bytes
-    outer: list[tuple[int, bool, bool]] = []  # left, is_map and weak of the containers around it
+    weak = True  # whether this map may have weak keys
+    outer: list[tuple[int, bool, bool]] = []  # left, is_map and weak of the enclosing containers
     try:
         while True:
             while left:
-                head = data[at]
+                head = data[offset]
                 if is_map and not left & 1 and not 0x40 <= head < 0x80:
-                    _check_weak_key(data, at, weak)
+                    _check_weak_key(data, offset, weak)
                 if size := sizes[head]:
-                    at += size
+                    offset += size
                     left -= 1
                     continue
                 major, info = head >> 5, head & 31
                 if info > 27 or major == 7:
                     raise ProtocolError(f"bad CBOR: no item begins with {head:#x} here")
-                at += 1
+                offset += 1
                 if info < 24:
                     argument = info
                 else:
-                    end = at + (1 << info - 24)
-                    argument = int.from_bytes(data[at:end])
-                    at = end
+                    end = offset + (1 << info - 24)
+                    argument = int.from_bytes(data[offset:end])
+                    offset = end
                 if major == 6:
                     items -= 1
                 elif major < 4:
-                    at = min(at + argument, len(data))  # the sum may be too large for an index
+                    offset = min(
+                        offset + argument, len(data)
+                    )  # the sum may be too large for an index
                     left -= 1
                 else:
                     outer.append((left - 1, is_map, weak))
@@ -195,23 +198,23 @@ def _scan(data: bytes, max_depth: int, max_items: int, max_weak_keys: int) -> No
         raise ProtocolError("bad CBOR: it ends too soon") from None
 
 
-def _check_weak_key(data: bytes, at: int, weak: bool) -> None:
+def _check_weak_key(data: bytes, offset: int, weak: bool) -> None:
     """Check a key that is neither str nor bytes.
 
     Args:
         data: the data.
-        at: the offset of the key.
+        offset: the position of the key in the data.
         weak: whether its map may have such keys.
 
     Raises:
         ProtocolError: the map may not have such keys, or no map may have this one.
     """
-    head = data[at]
+    head = data[offset]
     if not weak:
         raise ProtocolError("bad CBOR: a map so large has no keys but str and bytes")
     if 0x80 <= head < 0xE0 and head != _TAG_0:
         raise ProtocolError("bad CBOR: arrays, maps and integers beyond 64 bits are no keys")
-    if head in _FLOATS and isnan(*struct.unpack_from(_FLOATS[head], data, at + 1)):
+    if head in _FLOATS and isnan(*struct.unpack_from(_FLOATS[head], data, offset + 1)):
         raise ProtocolError("bad CBOR: NaN is no key")
 
 

@@ -6,8 +6,8 @@
 
     kv = paxoskv.sync.connect("10.0.0.1:3333,10.0.0.2:3333")  # or without a block
 
-All have the arguments, results and errors of those on trio. One client serves them, in a thread of
-its own.
+Arguments, results and errors are those of the trio API. One trio client serves all calls, in a
+background thread.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from outcome import Error
 
 from . import kv as on_trio
 from . import local
-from ._blocks import BlockProxy, Hold, Who, holds_around
+from ._blocks import BlockProxy, Caller, Hold, enclosing_holds
 from ._forks import this_process
 from ._portal import Call, Portal, exiting
 from ._proxies import (
@@ -41,7 +41,7 @@ from ._proxies import (
     bind,
     cluster_addresses,
     context_from_environment,
-    like,
+    mirrors,
     stop_acceptor,
 )
 from .arguments import check_wait
@@ -71,89 +71,90 @@ class _Call(Call[T]):
     """A call that a thread waits for.
 
     Attributes:
-        heard_outcome: whether the wait has lasted until the end of the call.
+        completed: whether the wait lasted until the call's outcome arrived.
     """
 
     def __init__(self, portal: Portal[Any]) -> None:
         super().__init__(portal)
-        self.heard_outcome = False
-        self._told: SimpleQueue[Any] = SimpleQueue()
+        self.completed = False
+        self._inbox: SimpleQueue[Any] = SimpleQueue()
 
-    def tell(self, message: object) -> None:
-        self._told.put(message)
+    def send(self, message: object) -> None:
+        self._inbox.put(message)
 
     def wait_for(self, function: Callable[[Any], Awaitable[T]]) -> T:
-        """Call a function, and wait for its end. What it asks for runs here."""
+        """Call a function in the portal and wait for it, running its requests here."""
         try:
             self.begin(function)
-            while callable(heard := self._told.get()):
-                self.run(heard)
+            while callable(received := self._inbox.get()):
+                self.run(received)
         except BaseException:  # Ctrl-C
             self.cancel()
             raise
-        self.heard_outcome = True
-        if isinstance(heard, Error):
+        self.completed = True
+        if isinstance(received, Error):
             _end_daemon_at_exit()
-        return heard.unwrap()  # type: ignore[no-any-return]
+        return received.unwrap()  # type: ignore[no-any-return]
 
     def wait_for_end(self) -> None:
         """Wait for the end of the portal."""
-        self._portal.soon(self._portal.tell_at_end, self)
-        self._told.get()
+        self._portal.soon(self._portal.notify_at_end, self)
+        self._inbox.get()
         self._portal.join()
 
 
-def _who() -> Who:
-    return this_process(), threading.get_ident()
+def _current_caller() -> Caller:
+    return Caller(this_process(), threading.get_ident())
 
 
 class _Hold(Hold):
-    """What the block of a thread holds.
+    """The hold of a thread's block.
 
     Attributes:
-        inside: the call that the thread makes in the block at the moment, if any.
+        current_call: the call that the thread is making inside the block, if any.
     """
 
-    inside: _Call[Any] | None = None
+    current_call: _Call[Any] | None = None
 
     def interrupt(self) -> None:
         super().interrupt()
-        if (inside := self.inside) is not None:
-            inside.end_early()
+        if (current_call := self.current_call) is not None:
+            current_call.abort()
 
     def wait_for_clean_up(self) -> None:
-        """Wait a bounded time for what follows :meth:`end`, where that is possible."""
-        with suppress(LeaseLost, trio.ClosedResourceError):  # `error` tells
-            if self.ended and not self.portal.out_of_reach():
+        """Wait a bounded time for the clean-up after :meth:`end`, if waiting is possible."""
+        with suppress(LeaseLost, trio.ClosedResourceError):  # `error` reports these
+            if self.ended and not self.portal.unreachable():
                 _Call[None](self.portal).wait_for(self.release)
 
 
 class Block(BlockProxy[_Hold], AbstractContextManager[Held]):
     """Holds a lock or a value while a ``with`` block, or a decorated function, runs.
 
-    It may be stored, and shared by threads. Each use is an acquisition of its own, and yields its
-    own :class:`~paxoskv.Held`. Another thread may leave a block than the one that has entered it.
+    It may be stored and shared between threads. Each use is a separate acquisition, and yields its
+    own :class:`~paxoskv.Held`. A block may be exited by a thread other than the one that entered
+    it.
 
-    A thread cannot be cancelled. If it loses what it holds, ``held.lost`` becomes true. Its call in
-    the block raises :class:`LeaseLost`, or the next one, and so does the end of the block, unless
-    the block has an error of its own.
+    A thread cannot be cancelled. If it loses its lease, ``held.lost`` becomes true, and its current
+    or next call in the block raises :class:`LeaseLost`. So does the end of the block, unless the
+    block raises its own error.
     """
 
     _hold = _Hold
 
     def __enter__(self) -> Held:
-        statement, who = entering_statement(self), _who()
-        hold, uses = self._begin(who, statement)
+        statement, caller = entering_statement(self), _current_caller()
+        hold, uses = self._begin(caller, statement)
         call = _Call[Held](hold.portal)
         try:
             held = _in_blocks(call, partial(call.wait_for, hold.acquire))
             hold.check()
-            uses.enter(hold.acquisition, who, hold, statement)
+            uses.enter(hold.acquisition, caller, hold, statement)
         except BaseException:
             hold.end()
             if statement is not None:
                 statement.done()
-            if not call.heard_outcome:  # after Ctrl-C, the process may end without exit handlers
+            if not call.completed:  # after Ctrl-C, exit handlers may never run
                 hold.wait_for_clean_up()
             raise
         return held
@@ -167,7 +168,7 @@ class Block(BlockProxy[_Hold], AbstractContextManager[Held]):
         *,
         statement: Statement | None = None,
     ) -> None:
-        hold = self._leave(_who(), statement)
+        hold = self._leave(_current_caller(), statement)
         if hold is not None:
             hold.wait_for_clean_up()
             if hold.interrupted:
@@ -198,13 +199,13 @@ class Block(BlockProxy[_Hold], AbstractContextManager[Held]):
 
 
 def _in_blocks(call: _Call[Any], action: Callable[[], T]) -> T:
-    """Do something with a call, unless a block around it has lost what it held."""
-    holds: list[_Hold] = holds_around(_who)
+    """Run an action that waits for a call, aborting it if an enclosing block loses its lease."""
+    holds: list[_Hold] = enclosing_holds(_current_caller)
     if not holds:
         return action()
     try:
         for hold in holds:
-            hold.inside = call
+            hold.current_call = call
             hold.check()
         return action()
     except trio.ClosedResourceError:
@@ -214,11 +215,11 @@ def _in_blocks(call: _Call[Any], action: Callable[[], T]) -> T:
         raise
     finally:
         for hold in holds:
-            hold.inside = None
+            hold.current_call = None
 
 
 def _call(portal: Portal[InnerT], function: Callable[[InnerT], Awaitable[T]]) -> T:
-    """Call a function with what a portal has opened, and wait for it."""
+    """Call a function on a portal's ``inner``, and wait for it."""
     call = _Call[T](portal)
     return _in_blocks(call, partial(call.wait_for, function))
 
@@ -226,9 +227,9 @@ def _call(portal: Portal[InnerT], function: Callable[[InnerT], Awaitable[T]]) ->
 def _blocking(
     method: Callable[Concatenate[InnerT, ArgsT], Awaitable[T]],
 ) -> Callable[Concatenate[Proxy[InnerT], ArgsT], T]:
-    """Return a method that calls one on trio, and waits for it."""
+    """Return a blocking method that wraps a trio method."""
 
-    @like(method)
+    @mirrors(method)
     def call(self: Proxy[InnerT], /, *args: ArgsT.args, **kwargs: ArgsT.kwargs) -> T:
         return _call(self._portal, lambda inner: method(inner, *args, **kwargs))
 
@@ -236,7 +237,7 @@ def _blocking(
 
 
 class _Entries(IteratorProxy, Iterator[Entry]):
-    """An iterator of trio, for ``for``. Several threads may share it."""
+    """A blocking iterator over a trio iterator. Several threads may share it."""
 
     _closed = False
 
@@ -270,16 +271,16 @@ class Watch(_Entries):
         """Return the next entry.
 
         Args:
-            timeout: how many seconds to wait; None: there is no limit.
+            timeout: how many seconds to wait; None for no limit.
 
         Raises:
-            TimeoutError: none came in time. Nothing is lost: call this again.
+            TimeoutError: no entry arrived in time. None is lost, so the call can be retried.
             StopIteration: the watch is closed.
         """
         return self._next(math.inf if timeout is None else check_wait(timeout))
 
     def close(self) -> None:
-        """End the iteration, also where it waits. Any thread may call this, and repeat it."""
+        """End the iteration, waking any thread that waits in it. Idempotent and thread-safe."""
         self._closed = True
         for source in [*self._sources.values()]:
             source.portal.post(source.close)
@@ -290,9 +291,9 @@ def _iterating(
     kind: type[EntriesT],
     returns: str,
 ) -> Callable[Concatenate[ClientProxy, ArgsT], EntriesT]:
-    """Return a method that iterates over what one on trio iterates over."""
+    """Return a method that wraps an iterator method of the trio client."""
 
-    @like(method, returns=returns)
+    @mirrors(method, returns=returns)
     def call(self: ClientProxy, /, *args: ArgsT.args, **kwargs: ArgsT.kwargs) -> EntriesT:
         return kind(self, method, *args, **kwargs)
 
@@ -301,7 +302,7 @@ def _iterating(
 
 @contextmanager
 def _opened(proxy: ProxyT) -> Iterator[ProxyT]:
-    """Keep what a proxy stands for open while a ``with`` block runs."""
+    """Keep a proxy's target open while a ``with`` block runs."""
     try:
         proxy._portal.opened()
         try:
@@ -313,11 +314,11 @@ def _opened(proxy: ProxyT) -> Iterator[ProxyT]:
         if failure := _close(proxy):
             raise failure
     finally:
-        proxy._end()  # Ctrl-C may have come before the block, or after it
+        proxy._end()  # Ctrl-C may have arrived before or after the block
 
 
 def _close(proxy: Proxy[Any]) -> Exception | None:
-    """Close what a proxy stands for, and return the error that has ended it, if any."""
+    """Close a proxy's target, and return the error that ended it, if any."""
     portal = proxy._end()
     if portal is None:
         return None
@@ -328,7 +329,7 @@ def _close(proxy: Proxy[Any]) -> Exception | None:
 class KV(ClientProxy):
     """A client for any number of threads. :func:`connect` or :func:`open_kv` makes it.
 
-    See :class:`paxoskv.KV`. Ctrl-C ends a call that waits, as a cancellation does there.
+    See :class:`paxoskv.KV`. Ctrl-C ends a waiting call, as cancellation does on trio.
     """
 
     set = _blocking(on_trio.KV.set)
@@ -347,16 +348,16 @@ class KV(ClientProxy):
     watch_prefix = _iterating(on_trio.KV.watch_prefix, Watch, "Watch")
 
     def keep(self, key: str, val: Any, *, ttl: float = 10.0, restore: bool = False) -> Block:
-        """Keep a value while a ``with`` block runs: others see that somebody is alive.
+        """Keep a value while a ``with`` block runs: an ephemeral key, to show liveness.
 
-        The value is written at the beginning, renewed in time, and deleted at the end. If this
+        The value is written on entry, renewed in the background, and deleted on exit. If this
         process dies or cannot reach the acceptors, they delete it after about ``ttl`` seconds.
 
         Args:
             key: as for :meth:`set`.
             val: as for :meth:`set`.
             ttl: as for :meth:`set`.
-            restore: whether the block goes on if the value expires or is deleted. The value is
+            restore: whether the block continues if the value expires or is deleted. The value is
                 then written again as soon as possible, but never over another value.
                 ``held.lost`` is true from the end of the lease until then.
 
@@ -364,7 +365,7 @@ class KV(ClientProxy):
             A context manager and decorator, which may be stored and shared.
 
         Raises:
-            LeaseLost: somebody has written another value; or, without ``restore``, the value was
+            LeaseLost: another client has overwritten the value; or, without ``restore``, it was
                 deleted or could not be renewed in time. :class:`Block` says when this is raised.
         """
         return Block(self, bind(on_trio.KV.keep, key, val, ttl=ttl, restore=restore))
@@ -372,16 +373,16 @@ class KV(ClientProxy):
     def lock(
         self, name: str, *, ttl: float = 10.0, wait: float = math.inf, owner: str | None = None
     ) -> Block:
-        """Hold a lock while a ``with`` block runs. It has one holder at a time.
+        """Hold a lock while a ``with`` block runs. It has at most one holder.
 
-        Waiters are served in the order of their arrival. If a holder dies, the lock is free after
-        about ``ttl`` seconds, and waiters of different clients line up again in any order.
+        Waiters are served in arrival order. If a holder dies, the lock is free after
+        about ``ttl`` seconds, and waiters of different clients requeue in any order.
         A thread that loses the lock cannot be stopped: check ``held.lost``, and send the fencing
-        token ``held.token`` with all that you write elsewhere.
+        token ``held.token`` with every write to the protected service.
 
         Args:
-            name: the key of the lock. Nobody else may write it.
-            ttl: how many seconds the lock stays with a holder that is dead or cut off.
+            name: the key of the lock. Do not write it in any other way.
+            ttl: seconds until the lock of a dead or partitioned holder expires.
             wait: how many seconds the acquisition may take; 0: do not wait for others. The first
                 attempt may take 2 s in any case, and leaving the queue 2 s more.
             owner: what :meth:`contenders` shows, at most 255 bytes; None: ``HOST:PID``.
@@ -390,16 +391,16 @@ class KV(ClientProxy):
             A context manager and decorator, which may be stored and shared. It is not reentrant.
 
         Raises:
-            LockTimeout: others had the lock for as long as ``wait`` says.
+            LockTimeout: others held the lock for ``wait`` seconds.
             Unavailable: no quorum answered within ``wait``, or within the client's timeout.
             LeaseLost: the lock could not be renewed in time. :class:`Block` says when this is
                 raised.
-            TypeError: the key holds other data, which stays as it is.
+            TypeError: the key holds other data, which is left unchanged.
             RuntimeError: this thread holds the lock already, and ``wait`` has no limit.
         """
         return Block(self, bind(on_trio.KV.lock, name, ttl=ttl, wait=wait, owner=owner))
 
-    @like(on_trio.KV.update)
+    @mirrors(on_trio.KV.update)
     def update(  # noqa: D102
         self,
         key: str,
@@ -410,21 +411,21 @@ class KV(ClientProxy):
     ) -> Entry:
         compute = on_trio.computing(function, ttl=ttl, renew=renew)
         call = _Call[Entry](self._portal)
-        update = bind(on_trio.update, key, call.elsewhere(compute))
+        update = bind(on_trio.update, key, call.in_caller(compute))
         return _in_blocks(call, partial(call.wait_for, update))
 
     def close(self) -> None:
-        """Close the client. This may be repeated, and any thread may call it.
+        """Close the client. Idempotent and thread-safe.
 
-        Its waiters leave the queues of locks, and blocks of :meth:`lock` and :meth:`keep` get 2.5 s
-        at most to end. What one still holds then is not freed, but expires. Calls that still wait,
-        and all later ones, raise ``trio.ClosedResourceError``.
+        Its waiters leave their lock queues, and :meth:`lock` and :meth:`keep` blocks get at most
+        2.5 s to end. A lease that is still held then is left to expire. Pending calls, and all
+        later ones, raise ``trio.ClosedResourceError``.
         """
         _close(self)
 
 
 class LocalCluster(ClusterProxy):
-    """Acceptors in this process, for any number of threads. :func:`open_local_cluster` makes it.
+    """An in-process cluster for any number of threads; see :func:`open_local_cluster`.
 
     See :class:`paxoskv.LocalCluster`.
     """
@@ -442,10 +443,10 @@ def connect(
     courtesy: bool = True,
     ssl_context: SSLContext | None = None,
 ) -> KV:
-    """Return a client that needs no block, so that it can live in a module.
+    """Return a client that needs no ``with`` block, so that it can be a module global.
 
-    It connects when it is first used, and again in each forked child. It is
-    closed by :meth:`KV.close`, when it is garbage collected, or when the interpreter exits.
+    It connects on first use, and again in each forked child. It is closed by :meth:`KV.close`,
+    when it is garbage collected, or when the interpreter exits.
 
     Args:
         addresses: ``HOST:PORT`` of one or more acceptors, in a list or in one string with commas;
@@ -476,9 +477,9 @@ def connect(
 def _opening(
     function: Callable[ArgsT, object], new: Callable[..., ProxyT], returns: str
 ) -> Callable[ArgsT, AbstractContextManager[ProxyT]]:
-    """Return a function like one on trio, that opens a proxy for the time of a block."""
+    """Return the counterpart of a trio ``open_*`` function, which yields a proxy."""
 
-    @like(function, returns=f"AbstractContextManager[{returns}]")
+    @mirrors(function, returns=f"AbstractContextManager[{returns}]")
     def call(*args: ArgsT.args, **kwargs: ArgsT.kwargs) -> AbstractContextManager[ProxyT]:
         return _opened(new(*args, **kwargs))
 

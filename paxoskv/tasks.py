@@ -1,4 +1,4 @@
-"""Running tasks: in the background or at once, and without groups around single errors."""
+"""Task helpers: background nurseries, concurrent calls, and unwrapping of exception groups."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ async def background_nursery(
 ) -> AsyncIterator[trio.Nursery]:
     """Open a nursery for tasks that run in the background of an ``async with`` block.
 
-    They are cancelled when the block has ended, and never before: if a scope around the block is
+    The tasks are cancelled when the block has ended, never earlier: if an enclosing scope is
     cancelled, a shielded clean-up in the block can still use them. To keep that true for Ctrl-C,
-    protect them from :exc:`KeyboardInterrupt`: then trio raises it in the main task.
+    protect the tasks from :exc:`KeyboardInterrupt`, so that trio raises it in the main task.
 
-    If one of them fails, the block is cancelled. What is shielded there does not notice that, and
-    would wait for ever for the tasks: so ``broken`` is called then.
+    If a task fails, the block is cancelled. Shielded code in the block would not notice, and would
+    wait forever for the tasks, so ``broken`` is called as well.
 
-    A single error is raised as it is, whether the block or a task raised it. Only several errors
+    A single error is raised unwrapped, whether the block or a task raised it. Only multiple errors
     are raised as a group.
 
     Raises:
@@ -36,8 +36,8 @@ async def background_nursery(
         raise RuntimeError("paxoskv runs on trio: call this in a function that `trio.run` runs")
     block: BaseException | None = None
     failed: list[BaseException] = []
-    # This does not use nursery.start(), for a task that shields itself would never notice that its
-    # start was cancelled.
+    # nursery.start() cannot be used: a task that shields itself would never notice that its start
+    # was cancelled.
     opened: list[trio.Nursery] = []
     ready = trio.Event()
     lifetime = trio.CancelScope(shield=True)
@@ -68,10 +68,10 @@ async def background_nursery(
     except (BaseExceptionGroup, trio.Cancelled) as group:
         failed = [leaf for leaf in leaves(group) if not isinstance(leaf, trio.Cancelled)]
         if block is None and not failed:
-            block = next(leaves(group))  # it was cancelled while the tasks ended
-    # Outside of the handler, so that the group does not become the context of its member.
+            block = next(leaves(group))  # cancelled while the tasks were ending
+    # Raise outside the handler, so that the group does not become its member's context.
     if failed and block is not None:
-        # A task that fails cancels the block. That the block was cancelled is no further error.
+        # A failing task cancels the block. That cancellation is not a further error.
         failed[:0] = [leaf for leaf in leaves(block) if not isinstance(leaf, trio.Cancelled)]
     if len(failed) > 1:
         raise BaseExceptionGroup("errors of a block and of the tasks behind it", failed)
@@ -81,10 +81,10 @@ async def background_nursery(
 
 
 class Protected(AbstractAsyncContextManager[_ResultT]):
-    """A context manager whose entry and exit Ctrl-C interrupts only where they wait.
+    """A context manager whose entry and exit Ctrl-C can interrupt only at checkpoints.
 
-    One made by ``asynccontextmanager`` cannot see to that: Ctrl-C may come in ``contextlib``, and
-    leave the generator with its nurseries open. The block itself is not protected.
+    ``asynccontextmanager`` cannot ensure this: Ctrl-C may arrive inside ``contextlib`` and leave
+    the generator suspended with its nurseries open. The block itself is not protected.
     """
 
     def __init__(self, manager: AbstractAsyncContextManager[_ResultT]) -> None:
@@ -107,15 +107,15 @@ class Protected(AbstractAsyncContextManager[_ResultT]):
 async def each_at_once(
     function: Callable[[_ItemT], Awaitable[_ResultT]], items: Iterable[_ItemT]
 ) -> list[_ResultT]:
-    """Call a function with all items at once, and return the results in their order.
+    """Call a function concurrently for all items, and return the results in order.
 
-    The first error cancels the other calls, and is raised as it is. Several may come at once,
-    mostly for the same reason, and one is enough to tell.
+    The first error cancels the other calls and is raised unwrapped. Simultaneous errors usually
+    have the same cause, so the others are dropped.
     """
     results: dict[int, _ResultT] = {}
     failed: list[Exception] = []
 
-    @trio.lowlevel.enable_ki_protection  # or Ctrl-C would come out in a group
+    @trio.lowlevel.enable_ki_protection  # otherwise Ctrl-C would be raised in a group
     async def call(index: int, item: _ItemT) -> None:
         try:
             results[index] = await function(item)
@@ -132,35 +132,35 @@ async def each_at_once(
 
 
 async def take_arrivals(tasks: int = 1) -> None:
-    """Let other tasks take what has arrived on sockets by now. Call this before blaming a peer.
+    """Let other tasks process data that has already arrived. Call this before blaming a peer.
 
-    If this process was held up, a timeout wakes it although the answer has long been there.
+    If this process was stalled, a timeout can fire although the reply is waiting in the socket.
 
     Args:
-        tasks: through how many tasks, one after the other, an answer must pass.
+        tasks: how many tasks in sequence a reply must pass through.
     """
-    for _ in range(1 + tasks):  # in the first pass, trio asks the system
+    for _ in range(1 + tasks):  # the first pass polls the sockets
         await trio.lowlevel.checkpoint()
 
 
 @contextmanager
 def unwrapped() -> Iterator[None]:
-    """Raise a single error of a ``with`` block without the groups that nurseries put around it."""
+    """Re-raise a single error of a ``with`` block without the exception groups around it."""
     only: BaseException | None = None
     try:
         yield
     except BaseExceptionGroup as group:
         errors = [leaf for leaf in leaves(group) if not isinstance(leaf, trio.Cancelled)]
-        if len({id(error) for error in errors}) != 1:  # the same one may end several tasks
+        if len({id(error) for error in errors}) != 1:  # one error may end several tasks
             raise
         only = errors[0]
-    # Outside of the handler, so that the group does not become the context of its member.
+    # Raise outside the handler, so that the group does not become its member's context.
     if only is not None:
         raise only
 
 
 def leaves(error: BaseException) -> Iterator[BaseException]:
-    """Yield the errors in a group and in the groups inside it. Yield any other error itself."""
+    """Yield the errors in a possibly nested exception group, or a plain error itself."""
     if isinstance(error, BaseExceptionGroup):
         for inner in error.exceptions:
             yield from leaves(inner)

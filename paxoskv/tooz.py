@@ -4,9 +4,9 @@
         "paxoskv://10.0.0.1:3333,10.0.0.2:3333,10.0.0.3:3333", b"member"
     )
 
-Each group is a key, and so is each member of a group, with its capabilities. The key of a member
-exists for as long as its coordinator is started, and is renewed without any heartbeat. A leader has
-a lock, and a key that says who it is.
+Each group is a key. Each member is an ephemeral key that holds its capabilities; it exists while
+its coordinator is started, and is renewed in the background without calls to ``heartbeat``. A
+leader holds a lock, and publishes its id in another ephemeral key.
 """
 
 from __future__ import annotations
@@ -45,21 +45,21 @@ from .wire.tls import client_context
 ResultT = TypeVar("ResultT")
 
 TIMEOUT: Final = 30.0
-"""After how many seconds others see that a process is gone, unless the URL says otherwise."""
+"""The default of the URL option ``timeout``: the ttl of members and locks, in seconds."""
 
 _log: Final = logging.getLogger(__name__)
 
 
 class PaxosKVDriver(coordination.CoordinationDriverCachedRunWatchers):
-    """Coordinates by a cluster of paxoskv.
+    """A tooz driver backed by a paxoskv cluster.
 
     The URL is ``paxoskv://HOST:PORT,HOST:PORT?OPTION=VALUE&…``. The options:
 
-    - ``timeout``: after how many seconds a member, a leader or the holder of a lock is taken for
-      gone if its process has died or cannot reach the cluster; 30 by default.
-    - ``namespace``: what all keys begin with; ``tooz`` by default.
-    - ``ca``, ``cert``, ``key``: the files for TLS, as for the command ``paxoskv``. They are read
-      again for each new connection, so they may be renewed while a service runs.
+    - ``timeout``: seconds until a member, leader or lock holder expires if its process has died or
+      cannot reach the cluster; 30 by default.
+    - ``namespace``: the prefix of all keys; ``tooz`` by default.
+    - ``ca``, ``cert``, ``key``: the TLS files, as for the ``paxoskv`` command. They are reloaded
+      for each new connection, so they can be rotated while a service runs.
     """
 
     CHARACTERISTICS = (
@@ -78,8 +78,8 @@ class PaxosKVDriver(coordination.CoordinationDriverCachedRunWatchers):
         self._options = utils.collapse(options)
         self._ttl = float(self._options.get("timeout", TIMEOUT))
         self._namespace = str(self._options.get("namespace", "tooz"))
-        self._held: dict[str, _Hold] = {}  # by key: memberships, and groups that it leads
-        self._locks: set[Lock] = set()  # that are held
+        self._held: dict[str, _Hold] = {}  # memberships and leaderships, by key
+        self._locks: set[Lock] = set()  # those currently held
         self._executors: dict[Process, ThreadPoolExecutor] = {}
         self._kv: sync.KV
 
@@ -87,7 +87,7 @@ class PaxosKVDriver(coordination.CoordinationDriverCachedRunWatchers):
 
     def _start(self) -> None:
         super()._start()
-        with _told():
+        with _as_tooz_errors():
             self._kv = sync.connect(self._addresses, ssl_context=self._context())
             try:
                 self._kv.get(self._name("groups", b""))
@@ -98,7 +98,7 @@ class PaxosKVDriver(coordination.CoordinationDriverCachedRunWatchers):
 
     @property
     def _executor(self) -> ThreadPoolExecutor:
-        """Carries out one call after the other, in a thread, which a fork does not copy."""
+        """The single worker thread of this process. A forked child needs a new one."""
         process = this_process()
         if process not in self._executors:
             self._executors.setdefault(process, ThreadPoolExecutor(1, "paxoskv-tooz"))
@@ -110,7 +110,7 @@ class PaxosKVDriver(coordination.CoordinationDriverCachedRunWatchers):
             return None
         if not all(files):
             raise tooz.ToozError("TLS needs the options ca, cert and key")
-        return _RenewedContext(*map(Path, files))
+        return _ReloadingContext(*map(Path, files))
 
     def _stop(self) -> None:
         self._executor.shutdown()
@@ -123,17 +123,19 @@ class PaxosKVDriver(coordination.CoordinationDriverCachedRunWatchers):
         self._kv.close()
 
     def _name(self, kind: str, *ids: bytes | str) -> str:
-        """Return the key for something with these ids."""
+        """Return the key of the object with this kind and these ids."""
         return "/".join([self._namespace, kind, *[_quoted(each) for each in ids]])
 
-    def _later(self, function: Callable[..., ResultT], *args: Any) -> Any:
-        """Call a function after all others before it, and return what tells the result."""
+    def _submit(self, function: Callable[..., ResultT], *args: Any) -> Any:
+        """Queue a function on the worker thread, and return a tooz result for it."""
         if not self._started:
             raise tooz.ToozError("the coordinator is not started")
-        return coordination.CoordinatorResult(self._executor.submit(function, *args), _told)
+        return coordination.CoordinatorResult(
+            self._executor.submit(function, *args), _as_tooz_errors
+        )
 
     def hold(self, manager: AbstractAsyncContextManager[Held]) -> _Hold:
-        """Open a context manager of trio, and hold it open. Any thread may end that."""
+        """Enter a trio context manager and hold it open. Any thread may end the hold."""
         return _Hold(self._kv._portal, manager)
 
     # --- groups --------------------------------------------------------------------------
@@ -141,17 +143,17 @@ class PaxosKVDriver(coordination.CoordinationDriverCachedRunWatchers):
     def create_group(self, group_id: bytes) -> Any:
         """Create a group."""
 
-        def create(there: Any) -> bool:
-            if there:
+        def create(current: Any) -> bool:
+            if current:
                 raise coordination.GroupAlreadyExist(group_id)
             return True
 
-        return self._later(self._kv.update, self._name("groups", group_id), create)
+        return self._submit(self._kv.update, self._name("groups", group_id), create)
 
     def get_groups(self) -> Any:
         """Return all groups."""
         prefix = self._name("groups", b"")
-        return self._later(lambda: [_id(each) for each in self._kv.scan(prefix)])
+        return self._submit(lambda: [_id(each) for each in self._kv.scan(prefix)])
 
     def delete_group(self, group_id: bytes) -> Any:
         """Delete a group without members."""
@@ -161,11 +163,11 @@ class PaxosKVDriver(coordination.CoordinationDriverCachedRunWatchers):
                 group = self._group(group_id)
                 if any(True for _ in self._members(group_id)):
                     raise coordination.GroupNotEmpty(group_id)
-                with suppress(VersionTaken, Compacted):  # somebody has joined meanwhile
-                    if self._kv.delete(group.key, group.ver + 1):  # else another one has deleted it
+                with suppress(VersionTaken, Compacted):  # a member has joined meanwhile
+                    if self._kv.delete(group.key, group.ver + 1):  # else already deleted
                         return
 
-        return self._later(delete)
+        return self._submit(delete)
 
     def _group(self, group_id: bytes) -> Entry:
         group = self._kv.get(self._name("groups", group_id))
@@ -178,25 +180,25 @@ class PaxosKVDriver(coordination.CoordinationDriverCachedRunWatchers):
     def join_group(self, group_id: bytes, capabilities: Any = None) -> Any:
         """Join a group."""
 
-        def check(there: Any) -> None:
-            if there is not None:
+        def check(current: Any) -> None:
+            if current is not None:
                 raise coordination.MemberAlreadyExist(group_id, self._member_id)
 
         def join() -> None:
             group = self._group(group_id)
             key = self._name("members", group_id, self._member_id)
             value = utils.dumps(capabilities)
-            kept = keep(self._kv._inner._holdings, key, value, self._ttl, check=check)
+            kept = keep(self._kv._inner._lease_manager, key, value, self._ttl, check=check)
             try:
-                self._be_member(key, _joining(self._kv._inner, group.key, kept))
+                self._keep_member(key, _joining(self._kv._inner, group.key, kept))
             except LookupError:
                 raise coordination.GroupNotCreated(group_id) from None
             self._joined_groups.add(group_id)
 
-        return self._later(join)
+        return self._submit(join)
 
-    def _be_member(self, key: str, kept: AbstractAsyncContextManager[Held]) -> None:
-        """Keep the key of a member, in place of what has kept it so far."""
+    def _keep_member(self, key: str, kept: AbstractAsyncContextManager[Held]) -> None:
+        """Start keeping a member's key, and end the previous hold on it."""
         hold = self.hold(kept)
         before = self._held.pop(key, None)
         self._held[key] = hold
@@ -214,13 +216,13 @@ class PaxosKVDriver(coordination.CoordinationDriverCachedRunWatchers):
             if not (hold.end() if hold else self._kv.delete(key)):
                 raise coordination.MemberNotJoined(group_id, self._member_id)
 
-        return self._later(leave)
+        return self._submit(leave)
 
     def update_capabilities(self, group_id: bytes, capabilities: Any) -> Any:
         """Replace the capabilities of this member."""
 
-        def check(there: Any) -> None:
-            if there is None:
+        def check(current: Any) -> None:
+            if current is None:
                 raise coordination.MemberNotJoined(group_id, self._member_id)
 
         def update() -> None:
@@ -230,20 +232,20 @@ class PaxosKVDriver(coordination.CoordinationDriverCachedRunWatchers):
             if member is None or key not in self._held or self._held[key].lost:
                 raise coordination.MemberNotJoined(group_id, self._member_id)
             value = utils.dumps(capabilities)
-            # The old keep would take an equal value for its own renewal, and delete it at its end.
+            # The old keep would mistake an equal value for its own, and delete it on exit.
             if value != member.val:
-                holdings = self._kv._inner._holdings
-                self._be_member(key, keep(holdings, key, value, self._ttl, check=check))
+                lease_manager = self._kv._inner._lease_manager
+                self._keep_member(key, keep(lease_manager, key, value, self._ttl, check=check))
 
-        return self._later(update)
+        return self._submit(update)
 
     def get_members(self, group_id: bytes) -> Any:
         """Return the ids of all members."""
-        return self._later(lambda: {*self._all_members(group_id)})
+        return self._submit(lambda: {*self._all_members(group_id)})
 
     def get_members_with_capabilities(self, group_id: bytes) -> Any:
         """Return the capabilities of all members, by their ids."""
-        return self._later(self._all_members, group_id)
+        return self._submit(self._all_members, group_id)
 
     def _all_members(self, group_id: bytes) -> dict[bytes, Any]:
         self._group(group_id)
@@ -262,35 +264,35 @@ class PaxosKVDriver(coordination.CoordinationDriverCachedRunWatchers):
                 raise coordination.MemberNotJoined(group_id, member_id)
             return utils.loads(member.val)
 
-        return self._later(get)
+        return self._submit(get)
 
     def get_member_info(self, group_id: bytes, member_id: bytes) -> Any:
-        """Return what is known of a member: its capabilities."""
+        """Return a member's metadata, which is only its capabilities."""
         capabilities = self.get_member_capabilities(group_id, member_id)
-        return self._later(lambda: {"capabilities": capabilities.get()})
+        return self._submit(lambda: {"capabilities": capabilities.get()})
 
     # --- leaders -------------------------------------------------------------------------
 
     def run_watchers(self, timeout: float | None = None) -> list[Any]:
-        """Call the hooks for all that has happened."""
+        """Call the hooks for all events since the last run."""
         result = super().run_watchers(timeout)
         self.run_elect_coordinator()
         return result
 
     def run_elect_coordinator(self) -> None:
-        """Stand for election where there are hooks for it, and call them if this wins."""
+        """Run for leader in each group with election hooks, and call them on winning."""
         for group_id, hooks in [*self._hooks_elected_leader.items()]:
             key = self._name("leaders", group_id)
             hold = self._held.get(key)
             if hold is not None and not hold.lost:
                 continue
             leader = _leader(self._kv._inner, key, self._member_id, self._ttl)
-            with _told(), suppress(LockTimeout):  # another one leads
+            with _as_tooz_errors(), suppress(LockTimeout):  # another member is the leader
                 self._held[key] = self.hold(leader)
                 hooks.run(coordination.LeaderElected(group_id, self._member_id))
 
     def stand_down_group_leader(self, group_id: bytes) -> bool:
-        """Lead a group no more, and return whether it did."""
+        """Give up the leadership of a group. Return whether this member was the leader."""
         hold = self._held.pop(self._name("leaders", group_id), None)
         return hold is not None and hold.end()
 
@@ -301,7 +303,7 @@ class PaxosKVDriver(coordination.CoordinationDriverCachedRunWatchers):
             leader = self._kv.get(self._name("leaders", group_id))
             return None if leader is None else leader.val
 
-        return self._later(get)
+        return self._submit(get)
 
     # --- locks ---------------------------------------------------------------------------
 
@@ -326,14 +328,14 @@ class Lock(locking.Lock):
     def acquire(
         self, blocking: Any = True, shared: bool = False, timeout: float | None = None
     ) -> bool:
-        """Wait for the lock, and return whether this has it."""
+        """Wait for the lock, and return whether it was acquired."""
         if shared:
             raise tooz.NotImplemented("a lock of paxoskv has one holder")
         waits, timeout = utils.convert_blocking(blocking, timeout)
         wait = 0.0 if not waits else math.inf if timeout is None else max(float(timeout), 0.0)
         coordinator = self._coordinator
         lock = coordinator._kv._inner.lock(self._key, ttl=coordinator._ttl, wait=wait)
-        with _told():
+        with _as_tooz_errors():
             try:
                 self._holds[current_thread()] = coordinator.hold(lock)
             except LockTimeout:
@@ -342,7 +344,7 @@ class Lock(locking.Lock):
         return True
 
     def release(self) -> bool:
-        """Free the lock, and return whether this had it."""
+        """Release the lock, and return whether it was still held."""
         hold = self._holds.pop(current_thread(), None)
         if hold is None and (holds := self._holds.copy()):
             hold = self._holds.pop(max(holds, key=lambda each: holds[each].lost), None)
@@ -353,32 +355,32 @@ class Lock(locking.Lock):
         return hold is not None and hold.end()
 
     def break_(self) -> bool:
-        """Take the lock from whoever has it, and from all who wait. These come again."""
-        with _told():
+        """Revoke the lock from its holder and clear the queue. Waiters rejoin by themselves."""
+        with _as_tooz_errors():
             return self._coordinator._kv.delete(self._key) is not None
 
     def is_still_owner(self) -> bool:
-        """Return whether this has the lock; to a thread that has acquired it, whether that has."""
+        """Return whether the lock is held: by this thread if it acquired it, else by any."""
         holds = self._holds.copy()
         own = holds.get(current_thread())
         return any(not each.lost for each in ([own] if own else holds.values()))
 
 
 class _Hold(Call[None]):
-    """Holds a context manager of trio open.
+    """Holds a trio context manager open.
 
     Raises:
-        Exception: whatever the context manager raises when it is opened.
+        Exception: whatever the context manager raises on entry.
     """
 
     def __init__(self, portal: Portal[Any], manager: AbstractAsyncContextManager[Held]) -> None:
         super().__init__(portal)
-        self._told: SimpleQueue[Any] = SimpleQueue()  # Ctrl-C could leave a `Future` locked
+        self._inbox: SimpleQueue[Any] = SimpleQueue()  # Ctrl-C could leave a `Future` locked
         opened = self._reply(partial(self.begin, partial(self._hold, manager)))
         self._held: Held = opened.unwrap() if isinstance(opened, Error) else opened
 
-    def tell(self, message: object) -> None:
-        self._told.put(message)
+    def send(self, message: object) -> None:
+        self._inbox.put(message)
 
     async def _hold(self, manager: AbstractAsyncContextManager[Held], _: on_trio.KV) -> None:
         async with manager as held:
@@ -386,30 +388,30 @@ class _Hold(Call[None]):
 
     @property
     def lost(self) -> bool:
-        """Whether this process can no longer rely on it. A forked child never can."""
+        """Whether this process can no longer rely on the hold. A forked child never can."""
         return self._held.lost or self._portal.inherited
 
     def end(self) -> bool:
-        """Close it, once, and return whether all was held to the end."""
+        """Exit the context manager, once. Return whether the lease lasted until now."""
         if self._portal.inherited:
             return False
         return isinstance(self._reply(partial(self.answer, Value(None))), Value)
 
     def _reply(self, request: Callable[[], None]) -> Any:
-        """Make a request to the portal, and wait for what the call tells next."""
+        """Make a request to the portal, and wait for the call's next message."""
         try:
             request()
-            return self._told.get()
-        except BaseException:  # after Ctrl-C, it would hold the lock for nobody
+            return self._inbox.get()
+        except BaseException:  # otherwise Ctrl-C would leave the lock held
             self.cancel()
             raise
 
 
-class _RenewedContext(ssl.SSLContext):
-    """A client's context that reads its files again for each connection.
+class _ReloadingContext(ssl.SSLContext):
+    """A client TLS context that reloads its files for each connection.
 
     Raises:
-        ValueError: a file cannot be used now. Later, the last usable ones are used in that case.
+        ValueError: a file is unusable. If a later reload fails, the last usable files are kept.
     """
 
     def __new__(cls, *_: Path) -> Self:
@@ -422,7 +424,7 @@ class _RenewedContext(ssl.SSLContext):
     def wrap_bio(self, *args: Any, **kwargs: Any) -> ssl.SSLObject:
         try:
             self._current = client_context(*self._files)
-        except ValueError as error:  # for example, one of them was replaced and the other not yet
+        except ValueError as error:  # for example, in the middle of a rotation
             _log.warning("using the certificates that were read before: %s", error)
         return self._current.wrap_bio(*args, **kwargs)
 
@@ -431,14 +433,14 @@ class _RenewedContext(ssl.SSLContext):
 async def _joining(
     kv: on_trio.KV, group: str, kept: AbstractAsyncContextManager[Held]
 ) -> AsyncIterator[Held]:
-    """Keep a member of a group, whose key gets another version: so nobody deletes it by mistake.
+    """Keep a member's key, and bump the group's version so that a concurrent delete fails.
 
     Raises:
         LookupError: there is no such group.
     """
 
-    def touch(there: Any) -> bool:
-        if not there:
+    def touch(current: Any) -> bool:
+        if not current:
             raise LookupError(group)
         return True
 
@@ -449,10 +451,10 @@ async def _joining(
 
 @asynccontextmanager
 async def _leader(kv: on_trio.KV, key: str, me: bytes, ttl: float) -> AsyncIterator[Held]:
-    """Lead a group, and say so.
+    """Take a group's leader lock, and publish this member's id.
 
     Raises:
-        LockTimeout: another one does.
+        LockTimeout: another member is the leader.
     """
     async with kv.lock(f"{key}/lock", ttl=ttl, wait=0) as held, kv.keep(key, me, ttl=ttl):
         yield held
@@ -464,12 +466,13 @@ def _quoted(name: bytes | str) -> str:
 
 def _id(entry: Entry) -> bytes:
     """Return the id at the end of a key."""
-    return unquote_to_bytes(entry.key.rpartition("/")[2])
+    _, _, quoted = entry.key.rpartition("/")
+    return unquote_to_bytes(quoted)
 
 
 @contextmanager
-def _told() -> Iterator[None]:
-    """Turn our errors into those of tooz."""
+def _as_tooz_errors() -> Iterator[None]:
+    """Translate paxoskv errors into tooz errors."""
     try:
         yield
     except Unavailable as error:

@@ -1,8 +1,8 @@
-"""Users' values: what they may be, and how they become bytes.
+"""User values: the supported types and their encoding.
 
-A value is sent and stored as its canonical CBOR, which only clients decode. That is RFC 8949,
-section 4.2.1, but the keys of a dict are in the order of section 4.2.3: shorter ones first. Two
-values are the same if these bytes are equal: ``1``, ``True`` and ``1.0`` are three values.
+A value is sent and stored as canonical CBOR, which only clients decode. The encoding follows RFC
+8949, section 4.2.1, except that dict keys are sorted as in section 4.2.3, shortest first. Two
+values are equal if their encodings are, so ``1``, ``True`` and ``1.0`` are three different values.
 """
 
 from __future__ import annotations
@@ -37,10 +37,10 @@ def to_entry(key: str, ver: int, value: bytes | None) -> Entry:
     Args:
         key: the key.
         ver: the version.
-        value: the encoded value; None: the version is a tombstone.
+        value: the encoded value; None for a tombstone.
 
     Raises:
-        ProtocolError: the value is none that :func:`encode_value` makes.
+        ProtocolError: the value is not a valid output of :func:`encode_value`.
     """
     if value is None:
         return Entry(key, ver, None, deleted=True)
@@ -55,24 +55,24 @@ def to_entry(key: str, ver: int, value: bytes | None) -> Entry:
 
 @trio.lowlevel.enable_ki_protection  # see `strictcbor.encode_one`
 def encode_value(value: object) -> bytes:
-    """Encode a value as canonical CBOR, from which :func:`decode_value` makes an equal one.
+    """Encode a value as canonical CBOR that :func:`decode_value` turns into an equal value.
 
     Raises:
-        TypeError: it holds something that CBOR cannot carry, or would give back changed.
-        ValueError: it holds a datetime that is naive or would come back changed, a str that is
-            not valid Unicode, or a dict with keys that are not safe to decode; or it is nested
-            more than ``MAX_VALUE_DEPTH`` deep.
+        TypeError: it contains a type that CBOR cannot represent, or that would not round-trip.
+        ValueError: it contains a datetime that is naive or would not round-trip, a str that is not
+            valid Unicode, or a dict with keys that are unsafe to decode; or it is nested more than
+            ``MAX_VALUE_DEPTH`` deep.
         TooLarge: it is larger than ``MAX_VALUE_BYTES``.
     """
-    doubtful, encoders = False, None
+    verify, encoders = False, None
     if type(value) not in PLAIN:
-        check = _Check()
-        doubtful = check.check(value, "the value", MAX_VALUE_DEPTH)
+        check = _Validator()
+        verify = check.check(value, "the value", MAX_VALUE_DEPTH)
         if not trio.lowlevel.in_trio_run() and current_thread() is main_thread():
-            encoders = check.encoders  # slower, but nothing else protects from signal handlers here
+            encoders = check.encoders  # slower, but the only protection from signal handlers here
     try:
         data = cbor2.dumps(value, canonical=True, encoders=encoders)
-        if doubtful:
+        if verify:
             decode_value(data)
     except UnicodeEncodeError:
         raise ValueError("the value holds a str that is not valid Unicode") from None
@@ -87,7 +87,7 @@ def decode_value(data: bytes) -> Any:
     """Decode a value.
 
     Raises:
-        ProtocolError: the data is none that :func:`encode_value` makes.
+        ProtocolError: the data is not a valid output of :func:`encode_value`.
     """
     return decode_one(data, _VALUE_TAGS, MAX_VALUE_DEPTH, MAX_ENCODED_VALUE_BYTES, MAX_WEAK_KEYS)
 
@@ -103,34 +103,34 @@ _ENCODERS: Final[dict[type, Callable[[cbor2.CBOREncoder, Any], Any]]] = {
 }
 
 
-class _Check:
-    """Refuses a value that is too large, or would not be read back equal.
+class _Validator:
+    """Rejects a value that is too large or would not round-trip.
 
-    It runs before cbor2 encodes the value. cbor2 has no limit for the depth of a value, nor for
-    the size of a list that holds the same list or string many times.
+    This runs before cbor2 encodes the value. cbor2 limits neither the depth of a value nor the
+    encoded size of a list that refers to the same list or string many times.
 
     Attributes:
-        encoders: cbor2's own encoder for each type of list and datetime in the value. With these,
+        encoders: cbor2's built-in encoder for each list and datetime type in the value. With these,
             cbor2 runs no Python code whose exceptions it would discard.
     """
 
     def __init__(self) -> None:
         self.encoders = _ENCODERS
-        self._left = MAX_ENCODED_VALUE_BYTES  # the limit, less what the parts so far take at least
+        self._budget = MAX_ENCODED_VALUE_BYTES  # the limit minus a lower bound on the size so far
 
     def check(self, value: object, where: str, depth: int) -> bool:
         """Check a part of a value.
 
         Args:
             value: the part.
-            where: what error messages call it.
+            where: its name in error messages.
             depth: how many levels of lists and dicts are still allowed.
 
         Returns:
-            Whether the encoded value must be decoded as a test. It must if it holds a subclass of
-            list or dict, which may have other items each time that they are read.
+            Whether the encoding must be verified by decoding it. This is so if the part contains a
+            subclass of list or dict, which may yield different items on each iteration.
         """
-        doubtful = False
+        verify = False
         match value:
             case None | bool() | int() | float() | str() | bytes() | bytearray():
                 pass
@@ -139,46 +139,46 @@ class _Check:
             case list() | dict() if depth == 0:
                 raise ValueError(f"the value is nested more than {MAX_VALUE_DEPTH} deep")
             case list():
-                doubtful = type(value) is not list
+                verify = type(value) is not list
                 if type(value) not in self.encoders:
                     self.encoders = {**self.encoders, type(value): _ENCODERS[list]}
                 self._count(value, value)
                 for index, item in enumerate(value):
                     if type(item) not in PLAIN:
-                        doubtful |= self.check(item, f"{where}[{index}]", depth - 1)
+                        verify |= self.check(item, f"{where}[{index}]", depth - 1)
             case dict():
-                doubtful = type(value) is not dict
+                verify = type(value) is not dict
                 self._count(value, chain(value, value.values()))
                 for key, item in value.items():
                     if type(key) is not str:
                         self._check_key(key, where, len(value))
                     if type(item) not in PLAIN:
-                        doubtful |= self.check(item, f"{where}[{shortened(key)}]", depth - 1)
+                        verify |= self.check(item, f"{where}[{shortened(key)}]", depth - 1)
             case _:
                 raise TypeError(
                     f"{where} is a {type(value).__name__}, which would not come back as it is; "
                     "a value is made of None, bool, int, float, str, bytes, list, dict and "
                     "datetime with a time zone"
                 )
-        return doubtful
+        return verify
 
     def _count(self, container: Sized, parts: Iterable[object]) -> None:
-        """Count the bytes that the parts of a container take at least.
+        """Subtract a lower bound on the encoded size of a container's parts from the budget.
 
         Raises:
             TooLarge: the value is over its limit.
         """
-        self._left -= len(container)
+        self._budget -= len(container)
         for part in parts:
             if isinstance(part, str | bytes | bytearray):
-                self._left -= len(part)
+                self._budget -= len(part)
             elif isinstance(part, int):
-                self._left -= part.bit_length() // 8
-        if self._left < 0:
+                self._budget -= part.bit_length() // 8
+        if self._budget < 0:
             raise TooLarge(f"a value of so many items is over the limit of {MAX_VALUE_BYTES} bytes")
 
     def _check_key(self, key: object, where: str, size: int) -> None:
-        """Check a key of a dict of this size, by the rules of :mod:`.strictcbor`."""
+        """Check one key of a dict with ``size`` items against the rules of :mod:`.strictcbor`."""
         match key:
             case str() | bytes():
                 pass
@@ -201,10 +201,10 @@ def _check_datetime(value: datetime, where: str) -> None:
     if type(value) is not datetime:
         raise TypeError(f"{where} is a {type(value).__name__}; make it a plain datetime")
     try:
-        again = decode_value(cbor2.dumps(value, encoders=_ENCODERS))
+        decoded = decode_value(cbor2.dumps(value, encoders=_ENCODERS))
     except ProtocolError:
-        again = None
-    if again != value:
+        decoded = None
+    if decoded != value:
         raise ValueError(
             f"{where} is a datetime that would come back changed; "
             "convert it with astimezone(timezone.utc)"

@@ -551,7 +551,7 @@ async def test_closing_lets_cancelled_blocks_free_what_they_hold(
 def test_closing_withdraws_waiters_and_frees_no_running_block(
     kv: Any, other: sync.KV, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(_agent, "CLOSE_PATIENCE", 0.5)
+    monkeypatch.setattr(_agent, "CLOSE_TIMEOUT", 0.5)
     holder = Holder(kv.lock("lock", ttl=LONG, owner="holder"))
     held = holder.held
     waiter = Holder(kv.lock("lock", ttl=LONG))

@@ -248,7 +248,7 @@ class Heard(Call[int]):
         super().__init__(portal)
         self.told: list[object] = []
 
-    def tell(self, message: object) -> None:
+    def send(self, message: object) -> None:
         self.told.append(message)
 
 

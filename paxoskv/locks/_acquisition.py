@@ -16,18 +16,18 @@ from ..leases import Lease
 from ._held import Held
 
 if TYPE_CHECKING:
-    from ._agent import Agent, Holdings
+    from ._agent import Agent, LeaseManager
 
-RENEWED: Final = 1 / 3
-"""After this part of its ttl, a lease is renewed."""
+RENEW_AFTER: Final = 1 / 3
+"""The fraction of its ttl after which a lease is renewed."""
 
-RELEASE_PATIENCE: Final = 2.0
-"""How many seconds a caller waits for its clean-up. After that, it goes on in the background."""
+RELEASE_TIMEOUT: Final = 2.0
+"""Seconds that a caller waits for its clean-up, which then continues in the background."""
 
 MAX_LATE_LEASES: Final = 5
-"""How many leases may be over before they are known to be written, until an acquisition fails."""
+"""An acquisition fails once this many of its leases have run out before their write completed."""
 
-_MAX_SLEEP: Final = 1.0  # between two looks at the lease clock: a suspend stops trio's clock
+_MAX_SLEEP: Final = 1.0  # between reads of the lease clock; a suspend stops trio's clock
 _MIN_SLEEP: Final = 1e-6  # so that the clock advances
 
 
@@ -35,40 +35,40 @@ def renewal_time(lease: Lease) -> float:
     """Return when a lease is due for renewal; minus infinity if another process made it."""
     if lease.until is None:
         return -math.inf
-    return lease.until - (leases.RELIABLE - RENEWED) * lease.ttl
+    return lease.until - (leases.RELIABLE - RENEW_AFTER) * lease.ttl
 
 
 class State(Enum):
-    """The states of an acquisition, in their order. It may skip ``HOLDING``."""
+    """The states of an acquisition, in order. ``HOLDING`` may be skipped."""
 
     NEW = auto()
     WAITING = auto()
-    HOLDING = auto()  # its block runs, even if the lease is lost
+    HOLDING = auto()  # the block is running, even if the lease is lost
     ENDED = auto()
 
 
 class Acquisition(ABC):
     """One use of a lock or of a kept value.
 
-    It may be made in any thread. Its methods are for the client's thread, and for any task there.
+    It may be created in any thread. Its methods may be called by any task in the client's thread.
 
     Args:
-        holdings: those of the client.
-        subject: acquisitions with an equal one share an agent.
-        what: what error messages call it.
-        restore: whether the block outlasts its lease.
+        manager: the client's lease manager.
+        subject: acquisitions with equal subjects share an agent.
+        description: its name in error messages.
+        restore: whether the block continues when its lease expires.
 
     Attributes:
-        on_interrupt: is called in the client's thread, at most once, when the block must stop: the
-            lease is lost, or the client closes and will renew it no more. It must not raise.
-        scope: is cancelled at that moment. A block on trio runs in it.
-        state: how far it has come.
+        on_interrupt: called in the client's thread, at most once, when the block must stop: the
+            lease is lost, or the client is closing and will not renew it. It must not raise.
+        scope: cancelled at that moment. A trio block runs inside it.
+        state: the current state.
         proposed: whether a write for it may have reached an acceptor, so that it needs a clean-up.
-        freed: whether a write of this client has released it, or may have.
+        freed: whether a write by this client has released it, or may have.
     """
 
     def __init__(
-        self, holdings: Holdings, subject: Hashable, what: str, *, restore: bool = False
+        self, manager: LeaseManager, subject: Hashable, description: str, *, restore: bool = False
     ) -> None:
         self.on_interrupt: Callable[[], object] = lambda: None
         self.scope = trio.CancelScope()
@@ -76,26 +76,26 @@ class Acquisition(ABC):
         self.proposed = self.freed = False
         self.subject = subject
         self.restore = restore
-        self._holdings = holdings
-        self._what = what
+        self._manager = manager
+        self._description = description
         self._agent: Agent[Any] | None = None
         self._held: Held | None = None
         self._error: Exception | None = None
-        self._decided = trio.Event()  # it has `_held` or `_error`
+        self._decided = trio.Event()  # set together with `_held` or `_error`
         self._cleaned_up = trio.Event()
-        self._alarm = trio.CancelScope()  # cancelling it makes `_watch_clock` look again
+        self._wakeup = trio.CancelScope()  # cancelled to wake `_watch_clock`
         self._renew_at = self._until = -math.inf  # of the latest lease
         self._late_leases = 0
-        self._lost = self._interrupted = False  # for good
+        self._lost = self._interrupted = False  # neither is ever reset
 
     def __str__(self) -> str:
-        return self._what
+        return self._description
 
-    # --- for the caller ------------------------------------------------------------------
+    # --- called by the user --------------------------------------------------------------
 
     @trio.lowlevel.enable_ki_protection
     async def acquire(self) -> Held:
-        """Wait until it is held. If this raises or is cancelled, there is nothing to release.
+        """Wait until it is held. After an error or cancellation, there is nothing to release.
 
         Raises:
             LockTimeout, Unavailable, TypeError: see :meth:`.KV.lock` and :meth:`.KV.keep`.
@@ -106,7 +106,7 @@ class Acquisition(ABC):
             raise RuntimeError("an acquisition is acquired once; make a new one")
         await trio.lowlevel.checkpoint_if_cancelled()
         if self.state is State.NEW:
-            self._agent = self._holdings.agent(self.subject, self._new_agent)
+            self._agent = self._manager.agent(self.subject, self._new_agent)
             self.state = State.WAITING
             self._agent.add(self)
         try:
@@ -122,20 +122,20 @@ class Acquisition(ABC):
 
     @trio.lowlevel.enable_ki_protection
     async def release(self) -> None:
-        """End the block. Wait for the clean-up, even if cancelled, ``RELEASE_PATIENCE`` at most.
+        """End the block. Wait up to ``RELEASE_TIMEOUT`` for the clean-up, even if cancelled.
 
         Raises:
-            LeaseLost: it was lost before this call.
+            LeaseLost: the lease was lost before this call.
         """
         self.abandon()
         if not self._lost:
             await self._wait_for_clean_up()
         if self._lost:
-            raise LeaseLost(self._what)
+            raise LeaseLost(self._description)
 
     @trio.lowlevel.enable_ki_protection
     def abandon(self) -> None:
-        """End the wait or the block. The client cleans up in the background. It may be repeated."""
+        """End the wait or the block; the client cleans up in the background. Idempotent."""
         if self.state is State.ENDED:
             return
         if self._held is None:
@@ -145,55 +145,55 @@ class Acquisition(ABC):
             self._lost = self.lost or self.scope.cancelled_caught
             self._held._until = -math.inf
             self.scope.deadline = math.inf
-            self._alarm.cancel()
+            self._wakeup.cancel()
         self.state = State.ENDED
         if self._agent is not None:
             self._agent.withdraw(self)
 
     @property
     def lost(self) -> bool:
-        """Whether it was lost for good before the end of its block. Any thread may ask."""
+        """Whether the lease was lost permanently before the block ended. Thread-safe."""
         expired = self.state is State.HOLDING and leases.now() >= self._until
         return self._lost or (expired and not self.restore)
 
-    def waits_for_ever_for(self, other: Acquisition) -> bool:
-        """Return whether this could not be acquired before the block of another one ends."""
+    def would_deadlock_on(self, other: Acquisition) -> bool:
+        """Return whether this would wait forever unless the block of ``other`` ends."""
         return False
 
     @abstractmethod
     def _new_agent(self) -> Agent[Any]:
-        """Return an agent for its subject."""
+        """Create the agent for this subject."""
 
     async def _wait(self) -> None:
         await self._decided.wait()
 
     async def _wait_for_clean_up(self) -> None:
         if self._agent is not None:
-            with trio.move_on_after(RELEASE_PATIENCE, shield=True):
+            with trio.move_on_after(RELEASE_TIMEOUT, shield=True):
                 await self._cleaned_up.wait()
 
-    # --- for the agent -------------------------------------------------------------------
+    # --- called by the agent -------------------------------------------------------------
 
     @property
     def wants_lease(self) -> bool:
-        """Whether it has a use for a new lease."""
+        """Whether it is waiting for a lease, or holds one that is not lost."""
         return self.state is State.WAITING or (self.state is State.HOLDING and not self.lost)
 
     @property
     def due(self) -> bool:
-        """Whether it needs a new lease now."""
+        """Whether it needs a first lease or a renewal now."""
         return self.wants_lease and leases.now() >= self._renew_at
 
-    def rely(self, ver: int, lease: Lease, *, restored: bool = False) -> None:
-        """Begin or prolong the block with a lease that was made for it, and is chosen.
+    def grant_lease(self, ver: int, lease: Lease, *, restored: bool = False) -> None:
+        """Start or extend the block with a chosen lease that was created for this acquisition.
 
         Args:
             ver: the version that has the lease.
             lease: the lease.
-            restored: whether the version before was a tombstone.
+            restored: whether the previous version was a tombstone.
         """
         assert lease.until is not None
-        if not self.wants_lease:  # what was lost once stays lost
+        if not self.wants_lease:  # a loss is permanent
             return
         if self._held is None and leases.now() >= lease.until:
             self._late_leases += 1
@@ -203,26 +203,26 @@ class Acquisition(ABC):
             return
         self._until = lease.until
         self._renew_at = renewal_time(lease)
-        token = self._holdings.client.cluster.token_base + ver
+        token = self._manager.client.cluster.token_base + ver
         if self._held is None:
-            self._held = Held(self._what, token, lease.until)
+            self._held = Held(self._description, token, lease.until)
             self.state = State.HOLDING
             self._decided.set()
-            self._holdings.nursery.start_soon(self._watch_clock)
+            self._manager.nursery.start_soon(self._watch_clock)
         elif restored or self._held.lost:
             self._held.token = token
         self._held._until = lease.until
         self._set_deadline()
-        self._alarm.cancel()
+        self._wakeup.cancel()
 
     def fail(self, error: Exception) -> None:
-        """End the wait with an error. If it does not wait, do nothing."""
+        """End the wait with an error. Do nothing unless it is waiting."""
         if self.state is State.WAITING:
             self._error = error
             self.abandon()
 
     def lose(self) -> None:
-        """Tell the block that it holds nothing any more. If none runs, do nothing."""
+        """Mark the lease as lost and interrupt the block, if one is running."""
         if self.state is State.HOLDING:
             assert self._held is not None
             self._lost = True
@@ -230,21 +230,21 @@ class Acquisition(ABC):
             self.interrupt()
 
     def interrupt(self) -> None:
-        """Tell the block to stop. If none runs, do nothing."""
+        """Ask the block to stop, if one is running."""
         if self.state is State.HOLDING and not self._interrupted:
             self._interrupted = True
             self.scope.cancel()
             self.on_interrupt()
 
-    def finish(self, *, taken_away: bool = False) -> None:
-        """Take note that the agent does no more for it.
+    def finish(self, *, revoked: bool = False) -> None:
+        """Record that the agent has finished with this acquisition.
 
         Args:
-            taken_away: whether somebody else had removed what the agent was to release.
+            revoked: whether another client had already removed what the agent was to release.
         """
-        # If it has merely expired during the clean-up, the block has lost nothing.
-        relied = self._held is not None and (self.restore or leases.now() < self._until)
-        if taken_away and relied:
+        # A lease that only expired during the clean-up was valid for the whole block.
+        was_valid = self._held is not None and (self.restore or leases.now() < self._until)
+        if revoked and was_valid:
             self._lost = True
         self._cleaned_up.set()
 
@@ -252,20 +252,20 @@ class Acquisition(ABC):
 
     @trio.lowlevel.enable_ki_protection
     async def _watch_clock(self) -> None:
-        """Ask for renewals, and notice the end of the lease, also while the agent is waiting."""
+        """Request renewals and detect expiry, even while the agent is blocked in a call."""
         assert self._agent is not None
         while self.wants_lease:
             self._set_deadline()
             now = leases.now()
             if now >= self._renew_at:
                 self._agent.wake()
-            moments = [each for each in (self._renew_at, self._until) if each > now]
-            pause = min([_MAX_SLEEP, *[each - now for each in moments]])
-            with trio.move_on_after(max(pause, _MIN_SLEEP)) as self._alarm:
+            deadlines = [each for each in (self._renew_at, self._until) if each > now]
+            delay = min([_MAX_SLEEP, *[each - now for each in deadlines]])
+            with trio.move_on_after(max(delay, _MIN_SLEEP)) as self._wakeup:
                 await trio.sleep_forever()
         self.lose()
 
     def _set_deadline(self) -> None:
-        """Let trio cancel the block when the lease ends: no task of ours need run before that."""
+        """Have trio cancel the block when the lease ends, even if no task of ours gets to run."""
         if not self.restore:
             self.scope.deadline = trio.current_time() + self._until - leases.now()

@@ -1,8 +1,9 @@
-"""The tasks of a client that acquire, renew and clean up: one *agent* for each key in use.
+"""A client's background tasks that acquire, renew and clean up: one *agent* per key in use.
 
-Callers never write. They change the state of their acquisition and wake the agent, which makes the
-key agree with the states of all its acquisitions, in one compare-and-set. So there is one clean-up,
-whatever ended an acquisition, and it is retried until it is done or the client closes.
+Callers never write. They change the state of their acquisition and wake the agent, which reconciles
+the key with the states of all its acquisitions in one compare-and-set. So there is a single
+clean-up path, whatever ended an acquisition, and it is retried until it succeeds or the client
+closes.
 """
 
 from __future__ import annotations
@@ -18,40 +19,40 @@ import trio
 from ..client.client import NOTHING, Client, Computed
 from ..errors import PaxosKVError, Unavailable
 from ..paxos.messages import NO_TOP
-from ..paxos.operation import Known
+from ..paxos.operation import VALUE, VERSION, Known
 from ..tasks import background_nursery
 from ._acquisition import Acquisition, State
 
-CLOSE_PATIENCE: Final = 2.0
-"""How many seconds a client that closes waits for blocks to end, and for their clean-up."""
+CLOSE_TIMEOUT: Final = 2.0
+"""Seconds that a closing client waits for blocks to end and clean up."""
 
-RETRY_PAUSE: Final = 0.05
-"""How many seconds an agent pauses after a call has failed."""
+RETRY_DELAY: Final = 0.05
+"""Seconds that an agent waits after a failed call."""
 
 AcquisitionT = TypeVar("AcquisitionT", bound=Acquisition)
 
 
 def version_of(known: Known | None) -> int:
-    """Return the number of a version; ``NO_TOP`` if there is none."""
-    return NO_TOP if known is None else known[0]
+    """Return the version number, or ``NO_TOP`` if there is no version."""
+    return NO_TOP if known is None else known[VERSION]
 
 
 def value_of(known: Known | None) -> bytes | None:
     """Return the encoded value of a version; None for a tombstone, or if there is no version."""
-    return None if known is None else known[3]
+    return None if known is None else known[VALUE]
 
 
 class Agent(ABC, Generic[AcquisitionT]):
-    """Does the I/O for the acquisitions of one key, as long as there are any.
+    """Does the I/O for the acquisitions of one key, for as long as there are any.
 
     Args:
         client: the client.
-        name: what error messages call its writes.
+        name: the name of its writes in error messages.
         key: the key.
 
     Attributes:
-        acquisitions: in the order of their arrival. They stay until they are cleaned up.
-        done: is set when none is left. Then the agent takes no more.
+        acquisitions: in arrival order. Each stays until it is cleaned up.
+        done: set when none is left. The agent then accepts no more.
     """
 
     def __init__(self, client: Client, name: str, key: str) -> None:
@@ -62,39 +63,40 @@ class Agent(ABC, Generic[AcquisitionT]):
         self._key = key
         self._lifetime = trio.CancelScope()
         self._idle = trio.CancelScope()
-        self._proposed = NO_TOP  # the highest version for which it has proposed
-        # What the latest proposal was computed from, whom it cleans up, and whom it frees.
-        self._basis: Known | None = None
+        self._proposed = NO_TOP  # the highest version that it has proposed for
+        # For the latest proposal: the version it was computed from, the ended acquisitions that it
+        # cleans up, and those among them whose lease it releases.
+        self._base: Known | None = None
         self._ending: list[AcquisitionT] = []
         self._freeing: list[AcquisitionT] = []
 
-    # --- what locks and kept values do in their own ways -------------------------------------
+    # --- implemented differently by locks and kept values ------------------------------------
 
     @abstractmethod
     def _has_work(self) -> bool:
-        """Return whether the key must be written or read, though no acquisition has ended."""
+        """Return whether the key must be read or written even if no acquisition has ended."""
 
     @abstractmethod
     def _next_value(self, value: bytes | None) -> Computed:
-        """Return what shall follow an encoded value, without ``_ending``; and set ``_freeing``."""
+        """Compute the next encoded value, with ``_ending`` removed, and set ``_freeing``."""
 
     @abstractmethod
-    def _conclude(self, latest: Known | None, asked: list[AcquisitionT]) -> None:
-        """Tell the acquisitions what has come of the last :meth:`_next_value`.
+    def _apply_result(self, latest: Known | None, waiters: list[AcquisitionT]) -> None:
+        """Update the acquisitions with the outcome of the last :meth:`_next_value`.
 
         Args:
-            latest: what was written; ``_basis``, if there was nothing to write.
-            asked: those that waited already when the call began.
+            latest: the version that was written, or ``_base`` if there was nothing to write.
+            waiters: the acquisitions that were already waiting when the call began.
         """
 
-    async def _wait_for_news(self) -> None:
-        """Wait until another client may have made work."""
+    async def _wait_for_change(self) -> None:
+        """Wait until a write by another client may require action."""
         await trio.sleep_forever()
 
-    # --- for acquisitions --------------------------------------------------------------------
+    # --- called by acquisitions --------------------------------------------------------------
 
     def add(self, acquisition: AcquisitionT) -> None:
-        """Begin to work for an acquisition."""
+        """Start serving an acquisition."""
         self.acquisitions[acquisition] = None
         self.wake()
 
@@ -106,16 +108,16 @@ class Agent(ABC, Generic[AcquisitionT]):
             self._remove(acquisition)
 
     def wake(self) -> None:
-        """Look for work."""
+        """Make the agent check for work."""
         self._idle.cancel()
 
     def stop(self) -> None:
-        """Write nothing more."""
+        """Cancel the agent's task, so that it writes nothing more."""
         self._lifetime.cancel()
 
-    def _remove(self, acquisition: AcquisitionT, *, taken_away: bool = False) -> None:
+    def _remove(self, acquisition: AcquisitionT, *, revoked: bool = False) -> None:
         self.acquisitions.pop(acquisition, None)
-        acquisition.finish(taken_away=taken_away)
+        acquisition.finish(revoked=revoked)
         if not self.acquisitions:
             self.done.set()
             self.stop()
@@ -130,69 +132,69 @@ class Agent(ABC, Generic[AcquisitionT]):
         failed = False
         with self._lifetime:
             while not self._lifetime.cancel_called:
-                asked = self._in_state(State.WAITING)
+                waiters = self._in_state(State.WAITING)
                 deadline = trio.current_time() + self._client.timeout
                 try:
-                    await self._step(asked, failed=failed)
+                    await self._step(waiters, failed=failed)
                     failed = False
                 except (PaxosKVError, trio.ClosedResourceError) as error:
                     failed = True
-                    self._report(error, asked, timed_out=trio.current_time() >= deadline)
-                    await trio.sleep(RETRY_PAUSE)
+                    self._report(error, waiters, timed_out=trio.current_time() >= deadline)
+                    await trio.sleep(RETRY_DELAY)
 
-    async def _step(self, asked: list[AcquisitionT], *, failed: bool) -> None:
+    async def _step(self, waiters: list[AcquisitionT], *, failed: bool) -> None:
         if failed:
             # Propose nothing until a quorum answers, or an outage would pile up clean-ups.
             await self._client.get(self._key)
         elif self._in_state(State.ENDED) or self._has_work():
-            await self._write(asked)
+            await self._write(waiters)
         else:
             with trio.CancelScope() as self._idle:
-                await self._wait_for_news()
+                await self._wait_for_change()
 
-    def _report(self, error: Exception, asked: list[AcquisitionT], *, timed_out: bool) -> None:
-        """End the waits for which a call has failed. Holders go on while their lease lasts."""
+    def _report(self, error: Exception, waiters: list[AcquisitionT], *, timed_out: bool) -> None:
+        """Fail the waiters of a failed call. Holders continue while their lease lasts."""
         if isinstance(error, Unavailable):
             if error.maybe is not None and not timed_out:
-                return  # other writers have overtaken it, so the cluster works
+                return  # overtaken by other writers, so the cluster is available
             error = Unavailable(error.args[0])  # the caller has nothing to settle
-        for each in asked:
+        for each in waiters:
             each.fail(copy(error))
 
-    async def _write(self, asked: list[AcquisitionT]) -> None:
+    async def _write(self, waiters: list[AcquisitionT]) -> None:
         try:
             written = await self._client.append(self._name, self._key, self._compute)
         except Unavailable as error:
             if error.maybe is not None:
-                self._note_freed()
+                self._mark_freed()
             raise
-        self._note_freed()
-        self._conclude(written or self._basis, asked)
+        self._mark_freed()
+        self._apply_result(written or self._base, waiters)
         if self._freeing and value_of(written) is not None:
-            # Others wait to hear of this, and the process may end as soon as its release returns.
+            # Send the commit now: waiters need it, and the process may exit right after releasing.
             self._client.rounds.flush_commits()
         for each in self._ending:
-            self._remove(each, taken_away=not each.freed)
+            self._remove(each, revoked=not each.freed)
 
-    def _note_freed(self) -> None:
+    def _mark_freed(self) -> None:
         for each in self._freeing:
             each.freed = True
 
     def _compute(self, latest: Known | None) -> Computed:
-        self._basis, self._ending = latest, self._in_state(State.ENDED)
+        self._base, self._ending = latest, self._in_state(State.ENDED)
         value = self._next_value(value_of(latest))
         if value is NOTHING and self._is_in_doubt(latest):
-            value = value_of(latest)  # fill the version, so that the old proposal cannot win later
+            value = value_of(latest)  # fill the version, so the failed proposal cannot win later
         if value is not NOTHING:
             self._proposed = max(self._proposed, version_of(latest) + 1)
         return value
 
     def _is_in_doubt(self, latest: Known | None) -> bool:
-        """Return whether a proposal of a call that has failed may still be chosen."""
+        """Return whether the proposal of a failed call may still be chosen."""
         return version_of(latest) < self._proposed
 
 
-class Holdings:
+class LeaseManager:
     """The agents of one client.
 
     Attributes:
@@ -207,10 +209,10 @@ class Holdings:
         self._used = self._closing = False
 
     def agent(self, subject: Hashable, new: Callable[[], Agent[Any]]) -> Agent[Any]:
-        """Return the agent for a subject. If there is none, start a new one.
+        """Return the agent for a subject, starting one if necessary.
 
         Raises:
-            trio.ClosedResourceError, PaxosKVError, RuntimeError: no call can begin.
+            trio.ClosedResourceError, PaxosKVError, RuntimeError: the client cannot start a call.
         """
         self.client.begin()
         if self._closing:
@@ -232,7 +234,7 @@ class Holdings:
     async def aclose(self) -> None:
         """Withdraw all waiters, and wait a bounded time for blocks to end, even if cancelled.
 
-        What a block still holds after that is not freed, but expires.
+        A lease that a block still holds after that is not released, but left to expire.
         """
         self._closing = True
         if not self._used:
@@ -240,15 +242,15 @@ class Holdings:
         try:
             for each in self._acquisitions():
                 each.fail(_closed())
-            with trio.move_on_after(CLOSE_PATIENCE, shield=True):
+            with trio.move_on_after(CLOSE_TIMEOUT, shield=True):
                 for agent in [*self._agents.values()]:
                     await agent.done.wait()
             with trio.CancelScope(shield=True):
-                # The client leaves this out after an error, but the next waiter must hear of it.
+                # The client skips this after an error, but the next waiter needs the commit.
                 await self.client.rounds.send_commits()
         finally:
             for agent in self._agents.values():
-                agent.stop()  # first: a thread may go on in a block that is interrupted
+                agent.stop()  # first, because a thread may keep running after the interrupt
             for each in self._acquisitions():
                 each.interrupt()
                 each.finish()
@@ -258,14 +260,14 @@ class Holdings:
 
 
 @asynccontextmanager
-async def open_holdings(client: Client) -> AsyncIterator[Holdings]:
-    """Let a client hold locks and values for the time of a block, which lies within its own."""
+async def open_lease_manager(client: Client) -> AsyncIterator[LeaseManager]:
+    """Run a client's lease manager for an ``async with`` block nested in the client's own."""
     async with background_nursery(client.close) as nursery:
-        holdings = Holdings(client, nursery)
+        manager = LeaseManager(client, nursery)
         try:
-            yield holdings
+            yield manager
         finally:
-            await holdings.aclose()
+            await manager.aclose()
 
 
 def _closed() -> trio.ClosedResourceError:

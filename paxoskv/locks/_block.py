@@ -1,4 +1,4 @@
-"""What ``kv.lock()`` and ``kv.keep()`` return on trio."""
+"""The context manager and decorator that ``kv.lock()`` and ``kv.keep()`` return on trio."""
 
 from __future__ import annotations
 
@@ -21,14 +21,35 @@ ArgsT = ParamSpec("ArgsT")
 ResultT = TypeVar("ResultT")
 
 
-class Block(AbstractAsyncContextManager[Held]):
+class AsyncBlock(AbstractAsyncContextManager[Held]):
+    """The base of the trio and asyncio blocks, which makes them usable as decorators."""
+
+    def __call__(
+        self, function: Callable[ArgsT, Awaitable[ResultT]]
+    ) -> Callable[ArgsT, Coroutine[Any, Any, ResultT]]:
+        """Decorate an async function, so that each call runs in a block.
+
+        Raises:
+            TypeError: it is a generator function, whose body would run after the block.
+        """
+        check_not_generator(function)
+
+        @wraps(function)
+        async def in_block(*args: ArgsT.args, **kwargs: ArgsT.kwargs) -> ResultT:
+            async with self:
+                return await function(*args, **kwargs)
+
+        return in_block
+
+
+class Block(AsyncBlock):
     """Holds a lock or a value while an ``async with`` block, or a decorated function, runs.
 
-    It may be stored, and shared by tasks. Each use is an acquisition of its own.
+    It may be stored and shared between tasks. Each use is a separate acquisition.
 
     A block runs in a cancel scope, which trio ties to the task that enters it. So another task may
-    leave the block only if the first one ends without leaving a scope of its own around it. To pass
-    a lock freely between tasks, use :meth:`acquisition`.
+    exit the block only if the entering task ends without exiting an enclosing scope of its own. To
+    pass a lock freely between tasks, use :meth:`acquisition`.
     """
 
     def __init__(self, new: Callable[[], Acquisition]) -> None:
@@ -43,7 +64,7 @@ class Block(AbstractAsyncContextManager[Held]):
     async def __aenter__(self) -> Held:
         statement = entering_statement(self)
         if statement is not None:
-            statement.done()  # trio skips no exit, and a callback would swallow Ctrl-C
+            statement.done()  # trio never skips an exit, and a callback would swallow Ctrl-C
         acquisition, task = self._new(), trio.lowlevel.current_task()
         check_not_nested(acquisition, task)
         held = await acquisition.acquire()
@@ -66,9 +87,9 @@ class Block(AbstractAsyncContextManager[Held]):
         for use in freed:
             if use is not own:
                 use.acquisition.abandon()
-        failed = True  # whether the block has an error of its own, which a loss must not hide
+        failed = True  # whether the block raised its own error, which LeaseLost must not hide
         try:
-            caught = own.who is task and own.acquisition.scope.__exit__(kind, error, traceback)
+            caught = own.caller is task and own.acquisition.scope.__exit__(kind, error, traceback)
             failed = error is not None and not caught
         finally:
             try:
@@ -77,23 +98,6 @@ class Block(AbstractAsyncContextManager[Held]):
             except LeaseLost as lost:
                 if not failed:
                     raise lost from None
-
-    def __call__(
-        self, function: Callable[ArgsT, Awaitable[ResultT]]
-    ) -> Callable[ArgsT, Coroutine[Any, Any, ResultT]]:
-        """Decorate an async function, so that each call runs in a block.
-
-        Raises:
-            TypeError: it is a generator function, whose body would run after the block.
-        """
-        check_not_generator(function)
-
-        @wraps(function)
-        async def in_block(*args: ArgsT.args, **kwargs: ArgsT.kwargs) -> ResultT:
-            async with self:
-                return await function(*args, **kwargs)
-
-        return in_block
 
 
 def check_not_generator(function: Callable[..., object]) -> None:

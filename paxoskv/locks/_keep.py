@@ -1,4 +1,4 @@
-"""A key that exists while a block runs: presence, and service discovery."""
+"""Kept values: ephemeral keys that exist while a block runs, for presence and service discovery."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ from ..leases import alike, bare, lease_of, leased
 from ..paxos.operation import Known
 from ..values import decode_value, encode_value
 from ._acquisition import Acquisition, State
-from ._agent import Agent, Holdings, value_of, version_of
+from ._agent import Agent, LeaseManager, value_of, version_of
 from ._block import Block
 
 
 def keep(
-    holdings: Holdings,
+    manager: LeaseManager,
     key: str,
     val: Any,
     ttl: float,
@@ -24,16 +24,16 @@ def keep(
     restore: bool = False,
     check: Callable[[Any], object] | None = None,
 ) -> Block:
-    """Return what keeps a value for the time of a block; see :meth:`.KV.keep`.
+    """Return a block that keeps a value; see :meth:`.KV.keep`.
 
-    ``check`` is called with the value that the first write would replace (None: there is none),
-    atomically with that write. What it raises is raised in place of the block.
+    ``check`` is called with the value that the first write would replace (None if there is none),
+    atomically with that write. If it raises, entering the block raises that error.
     """
-    return Block(partial(Keeper, holdings, Kept(key, encode_value(val), ttl, check), restore))
+    return Block(partial(Keeper, manager, KeepSpec(key, encode_value(val), ttl, check), restore))
 
 
-class Kept(NamedTuple):
-    """What is kept, with the value encoded. Blocks of one client that agree in it share a lease."""
+class KeepSpec(NamedTuple):
+    """A key and its encoded value. Blocks of one client with equal specs share a lease."""
 
     key: str
     value: bytes
@@ -44,22 +44,23 @@ class Kept(NamedTuple):
 class Keeper(Acquisition):
     """One acquisition of a kept value."""
 
-    def __init__(self, holdings: Holdings, kept: Kept, restore: bool) -> None:
-        super().__init__(holdings, kept, f"the value of {kept.key!r}", restore=restore)
-        self._kept = kept
+    def __init__(self, manager: LeaseManager, spec: KeepSpec, restore: bool) -> None:
+        super().__init__(manager, spec, f"the value of {spec.key!r}", restore=restore)
+        self._spec = spec
 
     def _new_agent(self) -> KeepAgent:
-        return KeepAgent(self._holdings.client, self._kept)
+        return KeepAgent(self._manager.client, self._spec)
 
 
 class KeepAgent(Agent[Keeper]):
     """Writes and renews a value, and deletes it when the last block that keeps it has ended."""
 
-    def __init__(self, client: Client, kept: Kept) -> None:
-        super().__init__(client, "keep", kept.key)
-        self._kept = kept
-        self._own: set[bytes | None] = set()  # what it has proposed that may be the latest value
-        # Whom the latest proposal serves, whose value it found replaced, and what the check raised.
+    def __init__(self, client: Client, spec: KeepSpec) -> None:
+        super().__init__(client, "keep", spec.key)
+        self._spec = spec
+        self._own: set[bytes | None] = set()  # its proposals that may be the latest value
+        # For the latest proposal: the keepers that get its lease, those whose value was
+        # overwritten, and the error that the check raised.
         self._leasing: list[Keeper] = []
         self._replaced: list[Keeper] = []
         self._refusal: Exception | None = None
@@ -68,7 +69,7 @@ class KeepAgent(Agent[Keeper]):
         return any(each.due for each in self.acquisitions)
 
     def _next_value(self, value: bytes | None) -> Computed:
-        new = leased(self._kept.value, self._kept.ttl)
+        new = leased(self._spec.value, self._spec.ttl)
         same = alike(value, new)
 
         def is_intact(keeper: Keeper) -> bool:
@@ -86,27 +87,27 @@ class KeepAgent(Agent[Keeper]):
             self._own.add(new)
             return new
         self._leasing = []
-        # An equal value that another client has written is left for that client to delete.
+        # An equal value written by another client is left for that client to delete.
         needed = any(not each.lost for each in holding)
         return None if not needed and value in self._own else NOTHING
 
     def _check(self, value: bytes | None) -> Exception | None:
-        """Return why a value must not be replaced; None: it may."""
-        if self._kept.check is not None and value not in self._own:
+        """Return the check's objection to replacing a value, or None."""
+        if self._spec.check is not None and value not in self._own:
             try:
-                self._kept.check(None if value is None else decode_value(bare(value)))
+                self._spec.check(None if value is None else decode_value(bare(value)))
             except Exception as error:  # noqa: BLE001 - the caller raises it
                 return error
         return None
 
-    def _conclude(self, latest: Known | None, asked: list[Keeper]) -> None:
+    def _apply_result(self, latest: Known | None, waiters: list[Keeper]) -> None:
         self._own &= {value_of(latest)}
         for each in self._replaced:
             each.lose()
         for each in self._leasing:
             lease = lease_of(value_of(latest))
             assert lease is not None
-            each.rely(version_of(latest), lease, restored=value_of(self._basis) is None)
+            each.grant_lease(version_of(latest), lease, restored=value_of(self._base) is None)
         if self._refusal is not None:
-            for each in asked:
+            for each in waiters:
                 each.fail(self._refusal)

@@ -1,14 +1,14 @@
-"""A lock: one holder at a time, first come, first served.
+"""A distributed lock with a FIFO queue.
 
-A lock is one key. Its value is the queue of those who want the lock, and the first one has it. The
-queue expires, as any value with a ttl. A client that writes a queue with a contender of its own in
-front makes a new lease, and that contender has the lock for as long as it may rely on the lease.
-All others copy the lease that is there, so a dead holder delays nobody for longer than its ttl.
+A lock is one key. Its value is the queue of contenders, and the first one holds the lock. The queue
+expires like any value with a ttl. A client that writes a queue with one of its own contenders first
+creates a new lease, and that contender holds the lock while the lease is valid. Clients that join
+or leave further back copy the existing lease, so a dead holder blocks others for at most its ttl.
 
-A handoff takes one write. Each id contains an *offer*, a lease that its contender made on arrival.
-The write that removes the first contender installs the offer of the next, which then holds the lock
-as soon as it sees that version. This is safe because a holder counts from when it made a lease, and
-acceptors from when they first see it, which is later whoever has written it.
+A handoff takes one write. Each id contains an *offer*, a lease that its contender created on
+arrival. The write that removes the first contender installs the offer of the next, which then holds
+the lock as soon as it sees that version. This is safe because a holder counts from when it created
+a lease, and acceptors from when they first see it, which is later whoever has written it.
 """
 
 from __future__ import annotations
@@ -27,22 +27,22 @@ from ..paxos.messages import NO_TOP
 from ..paxos.operation import Known
 from ..values import encode_value
 from ._acquisition import Acquisition, State, renewal_time
-from ._agent import Agent, Holdings, value_of, version_of
+from ._agent import Agent, LeaseManager, value_of, version_of
 from ._block import Block
 from ._queue import MAX_QUEUE, Queue, new_contender, offer_of, owner_of, to_queue
 
-ATTEMPT_PATIENCE: Final = 2.0
-"""How many seconds the first attempt to take a lock may last, however short the wait; and how many
-the last one may, which takes the lock or leaves the queue."""
+ATTEMPT_TIMEOUT: Final = 2.0
+"""Seconds allowed for the first attempt to take a lock, however short the wait; and for the last
+attempt, which either takes the lock or leaves the queue."""
 
-MAX_DOZE: Final = 0.05
-"""For how many seconds a waiter that is not next ignores changes of a queue. If one write removes
-several who are ahead of it, it notices that so much later at most."""
+MAX_SKIP_TIME: Final = 0.05
+"""Seconds for which a waiter that is not next in the queue skips versions. If one write removes
+several contenders ahead of it, it notices at most this much later."""
 
 
-def lock(holdings: Holdings, name: str, ttl: float, wait: float, owner: str | None) -> Block:
-    """Return what holds a lock for the time of a block; see :meth:`.KV.lock`."""
-    return Block(partial(Contender, holdings, name, ttl, wait, owner))
+def lock(manager: LeaseManager, name: str, ttl: float, wait: float, owner: str | None) -> Block:
+    """Return a block that holds a lock; see :meth:`.KV.lock`."""
+    return Block(partial(Contender, manager, name, ttl, wait, owner))
 
 
 async def contenders(client: Client, name: str) -> list[str]:
@@ -57,24 +57,25 @@ class Contender(Acquisition):
     """One acquisition of a lock. The arguments are those of :func:`lock`.
 
     Attributes:
-        id: stands for it in the queue.
-        answered: whether the agent has seen the queue since this began to wait.
-        impatient: whether its time is up: it takes the lock if it is first, and else gives up.
+        id: its entry in the queue.
+        attempted: whether the agent has read the queue since this contender began to wait.
+        overdue: whether its wait is over, so that it takes the lock if it is first, and otherwise
+            gives up.
     """
 
     def __init__(
-        self, holdings: Holdings, name: str, ttl: float, wait: float, owner: str | None
+        self, manager: LeaseManager, name: str, ttl: float, wait: float, owner: str | None
     ) -> None:
-        super().__init__(holdings, name, f"the lock {name!r}")
+        super().__init__(manager, name, f"the lock {name!r}")
         self.id = new_contender(owner, ttl)
         self.ttl = ttl
         self.wait = wait
-        self.answered = False
-        self.impatient = not wait
+        self.attempted = False
+        self.overdue = not wait
         self._name = name
 
-    def waits_for_ever_for(self, other: Acquisition) -> bool:
-        same = other._holdings is self._holdings and other.subject == self.subject
+    def would_deadlock_on(self, other: Acquisition) -> bool:
+        same = other._manager is self._manager and other.subject == self.subject
         return same and self.wait == math.inf and other.wants_lease
 
     def accept_handoff(self, ver: int, lease: Lease | None) -> None:
@@ -86,10 +87,10 @@ class Contender(Acquisition):
         if self.state is not State.WAITING or lease is None or lease != lease_of(offer_of(self.id)):
             return
         if leases.now() < renewal_time(lease):
-            self.rely(ver, lease)
+            self.grant_lease(ver, lease)
 
     def _new_agent(self) -> LockAgent:
-        return LockAgent(self._holdings.client, self._name)
+        return LockAgent(self._manager.client, self._name)
 
     async def _wait(self) -> None:
         began = trio.current_time()
@@ -98,13 +99,13 @@ class Contender(Acquisition):
         if self.state is not State.WAITING:
             return
         assert self._agent is not None
-        self.impatient = True
+        self.overdue = True
         self._agent.wake()
-        limit = self.wait + ATTEMPT_PATIENCE if self.answered else max(self.wait, ATTEMPT_PATIENCE)
+        limit = self.wait + ATTEMPT_TIMEOUT if self.attempted else max(self.wait, ATTEMPT_TIMEOUT)
         with trio.move_on_at(began + limit):
             await self._decided.wait()
             return
-        cluster = self._holdings.client.cluster
+        cluster = self._manager.client.cluster
         absent = cluster.absent(()) if cluster.links else cluster.explain(())
         reason = absent or "the acceptors have not answered"
         self.fail(Unavailable(f"lock {self._name!r}: not done within {limit:g} s: {reason}"))
@@ -115,33 +116,33 @@ class LockAgent(Agent[Contender]):
 
     def __init__(self, client: Client, name: str) -> None:
         super().__init__(client, "lock", name)
-        self._ver = NO_TOP  # the latest version that it has seen
-        self._queue: Queue = []  # and the queue there
-        self._leasing: Contender | None = None  # for whom the latest proposal has a new lease
+        self._ver = NO_TOP  # the latest version seen
+        self._queue: Queue = []  # the queue in that version
+        self._leasing: Contender | None = None  # who gets the lease of the latest proposal
 
     def _has_work(self) -> bool:
         first = self._first(self._queue)
         return (
             (first is not None and first.due)
-            or any(each.impatient or not each.answered for each in self._in_state(State.WAITING))
+            or any(each.overdue or not each.attempted for each in self._in_state(State.WAITING))
             or any(each is not first and not each.lost for each in self._in_state(State.HOLDING))
             or self._next_queue(self._queue) != self._queue
         )
 
     def _first(self, queue: Queue) -> Contender | None:
-        """Return the first in a queue, if that is a contender of this client."""
+        """Return the first contender of a queue, if it belongs to this client."""
         return next((each for each in self.acquisitions if [each.id] == queue[:1]), None)
 
     def _next_queue(self, queue: Queue) -> Queue:
-        """Return a queue without those who have ended or give up, and with those who are new."""
+        """Return the queue with ended and overdue contenders removed, and new ones appended."""
         waiting = self._in_state(State.WAITING)
         ended = {each.id for each in self._in_state(State.ENDED)}
-        impatient = {each.id for each in waiting if each.impatient}
+        overdue = {each.id for each in waiting if each.overdue}
         present = {*queue}
         staying = [each for each in queue if each not in ended]
         joining = [each.id for each in waiting if each.id not in present]
         wanted = staying + joining[: max(0, MAX_QUEUE - len(staying))]
-        return wanted[:1] + [each for each in wanted[1:] if each not in impatient]
+        return wanted[:1] + [each for each in wanted[1:] if each not in overdue]
 
     def _next_value(self, value: bytes | None) -> Computed:
         self._leasing, self._freeing = None, []
@@ -165,40 +166,40 @@ class LockAgent(Agent[Contender]):
             value = _lease_for_successor(new[0], value)
         return leased(encode_value(new), None, value)
 
-    def _conclude(self, latest: Known | None, asked: list[Contender]) -> None:
-        is_lock = self._see(latest)
+    def _apply_result(self, latest: Known | None, waiters: list[Contender]) -> None:
+        is_lock = self._observe(latest)
         first, listed = self._first(self._queue), {*self._queue}
         for each in self._in_state(State.HOLDING):
             if each is not first:
                 each.lose()
-        for each in asked:
-            each.answered = True
-            refused = not is_lock or (each.impatient and each.id not in listed)
+        for each in waiters:
+            each.attempted = True
+            refused = not is_lock or (each.overdue and each.id not in listed)
             if refused and each.state is State.WAITING:
                 each.fail(LockTimeout(self._key, each.wait) if is_lock else _no_lock(self._key))
                 self._remove(each)
         if self._leasing is not None:
             lease = lease_of(value_of(latest))
             assert lease is not None
-            self._leasing.rely(self._ver, lease)
+            self._leasing.grant_lease(self._ver, lease)
 
-    async def _wait_for_news(self) -> None:
-        """Wait for a version that may concern a waiter.
+    async def _wait_for_change(self) -> None:
+        """Wait for a version that may affect a waiter.
 
-        Mostly a version removes at most one contender, so it sleeps through as many as are ahead.
-        Some remove several, and so it does that for ``MAX_DOZE`` only.
+        A version usually removes at most one contender, so this skips as many versions as there are
+        contenders ahead. Some remove several, so it skips for ``MAX_SKIP_TIME`` at most.
         """
         if not self._in_state(State.WAITING):
             await trio.sleep_forever()
         own = {each.id for each in self.acquisitions}
         ahead = next((at for at, each in enumerate(self._queue) if each in own), 0)
         if ahead > 1:
-            with trio.move_on_after(MAX_DOZE):
-                self._see(await self._client.newer(self._key, self._ver + ahead - 1))
+            with trio.move_on_after(MAX_SKIP_TIME):
+                self._observe(await self._client.newer(self._key, self._ver + ahead - 1))
                 return
-        self._see(await self._client.newer(self._key, self._ver))
+        self._observe(await self._client.newer(self._key, self._ver))
 
-    def _see(self, latest: Known | None) -> bool:
+    def _observe(self, latest: Known | None) -> bool:
         """Record a chosen version, which may be a handoff. Return whether it is a lock's."""
         queue = to_queue(value_of(latest))
         self._ver, self._queue = version_of(latest), queue or []

@@ -8,7 +8,7 @@ It is a list of ids, each a byte string, and it always has a ttl. An id consists
 - the contender's *offer*: a lease header, which its predecessor installs to hand the lock off;
 - any further bytes, which readers ignore. None are written so far.
 
-Ids of earlier releases end after the random bytes. Those releases compare ids as a whole and copy
+Ids from earlier releases end after the random bytes. Those releases compare ids as a whole and copy
 them unchanged, so both kinds can share a queue.
 """
 
@@ -27,13 +27,13 @@ from ..values import decode_value, encode_value
 Queue: TypeAlias = list[bytes]
 
 MAX_OWNER_BYTES: Final = 255
-"""The longest name of an owner, in UTF-8."""
+"""The maximum length of an owner's name, in UTF-8."""
 
 MAX_QUEUE: Final = 2048
-"""The most contenders in a queue. Others wait in their clients until there is room."""
+"""The maximum length of a queue. Further contenders wait in their clients until there is room."""
 
 UNKNOWN_OWNER: Final = "unknown"
-"""The owner of an id that has no name."""
+"""The owner reported for an id without a name."""
 
 _TAG: Final = b"\xffL"
 _LENGTH_AT: Final = ID_BYTES + len(_TAG)
@@ -41,10 +41,10 @@ _NONE: Final = encode_value(None)
 
 
 def check_owner(owner: object) -> str | None:
-    """Check the name of an owner, and return it; None stands for the default.
+    """Check an owner's name and return it; None selects the default.
 
     Raises:
-        TypeError: it is no ``str``.
+        TypeError: it is not a ``str``.
         ValueError: it is empty, not printable, or longer than ``MAX_OWNER_BYTES`` in UTF-8.
     """
     if owner is None:
@@ -70,7 +70,7 @@ def offer_of(contender: bytes) -> bytes:
 
 
 def owner_of(contender: bytes) -> str:
-    """Return the name of the owner of an id, as text that is safe to print."""
+    """Return the owner's name in an id, made safe to print."""
     if len(contender) == ID_BYTES:
         return UNKNOWN_OWNER
     name = contender[_LENGTH_AT + 1 :][: contender[_LENGTH_AT]].decode(errors="replace")
@@ -78,9 +78,9 @@ def owner_of(contender: bytes) -> str:
 
 
 def to_queue(value: bytes | None) -> Queue | None:
-    """Return the queue that an encoded value is; None: it is other data.
+    """Decode a value as a queue, or return None if it is other data.
 
-    A tombstone is an empty queue, and so is the value None.
+    A tombstone and the value None are both an empty queue.
     """
     if value is None or bare(value) == _NONE:
         return []

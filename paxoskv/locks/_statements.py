@@ -1,12 +1,12 @@
-"""Tie the exit of a reusable context manager to the entry that it will end.
+"""Match the exit of a reusable context manager to its entry.
 
-Python does not tell ``__exit__`` which entry it ends. Nor is it sure to run it: Ctrl-C may come at
-its first instruction. But a statement fetches ``__exit__`` before the entry, and alone refers to it
-until the statement is over. So each statement gets an ``__exit__`` of its own, and if that is
-dropped before it has done its work, the block has ended.
+Python does not tell ``__exit__`` which entry it ends, and does not guarantee to run it: Ctrl-C may
+arrive at its first instruction. But a ``with`` statement looks up ``__exit__`` before the entry,
+and holds the only reference to it until the statement ends. So each statement gets its own
+``__exit__`` object, and if that is released before it has done its work, the block has ended.
 
-An ``ExitStack`` also fetches ``__exit__`` before the entry, from the class. It gets one of its own
-too, but may drop that without ending the block. Bare calls get the plain method.
+An ``ExitStack`` also looks up ``__exit__`` before the entry, on the class. It too gets its own
+object, but may release it without ending the block. Direct ("bare") calls get the plain method.
 """
 
 from __future__ import annotations
@@ -25,22 +25,22 @@ _FETCHES: Final = frozenset({"BEFORE_WITH", "BEFORE_ASYNC_WITH", "LOAD_SPECIAL"}
 
 _CALLS: Final = frozenset({"CACHE", "CALL", "GET_AWAITABLE", "LOAD_CONST", "EXTENDED_ARG", "SEND"})
 
-_Key: TypeAlias = tuple[int, int, CodeType]  # the ids of a manager or its class and of a frame
+_Key: TypeAlias = tuple[int, int, CodeType]  # id of the manager or its class, id of the frame
 
 _entering: Final[dict[_Key, Statement]] = {}
 
 
 class Statement:
-    """One run of a ``with`` or ``async with`` statement, or of an ``ExitStack``'s stand-in for it.
+    """One execution of a ``with`` or ``async with`` statement, or one ``ExitStack`` entry.
 
-    Only its exit may refer to it. Then the garbage collector, when it finds a generator that is
-    suspended in the block, lets the generator end the block and does not call ``on_skip`` before.
+    Only its exit object may refer to it. Then, if the garbage collector finds a generator suspended
+    in the block, the generator ends the block itself and ``on_skip`` is not called first.
 
     Attributes:
-        frame: the id of the frame that cannot get past the statement without ending the block;
-            None for a stand-in, which may be passed on.
-        use: what the entry has begun.
-        on_skip: is called if the exit is dropped, and :meth:`done` was not called.
+        frame: the id of the frame that cannot leave the statement without ending the block; None
+            for an ``ExitStack``, which may be passed elsewhere.
+        use: the use that the entry created.
+        on_skip: called if the exit object is released before :meth:`done` was called.
     """
 
     def __init__(self, key: _Key, exit_: object, frame: int | None) -> None:
@@ -51,7 +51,7 @@ class Statement:
         self._exit: weakref.ref[object] | None = weakref.ref(exit_, self._dropped)
 
     def done(self) -> None:
-        """Take note that nothing is left for ``on_skip`` to do."""
+        """Record that ``on_skip`` is no longer needed."""
         self._exit = None
 
     def _dropped(self, _: object) -> None:
@@ -61,7 +61,7 @@ class Statement:
 
 
 def entering_statement(manager: object) -> Statement | None:
-    """Return the statement that runs the calling entry; None: that is a bare call."""
+    """Return the statement that is running the calling entry, or None for a bare call."""
     frame = sys._getframe(1).f_back
     if frame is None:
         return None
@@ -70,7 +70,7 @@ def entering_statement(manager: object) -> Statement | None:
 
 
 def is_on_stack(frame_id: int | None) -> bool:
-    """Return whether the caller was called from the frame with this id, directly or not."""
+    """Return whether the frame with this id is on the current call stack."""
     frame: FrameType | None = sys._getframe()
     while frame is not None and id(frame) != frame_id:
         frame = frame.f_back
@@ -104,7 +104,7 @@ def _key(source: object, frame: FrameType) -> _Key:
 
 
 def _begins_statement(frame: FrameType) -> bool:
-    """Return whether a frame is fetching the methods for a statement, or calling its entry."""
+    """Return whether a frame is looking up a ``with`` statement's methods or calling its entry."""
     code, at = frame.f_code.co_code, frame.f_lasti
     while at > 0 and opname[code[at]] in _CALLS:
         at -= 2
@@ -112,7 +112,7 @@ def _begins_statement(frame: FrameType) -> bool:
 
 
 def _owner(frame: FrameType) -> int:
-    """Return the id of a frame; or, for a ``@contextmanager``, of the one that is entering it."""
+    """Return the id of a frame or, inside a ``@contextmanager``, of the frame entering it."""
     while (
         (entry := frame.f_back) is not None
         and entry.f_globals.get("__name__") == "contextlib"

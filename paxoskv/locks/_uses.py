@@ -1,10 +1,10 @@
-"""The blocks that run through one shared object, and which of them an exit belongs to.
+"""The running blocks of one shared context manager, and which of them an exit belongs to.
 
 A ``with`` statement and an ``ExitStack`` know their own block: see ``_statements``. A bare call of
-``__exit__`` does not. Nor does its thread tell: a web framework may run entry and exit in different
-threads of a pool, which serve other requests in between.
+``__exit__`` does not, and its thread is no proof: a web framework may run entry and exit in
+different threads of a pool, which serve other requests in between.
 
-A *who* is the current thread or task, as any object that can be compared with ``==``.
+A *caller* is any object that identifies the current thread or task and supports ``==``.
 """
 
 from __future__ import annotations
@@ -25,16 +25,16 @@ class Use(Generic[StateT]):
     """One block that was entered.
 
     Attributes:
-        acquisition: what it holds.
-        who: the thread or task that has entered it.
-        state: what that has stored for the exit.
-        bare: whether a bare call has entered it.
+        acquisition: its acquisition.
+        caller: the thread or task that entered it.
+        state: what the wrapper stored for the exit.
+        bare: whether a bare call entered it.
         frame: as :attr:`Statement.frame`.
-        running: whether no exit has been matched with it.
+        running: true until an exit is matched with it.
     """
 
     acquisition: Acquisition
-    who: object
+    caller: object
     state: StateT
     bare: bool
     frame: int | None
@@ -44,23 +44,23 @@ class Use(Generic[StateT]):
 _entered: Final[ContextVar[tuple[Use[Any], ...]]] = ContextVar("paxoskv_blocks", default=())
 
 
-def uses_around(who: object) -> list[Use[Any]]:
-    """Return the blocks that the caller is in, from the outside in.
+def enclosing_uses(caller: object) -> list[Use[Any]]:
+    """Return the blocks that enclose the caller, outermost first.
 
     These were entered by the same thread or task in the same ``contextvars`` context. So they
     include neither those of a parent task, nor those of another request that this thread served.
     """
-    return [use for use in _entered.get() if use.running and use.who == who]
+    return [use for use in _entered.get() if use.running and use.caller == caller]
 
 
-def check_not_nested(acquisition: Acquisition, who: object) -> None:
-    """Raise ``RuntimeError`` if the caller would wait for ever for a lock that it holds itself.
+def check_not_nested(acquisition: Acquisition, caller: object) -> None:
+    """Raise ``RuntimeError`` if the caller would deadlock on a lock that it holds itself.
 
-    That is certain only inside a ``with`` statement. Any other block may be ended by somebody else.
+    That is certain only inside a ``with`` statement. Any other block may be ended from elsewhere.
     """
     if any(
-        acquisition.waits_for_ever_for(use.acquisition) and is_on_stack(use.frame)
-        for use in uses_around(who)
+        acquisition.would_deadlock_on(use.acquisition) and is_on_stack(use.frame)
+        for use in enclosing_uses(caller)
     ):
         raise RuntimeError(
             f"the caller already holds {acquisition}, and would wait for itself for ever: "
@@ -69,18 +69,18 @@ def check_not_nested(acquisition: Acquisition, who: object) -> None:
 
 
 class Uses(Generic[StateT]):
-    """The running blocks of one reusable context manager. Any thread may call this."""
+    """The running blocks of one reusable context manager. Thread-safe."""
 
     def __init__(self) -> None:
-        self._uses: list[Use[StateT]] = []  # that a bare exit may belong to, until they are freed
+        self._uses: list[Use[StateT]] = []  # candidates for a bare exit, until they are freed
         self._lock = threading.RLock()  # the garbage collector may end a block at any moment
 
     def enter(
-        self, acquisition: Acquisition, who: object, state: StateT, statement: Statement | None
+        self, acquisition: Acquisition, caller: object, state: StateT, statement: Statement | None
     ) -> None:
-        """Record that a block begins, with an acquisition that is held."""
+        """Record the start of a block whose acquisition is held."""
         frame = None if statement is None else statement.frame
-        use = Use(acquisition, who, state, bare=statement is None, frame=frame)
+        use = Use(acquisition, caller, state, bare=statement is None, frame=frame)
         _entered.set((*[each for each in _entered.get() if each.running], use))
         if statement is not None:
             statement.use = use
@@ -89,18 +89,19 @@ class Uses(Generic[StateT]):
                 self._uses.append(use)
 
     def leave(
-        self, who: object, statement: Statement | None
+        self, caller: object, statement: Statement | None
     ) -> tuple[Use[StateT], list[Use[StateT]]]:
-        """Record that a block ends.
+        """Record the end of a block.
 
-        A bare exit is matched with the likeliest block. While a lost block runs, the exit may have
-        been that one's, so what is still held is not freed until no lost block runs any more.
+        A bare exit is matched with the most likely block. While a lost block is running, the exit
+        may really belong to that one, so a valid lease is not released until no lost block is
+        running.
 
         Returns:
-            The use of the caller; and all that are to be freed now, with or without that one.
+            The caller's use, and all uses to release now, which need not include the caller's.
 
         Raises:
-            RuntimeError: no block runs.
+            RuntimeError: no block is running.
         """
         known: Use[StateT] | None = None if statement is None else statement.use
         if known is not None and known.frame is not None:
@@ -108,7 +109,7 @@ class Uses(Generic[StateT]):
             return known, [known]
         with self._lock:
             running = [use for use in self._uses if use.running]
-            own = known if known is not None and known in running else _likeliest(running, who)
+            own = known if known is not None and known in running else _best_match(running, caller)
             own.running = False
             in_doubt = any(use.running and use.acquisition.lost for use in running)
             freed = [
@@ -120,7 +121,9 @@ class Uses(Generic[StateT]):
         return own, freed
 
 
-def _likeliest(running: list[Use[StateT]], who: object) -> Use[StateT]:
+def _best_match(running: list[Use[StateT]], caller: object) -> Use[StateT]:
     if not running:
         raise RuntimeError("this block was left more often than it was entered")
-    return max(reversed(running), key=lambda use: (use.bare, use.who == who, use.acquisition.lost))
+    return max(
+        reversed(running), key=lambda use: (use.bare, use.caller == caller, use.acquisition.lost)
+    )

@@ -10,7 +10,7 @@ from paxoskv.acceptor import expiry
 from paxoskv.acceptor._expiring import Expiring
 from paxoskv.acceptor.host import Host
 from paxoskv.leases import Lease
-from paxoskv.locks import Acquisition, Held, Holdings, _acquisition, _keep, _lock
+from paxoskv.locks import Acquisition, Held, LeaseManager, _acquisition, _keep, _lock
 from paxoskv.locks._acquisition import State
 from paxoskv.locks._agent import Agent
 from paxoskv.locks._lock import Contender, LockAgent
@@ -38,7 +38,7 @@ def _too_little_is_left_for_clocks_that_differ(_: Any) -> Any:
     return 0.92
 
 
-@_replaces(Acquisition, "rely")
+@_replaces(Acquisition, "grant_lease")
 def _the_time_counts_from_the_answer(right: Any) -> Any:
     return lambda self, ver, lease, **more: right(self, ver, _from_now(lease.ttl), **more)
 
@@ -57,7 +57,7 @@ def _a_block_goes_on_while_its_renewal_waits(right: Any) -> Any:
     return broken
 
 
-@_replaces(_acquisition, "RENEWED")
+@_replaces(_acquisition, "RENEW_AFTER")
 def _nothing_is_renewed_in_time(_: Any) -> Any:
     return 1.0
 
@@ -108,12 +108,12 @@ def _votes_of_dead_owners_are_not_settled(_: Any) -> Any:
 # --- the queue -----------------------------------------------------------------------------
 
 
-@_replaces(LockAgent, "_wait_for_news")
+@_replaces(LockAgent, "_wait_for_change")
 def _who_is_first_has_the_lock_without_a_write(right: Any) -> Any:
     async def broken(self: LockAgent) -> None:
         await right(self)
         if first := self._first(self._queue):
-            first.rely(self._ver, _from_now(first.ttl))
+            first.grant_lease(self._ver, _from_now(first.ttl))
 
     return broken
 
@@ -121,7 +121,7 @@ def _who_is_first_has_the_lock_without_a_write(right: Any) -> Any:
 @_replaces(LockAgent, "_next_queue")
 def _a_holder_does_not_look_who_is_first(right: Any) -> Any:
     def broken(self: LockAgent, queue: Any) -> Any:
-        own = [each.id for each in self.acquisitions if each.answered and each.wants_lease]
+        own = [each.id for each in self.acquisitions if each.attempted and each.wants_lease]
         return right(self, queue if own[:1] == [] or own[0] in queue else [own[0], *queue])
 
     return broken
@@ -159,7 +159,7 @@ def _the_token_is_always_the_same(right: Any) -> Any:
 def _an_offer_counts_from_the_handoff(_: Any) -> Any:
     def broken(self: Contender, ver: int, lease: Lease) -> None:
         if self.state is State.WAITING and lease == leases.lease_of(offer_of(self.id)):
-            self.rely(ver, _from_now(lease.ttl))
+            self.grant_lease(ver, _from_now(lease.ttl))
 
     return broken
 
@@ -194,14 +194,14 @@ def _a_write_of_unknown_outcome_is_forgotten(_: Any) -> Any:
     return lambda self, latest: False
 
 
-@_replaces(Agent, "_note_freed")
+@_replaces(Agent, "_mark_freed")
 def _a_release_is_taken_for_a_theft(_: Any) -> Any:
     return lambda self: None
 
 
-@_replaces(Holdings, "aclose")
+@_replaces(LeaseManager, "aclose")
 def _closing_frees_what_blocks_still_hold(right: Any) -> Any:
-    async def broken(self: Holdings) -> None:
+    async def broken(self: LeaseManager) -> None:
         for each in self._acquisitions():
             each.state = State.ENDED
         for agent in self._agents.values():
@@ -213,4 +213,4 @@ def _closing_frees_what_blocks_still_hold(right: Any) -> Any:
 
 @_replaces(_keep, "Keeper")
 def _nothing_is_restored(right: Any) -> Any:
-    return lambda holdings, kept, _restore: right(holdings, kept, False)
+    return lambda manager, kept, _restore: right(manager, kept, False)

@@ -16,7 +16,7 @@ from trio.testing import MockClock
 
 from paxoskv import LeaseLost, LockTimeout, open_kv
 from paxoskv.client.link import Link
-from paxoskv.locks import Statement, Uses, entering_statement, per_statement, uses_around
+from paxoskv.locks import Statement, Uses, enclosing_uses, entering_statement, per_statement
 
 from ..expiring import expiring
 from .test_lock import hold_for_ever
@@ -248,7 +248,7 @@ def test_the_loop_of_a_pool_is_not_taken_for_a_with_statement() -> None:
 
 def test_only_the_request_that_has_entered_is_inside() -> None:
     def inside() -> int:
-        return len(uses_around(current_thread()))
+        return len(enclosing_uses(current_thread()))
 
     shared, request, another = Shared(), copy_context(), copy_context()
     request.run(shared.__enter__)

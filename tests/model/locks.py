@@ -25,8 +25,8 @@ from paxoskv.acceptor import expiry
 from paxoskv.acceptor.host import Host
 from paxoskv.client.client import NOTHING
 from paxoskv.identity import ID_BYTES, Address, new_cluster
-from paxoskv.locks import Holdings
-from paxoskv.locks._agent import RETRY_PAUSE
+from paxoskv.locks import LeaseManager
+from paxoskv.locks._agent import RETRY_DELAY
 from paxoskv.paxos.messages import Commit, Instance
 from paxoskv.paxos.operation import Known, to_latest
 from paxoskv.storage.keys import Memory
@@ -47,7 +47,7 @@ END: Final = 60.0  # by then, all is over
 OF_MESSAGES: Final = "is lost", "is slow", "is very slow"
 OF_PROCESSES: Final = "its client is stopped", "its client dies"
 LATE: Final = {
-    "arrives when its client has looked again": RETRY_PAUSE + 2.5 * TRIP,
+    "arrives when its client has looked again": RETRY_DELAY + 2.5 * TRIP,
     "arrives when its client has gone on": SHORT,
 }
 """Proposals that arrive so many seconds after their call has failed."""
@@ -209,7 +209,8 @@ class _History:
         name = block.client or str(number)
         if name not in self._holders:
             client = _Client(self, name, OF_PROCESSES)
-            kv, skew = KV(client, Holdings(client, self._nursery)), self.processes.skew(block.who)
+            kv = KV(client, LeaseManager(client, self._nursery))
+            skew = self.processes.skew(block.who)
             self._holders[name] = Holder(
                 kv, block.who, trio.current_time, skew, self._events.append
             )
@@ -227,7 +228,7 @@ class _History:
 
     async def _close(self, kv: KV, seconds: float) -> None:
         await trio.sleep(seconds)
-        await kv._holdings.aclose()
+        await kv._lease_manager.aclose()
 
     async def _expire(self, chosen: Known) -> None:
         """Let the acceptor learn of a version, and look what has expired: now, and a ttl later."""
