@@ -283,7 +283,7 @@ class _Client:
 
     def __init__(self, history: _History, name: str, faults: Sequence[str]) -> None:
         me = name.ljust(ID_BYTES).encode()
-        self.cluster = SimpleNamespace(me=me, links=(), explain=lambda _: "")
+        self.cluster = SimpleNamespace(me=me, links=(), token_base=0, explain=lambda _: "")
         self.timeout = math.inf
         self.rounds = SimpleNamespace(
             flush_commits=lambda: None, send_commits=trio.lowlevel.checkpoint
