@@ -24,6 +24,15 @@ async def report_epochs(host: Host, background: Background) -> None:
     Raises:
         DirectoryError: it was removed while it was away, and the others do not need it.
     """
+    if old := host.standing.moved_from:
+        logger.warning(
+            "the cluster has this acceptor at %s, but its acceptor.toml says %s. Once members have "
+            "joined, editing that file does not move an acceptor: restore the address, or replace "
+            "the acceptor (`paxoskv join`, then `paxoskv members --add NEW --remove %s`)",
+            old,
+            host.identity.address,
+            old,
+        )
     was_there = bool(host.standing.epoch.coming)  # started again in the middle of a change
     gone = trio.Event()
 

@@ -349,8 +349,8 @@ cluster = "{identity.cluster.hex()}"
 acceptor = "{identity.acceptor.hex()}"
 acceptors = {len(identity.members)}
 {restored}
-# The acceptors that were made together; `paxoskv members` shows who the members are now.
-# Votes are counted by the ids. The addresses are where clients look for each.
+# The acceptors that were created together; `paxoskv members` lists the current members.
+# Once any member has joined, editing an address no longer moves an acceptor: replace it.
 {members}"""
 
 

@@ -32,6 +32,8 @@ class Standing:
         epoch: the epoch.
         is_member: whether the acceptor is in one of its lists.
         is_removed: whether it is not, and was before.
+        moved_from: the address at which members that joined later look for this acceptor, if its
+            identity was edited to have another one.
     """
 
     def __init__(self, identity: Identity, keys: Keys) -> None:
@@ -62,3 +64,6 @@ class Standing:
         self.epoch = Epoch(epoch.number, members, coming)
         self.is_member = self._identity.acceptor in epoch.everybody
         self.is_removed = has_served and not self.is_member
+        recorded = epoch.everybody.get(self._identity.acceptor)
+        has_joiners = not epoch.everybody.keys() <= known.keys()
+        self.moved_from = recorded if has_joiners and recorded != self._identity.address else None

@@ -63,6 +63,12 @@ async def test_r13_a_lost_disk_is_replaced_and_all_of_it_survives_kill_9():
                 await d.kill()
                 acceptors.append(d := await d.start_again())
             assert await kv.history("foo") == [Entry("foo", ver, ver) for ver in range(3)]
+        await d.kill()
+        file, log = d.directory / "acceptor.toml", d.directory.with_suffix(".log")
+        assert "has this acceptor at" not in log.read_text()
+        file.write_text(file.read_text().replace(d.address, a.address))
+        acceptors.append(await start_acceptor(d.directory, "--listen", "127.0.0.1:0"))
+        await eventually(lambda: f"has this acceptor at {d.address}" in log.read_text())
 
 
 async def test_r13_only_the_removed_member_has_heard_that_the_change_is_over(monkeypatch):
