@@ -20,6 +20,12 @@ set -e
 exec 2>&1
 trap 'kill $(jobs -p) 2> /dev/null || :; wait' EXIT
 paxoskv() {{
+    if [ "$1" = dev ]; then
+        {sys.executable} -m paxoskv "$@" --port 0 > dev.log &
+        until grep -qs ^export dev.log; do kill -0 $!; sleep 0.05; done
+        . ./dev.log
+        return
+    fi
     if [ "$1" != serve ]; then
         {sys.executable} -m paxoskv "$@"
         return
@@ -61,11 +67,16 @@ def run(script: str, folder: Path) -> str:
 
 def test_the_readme(tmp_path: Path) -> None:
     script = "\n".join(blocks("README.md", "sh"))
-    assert script.count("paxoskv serve") == 3
+    script = re.sub(r"(?m)^export PAXOSKV_CLUSTER=.*", "", script)  # dev prints the real one
     coded = re.compile(r"^(.*); echo \$\? +# (\d+):.*", re.MULTILINE)  # it says how this ends
     script, count = coded.subn(r"\1 && exit 1 || [ $? = \2 ]", script)
     assert count
-    run(here(script, [str(each) for each in free_addresses(3)]), tmp_path)
+    run(script, tmp_path)
+
+
+def test_three_acceptors_by_hand(tmp_path: Path) -> None:
+    (script,) = (each for each in blocks("docs/operations.md", "sh") if "./demo/3" in each)
+    assert '"val":1' in run(here(script, [str(each) for each in free_addresses(3)]), tmp_path)
 
 
 def test_the_reference_of_the_command(tmp_path: Path, paxoskv_cluster: LocalCluster) -> None:
@@ -93,7 +104,9 @@ def test_the_reference_has_all_commands_and_options() -> None:
 def test_the_commands_that_make_certificates(tmp_path: Path) -> None:
     (address,) = map(str, free_addresses(1))
     assert command("init", str(tmp_path / "demo"), address).code == 0
-    _, make, *use = blocks("docs/operations.md", "sh")
+    make, *use = (
+        each for each in blocks("docs/operations.md", "sh") if "openssl" in each or ".pem" in each
+    )
     assert "openssl" in make
     script = "\n".join([make.replace("10.0.0.1", "127.0.0.1"), *use])
     shown = run(f"export PAXOSKV_CLUSTER={address}\n{script}", tmp_path)
@@ -102,9 +115,8 @@ def test_the_commands_that_make_certificates(tmp_path: Path) -> None:
 
 def test_what_to_do_when_a_disk_is_gone(tmp_path: Path, paxoskv_cluster: LocalCluster) -> None:
     paxoskv_cluster.stop(2)
-    script = (
-        blocks("docs/operations.md", "sh")[0].replace("/var/lib/paxoskv", "new").replace("&", "")
-    )
+    script = next(each for each in blocks("docs/operations.md", "sh") if "paxoskv join" in each)
+    script = script.replace("/var/lib/paxoskv", "new").replace("&", "")
     script = re.sub(r"10\.0\.0\.(\d):3331", r"127.0.0.1:333\1", script)
     shown = run(here(script, [*paxoskv_cluster.addresses, str(*free_addresses(1))]), tmp_path)
     assert "the change is over" in shown
