@@ -29,7 +29,7 @@ FLOORS = (
     {"storage"},
     {"client"},
     {"acceptor", "members"},
-    {"_watch", "locks", "monitoring"},
+    {"_watch", "backup", "locks", "monitoring"},
     {"byhand", "kv", "local", "status"},
     {"_forks", "_green"},
     {"_portal"},

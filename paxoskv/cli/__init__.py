@@ -21,6 +21,7 @@ from .._version import __version__
 from ..errors import Compacted, LockTimeout, PaxosKVError, Unavailable, VersionTaken
 from ..tasks import leaves, unwrapped
 from ._acceptor import serve
+from ._backup import backup, restore_
 from ._client import get, history, propose, put, scan, set_, status, watch
 from ._delete import delete
 from ._demo import demo
@@ -82,6 +83,8 @@ for _command in (
     status,
     join,
     members,
+    backup,
+    restore_,
     demo,
 ):
     cli.add_command(_command)

@@ -73,8 +73,11 @@ def _with_client(function: Callable[..., Any]) -> Callable[..., Any]:
     return with_client(JSON_OPTION(function))
 
 
-def with_client(function: Callable[..., Any]) -> Callable[..., Any]:
-    """Give a command a client, and the options that all commands of a client have."""
+def with_client(function: Callable[..., Any], *, required: bool = True) -> Callable[..., Any]:
+    """Give a command a client, and the options that all commands of a client have.
+
+    Unless they are ``required``, the client may have no addresses.
+    """
 
     @wraps(function)
     def command(
@@ -105,7 +108,7 @@ def with_client(function: Callable[..., Any]) -> Callable[..., Any]:
             callback=join_lists,
             envvar="PAXOSKV_CLUSTER",
             show_envvar=True,
-            required=True,
+            required=required,
             metavar="HOST:PORT,...",
             help="Acceptors of the cluster; one is enough, the others are learned from it.",
         ),

@@ -28,14 +28,14 @@ def join(directory: Path, address: Address, client: Client) -> None:
     newcomer a member with `paxoskv members --add HOST:PORT`.
     """
 
-    async def look(kv: KV) -> tuple[bytes, Epoch]:
+    async def look(kv: KV) -> tuple[bytes, Epoch, int]:
         epoch = await current_epoch(kv._client)
-        return kv._client.cluster.id, epoch
+        return kv._client.cluster.id, epoch, kv._client.cluster.token_base
 
     check_rocksdb()
-    cluster, epoch = client.call(look)
+    cluster, epoch, token_base = client.call(look)
     try:
-        init_newcomer(directory, address, cluster, epoch)
+        init_newcomer(directory, address, cluster, epoch, token_base)
     except ValueError as error:
         raise click.UsageError(str(error)) from None
     click.echo(f"{directory.absolute()}  for the acceptor at {address}")

@@ -32,7 +32,7 @@ STORE: Final = "store"
 
 _IDENTITY: Final = b"identity"
 _SEED: Final = b"journal seed"  # of the checksums in the journal; no client may know it
-_TOKEN_BASE: Final = b"token base"  # only in a cluster that has one
+_TOKEN_BASE: Final = b"identity: token base"  # rows that begin with t are those of timers
 
 
 class Disk:

@@ -1,0 +1,9 @@
+"""Backup and restore: the latest version of every key in one file, and a new cluster from it.
+
+- :mod:`.file`: the format, and how a file is replaced atomically.
+- :mod:`.online`: a backup of a running cluster.
+- :mod:`.survivors`: a backup from the data directories that are left of a cluster.
+- :mod:`.restore`: the data directories of a new cluster, from a backup.
+
+Progress and warnings go to the logger ``paxoskv.backup``.
+"""

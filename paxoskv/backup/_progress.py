@@ -1,0 +1,37 @@
+"""Progress reports for work that may take minutes."""
+
+from __future__ import annotations
+
+import logging
+import time
+from typing import Final
+
+logger: Final = logging.getLogger(__name__)
+
+_INTERVAL: Final = 2.0  # seconds between two reports
+
+
+class Progress:
+    """Logs what begins, and then at intervals how much of it is done.
+
+    Args:
+        what: the work, such as "reading the keys".
+        total: about how many entries there are; 0 if that is not known.
+        quiet: whether to say nothing unless it takes a while.
+    """
+
+    def __init__(self, what: str, total: int = 0, *, quiet: bool = False) -> None:
+        self._what = what
+        self._total = total
+        self._done = 0
+        self._due = time.monotonic() + _INTERVAL
+        if not quiet:
+            logger.info("%s", what)
+
+    def advance(self, entries: int) -> None:
+        """Count further entries as done."""
+        self._done += entries
+        if time.monotonic() >= self._due:
+            self._due = time.monotonic() + _INTERVAL
+            total = f" of {max(self._total, self._done)}" if self._total else ""
+            logger.info("%s: %d%s entries", self._what, self._done, total)

@@ -1,0 +1,323 @@
+"""The backup file. ``docs/storage.md`` specifies the format.
+
+A file is one line of text and a sequence of blocks. Each block ends with the SHA-256 of everything
+before it, so a reader can trust a block before it has seen the rest, and notices missing ones.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import tempfile
+import time
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, suppress
+from enum import StrEnum
+from hashlib import sha256
+from pathlib import Path
+from typing import IO, Any, Final, NamedTuple, TypeAlias
+
+from ..arguments import check_key
+from ..errors import PaxosKVError, ProtocolError, TooLarge
+from ..limits import KIB, MAX_ENCODED_VALUE_BYTES, MAX_VERSION, MIB
+from ..storage.files import sync_directory
+from ..strictcbor import NO_TAGS, decode_one, encode_one
+from ..wire.messages import identifier, integer
+
+FORMAT: Final = 1
+"""The version of the file format."""
+
+MAX_BLOCK_BYTES: Final = 4 * MIB
+"""The longest block that is read."""
+
+_FULL_BLOCK: Final = 256 * KIB  # a block ends with the item that reaches this size
+_ITEM_BYTES: Final = 32  # what an item counts besides its key and its value
+_DEPTH: Final = 3  # of the arrays in a block
+_LENGTH_BYTES: Final = 4
+_MAGIC: Final = b"paxoskv backup, format %d\n"
+_ANY_MAGIC: Final = re.compile(rb"paxoskv backup, format ([0-9]{1,6})\n")
+_MAX_MAGIC_BYTES: Final = 32
+
+Item: TypeAlias = tuple[str, int, bytes | None]
+"""An entry in a backup: a key, a version, and its encoded value, or None for a tombstone."""
+
+
+class BackupError(PaxosKVError):
+    """A backup cannot be written, read or restored; the message says what to do."""
+
+
+class Guarantee(StrEnum):
+    """What a backup is known to contain."""
+
+    SNAPSHOT = "snapshot"
+    """Every key as it was at one moment during the backup, except for the uncertain keys. Those are
+    as they were shortly before that moment."""
+
+    ACKNOWLEDGED = "acknowledged"
+    """Every write that was acknowledged before the backup began, or a later version of its key."""
+
+    SURVIVORS = "survivors"
+    """The latest version that any of some acceptors had. Uncertain keys rest on votes alone."""
+
+
+class Header(NamedTuple):
+    """Where a backup comes from.
+
+    Attributes:
+        cluster: the id of the cluster.
+        token_base: the token base of that cluster.
+        created: when the backup began, in microseconds since 1970.
+    """
+
+    cluster: bytes
+    token_base: int
+    created: int
+
+
+class Summary(NamedTuple):
+    """What a complete backup contains.
+
+    Attributes:
+        guarantee: what is known about it.
+        entries: the number of entries. A key may have several, of which the highest version counts.
+        uncertain: the number of keys that are listed as uncertain; see :class:`Guarantee`.
+    """
+
+    guarantee: Guarantee
+    entries: int
+    uncertain: int
+
+
+def now() -> int:
+    """Return the time in microseconds since 1970."""
+    return round(time.time() * 1e6)
+
+
+class Writer:
+    """Writes a backup to a seekable file. All methods may raise ``OSError``."""
+
+    def __init__(self, file: IO[bytes]) -> None:
+        self._file = file
+        self._reset()
+
+    def _reset(self) -> None:
+        self._hash = sha256()
+        self._items: dict[str, list[object]] = {"entries": [], "uncertain": []}  # not written yet
+        self._size = 0  # of these items
+        self._entries = self._uncertain = 0
+
+    def begin(self, cluster: bytes, token_base: int) -> None:
+        """Begin the backup of a cluster. Whatever was written before is discarded."""
+        self._reset()
+        self._file.seek(0)
+        self._file.truncate()
+        self._write(_MAGIC % FORMAT)
+        self._write_block("header", cluster, token_base, now())
+
+    def add(self, key: str, ver: int, value: bytes | None) -> None:
+        """Add an entry."""
+        self._entries += 1
+        self._buffer("entries", (key, ver, value), 4 * len(key) + len(value or b""))
+
+    def add_uncertain(self, key: str) -> None:
+        """List a key as uncertain."""
+        self._uncertain += 1
+        self._buffer("uncertain", key, 4 * len(key))
+
+    def finish(self, guarantee: Guarantee) -> Summary:
+        """End the backup. Without this call, the file counts as truncated."""
+        self._flush()
+        self._write_block("end", guarantee.value, self._entries, self._uncertain)
+        return Summary(guarantee, self._entries, self._uncertain)
+
+    def _buffer(self, kind: str, item: object, size: int) -> None:
+        self._items[kind].append(item)
+        self._size += _ITEM_BYTES + size
+        if self._size >= _FULL_BLOCK:
+            self._flush()
+
+    def _flush(self) -> None:
+        for kind, items in self._items.items():
+            if items:
+                self._write_block(kind, items)
+                items.clear()
+        self._size = 0
+
+    def _write_block(self, *fields: object) -> None:
+        body = encode_one(fields)
+        self._write(len(body).to_bytes(_LENGTH_BYTES) + body)
+        self._write(self._hash.digest())
+
+    def _write(self, data: bytes) -> None:
+        self._hash.update(data)
+        self._file.write(data)
+
+
+class Reader:
+    """Reads a backup once, from start to end. The file may be a pipe.
+
+    Args:
+        file: the open file.
+        name: what error messages call it.
+
+    Attributes:
+        header: where the backup comes from.
+        summary: what it contains; None until :meth:`batches` has read and checked all of it.
+
+    Raises:
+        BackupError: it is no backup, has another format, is truncated or damaged, or cannot be
+            read. So may :meth:`batches`.
+    """
+
+    def __init__(self, file: IO[bytes], name: str) -> None:
+        self.summary: Summary | None = None
+        self._file = file
+        self._name = name
+        self._hash = sha256()
+        self._offset = 0
+        with self._checking():
+            self._read_magic()
+            match self._read_block():
+                case ["header", cluster, token_base, created]:
+                    self.header = Header(identifier(cluster), _number(token_base), _number(created))
+                case _:
+                    raise ValueError("it has no header")
+
+    def batches(self) -> Iterator[list[Item]]:
+        """Yield all entries, a block at a time."""
+        entries = uncertain = 0
+        while self.summary is None:
+            batch: list[Item] = []
+            with self._checking():
+                match self._read_block():
+                    case ["entries", list(items)]:
+                        batch = [*_entries(items)]
+                        entries += len(batch)
+                    case ["uncertain", list(keys)]:
+                        uncertain += len(keys)
+                    case ["end", guarantee, *counts] if counts == [entries, uncertain]:
+                        if self._file.read(1):
+                            raise ValueError("there is data after its end")
+                        self.summary = Summary(Guarantee(guarantee), entries, uncertain)
+                    case _:
+                        raise ValueError("a block is of an unknown kind, or has wrong counts")
+            if batch:
+                yield batch
+
+    def _read_magic(self) -> None:
+        line = self._file.readline(_MAX_MAGIC_BYTES)
+        magic = _ANY_MAGIC.fullmatch(line)
+        if not line:
+            raise BackupError(f"{self._name} is empty, and not a paxoskv backup")
+        if magic is None and (_MAGIC % FORMAT).startswith(line):
+            raise EOFError
+        if magic is None:
+            raise BackupError(
+                f"{self._name} is not a paxoskv backup, or its first bytes are damaged; give a "
+                "file that `paxoskv backup` has written (decompress it first, if you compressed it)"
+            )
+        if int(magic[1]) != FORMAT:
+            raise BackupError(
+                f"{self._name} has backup format {int(magic[1])}, and this release of paxoskv "
+                f"reads format {FORMAT}; restore it with the release that wrote it"
+            )
+        self._hash.update(line)
+        self._offset = len(line)
+
+    def _read_block(self) -> Any:
+        length = int.from_bytes(self._read(_LENGTH_BYTES))
+        if length > MAX_BLOCK_BYTES:
+            raise ValueError("a block has an impossible length")
+        body = self._read(length)
+        checksum = self._hash.digest()
+        if self._read(len(checksum)) != checksum:
+            raise ValueError("a checksum does not match")
+        return decode_one(body, NO_TAGS, _DEPTH)
+
+    def _read(self, size: int) -> bytes:
+        data = self._file.read(size)
+        self._hash.update(data)
+        self._offset += len(data)
+        if len(data) < size:
+            raise EOFError
+        return data
+
+    @contextmanager
+    def _checking(self) -> Iterator[None]:
+        """Turn whatever is wrong with the file into a :class:`BackupError`."""
+        advice = "use another copy of it, or an earlier backup"
+        try:
+            yield
+        except EOFError:
+            raise BackupError(
+                f"{self._name} is truncated or damaged: it ends early, after {self._offset} "
+                f"bytes; {advice}"
+            ) from None
+        except (ValueError, TypeError, TooLarge, ProtocolError) as error:
+            raise BackupError(
+                f"{self._name} is damaged near byte {self._offset}: {error}; {advice}"
+            ) from None
+        except OSError as error:
+            raise BackupError(f"cannot read {self._name}: {error.strerror}") from None
+
+
+def _number(item: object) -> int:
+    return integer(item, 0, MAX_VERSION)
+
+
+def _entries(items: Iterable[Any]) -> Iterator[Item]:
+    for key, ver, value in items:
+        if value is not None and (type(value) is not bytes or len(value) > MAX_ENCODED_VALUE_BYTES):
+            raise ValueError("an entry has no valid value")
+        yield check_key(key), _number(ver), value
+
+
+@contextmanager
+def reading(path: Path) -> Iterator[Reader]:
+    """Open a backup for the time of a block.
+
+    Raises:
+        BackupError: as :class:`Reader`.
+    """
+    try:
+        file = path.open("rb")
+    except OSError as error:
+        raise BackupError(f"cannot read {path}: {error.strerror}") from None
+    with file:
+        yield Reader(file, str(path))
+
+
+@contextmanager
+def writing(path: Path) -> Iterator[Writer]:
+    """Yield a writer for a new file that only its owner may read.
+
+    If the block ends well, the file is durable and replaces what was at ``path``. Otherwise that
+    stays as it was, and nothing is left behind.
+
+    Raises:
+        BackupError: the file cannot be written.
+    """
+    try:
+        target = Path(os.path.realpath(path))  # a symbolic link stays one
+        if path.exists() and not path.is_file():
+            raise BackupError(f"{path} is not a regular file; give the name of a file to write")
+        descriptor, name = tempfile.mkstemp(".partial", ".paxoskv-backup-", target.parent)
+        try:
+            with open(descriptor, "wb") as file:  # noqa: PTH123 - a descriptor, not a path
+                yield Writer(file)
+                file.flush()
+                os.fsync(descriptor)
+            sync_directory(target.parent)  # on macOS, only this empties the drive's cache
+            Path(name).replace(target)
+        except BaseException:
+            with suppress(OSError):
+                Path(name).unlink()
+            raise
+    except OSError as error:
+        raise BackupError(
+            f"cannot write {path}: {error.strerror}; an earlier file of that name is unchanged"
+        ) from None
+    try:
+        sync_directory(target.parent)
+    except OSError as error:
+        raise BackupError(f"{path} is written, but may not be on disk: {error.strerror}") from None

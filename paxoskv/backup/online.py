@@ -1,0 +1,293 @@
+"""A backup of a running cluster, made by a client. Protocol 6 is enough for it.
+
+One fixed quorum, the *witnesses*, is asked for everything. Whatever is chosen has the vote of a
+witness. If that vote was cast before the witness listed the key, the backup sees it and settles it,
+so that it cannot help to choose anything later. Otherwise it is in the witness's trail (its log of
+recent votes), and the key is read again. So once the trails name no further key, the file is a
+snapshot of the moment at which they were last asked.
+
+If a witness fails or the members change, the backup starts over. If that happens again, it goes on
+as an ordinary scan, which still sees all that was chosen before it began (rule R6).
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+
+import trio
+
+from ..client.client import Client
+from ..errors import ProtocolError
+from ..limits import MAX_COPY_PATIENCE, MAX_TRAIL_PAGE, MIB
+from ..members import current_epoch
+from ..paxos.messages import (
+    END,
+    NO_TOP,
+    AcceptorId,
+    Compacted,
+    Find,
+    Found,
+    Page,
+    Proposal,
+    Request,
+    Scan,
+    Sight,
+    Status,
+    Trace,
+    Traced,
+)
+from ..paxos.operation import Latest
+from ..paxos.requests import to_array, usual
+from ..tasks import each_at_once
+from ._progress import Progress
+from .file import Guarantee, Summary, Writer
+
+logger: Final = logging.getLogger(__name__)
+
+MAX_ATTEMPTS: Final = 2
+"""How often a snapshot is attempted, before the backup goes on as an ordinary scan."""
+
+MAX_PASSES: Final = 8
+"""How often the keys that were written meanwhile are read again."""
+
+MAX_CHANGED_BYTES: Final = 64 * MIB
+"""How much memory the names of these keys may take. With more, there is no snapshot."""
+
+_NAME_BYTES: Final = 128  # what a key takes in a set besides its characters
+_LOOK_UPS: Final = 64  # replies that are awaited at a time; each may have a value of 1 MiB
+_FEW: Final = 256  # so many keys are worth another pass even if the last one had no more
+_TRAIL_INTERVAL: Final = 0.2  # seconds between two readings of the trails
+
+
+class _WitnessLostError(Exception):
+    """A witness has failed or lost its trail, or the epoch is over. The message says which."""
+
+
+async def back_up(client: Client, writer: Writer) -> Summary:
+    """Write the latest version of every key, tombstones included, while other clients go on.
+
+    Raises:
+        Unavailable: there is no quorum. Other errors are those of any call, and of the writer.
+    """
+    after: str | None = ""
+    for _ in range(MAX_ATTEMPTS):
+        epoch = await current_epoch(client)
+        writer.begin(client.cluster.id, client.cluster.token_base)
+        if epoch.coming:  # trails are kept in stable epochs only
+            logger.warning("the members are changing, so this backup cannot be a snapshot")
+            after = ""
+            break
+        snapshot = _Snapshot(client, writer)
+        try:
+            return writer.finish(await snapshot.take())
+        except _WitnessLostError as error:
+            logger.warning("the snapshot was interrupted: %s", error)
+            after = snapshot.after
+    progress = Progress("reading the remaining keys")
+    while after is not None:
+        page, after = await client.page("", after)
+        for key, latest in page.items():
+            if isinstance(latest, ProtocolError):
+                raise latest
+            writer.add(key, latest.ver, latest.proposal.value)
+        progress.advance(len(page))
+    return writer.finish(Guarantee.ACKNOWLEDGED)
+
+
+class _Snapshot:
+    """One attempt at a snapshot, in the current epoch of the client, which must be stable.
+
+    Attributes:
+        after: all keys up to this one are in the file; None: all keys are.
+    """
+
+    def __init__(self, client: Client, writer: Writer) -> None:
+        self.after: str | None = ""
+        self._client = client
+        self._writer = writer
+        self._links = client.cluster.links
+        self._quorums = client.cluster.quorums
+        self._witnesses: dict[AcceptorId, Trace] = {}  # each with how far its trail was read
+        self._changed: set[str] = set()  # keys that may have changed since they were read
+        self._changed_bytes = 0
+        self._trails_read = -math.inf  # when that was last done
+
+    async def take(self) -> Guarantee:
+        """Write all keys, and return what holds for them.
+
+        Raises:
+            _WitnessLostError: this attempt has failed.
+        """
+        progress = Progress("reading the keys", await self._choose_witnesses())
+        while self.after is not None:
+            progress.advance(await self._copy_page(self.after))
+            await self._read_trails(every=_TRAIL_INTERVAL)
+        await self._read_trails()
+        before = math.inf
+        for _ in range(MAX_PASSES):
+            if self._is_outrun or not 0 < len(self._changed) < max(before, _FEW):
+                break
+            before = len(self._changed)
+            await self._copy_changed()
+        if self._is_outrun:
+            logger.warning("clients write too many keys for this backup to be a snapshot")
+            return Guarantee.ACKNOWLEDGED
+        for key in sorted(self._changed):
+            self._writer.add_uncertain(key)
+        return Guarantee.SNAPSHOT
+
+    # --- witnesses and their trails ----------------------------------------------------
+
+    async def _choose_witnesses(self) -> int:
+        """Start the trails of the first quorum that answers. Return about how many keys it has."""
+        keys = 0
+        failures = []
+
+        async def invite(acceptor: AcceptorId) -> None:
+            nonlocal keys
+            try:
+                state, traced = await self._ask(acceptor, [Status(), Trace(b"", 0)])
+            except _WitnessLostError as error:
+                failures.append(str(error))
+                return
+            if not self._quorums.reached(self._witnesses):
+                self._witnesses[acceptor] = Trace(traced.life, traced.place)
+                keys = max(keys, state.keys)
+            if self._quorums.reached(self._witnesses):
+                nursery.cancel_scope.cancel()
+
+        async with trio.open_nursery() as nursery:
+            for acceptor in self._links:
+                nursery.start_soon(invite, acceptor)
+        if not self._quorums.reached(self._witnesses):
+            raise _WitnessLostError("; ".join(failures))
+        return keys
+
+    async def _ask(self, acceptor: AcceptorId, requests: Sequence[Request]) -> list[Any]:
+        """Return the replies of one acceptor to some requests."""
+        cluster, link = self._client.cluster, self._links[acceptor]
+        arrays = [to_array(request, cluster.me) for request in requests]
+        with (
+            cluster.asking(link, arrays, self._quorums.epoch) as asked,
+            trio.move_on_after(min(self._client.timeout, MAX_COPY_PATIENCE)),
+        ):
+            await asked.answered.wait()
+        if asked.turned_away:
+            raise _WitnessLostError("the members have changed")
+        if not asked.answered.is_set():
+            raise _WitnessLostError(f"{link.reached}: {link.explain()}")
+        return [asked.replies.get(index, usual(array)) for index, array in enumerate(arrays)]
+
+    async def _ask_all(self, requests: Sequence[Request]) -> list[dict[AcceptorId, Any]]:
+        """Return for each request the replies of all witnesses."""
+        answers = await each_at_once(lambda each: self._ask(each, requests), self._witnesses)
+        return [
+            dict(zip(self._witnesses, each, strict=True)) for each in zip(*answers, strict=True)
+        ]
+
+    @property
+    def _is_outrun(self) -> bool:
+        return self._changed_bytes > MAX_CHANGED_BYTES
+
+    async def _read_trails(self, every: float = 0.0) -> None:
+        """Read all trails to their ends, unless that was done within so many seconds."""
+        if trio.current_time() >= self._trails_read + every:
+            await each_at_once(self._read_trail, [*self._witnesses])
+            self._trails_read = trio.current_time()
+
+    async def _read_trail(self, acceptor: AcceptorId) -> None:
+        while not self._is_outrun:
+            trace = self._witnesses[acceptor]
+            traced: Traced
+            (traced,) = await self._ask(acceptor, [trace])
+            if traced.keys is None:
+                address = self._links[acceptor].reached
+                raise _WitnessLostError(f"{address} has restarted, or could not keep up")
+            self._witnesses[acceptor] = Trace(traced.life, traced.place)
+            for key, _ in traced.keys:
+                # Later pages show the votes for keys that are still ahead. "" is not a user's key.
+                if key and key not in self._changed and (self.after is None or key <= self.after):
+                    self._changed.add(key)
+                    self._changed_bytes += _NAME_BYTES + len(key)
+            if traced.place - trace.place < MAX_TRAIL_PAGE:
+                return
+
+    # --- copying -----------------------------------------------------------------------
+
+    async def _copy_page(self, after: str) -> int:
+        """Copy the keys that the next pages of all witnesses cover. Return how many these are."""
+        pages: dict[AcceptorId, Page]
+        (pages,) = await self._ask_all([Scan("", after)])
+        end = min((page.after for page in pages.values() if page.after is not None), default=None)
+        tops: dict[str, tuple[int, dict[AcceptorId, Sight]]] = {}
+        for acceptor, page in pages.items():
+            for key, ver, sight in page.items:
+                if end is not None and key > end:
+                    break
+                top, sights = tops.get(key, (NO_TOP, {}))
+                if ver > top:
+                    tops[key] = ver, {acceptor: sight}
+                elif ver == top:
+                    sights[acceptor] = sight
+        undecided = []
+        for key, (ver, sights) in tops.items():
+            chosen = self._quorums.chosen(sights)
+            if chosen is None:
+                undecided.append(key)
+            else:
+                self._writer.add(key, ver, chosen.value)
+        for batch in self._batches(undecided):
+            await self._copy_keys(batch)
+        self.after = end
+        return len(tops)
+
+    async def _copy_changed(self) -> None:
+        """Copy the keys that have changed, and find out which change meanwhile."""
+        keys, self._changed, self._changed_bytes = sorted(self._changed), set(), 0
+        progress = Progress("reading again what was written meanwhile", len(keys), quiet=True)
+        for batch in self._batches(keys):
+            await self._copy_keys(batch)
+            await self._read_trails(every=_TRAIL_INTERVAL)
+            progress.advance(len(batch))
+        await self._read_trails()
+
+    def _batches(self, keys: list[str]) -> list[list[str]]:
+        size = _LOOK_UPS // len(self._witnesses)
+        return [keys[start : start + size] for start in range(0, len(keys), size)]
+
+    async def _copy_keys(self, keys: list[str]) -> None:
+        replies = await self._ask_all([Find(key, END) for key in keys])
+        found = dict(zip(keys, replies, strict=True))
+        results = await each_at_once(lambda key: self._latest(key, found[key]), keys)
+        for key, latest in zip(keys, results, strict=True):
+            if latest is not None:
+                self._writer.add(key, latest.ver, latest.proposal.value)
+
+    async def _latest(
+        self, key: str, replies: Mapping[AcceptorId, Found | Compacted]
+    ) -> Latest | None:
+        """Return the latest version of a key, and settle all votes of the witnesses above it.
+
+        A read would not do: it passes over a vote that has chosen nothing so far, but still may.
+        """
+        while True:
+            found = {}
+            for acceptor, reply in replies.items():
+                if isinstance(reply, Compacted):  # one of the settled versions was chosen since
+                    return Latest(reply.latest, reply.proposal)
+                found[acceptor] = reply
+            top = max(each.ver for each in found.values())
+            if top == NO_TOP:
+                return None
+            sights = {who: sight for who, (ver, sight, _) in found.items() if ver == top and sight}
+            decision = self._quorums.chosen(sights) or await self._client.settle(key, top, None)
+            if isinstance(decision, Proposal):
+                return Latest(top, decision)
+            if isinstance(decision, Compacted):
+                return Latest(decision.latest, decision.proposal)
+            if top == 0:
+                return None
+            (replies,) = await self._ask_all([Find(key, top)])

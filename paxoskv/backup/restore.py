@@ -1,0 +1,122 @@
+"""Restore: the data directories of a new cluster that starts with the entries of a backup.
+
+This works offline, so no client ever meets a half-restored cluster. Every entry is chosen at all
+members and is the floor of its key: older versions are ``Compacted``.
+
+The old cluster may have issued fencing tokens that the backup knows nothing of. So the new one gets
+the current time in microseconds as its token base. Versions grow more slowly than that clock.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Sequence
+from datetime import UTC, datetime
+from functools import partial
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from ..errors import StoreError
+from ..identity import Address, new_id
+from ..leases import lease_of
+from ..limits import MAX_VERSION, MIB, SAVED_VERSIONS
+from ..storage.directory import init_cluster
+from ..storage.keys import Keys
+from ._progress import Progress
+from .file import BackupError, Header, Item, Reader, Summary, now
+
+CHECKPOINT_BYTES: Final = 24 * MIB
+"""About how much memory the entries take that are saved to the store at a time."""
+
+COMPACTION_TIMEOUT: Final = 120.0
+"""How many seconds a restore waits for compaction to catch up, before it fails."""
+
+_KEY_BYTES: Final = 512  # what a key takes in memory besides its name and its value, roughly
+_BACKLOG_POLL: Final = 0.1  # seconds between two looks at whether compaction has caught up
+
+
+class Restored(NamedTuple):
+    """The result of a restore.
+
+    Attributes:
+        directories: the new data directories, in the order of the addresses.
+        token_base: the token base of the new cluster: the time, in microseconds since 1970.
+        summary: what the backup contained.
+    """
+
+    directories: list[Path]
+    token_base: int
+    summary: Summary
+
+
+def restore(reader: Reader, base: Path, addresses: Sequence[Address]) -> Restored:
+    """Make the data directories of a new cluster from a backup: all of them, or none.
+
+    Raises:
+        BackupError: the file is truncated or damaged, or this machine's clock is wrong.
+        ValueError, DirectoryError: as :func:`.init_cluster`.
+    """
+    token_base = _token_base(reader.header)
+    directories = init_cluster(base, addresses, token_base, partial(_load, reader))
+    assert reader.summary is not None, "it was read to its end"
+    return Restored(directories, token_base, reader.summary)
+
+
+def as_text(microseconds: int) -> str:
+    """Return a time, given in microseconds since 1970, for people."""
+    return f"{datetime.fromtimestamp(microseconds // 10**6, UTC):%Y-%m-%d %H:%M:%S} UTC"
+
+
+def _token_base(header: Header) -> int:
+    current, earliest = now(), max(header.created, header.token_base)
+    if not earliest < current <= MAX_VERSION:
+        raise BackupError(
+            f"this machine's clock says {as_text(current)}, but the backup has the time "
+            f"{as_text(earliest)}; fencing tokens are derived from the clock and could go back, so "
+            "correct the clock, or wait until it has passed that time"
+        )
+    return current
+
+
+def _load(reader: Reader, keys: Keys) -> None:
+    """Store all entries of a backup, durably."""
+    progress = Progress("restoring")
+    proposer = new_id()
+    size = 0
+    for batch in reader.batches():
+        size += _learn(keys, batch, proposer)
+        if size >= CHECKPOINT_BYTES:
+            _checkpoint(keys)
+            size = 0
+        progress.advance(len(batch))
+    _checkpoint(keys)
+
+
+def _learn(keys: Keys, batch: list[Item], proposer: bytes) -> int:
+    """Make entries chosen, unless their keys have later ones. Return how much memory they take."""
+    keys.bring({name: None for name, _, _ in batch if name not in keys.near})
+    size = 0
+    for name, ver, value in batch:
+        key = keys.get(name)
+        if ver > key.latest:
+            key.learn(ver, (proposer, ver + 1, value, False, 0), keep=1)
+            key.drop_below(ver)
+            keys.note(name, key)
+            if lease_of(value) is not None:
+                keys.expiring[name] = True
+        size += _KEY_BYTES + len(name) + len(value or b"")
+    return size
+
+
+def _checkpoint(keys: Keys) -> None:
+    keys.turn()
+    while keys.save(SAVED_VERSIONS):
+        pass
+    keys.finish(0)  # there is no journal yet
+    keys.saved()
+    keys.near.clear()  # few keys come twice
+    deadline = time.monotonic() + COMPACTION_TIMEOUT
+    while reason := keys.backlog():
+        if time.monotonic() > deadline:
+            raise StoreError(reason)
+        time.sleep(_BACKLOG_POLL)

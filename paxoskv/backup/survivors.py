@@ -1,0 +1,155 @@
+"""A backup from the data directories that are left of a cluster which has lost its majority.
+
+Opening a directory replays its journal and may upgrade its format, so each is opened as a copy. Its
+keys go to a temporary file in order, and these files are merged: only one store is open at a time.
+
+Votes count, not only what is known to be chosen: an acceptor hears that a write is chosen after the
+writer does, so the last acknowledged writes are only votes there.
+"""
+
+from __future__ import annotations
+
+import logging
+import marshal
+import shutil
+import tempfile
+from collections.abc import Generator, Iterator, Sequence
+from contextlib import ExitStack, closing
+from heapq import merge
+from itertools import groupby
+from operator import attrgetter
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+from ..acceptor.host import Host
+from ..errors import DirectoryError, StoreDamaged, StoreError
+from ..limits import KIB
+from ..paxos.eras import zero_of
+from ..paxos.messages import NO_TOP
+from ..storage.directory import Directory, hold_directory
+from ..storage.disk import Disk
+from ._progress import Progress
+from .file import BackupError, Guarantee, Summary, Writer
+
+logger: Final = logging.getLogger(__name__)
+
+MAX_NAMED_KEYS: Final = 100
+"""How many of the keys that rest on votes alone are logged. The file lists all of them."""
+
+_BATCH_BYTES: Final = 256 * KIB  # of the tops that are written to a temporary file at a time
+_TOP_BYTES: Final = 128  # what a top counts besides its key and its value
+
+
+class _Top(NamedTuple):
+    """The highest version of a key for which one acceptor has a vote, or knows what is chosen."""
+
+    key: str
+    ver: int
+    is_chosen: bool
+    ballot: tuple[object, ...]
+    proposal_id: tuple[object, ...]
+    value: bytes | None
+
+
+def back_up_directories(paths: Sequence[Path], writer: Writer) -> Summary:
+    """Write the latest version of every key that any of these directories has. They stay untouched.
+
+    Raises:
+        BackupError: they belong to different clusters, or one is damaged or cannot be copied.
+        DirectoryError: one of them is in use, or is no data directory.
+    """
+    with ExitStack() as stack:
+        distinct = {path.resolve(): path for path in paths}.values()
+        directories = [stack.enter_context(hold_directory(each, sync=False)) for each in distinct]
+        first, *others = directories
+        for other in others:
+            if other.identity.cluster != first.identity.cluster:
+                raise BackupError(
+                    f"{first.path} and {other.path} belong to different clusters; give "
+                    "directories of one cluster only"
+                )
+        writer.begin(first.identity.cluster, first.identity.token_base)
+        scratch = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="paxoskv-backup-")))
+        streams = [
+            stack.enter_context(closing(_extract(directory, scratch / str(number))))
+            for number, directory in enumerate(directories)
+        ]
+        progress = Progress("writing the backup")
+        named = 0
+        for key, tops in groupby(merge(*streams, key=attrgetter("key")), attrgetter("key")):
+            best = _likeliest([*tops])
+            writer.add(key, best.ver, best.value)
+            if not best.is_chosen:
+                writer.add_uncertain(key)
+                named += 1
+                if named <= MAX_NAMED_KEYS:
+                    logger.info("version %d of %r rests on votes alone", best.ver, key)
+            progress.advance(1)
+    return writer.finish(Guarantee.SURVIVORS)
+
+
+def _likeliest(tops: list[_Top]) -> _Top:
+    """Return of the highest version what is chosen, or else what is likeliest to be (rule R4)."""
+    # Only ballot 0 can have votes for several proposals. Then the most frequent one wins.
+    return max(tops, key=lambda top: (top.ver, top.is_chosen, top.ballot, tops.count(top)))
+
+
+def _extract(directory: Directory, scratch: Path) -> Generator[_Top, None, None]:
+    """Save the tops of a directory in a new scratch directory, and return an iterator over them."""
+    progress = Progress(f"reading {directory.path}")
+    copy, tops = scratch / "copy", scratch / "tops"
+    try:
+        copy.mkdir(parents=True)
+        directory.copy_to(copy)
+        with closing(Disk(copy, directory.identity)) as disk, tops.open("wb") as file:
+            host = Host(directory.identity, disk)
+            _warn_unless_member(host, directory.path)
+            for batch in _batches(host):
+                marshal.dump(batch, file)
+                progress.advance(len(batch))
+        shutil.rmtree(copy)
+    except (DirectoryError, StoreDamaged) as error:
+        reason = str(error.args[0]).replace(str(copy), str(directory.path))
+        raise BackupError(f"{reason}; make the backup from the other directories") from None
+    except (StoreError, OSError) as error:
+        raise BackupError(
+            f"cannot make a temporary copy of {directory.path}: {error}; if there is no room for "
+            f"it in {tempfile.gettempdir()}, set TMPDIR"
+        ) from None
+    return _load(tops)
+
+
+def _warn_unless_member(host: Host, path: Path) -> None:
+    if host.standing.is_removed:
+        logger.warning("%s was removed from the cluster, and lacks what was written since", path)
+    elif host.identity.acceptor not in dict(host.standing.epoch.members):
+        logger.warning("%s had not finished joining the cluster, and may lack any key", path)
+
+
+def _batches(host: Host) -> Iterator[list[tuple[Any, ...]]]:
+    """Yield the fields of the tops of an acceptor, in the order of the keys."""
+    zero = zero_of(host.standing.epoch.number)
+    batch: list[tuple[Any, ...]] = []
+    size = 0
+    for name, key in host.acceptor.keys.after("", ""):
+        ver = key.top_from(zero)
+        if ver == NO_TOP:
+            continue  # it has only promises, or void votes
+        _, vote, proposal = key.register(ver)  # as stored, so the ballots of later eras are higher
+        if proposal is not None:
+            batch.append((name, ver, True, (), (), proposal.value))
+        else:
+            assert vote is not None, "the top has a vote, or is known as chosen"
+            proposal = vote.proposal
+            batch.append((name, ver, False, (*vote.ballot,), (*proposal.id,), proposal.value))
+        size += _TOP_BYTES + len(name) + len(proposal.value or b"")
+        if size >= _BATCH_BYTES:
+            yield batch
+            batch, size = [], 0
+    yield batch
+
+
+def _load(path: Path) -> Generator[_Top, None, None]:
+    with path.open("rb") as file:
+        while file.peek(1):
+            yield from map(_Top._make, marshal.load(file))  # noqa: S302 - this process wrote it

@@ -1,0 +1,32 @@
+"""The runbook in docs/operations.md, with one member in place of three."""
+
+from __future__ import annotations
+
+import re
+
+from bench.cluster import free_addresses
+from paxoskv import Entry, sync
+
+from ..cli.test_documents import blocks, run
+from .files import read
+
+
+def test_nightly_backup_restore_and_lost_majority(tmp_path, paxoskv_cluster):
+    nightly, restore, rescue = (
+        re.sub(r"[ ,]10\.0\.0\.[2-5]:3331", "", block).replace("/var/backups/paxoskv", ".")
+        for block in blocks("docs/operations.md", "bash")
+    )
+    (address,) = map(str, free_addresses(1))
+    with sync.open_kv(paxoskv_cluster.addresses, timeout=60) as kv:
+        assert kv.put("before", 1) == Entry("before", 0, 1)
+    script = [
+        nightly.replace("10.0.0.1:3331", paxoskv_cluster.addresses[0]),
+        restore.replace("2026-03-01", "*").replace("&", ""),
+        f"paxoskv put after 2 --cluster {address} --timeout 60",
+        "kill -9 $!; wait",
+        rescue.replace("/var/lib/paxoskv", "restored/1"),
+    ]
+    shown = run("\n".join(script).replace("10.0.0.1:3331", address), tmp_path)
+    assert f"rescued/1  for the acceptor at {address}" in shown
+    latest, _ = read((tmp_path / "rescued.backup").read_bytes())
+    assert latest == {"after": (0, b"\x02"), "before": (0, b"\x01")}

@@ -1,0 +1,126 @@
+"""A backup from data directories."""
+
+from __future__ import annotations
+
+from contextlib import closing
+from hashlib import sha256
+
+import pytest
+
+from paxoskv.acceptor.host import Host
+from paxoskv.backup.file import Guarantee
+from paxoskv.identity import Address, Epoch, Member
+from paxoskv.paxos.messages import FAST, Accept, Ballot, Commit, Instance, Proposal, ProposalId
+from paxoskv.paxos.requests import to_array
+from paxoskv.storage.directory import hold_directory, init_cluster
+from paxoskv.wire.frames import encode_requests
+
+from ..cli.shell import command
+from ..storage.format4 import unpack
+from .files import read
+
+ME = b"m" * 16
+
+
+@pytest.fixture(autouse=True)
+def small_journals(monkeypatch):
+    monkeypatch.setattr("paxoskv.storage.journal.JOURNAL_FILE_BYTES", 2**16)
+    monkeypatch.setattr("paxoskv.storage.journal.MAX_RECORD_BYTES", 2**13)
+
+
+def new_directories(base, count=3):
+    return init_cluster(base, [Address("127.0.0.1", port + 1) for port in range(count)])
+
+
+def proposal(letter):
+    return Proposal(ProposalId(ME, ord(letter)), letter.encode())
+
+
+def vote(key, ver, letter, n=0):
+    return Accept(Instance(key, ver), Ballot(n, ME) if n else FAST, proposal(letter), append=False)
+
+
+def chosen(key, ver, letter):
+    return Commit(Instance(key, ver), proposal(letter).id, proposal(letter))
+
+
+async def hear(path, *requests, then=None):
+    """Let an acceptor answer requests and enter an epoch, and stop it as a kill would."""
+    with hold_directory(path) as held, closing(held.disk()) as disk:
+        host = Host(held.identity, disk)
+        host.answer(ME, encode_requests(0, [to_array(each, ME) for each in requests])[4:])
+        if then is not None:
+            host.enter(then)
+        await host.durable()
+
+
+def fingerprint(base):
+    return {
+        path: (path.stat().st_mtime_ns, path.is_file() and sha256(path.read_bytes()).digest())
+        for path in base.rglob("*")
+    }
+
+
+def back_up(file, *directories):
+    return command("backup", str(file), *[f"--from={each}" for each in directories])
+
+
+async def test_each_key_is_as_the_best_informed_survivor_knew_it(tmp_path):
+    a, b, c, _, _ = new_directories(tmp_path / "old", 5)
+    keys = "newer", "known", "ballot", "frequent"
+    newer, known, ballot, frequent = keys
+    await hear(a, chosen(newer, 1, "x"), vote(known, 0, "x", 9), vote(frequent, 0, "x"))
+    await hear(b, vote(newer, 2, "y"), vote(ballot, 0, "x"), vote(frequent, 0, "y"))
+    await hear(c, chosen(known, 0, "y"), vote(ballot, 0, "y", 1), vote(frequent, 0, "y"))
+    before = fingerprint(tmp_path / "old")
+    done = back_up(tmp_path / "file", a, b, c, a)
+    latest, summary = read((tmp_path / "file").read_bytes())
+    assert latest == dict.fromkeys(keys, (0, b"y")) | {newer: (2, b"y")}
+    assert (summary.guarantee, summary.uncertain) == (Guarantee.SURVIVORS, 3)
+    assert "version 2 of 'newer' rests on votes alone" in done.error
+    assert b"not a snapshot" in done.output
+    assert fingerprint(tmp_path / "old") == before
+
+
+async def test_a_removed_member_is_named_and_its_void_votes_do_not_count(tmp_path):
+    (path,) = new_directories(tmp_path / "old", 1)
+    without_it = Epoch(2, (Member(b"n" * 16, Address("127.0.0.1", 9)),))
+    await hear(path, chosen("foo", 0, "x"), vote("foo", 1, "y"), then=without_it)
+    assert "was removed" in back_up(tmp_path / "file", path).error
+    assert read((tmp_path / "file").read_bytes()).latest == {"foo": (0, b"x")}
+
+
+def test_directories_of_format_4_are_read_and_not_upgraded(tmp_path):
+    old = tmp_path / "old"
+    expected = unpack("killed", old)["reads"]
+    before = fingerprint(old)
+    done = back_up(tmp_path / "file", old / "1", old / "2")
+    assert (done.code, "upgraded" in done.error, fingerprint(old)) == (0, False, before)
+    latest, _ = read((tmp_path / "file").read_bytes())
+    for key, versions in expected.items():
+        if versions:
+            ver, value = latest[key]
+            assert ver >= max(map(int, versions))
+            hexadecimal = value and value.hex()
+            assert versions.get(str(ver), hexadecimal) == hexadecimal
+
+
+def test_what_cannot_be_used_leaves_the_earlier_backup(tmp_path):
+    a, b, damaged = new_directories(tmp_path / "old")
+    (foreign,) = new_directories(tmp_path / "other", 1)
+    for table in (damaged / "store").glob("*.sst"):
+        table.write_bytes(bytes(table.stat().st_size))
+    file = tmp_path / "file"
+    file.write_bytes(b"earlier")
+    with hold_directory(b):
+        for directories, said in [
+            ([a, foreign], "belong to different clusters"),
+            ([a, b], "in use by another process"),
+            ([tmp_path / "old"], "no data directory"),
+            ([a, damaged], f"{damaged / 'store'} is damaged"),
+        ]:
+            done = back_up(file, *directories)
+            assert (done.code, said in done.error) == (6, True)
+    assert back_up(a / "file", a).code == 2
+    assert sorted(each.name for each in tmp_path.iterdir()) == ["file", "old", "other"]
+    assert file.read_bytes() == b"earlier"
