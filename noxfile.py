@@ -72,6 +72,15 @@ def types(session: nox.Session) -> None:
 
 
 @nox.session
+def docs(session: nox.Session) -> None:
+    """Build the manual and the API reference. A broken link or anchor is an error."""
+    session.install(".[docs]")
+    strict = "--fail-on-warning", "--fresh-env", "--quiet"
+    session.run("sphinx-build", *strict, "--conf-dir", "docs", ".", "build/manual")
+    session.log("open build/manual/docs/index.html")
+
+
+@nox.session
 def model(session: nox.Session) -> None:
     """Run the model checker; options after ``--`` go to it."""
     session.install(".[test]")
