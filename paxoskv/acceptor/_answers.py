@@ -65,9 +65,9 @@ from ..wire.epochs import NOTICE, encode_notice, open_notice
 from ..wire.frames import encode_replies, encode_requests, open_requests
 from ..wire.messages import read_request, size_of
 from ._expiring import Expiring
-from ._lines import Lines
 from ._trail import Trail
 from ._watches import Watches
+from ._writer_queues import WriterQueues
 
 _FRAME_BYTES: Final = 64  # what a frame takes in a record besides its payload, at most
 _REQUEST_BYTES: Final = 256  # what a request takes in memory without its value, roughly
@@ -110,7 +110,7 @@ class Answers:
     Args:
         acceptor: answers what is not usual.
         keys: what it remembers.
-        lines: the clients that wait for their turn to write a key.
+        queues: the clients that wait for their turn to write a key.
         watches: the clients that wait for newer versions.
         expiring: the values that expire.
         standing: the epoch of the acceptor.
@@ -126,7 +126,7 @@ class Answers:
         self,
         acceptor: Acceptor,
         keys: Keys,
-        lines: Lines,
+        queues: WriterQueues,
         watches: Watches,
         expiring: Expiring,
         standing: Standing,
@@ -136,7 +136,7 @@ class Answers:
         self.unsaved = 0
         self._acceptor = acceptor
         self._keys = keys
-        self._lines = lines
+        self._queues = queues
         self._watches = watches
         self._expiring = expiring
         self._standing = standing
@@ -196,7 +196,7 @@ class Answers:
         """Answer a frame that is open, in the epoch of the acceptor."""
         epoch = self._acceptor.epoch
         zero, is_stable = zero_of(epoch), not is_change(epoch)
-        keys, lines = self._keys, self._lines
+        keys, queues = self._keys, self._queues
         keys.make_room(len(payload))
         replies: list[tuple[int, Reply]] = []
         later: list[tuple[int, Request]] = []
@@ -220,7 +220,7 @@ class Answers:
                         and ver <= MAX_VERSION
                         and 0 < serial <= MAX_BALLOT
                         and len(value) <= MAX_ENCODED_VALUE_BYTES
-                        and (not lines or name not in lines)
+                        and (not queues or name not in queues)
                         and (key := near[name]).vote(ver, (sender, serial, value, append, zero))
                     ):
                         changed[name] = key
@@ -379,11 +379,11 @@ class Answers:
             self._watches.tell(name, key.latest)
             if message.instance.ver == key.latest:
                 self._expiring.note(name, key)
-        if self._lines:
+        if self._queues:
             if isinstance(message, Pass):
-                self._lines.end(message.key, sender)
+                self._queues.pass_turn(message.key, sender)
             elif isinstance(reply, Voted) and isinstance(message, Accept):
-                crowded = self._lines.crowded(message.instance.key, sender)
+                crowded = self._queues.is_contended(message.instance.key, sender)
                 return Voted(reply.top, crowded)
         return reply
 

@@ -42,8 +42,8 @@ from ..storage.standing import Standing
 from ..wire.frames import encode_requests
 from ._answers import Answer, Answers
 from ._expiring import Expiring
-from ._lines import Lines
 from ._watches import Watches
+from ._writer_queues import WriterQueues
 from .counters import Counters
 
 logger: Final = logging.getLogger(__name__)
@@ -140,7 +140,7 @@ class Host:
     Attributes:
         identity: the argument.
         acceptor: the pure algorithm, with what the acceptor remembers.
-        lines: the clients that wait for their turn to write a key.
+        writer_queues: the clients that wait for their turn to write a key.
         watches: the clients that wait for newer versions.
         expiring: the values that expire.
         standing: its epoch.
@@ -154,7 +154,7 @@ class Host:
 
     def __init__(self, identity: Identity, storage: Storage, keep: int = DEFAULT_KEEP) -> None:
         self.identity = identity
-        self.lines = Lines()
+        self.writer_queues = WriterQueues()
         self.watches = Watches()
         self.counters = Counters()
         self.on_enter: dict[Callable[[], object], None] = {}
@@ -178,7 +178,7 @@ class Host:
         acceptor = Acceptor(keys, self._keep, __version__)
         expiring = Expiring(keys)
         standing = Standing(self.identity, keys)
-        answers = Answers(acceptor, keys, self.lines, self.watches, expiring, standing)
+        answers = Answers(acceptor, keys, self.writer_queues, self.watches, expiring, standing)
         self._durable = 0  # the number of the last record on disk
         if journal is not None:
             for body in journal.replay(keys.recorded):
@@ -231,7 +231,7 @@ class Host:
         with self._reading():
             entered = self._answers.enter(epoch)
         if entered:
-            self.lines.clear()  # others keep them now
+            self.writer_queues.clear()  # others keep them now
             for tell in self.on_enter:
                 tell()
 
@@ -544,7 +544,7 @@ class Host:
         """Write regularly what no client waits for, and forget lines and feeds that nobody uses."""
         while True:
             await trio.sleep(HINT_FLUSH_INTERVAL)
-            self.lines.sweep()
+            self.writer_queues.sweep()
             self.watches.sweep()
             self._answers.sweep()
             with suppress(StoreError):  # then the storage is opened anew

@@ -49,8 +49,8 @@ from ..wire.greeting import LOWEST, decode_hello, encode_greeting
 from ..wire.stream import Stream
 from ..wire.tls import Accept, begins_tls
 from ._answers import Answer
-from ._lines import Place
 from ._watches import News
+from ._writer_queues import Waiter
 from .counters import Reason
 from .host import FATAL, Host, Storage
 
@@ -467,10 +467,10 @@ class Connection:
         host, ((_, request),) = self._host, answer.later
         if isinstance(request, Turn):
             room = len(nursery.child_tasks) < MAX_TURNS_AWAITED
-            place = host.lines.enter(request.key, self._client) if room else None
-            if place is not None:
-                nursery.start_soon(self._give_turn, answer, place)
-            return place is not None
+            waiter = host.writer_queues.request_turn(request.key, self._client) if room else None
+            if waiter is not None:
+                nursery.start_soon(self._give_turn, answer, waiter)
+            return waiter is not None
         if isinstance(request, Watch | Follow) and not host.has_news(request):
             if self._news is None:
                 self._news = News(host.watches)
@@ -507,9 +507,9 @@ class Connection:
         await self._sender.send(answers)
         self._server.hold(self, -size)
 
-    async def _give_turn(self, answer: Answer, place: Place) -> None:
+    async def _give_turn(self, answer: Answer, waiter: Waiter) -> None:
         """Tell a client when it has its turn. This need not wait for the disk: see `Told`."""
-        await place.wait()
+        await waiter.wait()
         await self._sender.send_made(lambda: b"".join(self._host.pieces(answer, self._client)))
 
     async def _give_news(self, news: News) -> None:

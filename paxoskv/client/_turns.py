@@ -1,14 +1,14 @@
-"""Turns to write a key, so that writers do not duel: the calls of one client, and several clients.
+"""Write turns, which keep the writers of one key from duelling: within a client, and among clients.
 
-No rule rests on turns. A client that gets none in time writes all the same, and at worst has to
-duel.
+Turns only reduce contention, and no safety rule depends on them. A client that gets no turn in time
+writes without one, and at worst has to duel.
 """
 
 from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable
-from typing import Final, TypeAlias, TypeVar
+from typing import Final, NamedTuple, TypeVar
 from zlib import crc32
 
 import trio
@@ -24,112 +24,111 @@ from .link import Link
 
 _T = TypeVar("_T")
 
-_RARER: Final = 4
-"""By what factor the pauses grow between the checks of a keeper. Each costs both sides time."""
-
-_Line: TypeAlias = tuple[trio.lowlevel.ParkingLot, trio.lowlevel.ParkingLot]
-"""The calls that wait to write a key: look-ups that must finish a version, and all others."""
+_PROBE_BACKOFF: Final = 4
+"""The factor by which the interval between the probes of a coordinator grows."""
 
 
-class OwnTurns:
-    """Turns among the calls of one client that write a key, in the order of the calls.
+class _Waiters(NamedTuple):
+    """The calls that wait for the lock on one key, in order of priority."""
 
-    A look-up that must finish a version is a writer, too. It goes first: most often the call that
-    has the turn decides that very version, and then nothing is left to finish.
+    readers: trio.lowlevel.ParkingLot
+    writers: trio.lowlevel.ParkingLot
+
+
+class KeyLocks:
+    """One lock per key, which lets the calls of one client write the key in first-come order.
+
+    A read that must finish an undecided version writes too. It has priority: usually the holder of
+    the lock is deciding that very version, and then nothing is left to finish.
     """
 
-    __slots__ = ("_lines",)
+    __slots__ = ("_locked",)
 
     def __init__(self) -> None:
-        # The keys that are being written, each with the calls that wait; None: nobody does.
-        self._lines: dict[str, _Line | None] = {}
+        self._locked: dict[str, _Waiters | None] = {}  # None, until a call has to wait
 
     def __contains__(self, key: str) -> bool:
-        """Return whether a call has the turn to write a key."""
-        return key in self._lines
+        """Return whether a call holds the lock on a key."""
+        return key in self._locked
 
-    def take(self, key: str) -> bool:
-        """Take the turn if no call has it, and return whether that was so."""
-        if key in self._lines:
+    def try_acquire(self, key: str) -> bool:
+        """Acquire the lock if it is free, and return whether it was."""
+        if key in self._locked:
             return False
-        self._lines[key] = None
+        self._locked[key] = None
         return True
 
-    async def wait(self, key: str, *, first: bool) -> None:
-        """Wait until another call passes on the turn. If this is cancelled, it never comes.
+    async def wait(self, key: str, *, is_read: bool) -> None:
+        """Wait until the holder hands over the lock. If cancelled, this does not acquire it."""
+        waiters = self._locked[key]
+        if waiters is None:
+            waiters = _Waiters(trio.lowlevel.ParkingLot(), trio.lowlevel.ParkingLot())
+            self._locked[key] = waiters
+        await (waiters.readers if is_read else waiters.writers).park()
 
-        Args:
-            key: the key.
-            first: whether the call is a look-up.
-        """
-        line = self._lines[key]
-        if line is None:
-            line = self._lines[key] = trio.lowlevel.ParkingLot(), trio.lowlevel.ParkingLot()
-        await line[0 if first else 1].park()
-
-    def end(self, key: str) -> None:
-        """End a turn. It goes to the call that has waited longest."""
-        for waiting in self._lines[key] or ():
+    def release(self, key: str) -> None:
+        """Hand the lock to the next waiter, or free it."""
+        for waiting in self._locked[key] or ():
             if waiting:
                 waiting.unpark()
                 return
-        del self._lines[key]
+        del self._locked[key]
 
 
 class Turns:
-    """Turns among the clients that write a key, for one client.
+    """One client's side of the write turns among clients.
 
-    A client that has met another writer of a key asks for the turn before it writes the key again.
-    One acceptor, which the hash of the key selects, keeps the line. It also tells the client what
-    the one before it has written.
+    A client that has met another writer of a key asks for a turn before it writes the key again.
+    One acceptor, the key's *coordinator*, keeps the queue. With the turn, it sends what the
+    previous writer has written.
 
     Args:
         cluster: the acceptors.
-        remembered: the versions that the client remembers. What it is told is added.
-        own: the keys that calls of this client are writing now.
-        nursery: where the tasks run that pass turns on.
-        patience: returns how many seconds an acceptor may take to answer.
-        waits: whether the client ever waits in line.
+        cache: the latest versions that the client knows. Those that come with turns are added.
+        locks: the keys that calls of this client are writing now.
+        nursery: runs the tasks that pass turns on.
+        grace_period: returns how many seconds an acceptor may take to respond.
+        enabled: whether the client ever waits for turns.
 
     Attributes:
-        contended: the keys that other clients have lately been seen to write, and until when that
-            counts, on trio's clock. It stays empty if the client never waits in line.
+        contended: the keys that other clients have written recently, each with the time until which
+            it counts as contended, on trio's clock. It stays empty if turns are not enabled.
     """
 
     def __init__(
         self,
         cluster: Cluster,
-        remembered: Remembered,
-        own: OwnTurns,
+        cache: Remembered,
+        locks: KeyLocks,
         nursery: trio.Nursery,
-        patience: Callable[[], float],
+        grace_period: Callable[[], float],
         *,
-        waits: bool,
+        enabled: bool,
     ) -> None:
         self.contended: OrderedDict[str, float] = OrderedDict()
         self._cluster = cluster
-        self._remembered = remembered
-        self._own = own
+        self._cache = cache
+        self._locks = locks
         self._nursery = nursery
-        self._patience = patience
-        self._waits = waits
-        # Turns that the client has and no call uses, each with the time at which it came.
+        self._grace_period = grace_period
+        self._enabled = enabled
+        # Turns that the client holds and no call is using, each with the time at which it began.
         self._kept: OrderedDict[str, float] = OrderedDict()
-        # Who gave each turn. It must hear of the end, even if it has been late since.
-        self._givers: OrderedDict[str, Link] = OrderedDict()
-        self._waiting: dict[trio.CancelScope, Link] = {}  # the waits in line, with their keepers
+        # The acceptor that granted each turn. It gets the Pass, even if it has become slow since.
+        self._granted_by: OrderedDict[str, Link] = OrderedDict()
+        self._waiting: dict[trio.CancelScope, Link] = {}  # the waits, with their coordinators
 
-    def note(self, key: str) -> None:
-        """Take note that other clients write a key."""
-        if self._waits:
+    def mark_contended(self, key: str) -> None:
+        """Record that other clients write a key."""
+        if self._enabled:
             _put_last(self.contended, key, trio.current_time() + CONTENDED)
 
     async def take(self, key: str, deadline: float) -> float | None:
-        """Wait for the turn to write a key that is :attr:`contended`, but not for too long.
+        """Wait for the turn to write a :attr:`contended` key, for ``LINE_PATIENCE`` at most.
 
         Returns:
-            When the turn came, or the client gave up waiting for it, on trio's clock. None: nobody
-            else has written the key for a while, so there was no need to wait.
+            When the turn began or the client gave up waiting, on trio's clock. None if the key is
+            no longer contended, so that no turn is needed.
         """
         now = trio.current_time()
         if now >= self.contended[key]:
@@ -138,63 +137,64 @@ class Turns:
         since = self._kept.pop(key, None)
         if since is not None and now < since + TURN_TIME:
             return since
-        before = self._remembered.known(key)
+        before = self._cache.known(key)
         with trio.move_on_at(min(deadline, now + LINE_PATIENCE)):
-            while self._waits and (keeper := self._keeper(key)) and await self._wait(key, keeper):
-                pass
-        if self._remembered.known(key) != before:
-            self.note(key)
+            while self._enabled and (coordinator := self._coordinator(key)):
+                if await self._wait_in_queue(key, coordinator):
+                    break
+        if self._cache.known(key) != before:
+            self.mark_contended(key)
         return trio.current_time()
 
-    async def _wait(self, key: str, keeper: Link) -> bool:
-        """Wait until the keeper of the line gives the turn, or seems to be gone.
+    async def _wait_in_queue(self, key: str, coordinator: Link) -> bool:
+        """Wait until the coordinator grants the turn, or seems to have failed.
 
-        Without the turn, the client gives up its place, also if this is cancelled. Otherwise all
-        behind it would have to wait until its turn is over.
+        A client that gets no turn leaves the queue, also if this is cancelled. Otherwise everybody
+        behind it would have to wait for its turn to time out.
 
         Returns:
-            Whether to ask again, because another acceptor may keep the line by now.
+            Whether the turn was granted. If not, another acceptor may be the coordinator by now.
         """
-        self._givers.pop(key, None)
-        turn = self._cluster.frame([(TURN, key)])
-        asked = keeper.ask(turn, waits=True)
+        self._granted_by.pop(key, None)
+        frame = self._cluster.frame([(TURN, key)])
+        request = coordinator.ask(frame, waits=True)
         scope = trio.CancelScope()
-        self._waiting[scope] = keeper
+        self._waiting[scope] = coordinator
         try:
             with scope:
-                await self._check_until(asked.answered, keeper)
-                told = asked.replies.get(0)
-                if isinstance(told, Told) and told.proposal is not None:
-                    self._remembered.keep(key, in_short(told.ver, told.proposal))
-                _put_last(self._givers, key, keeper)
-                return asked.turned_away
-            return True
+                await self._probe_until(request.answered, coordinator)
+                latest = request.last_reply
+                if isinstance(latest, Told) and latest.proposal is not None:
+                    self._cache.keep(key, in_short(latest.ver, latest.proposal))
+                _put_last(self._granted_by, key, coordinator)
+                return not request.turned_away
+            return False
         finally:
             del self._waiting[scope]
-            keeper.forget(turn)
-            if key not in self._givers:
-                self._cluster.ask_once(keeper, (PASS, key))
+            coordinator.forget(frame)
+            if key not in self._granted_by:
+                self._cluster.ask_once(coordinator, (PASS, key))
 
-    async def _check_until(self, event: trio.Event, keeper: Link) -> None:
-        """Wait for an event, and check less and less often whether a keeper is still prompt.
+    async def _probe_until(self, granted: trio.Event, coordinator: Link) -> None:
+        """Wait for the turn, and probe at growing intervals whether the coordinator responds.
 
-        The line may be long, so a keeper may be silent. But it answers at once whether it is there.
+        Its silence alone proves nothing, because the queue may be long.
         """
-        wait = patience = self._patience()
-        while not await _comes(event, wait):
-            if not await _comes(self._cluster.ask_once(keeper).answered, patience):
-                keeper.expect_no_more(self._patience)  # tells `links_changed`
-            wait *= _RARER
+        interval = timeout = self._grace_period()
+        while not await _is_set_within(granted, interval):
+            if not await _is_set_within(self._cluster.ask_once(coordinator).answered, timeout):
+                coordinator.expect_no_more(self._grace_period)  # see `links_changed`
+            interval *= _PROBE_BACKOFF
 
     def links_changed(self) -> None:
-        """Wait no longer for keepers that are down or late."""
-        for scope, keeper in self._waiting.items():
-            if not keeper.prompt:
+        """Stop waiting for coordinators that are down or slow."""
+        for scope, coordinator in self._waiting.items():
+            if not coordinator.prompt:
                 scope.cancel()
 
     def close(self) -> None:
-        """Let no call wait in line any more."""
-        self._waits = False
+        """End all waits for turns, and begin no new one."""
+        self._enabled = False
         for scope in self._waiting:
             scope.cancel()
 
@@ -202,43 +202,42 @@ class Turns:
         """Keep the turn of a call for the next call of this client, or pass it on.
 
         A client may write several versions in one turn, for ``TURN_SLICE``. If it has written
-        nothing, it keeps the turn: a caller may read a version and then set the next one. If each
-        set had to wait in line first, another client would always have written that version by the
-        time the turn came.
+        nothing, it keeps the turn, because a caller may read a version and then set the next one.
+        If that set had to queue again, another client would always write the version first.
 
         Args:
             key: the key.
-            turn: what :meth:`take` returned to the call; None: it did not wait in line.
-            written: the version that the call has written; None: none.
+            turn: what :meth:`take` returned to the call; None if the call has not waited.
+            written: the version that the call has written, if any.
         """
         if turn is not None and (written is None or trio.current_time() < turn + TURN_SLICE):
             _put_last(self._kept, key, turn)
             if written is not None:
-                self._nursery.start_soon(self._pass_soon, key, written)
+                self._nursery.start_soon(self._pass_if_unused, key, written)
         elif written is not None and (turn is not None or key in self.contended):
             self._pass(key, written)
 
     @trio.lowlevel.enable_ki_protection
-    async def _pass_soon(self, key: str, written: Known) -> None:
-        """Pass the turn on, unless this client is writing the key again.
+    async def _pass_if_unused(self, key: str, written: Known) -> None:
+        """Pass the turn on, unless a call of this client is writing the key again.
 
-        This runs after the caller has had time for its next call. Any other call of this client
-        may use the turn as well.
+        As a new task, this runs after the caller has had the chance to make its next call.
         """
-        if key not in self._own and self._kept.pop(key, None) is not None:
+        if key not in self._locks and self._kept.pop(key, None) is not None:
             self._pass(key, written)
 
     def _pass(self, key: str, written: Known) -> None:
-        """Pass the turn on, and tell the keeper of the line what is chosen."""
-        keeper = self._givers.pop(key, None) or self._keeper(key)
-        if keeper is not None:
-            self._cluster.ask_once(keeper, (COMMIT, key, *written[:3]), (PASS, key))
+        """Pass the turn on, with a Commit from which the next writer learns the latest version."""
+        coordinator = self._granted_by.pop(key, None) or self._coordinator(key)
+        if coordinator is not None:
+            ver, proposer, serial, _ = written
+            self._cluster.ask_once(coordinator, (COMMIT, key, ver, proposer, serial), (PASS, key))
 
-    def _keeper(self, key: str) -> Link | None:
-        """Return the link to the acceptor that keeps the line for a key; None: all are away.
+    def _coordinator(self, key: str) -> Link | None:
+        """Return the link to the coordinator of a key, or None if no acceptor is responsive.
 
-        While the one that the hash selects is away, the next one takes its place. Clients that do
-        not agree on which are away wait in different lines, and duel.
+        The hash of the key selects an acceptor. While that one is down or slow, the next one takes
+        over. Clients that disagree on which acceptors are responsive queue separately, and duel.
         """
         links = [link for _, link in sorted(self._cluster.links.items())]
         first = crc32(key.encode()) % len(links)
@@ -248,8 +247,8 @@ class Turns:
         return None
 
 
-async def _comes(event: trio.Event, seconds: float) -> bool:
-    """Wait for an answer, and return whether it has come in time."""
+async def _is_set_within(event: trio.Event, seconds: float) -> bool:
+    """Wait for a response, and return whether it has arrived in time."""
     with trio.move_on_after(seconds):
         await event.wait()
         return True
@@ -257,9 +256,9 @@ async def _comes(event: trio.Event, seconds: float) -> bool:
     return event.is_set()
 
 
-def _put_last(kept: OrderedDict[str, _T], key: str, value: _T) -> None:
-    """Put an item at the end, and forget the first if there are too many then."""
-    kept[key] = value
-    kept.move_to_end(key)
-    if len(kept) > MAX_NOTED_KEYS:
-        kept.popitem(last=False)
+def _put_last(items: OrderedDict[str, _T], key: str, value: _T) -> None:
+    """Insert an item as the newest, and evict the oldest if there are too many."""
+    items[key] = value
+    items.move_to_end(key)
+    if len(items) > MAX_NOTED_KEYS:
+        items.popitem(last=False)

@@ -50,7 +50,7 @@ from ..wire.tls import Connect
 from ._call import Call, Outcome
 from ._remembered import Remembered
 from ._rounds import Rounds
-from ._turns import OwnTurns, Turns
+from ._turns import KeyLocks, Turns
 from ._watching import Watching
 from .cluster import Cluster
 
@@ -150,14 +150,14 @@ class Client:
         self._thread = get_ident()  # a thread has one `trio.run`, and closes the client in it
         self._clock = trio.lowlevel.current_clock()  # kept, for each call asks it
         self._remembered = Remembered()
-        self._own_turns = OwnTurns()
+        self._key_locks = KeyLocks()
         self._turns = Turns(
             self.cluster,
             self._remembered,
-            self._own_turns,
+            self._key_locks,
             nursery,
             self.rounds.grace_period,
-            waits=courtesy,
+            enabled=courtesy,
         )
         # Whether the last key that the client knew nothing of was new. Then a put to another such
         # key bets that this one is new, too.
@@ -191,27 +191,27 @@ class Client:
 
     # --- turns -------------------------------------------------------------------------
 
-    async def _wait_for_turn(
-        self, name: str, key: str, deadline: float, *, first: bool = False
+    async def _wait_for_key_lock(
+        self, name: str, key: str, deadline: float, *, is_read: bool = False
     ) -> None:
-        """Wait for the turn among the calls of this client that write a key.
+        """Wait until the earlier calls of this client have written a key.
 
         Args:
             name: what error messages call the call.
             key: the key.
             deadline: when the call must have ended.
-            first: whether it is a look-up; see :class:`.OwnTurns`.
+            is_read: whether it is a read; see :class:`.KeyLocks`.
 
         Raises:
             Unavailable: the turn did not come in time, so the call has written nothing.
         """
         with trio.move_on_at(deadline) as waiting:
-            await self._own_turns.wait(key, first=first)
+            await self._key_locks.wait(key, is_read=is_read)
         if waiting.cancelled_caught:
             what = "another write of this client to the key"
             raise self.rounds.too_late(f"{name} {key!r}", what)
 
-    async def _wait_in_line(self, name: str, key: str, deadline: float) -> float | None:
+    async def _wait_for_turn(self, name: str, key: str, deadline: float) -> float | None:
         """Wait for the turn among the clients that write a :attr:`~.Turns.contended` key.
 
         Returns:
@@ -234,7 +234,7 @@ class Client:
         Args:
             call: the call that has proposed.
             chosen: what is chosen for the version; None: it was dropped, or is too old.
-            turn: what :meth:`_wait_in_line` returned to the call.
+            turn: what :meth:`_wait_for_turn` returned to the call.
             beaten: whether it means that others write the key if another proposal has won.
         """
         operation = call.operation
@@ -244,7 +244,7 @@ class Client:
             others = chosen is None or chosen[PROPOSER] != self.cluster.me
             duelled = operation.lost > 0 and (won or others)
             if operation.crowded or duelled or (beaten and others):
-                self._turns.note(key)
+                self._turns.mark_contended(key)
         self._turns.end(key, turn, chosen if won else None)
 
     # --- one version -------------------------------------------------------------------
@@ -262,12 +262,12 @@ class Client:
             The chosen proposal, or :class:`Compacted` if the version was dropped.
         """
         deadline = self.begin()
-        if not self._own_turns.take(key):
-            await self._wait_for_turn(name, key, deadline)
+        if not self._key_locks.try_acquire(key):
+            await self._wait_for_key_lock(name, key, deadline)
         try:
             turn = None
             if key in self._turns.contended:
-                turn = await self._wait_in_line(name, key, deadline)
+                turn = await self._wait_for_turn(name, key, deadline)
             known = self._remembered.known(key)
             if known is not None and known[VERSION] == ver:
                 self._turns.end(key, turn, None)
@@ -290,7 +290,7 @@ class Client:
             self._remembered.keep(key, chosen)
             return chosen
         finally:
-            self._own_turns.end(key)
+            self._key_locks.release(key)
 
     def _fast_accept(
         self, key: str, ver: int, value: bytes | None, *, append: bool
@@ -344,13 +344,13 @@ class Client:
         """Run both phases for a version. Return the call, and what became of the version."""
         deadline = self.begin()
         begin = partial(Proposer, Instance(key, ver), proposal)
-        if not self._own_turns.take(key):
-            await self._wait_for_turn(name, key, deadline)
+        if not self._key_locks.try_acquire(key):
+            await self._wait_for_key_lock(name, key, deadline)
         try:
             call = Call(name, (READ, key, ver), None, deadline, begin=begin)
             return call, await self._decision(call)
         finally:
-            self._own_turns.end(key)
+            self._key_locks.release(key)
 
     def proposal(self, value: bytes) -> Proposal:
         """Return a new proposal of this client, for :meth:`settle` and its like."""
@@ -385,12 +385,12 @@ class Client:
         call of this client may have decided that version.
         """
         key = call.key
-        if not self._own_turns.take(key):
-            await self._wait_for_turn(call.name, key, call.deadline, first=True)
+        if not self._key_locks.try_acquire(key):
+            await self._wait_for_key_lock(call.name, key, call.deadline, is_read=True)
         try:
             return await self.rounds.perform(Call(call.name, call.first, call.known, call.deadline))
         finally:
-            self._own_turns.end(key)
+            self._key_locks.release(key)
 
     async def _up_to_date(self, key: str, dropped: Compacted, deadline: float) -> Compacted:
         """Put the latest version into a ``Compacted`` answer, and return it.
@@ -504,12 +504,12 @@ class Client:
             What was written; None: there was nothing to write.
         """
         deadline = self.begin()
-        if not self._own_turns.take(key):
-            await self._wait_for_turn(name, key, deadline)
+        if not self._key_locks.try_acquire(key):
+            await self._wait_for_key_lock(name, key, deadline)
         try:
             return await self._append(name, key, compute, deadline, blind=blind)
         finally:
-            self._own_turns.end(key)
+            self._key_locks.release(key)
 
     async def _append(
         self, name: str, key: str, compute: Compute, deadline: float, *, blind: bool
@@ -521,7 +521,7 @@ class Client:
         while True:
             turn = None
             if key in self._turns.contended:
-                turn = await self._wait_in_line(name, key, deadline)
+                turn = await self._wait_for_turn(name, key, deadline)
             cached = self._remembered.known(key)
             if known is None or (cached is not None and cached[VERSION] > known[VERSION]):
                 known = cached

@@ -610,7 +610,7 @@ async def test_who_has_left_a_line_is_forgotten(autojump_clock: MockClock) -> No
     async with serving() as acceptor:
         client = await acceptor.connect()
         await client.ask(Turn("foo"))
-        assert len(acceptor.host.lines) == 1
+        assert len(acceptor.host.writer_queues) == 1
         await client.stream.aclose()
         await trio.sleep(1.0)
-        assert len(acceptor.host.lines) == 0
+        assert len(acceptor.host.writer_queues) == 0

@@ -1,0 +1,182 @@
+"""The queues of clients that want to write the same key, at the acceptor that coordinates it.
+
+Clients that queue do not duel, and each learns from the acceptor what its predecessor has written.
+A turn ends when its holder passes it on, or after ``TURN_TIME``. Queueing only reduces contention:
+no safety rule depends on it.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+
+import trio
+
+from ..limits import MAX_IN_LINE, MAX_LINES, TURN_TIME
+
+
+class WriterQueue:
+    """The queue for one key.
+
+    Attributes:
+        holder: the client that has the turn, or had it last.
+        expires: when that turn ends at the latest, on trio's clock.
+        waiters: the waiting clients, in order.
+    """
+
+    __slots__ = ("expires", "holder", "waiters")
+
+    def __init__(self) -> None:
+        self.holder: bytes | None = None
+        self.expires = 0.0
+        self.waiters: OrderedDict[bytes, Waiter] = OrderedDict()
+
+    def grant(self, client: bytes) -> None:
+        """Give the turn to a client."""
+        self.holder = client
+        self.expires = trio.current_time() + TURN_TIME
+
+    def is_held_by_another(self, client: bytes) -> bool:
+        """Return whether a client other than this one has the turn."""
+        return self.holder != client and trio.current_time() < self.expires
+
+    def join(self, client: bytes) -> Waiter:
+        """Append a client to the queue."""
+        waiter = self.waiters[client] = Waiter(self, client)
+        self._wake_head()
+        return waiter
+
+    def leave(self, client: bytes) -> None:
+        """Remove a client from the queue, if it waits there."""
+        waiter = self.waiters.pop(client, None)
+        if waiter is not None:
+            waiter.left = True
+            waiter.at_head.set()
+            waiter.granted.set()
+            self._wake_head()
+
+    def advance(self) -> None:
+        """Give the turn to the client that has waited longest."""
+        client, waiter = self.waiters.popitem(last=False)
+        self.grant(client)
+        waiter.granted.set()
+        self._wake_head()
+
+    def _wake_head(self) -> None:
+        if self.waiters:
+            next(iter(self.waiters.values())).at_head.set()
+
+
+class Waiter:
+    """One client in a queue.
+
+    Attributes:
+        at_head: set once no other client waits ahead of this one.
+        granted: set once the client has the turn.
+        left: whether the client has left the queue. Both events are then set, to end :meth:`wait`.
+    """
+
+    __slots__ = ("_client", "_queue", "at_head", "granted", "left")
+
+    def __init__(self, queue: WriterQueue, client: bytes) -> None:
+        self._queue = queue
+        self._client = client
+        self.at_head = trio.Event()
+        self.granted = trio.Event()
+        self.left = False
+
+    async def wait(self) -> None:
+        """Wait until the client has the turn, or has left the queue.
+
+        If cancelled, this leaves the queue, or passes on a turn that was already granted.
+        """
+        queue = self._queue
+        completed = False
+        try:
+            await self.at_head.wait()  # only the head of the queue needs a timer
+            with trio.move_on_at(queue.expires):
+                await self.granted.wait()
+            if not self.granted.is_set():
+                head = next(iter(queue.waiters.values()))
+                assert head is self, "every earlier waiter has left or had its turn"
+                queue.advance()  # the holder has failed, or is too slow
+            completed = True
+        finally:
+            if not self.granted.is_set():
+                queue.leave(self._client)
+            elif not completed and not self.left and queue.waiters:
+                queue.advance()
+
+
+class WriterQueues:
+    """The queues at one acceptor: one for each key for which a client has the turn."""
+
+    __slots__ = ("_queues",)
+
+    def __init__(self) -> None:
+        self._queues: dict[str, WriterQueue] = {}
+
+    def request_turn(self, key: str, client: bytes) -> Waiter | None:
+        """Give a client the turn to write a key, or queue it.
+
+        Returns:
+            Its place in the queue. None if it need not wait: it has the turn, or there is no room.
+        """
+        queue = self._queues.get(key)
+        if queue is None:
+            if len(self._queues) >= MAX_LINES:
+                self.sweep()
+            if len(self._queues) >= MAX_LINES:
+                return None
+            queue = self._queues[key] = WriterQueue()
+        # A client that asks again no longer needs its earlier place or turn.
+        queue.leave(client)
+        if queue.holder == client and queue.waiters:
+            queue.advance()
+        if not queue.waiters and not queue.is_held_by_another(client):
+            queue.grant(client)
+            return None
+        if len(queue.waiters) >= MAX_IN_LINE:
+            return None
+        return queue.join(client)
+
+    def pass_turn(self, key: str, client: bytes) -> None:
+        """Give the turn of a client to the next one. If the client still waits, remove it."""
+        queue = self._queues.get(key)
+        if queue is None:
+            return
+        queue.leave(client)
+        if queue.is_held_by_another(client):
+            return
+        if queue.waiters:
+            queue.advance()
+        else:
+            del self._queues[key]
+
+    def is_contended(self, key: str, client: bytes) -> bool:
+        """Return whether clients wait to write a key, or one other than this has the turn."""
+        queue = self._queues.get(key)
+        if queue is None:
+            return False
+        return bool(queue.waiters) or queue.is_held_by_another(client)
+
+    def __contains__(self, key: object) -> bool:
+        """Return whether a key has a queue."""
+        return key in self._queues
+
+    def __len__(self) -> int:
+        """Return how many keys have a queue."""
+        return len(self._queues)
+
+    def clear(self) -> None:
+        """Remove all queues, and end all waits."""
+        for queue in self._queues.values():
+            for client in [*queue.waiters]:
+                queue.leave(client)
+        self._queues.clear()
+
+    def sweep(self) -> None:
+        """Remove the queues that have neither a waiter nor a holder."""
+        now = trio.current_time()
+        for key, queue in list(self._queues.items()):
+            if not queue.waiters and now >= queue.expires:
+                del self._queues[key]
