@@ -434,6 +434,8 @@ class Host:
             took = trio.current_time() - began
             self.counters.add_sync(took)
             self._write_time += _SMOOTHING * (took - self._write_time)
+            # One quick write proves a quick disk. The slower ones may have waited for a CPU.
+            self._write_time = min(self._write_time, took)
             self._durable = number
         except StoreError as error:
             self._fail(error)
@@ -541,7 +543,7 @@ class Host:
         await self._in_thread(self._keys.finish, self._last)
 
     async def _write_hints(self) -> None:
-        """Write regularly what no client waits for, and forget lines and feeds that nobody uses."""
+        """Write regularly what no client waits for, and forget unused queues and feeds."""
         while True:
             await trio.sleep(HINT_FLUSH_INTERVAL)
             self.writer_queues.sweep()
