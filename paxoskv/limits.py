@@ -107,6 +107,9 @@ MAX_FRAME_REQUESTS: Final = 512
 MAX_NUMBER: Final = 2**53 - 1
 """The highest number of a frame. Each client begins at 0, and none gets here in its life."""
 
+FIRST_ONE_WAY: Final = 2**52
+"""A frame with this number or a higher one is *one-way*: it needs no response."""
+
 MAX_BATCH_BYTES: Final = 256 * KIB
 """About the size at which a frame is cut, unless one message alone is larger."""
 
@@ -131,6 +134,10 @@ MAX_PENDING_COMMITS: Final = 4096
 COMMIT_DELAY: Final = 0.01
 """How long a client waits for a round that can tell the acceptors what is chosen, before it sends a
 frame for that alone."""
+
+QUEUED_COMMIT_DELAY: Final = 0.25
+"""The same while the client waits for its next turn to write the key, once the key's coordinator
+has acknowledged the commit. Watchers and the next writer learn of it from there."""
 
 COMMIT_PATIENCE: Final = 0.25
 """How long a client that closes waits until the acceptors know what is chosen."""

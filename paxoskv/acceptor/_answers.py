@@ -220,7 +220,7 @@ class Answers:
                         and ver <= MAX_VERSION
                         and 0 < serial <= MAX_BALLOT
                         and len(value) <= MAX_ENCODED_VALUE_BYTES
-                        and (not queues or name not in queues)
+                        and not queues.is_contended(name, sender)
                         and (key := near[name]).vote(ver, (sender, serial, value, append, zero))
                     ):
                         changed[name] = key

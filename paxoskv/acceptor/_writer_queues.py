@@ -153,15 +153,14 @@ class WriterQueues:
             del self._queues[key]
 
     def is_contended(self, key: str, client: bytes) -> bool:
-        """Return whether clients wait to write a key, or one other than this has the turn."""
+        """Return whether a client is writing a key out of turn, and must be told to queue.
+
+        The holder of the turn knows of the other writers already, so its votes stay implicit.
+        """
         queue = self._queues.get(key)
-        if queue is None:
+        if queue is None or (queue.holder == client and trio.current_time() < queue.expires):
             return False
         return bool(queue.waiters) or queue.is_held_by_another(client)
-
-    def __contains__(self, key: object) -> bool:
-        """Return whether a key has a queue."""
-        return key in self._queues
 
     def __len__(self) -> int:
         """Return how many keys have a queue."""

@@ -28,6 +28,7 @@ from ..limits import (
     COMPLAINT_PAUSE,
     DEFAULT_KEEP,
     FAREWELL_PATIENCE,
+    FIRST_ONE_WAY,
     GREETING_TIMEOUT,
     LEAST_IDLE,
     MAX_BATCH_BYTES,
@@ -440,7 +441,8 @@ class Connection:
             size = len(answers) + answer.size
             is_ready = answer.epoch is not None and not answer.later
             if is_ready and size < MAX_BATCH_BYTES and asked < MAX_FRAME_REQUESTS:
-                answers += encode_replies(answer.number, answer.replies, more=False)
+                if answer.number < FIRST_ONE_WAY:
+                    answers += encode_replies(answer.number, answer.replies, more=False)
                 continue
             if len(answer.later) == answer.asked == 1 and self._waits(answer, nursery):
                 continue
@@ -454,6 +456,11 @@ class Connection:
                 await trio.lowlevel.checkpoint()  # others are served in between
             self._server.hold(self, -size)
         if answers:
+            if not rests and host.writer_queues:
+                # A Pass wakes the task that grants the next turn. Let that send first: it is on the
+                # critical path, and the client takes the acknowledgement as proof that it was sent.
+                for _ in range(2):  # trio runs the tasks of one pass in any order
+                    await trio.lowlevel.checkpoint()
             await self._send(answers, rests)
         if complete:  # that may have taken long, which is no fault of the next frame
             self._began = trio.current_time()

@@ -1,18 +1,27 @@
 """Commit notices: how a client tells the acceptors which proposals are chosen.
 
 A notice is a hint (rule R8), so no call waits for it. It normally travels in the frame of the next
-round. It gets a frame of its own only if no round begins within ``COMMIT_DELAY``.
+round. It gets a frame of its own only if no round begins within ``COMMIT_DELAY``. That frame
+is one-way: the acceptors do not respond, so the client is not woken again.
 """
 
 from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterable, Sequence
+from itertools import count
 from typing import Final
 
 import trio
 
-from ..limits import COMMIT_DELAY, COMMIT_PATIENCE, MAX_FRAME_REQUESTS, MAX_PENDING_COMMITS
+from ..limits import (
+    COMMIT_DELAY,
+    COMMIT_PATIENCE,
+    FIRST_ONE_WAY,
+    MAX_FRAME_REQUESTS,
+    MAX_PENDING_COMMITS,
+    QUEUED_COMMIT_DELAY,
+)
 from ..paxos.requests import Array
 from ._asked import Frame
 from .cluster import Cluster
@@ -26,61 +35,76 @@ class CommitNotices:
 
     Args:
         cluster: the acceptors.
-        wake_by: makes sure that the client's timer fires by a given time.
+        due_changed: called when :meth:`postpone` or :meth:`flush` has changed :attr:`due`.
 
     Attributes:
         due: when :meth:`flush` must be called, on trio's clock.
     """
 
-    def __init__(self, cluster: Cluster, wake_by: Callable[[float], None]) -> None:
+    def __init__(self, cluster: Cluster, due_changed: Callable[[], None]) -> None:
         self.due = math.inf
         self._cluster = cluster
-        self._wake_by = wake_by
+        self._one_way_numbers = count(FIRST_ONE_WAY)
+        self._due_changed = due_changed
         self._frames: list[tuple[int, ...]] = []  # from the fast path; see `add_frame`
         self._commits: list[Array] = []  # from the slow path
+        self._only_key: str | None = None  # set if all notices are about the same key
 
-    def add_frame(self, number: int, exceptions: Iterable[int]) -> None:
-        """Announce that all proposals in a frame are chosen, except those at some indexes."""
+    def add_frame(self, key: str | None, number: int, exceptions: Iterable[int]) -> None:
+        """Announce that the proposals in a frame are chosen.
+
+        Args:
+            key: their key, or None if there are several.
+            number: the number of the frame.
+            exceptions: the indexes of the requests to which this does not apply.
+        """
+        self._schedule(key)
         self._frames.append((number, *exceptions))
-        self._schedule(COMMIT_DELAY)
 
-    def add(self, commit: Array) -> None:
+    def add(self, key: str, commit: Array) -> None:
         """Announce one chosen proposal. If too many notices are queued, drop it (R8)."""
         if len(self._commits) < MAX_PENDING_COMMITS:
+            self._schedule(key)
             self._commits.append(commit)
-            self._schedule(COMMIT_DELAY)
 
-    def _schedule(self, delay: float) -> None:
-        self.due = min(self.due, trio.current_time() + delay)
-        self._wake_by(self.due)
+    def _schedule(self, key: str | None) -> None:
+        self._only_key = key if self.due == math.inf or key == self._only_key else None
+        self.due = min(self.due, trio.current_time() + COMMIT_DELAY)
 
-    def frame_with(self, requests: Sequence[Array]) -> Frame:
+    def postpone(self, key: str) -> None:
+        """Let the notices wait longer for the next round, if they concern this key alone."""
+        if key == self._only_key:
+            self.due = trio.current_time() + QUEUED_COMMIT_DELAY
+            self._due_changed()
+
+    def frame_with(self, requests: Sequence[Array], *, one_way: bool = False) -> Frame:
         """Return a frame with some requests, followed by as many notices as fit.
 
         The caller must send it to all acceptors.
         """
         room = MAX_FRAME_REQUESTS - len(requests)
-        frame = self._cluster.frame([*requests, *self._commits[:room]], self._frames)
+        requests = [*requests, *self._commits[:room]]
+        if one_way:
+            number, epoch = next(self._one_way_numbers), self._cluster.quorums.epoch
+            frame = Frame(number, requests, self._frames, epoch)
+        else:
+            frame = self._cluster.frame(requests, self._frames)
         del self._commits[:room]
         self._frames = []
-        self.due = math.inf
+        self.due, self._only_key = math.inf, None
         if self._commits:
-            self._schedule(COMMIT_DELAY)
+            self._schedule(None)
         return frame
-
-    def expedite(self) -> None:
-        """Send the notices when the timer next runs, without waiting for a round."""
-        if self._frames or self._commits:
-            self._schedule(0.0)
 
     @trio.lowlevel.enable_ki_protection
     def flush(self) -> None:
         """Write the notices to the sockets now, without waiting for a response."""
         if self._frames or self._commits:
-            frame = self.frame_with([])
-            for link in self._cluster.links.values():
-                link.ask(frame)
-                link.forget(frame)
+            links = [link for link in self._cluster.links.values() if link.up]
+            frame = self.frame_with([], one_way=all(link.takes_one_way for link in links))
+            for link in links:
+                link.send_once(frame)
+            self._due_changed()
 
     async def drain(self) -> None:
         """Send all notices, and wait up to ``COMMIT_PATIENCE`` for the acknowledgements."""

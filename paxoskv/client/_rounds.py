@@ -11,7 +11,7 @@ it. One timer task handles all deadlines: timeouts, backoff, slow acceptors and 
 from __future__ import annotations
 
 import math
-from collections import deque
+from collections import OrderedDict
 from functools import partial
 from random import Random
 from typing import Any, Final
@@ -53,10 +53,12 @@ class _OpenRound(Round):
         began: when the frame was sent, on trio's clock.
         due: when the acceptors that have not responded count as slow.
         overdue: whether calls wait beyond that, so that another task runs the next rounds.
+        abandoned: whether all its calls have left it before a quorum.
         writes: whether the frame has an Accept.
+        only_key: the key of its call, if it has just one.
     """
 
-    __slots__ = ("began", "due", "fan_out", "missed", "overdue", "writes")
+    __slots__ = ("abandoned", "began", "due", "fan_out", "missed", "only_key", "overdue", "writes")
 
     def __init__(
         self, calls: list[Call], cluster: Cluster, ballots: Ballots, notices: CommitNotices
@@ -66,8 +68,10 @@ class _OpenRound(Round):
         self.fan_out = FanOut(notices.frame_with(self.requests), cluster.links)
         self.missed: list[AcceptorId] = []
         self.due = math.inf
-        self.overdue = False
+        self.overdue = self.abandoned = False
         self.writes = any(request[KIND] == ACCEPT for request in self.requests)
+        first, *others = calls
+        self.only_key = first.key if self.writes and not others else None
 
 
 class Rounds:
@@ -100,7 +104,7 @@ class Rounds:
     ) -> None:
         self.count = 0
         self.attempts = 0
-        self.notices = CommitNotices(cluster, self._wake_by)
+        self.notices = CommitNotices(cluster, self._set_timer)
         self.refusal: Exception | None = None
         self._fast_allowed = fast
         self._fast_path = fast  # whether it is allowed, and a fast quorum is responsive
@@ -110,12 +114,13 @@ class Rounds:
         self._timeout = timeout
         self._nursery = nursery
         self._calls: dict[Call, None] = {}  # all calls in progress
-        self._ready: deque[Call] = deque()  # calls for the next round
+        self._ready: OrderedDict[Call, None] = OrderedDict()  # calls for the next round
         self._backoffs: dict[Call, float] = {}  # calls that back off, and until when
         self._open: dict[_OpenRound, None] = {}
         self._round_trip = _FIRST_ROUND_TRIP  # a moving average of the latency of a quorum
         self._idle = trio.lowlevel.ParkingLot()  # the `_run_rounds` tasks that have no work
         self._timer = trio.CancelScope()  # its deadline wakes `_run_timer`
+        self._first_timeout = math.inf  # no call has an earlier deadline
         self._closed = False
         nursery.start_soon(self._run_timer)
         for _ in range(MAX_OPEN_ROUNDS):
@@ -148,7 +153,9 @@ class Rounds:
             self.check_open()
         call.task = trio.lowlevel.current_task()
         self._calls[call] = None
-        self._wake_by(call.deadline)
+        if call.deadline < self._first_timeout:
+            self._first_timeout = call.deadline
+            self._timer.deadline = min(self._timer.deadline, call.deadline)
         self._enqueue(call)
         try:
             done: Done[Any] | Outcome = await trio.lowlevel.wait_task_rescheduled(call.abort)
@@ -164,8 +171,9 @@ class Rounds:
         """Remove every trace of a call that was cancelled or has failed."""
         self._backoffs.pop(call, None)
         if call in self._ready:
-            self._ready.remove(call)
-        self._abandon_unneeded_rounds()
+            del self._ready[call]
+        else:
+            self._abandon_unneeded_rounds()
 
     def _end(self, call: Call, result: Value[Done[Any] | Outcome] | Error) -> None:
         """Wake the task of a call, unless the call has ended already."""
@@ -178,7 +186,7 @@ class Rounds:
         """Queue a call for the next round, which begins once the runnable tasks have run."""
         if not self._ready:
             self._idle.unpark()
-        self._ready.append(call)
+        self._ready[call] = None
 
     def _advance(self, steps: Steps) -> None:
         """Take the next step of each call: end, back off, or send another request."""
@@ -194,17 +202,15 @@ class Rounds:
                 case Done():
                     assert call.operation is not None
                     if (commit := call.operation.commit) is not None:
-                        self.notices.add(to_array(commit, self._cluster.me))
+                        self.notices.add(call.key, to_array(commit, self._cluster.me))
                     self._end(call, Value(step))
                 case ProtocolError():
                     self._end(call, Error(step))
                 case Pause(low, high):
                     draw = low if low == high else self._rng.uniform(low, high)
                     wait = min(draw * self._round_trip, MAX_PAUSE)
-                    self._backoffs[call] = end = trio.current_time() + wait
-                    if wait:
-                        self._wake_by(end)
-                    else:
+                    self._backoffs[call] = trio.current_time() + wait
+                    if not wait:
                         self._retry(call)
                 case _:
                     call.request = to_array(step, self._cluster.me)
@@ -261,7 +267,7 @@ class Rounds:
         """Run one round after another. ``MAX_OPEN_ROUNDS`` tasks do this concurrently."""
         await self._cluster.known()
         while True:
-            if self._ready:
+            if self._ready and not self._idle:  # otherwise an idle task was woken for them
                 await trio.lowlevel.checkpoint()  # let the calls of other runnable tasks join
             else:
                 await self._idle.park()
@@ -273,10 +279,12 @@ class Rounds:
             self.count += 1
             round_ = _OpenRound(calls, self._cluster, self._ballots, self.notices)
             self._open[round_] = None
+            self._set_timer()  # the frame has taken the commit notices along
             try:
                 await round_.fan_out.until_quorum(partial(self._on_response, round_))
             finally:
                 del self._open[round_]
+            self._set_timer()
             if round_.overdue:
                 return  # another task has replaced this one
 
@@ -286,7 +294,7 @@ class Rounds:
         calls: list[Call] = []
         size = 0
         while self._ready and len(calls) < MAX_ROUND_CALLS and size < MAX_BATCH_BYTES:
-            call = self._ready.popleft()
+            call, _ = self._ready.popitem(last=False)
             request = call.request
             if request is None:
                 continue
@@ -321,7 +329,11 @@ class Rounds:
             round_.missed.append(acceptor)
         if round_.fan_out.links is not self._cluster.links:
             self._move_to_new_epoch(round_)
-        return not round_.waiting
+        if not round_.waiting:
+            return True
+        if not round_.fan_out.has_arrived():
+            self._set_timer()
+        return False
 
     def _count(self, round_: _OpenRound, acceptor: AcceptorId, response: Asked) -> None:
         """Count the replies of an acceptor. Each call continues once it has its own quorum."""
@@ -335,20 +347,20 @@ class Rounds:
         had_quorum = quorums.reached(round_.heard)
         self._advance(round_.hear(acceptor, replies, response.again))
         if len(round_.heard) == quorums.fast_quorum and round_.writes:
-            self.notices.add_frame(response.frame.number, round_.parted)
+            self.notices.add_frame(round_.only_key, response.frame.number, round_.parted)
         if not had_quorum and quorums.reached(round_.heard):
             now = trio.current_time()
             took = min(now - round_.began, 8 * self._round_trip)  # limit the weight of an outlier
             self._round_trip += (took - self._round_trip) / 8
             round_.due = now + self.grace_period()
-            self._wake_by(round_.due)
         if not self._fast_path:
             self._leave_fast_path(round_)
 
     def _abandon_unneeded_rounds(self) -> None:
         """End the rounds in which no call waits any more."""
         for round_ in self._open:
-            if not round_.waiting:
+            if not (round_.abandoned or round_.waiting):
+                round_.abandoned = True
                 round_.fan_out.abandon()
 
     # --- slow acceptors and new epochs ---------------------------------------------------
@@ -375,6 +387,7 @@ class Rounds:
                 if round_.fan_out.links is not links:
                     self._move_to_new_epoch(round_)
             self._abandon_unneeded_rounds()
+            self._set_timer()
 
     def _leave_fast_path(self, round_: _OpenRound) -> None:
         """Let the calls of a round continue with a classic quorum, without the missing votes."""
@@ -393,7 +406,6 @@ class Rounds:
         links, outstanding = round_.fan_out.links, round_.fan_out.outstanding
         if any(links[acceptor].prompt for acceptor in outstanding):
             round_.due = min(round_.due, trio.current_time() + LAST_CHANCE + self.grace_period())
-            self._wake_by(round_.due)
             return
         for acceptor, asked in outstanding.items():
             links[acceptor].forget(asked.frame)
@@ -419,17 +431,19 @@ class Rounds:
             self._abandon_unneeded_rounds()
             if self.notices.due <= now:
                 self.notices.flush()
-            moments = [
-                self.notices.due,
-                *self._backoffs.values(),
-                *[call.deadline for call in self._calls],
-                *[each.due for each in self._open],
-            ]
-            self._timer = trio.CancelScope(deadline=min(moments))
+            self._first_timeout = min([call.deadline for call in self._calls], default=math.inf)
+            self._timer = trio.CancelScope()
+            self._set_timer()
 
-    def _wake_by(self, moment: float) -> None:
-        """Make sure that the timer fires by then."""
-        if moment < self._timer.deadline:
+    def _set_timer(self) -> None:
+        """Set the timer to the next deadline. Call this after any of them has changed.
+
+        This also postpones it, because a wake-up for a round that is over costs a tenth of a call.
+        """
+        moment = min(self._first_timeout, self.notices.due, *self._backoffs.values())
+        for round_ in self._open:
+            moment = min(moment, round_.due)
+        if moment != self._timer.deadline:
             self._timer.deadline = moment
 
     def _time_out(self, call: Call) -> None:

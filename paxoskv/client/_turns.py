@@ -16,8 +16,10 @@ import trio
 from ..limits import CONTENDED, LINE_PATIENCE, MAX_NOTED_KEYS, TURN_SLICE, TURN_TIME
 from ..paxos.messages import Told
 from ..paxos.operation import Known, in_short
-from ..paxos.requests import COMMIT, PASS, TURN
+from ..paxos.requests import COMMIT, PASS, TURN, Array
 from ..tasks import take_arrivals
+from ._asked import Asked
+from ._commits import CommitNotices
 from ._remembered import Remembered
 from .cluster import Cluster
 from .link import Link
@@ -26,6 +28,17 @@ _T = TypeVar("_T")
 
 _PROBE_BACKOFF: Final = 4
 """The factor by which the interval between the probes of a coordinator grows."""
+
+_WAIT_MARGIN: Final = 1.5
+"""A wait for a turn is normal until it has lasted so many times as long as the previous one."""
+
+
+class _Pass(NamedTuple):
+    """A Pass that was handed to the link of a coordinator, and what its frame commits."""
+
+    coordinator: Link
+    request: Asked
+    written: Known | None
 
 
 class _Waiters(NamedTuple):
@@ -88,6 +101,7 @@ class Turns:
         locks: the keys that calls of this client are writing now.
         nursery: runs the tasks that pass turns on.
         grace_period: returns how many seconds an acceptor may take to respond.
+        notices: the commit notices that the client has not sent yet.
         enabled: whether the client ever waits for turns.
 
     Attributes:
@@ -102,6 +116,7 @@ class Turns:
         locks: KeyLocks,
         nursery: trio.Nursery,
         grace_period: Callable[[], float],
+        notices: CommitNotices,
         *,
         enabled: bool,
     ) -> None:
@@ -111,7 +126,10 @@ class Turns:
         self._locks = locks
         self._nursery = nursery
         self._grace_period = grace_period
+        self._notices = notices
         self._enabled = enabled
+        self._last_wait = 0.0  # how many seconds the latest turn took to come
+        self._passes: OrderedDict[str, _Pass] = OrderedDict()  # the latest for each key
         # Turns that the client holds and no call is using, each with the time at which it began.
         self._kept: OrderedDict[str, float] = OrderedDict()
         # The acceptor that granted each turn. It gets the Pass, even if it has become slow since.
@@ -142,6 +160,7 @@ class Turns:
             while self._enabled and (coordinator := self._coordinator(key)):
                 if await self._wait_in_queue(key, coordinator):
                     break
+        self._last_wait = trio.current_time() - now
         if self._cache.known(key) != before:
             self.mark_contended(key)
         return trio.current_time()
@@ -162,7 +181,7 @@ class Turns:
         self._waiting[scope] = coordinator
         try:
             with scope:
-                await self._probe_until(request.answered, coordinator)
+                await self._monitor_until(request.answered, key, coordinator)
                 latest = request.last_reply
                 if isinstance(latest, Told) and latest.proposal is not None:
                     self._cache.keep(key, in_short(latest.ver, latest.proposal))
@@ -173,24 +192,41 @@ class Turns:
             del self._waiting[scope]
             coordinator.forget(frame)
             if key not in self._granted_by:
-                self._cluster.ask_once(coordinator, (PASS, key))
+                self._send_pass(key, coordinator, None)
 
-    async def _probe_until(self, granted: trio.Event, coordinator: Link) -> None:
-        """Wait for the turn, and probe at growing intervals whether the coordinator responds.
+    async def _monitor_until(self, granted: trio.Event, key: str, coordinator: Link) -> None:
+        """Wait for the turn, and mark the coordinator as slow if it stops responding.
 
-        Its silence alone proves nothing, because the queue may be long.
+        Its silence alone proves nothing, because the queue may be long. But probes from every
+        waiter would cost more than the writes. So each client checks once, as it joins the queue,
+        and again only if the wait is unusually long. That is enough to notice a failure at once
+        while the queue moves: the holder of the turn awaits the coordinator's vote, and between two
+        turns the previous holder awaits the acknowledgement of its Pass.
         """
-        interval = timeout = self._grace_period()
+        timeout = self._grace_period()
+        normal_wait = min(_WAIT_MARGIN * self._last_wait, LINE_PATIENCE / _PROBE_BACKOFF)
+        interval = timeout
+        link, passed, written = self._passes.get(key, (None, None, None))
+        if passed and link is coordinator and trio.current_time() < passed.sent + timeout:
+            await self._expect(passed, coordinator, 2 * timeout)
+            if passed.last_reply is not None and written == self._cache.known(key):
+                self._notices.postpone(key)
+            interval += normal_wait
         while not await _is_set_within(granted, interval):
-            if not await _is_set_within(self._cluster.ask_once(coordinator).answered, timeout):
-                coordinator.expect_no_more(self._grace_period)  # see `links_changed`
-            interval *= _PROBE_BACKOFF
+            await self._expect(self._cluster.ask_once(coordinator), coordinator, timeout)
+            interval = max(interval * _PROBE_BACKOFF, normal_wait)
+
+    async def _expect(self, request: Asked, coordinator: Link, timeout: float) -> None:
+        """Wait for a response. Without one, mark the coordinator as slow, which ends the wait."""
+        if not await _is_set_within(request.answered, timeout):
+            coordinator.expect_no_more(self._grace_period)  # see `links_changed`
 
     def links_changed(self) -> None:
         """Stop waiting for coordinators that are down or slow."""
         for scope, coordinator in self._waiting.items():
             if not coordinator.prompt:
                 scope.cancel()
+                self._notices.flush()  # the next coordinator must know the latest version
 
     def close(self) -> None:
         """End all waits for turns, and begin no new one."""
@@ -230,8 +266,19 @@ class Turns:
         """Pass the turn on, with a Commit from which the next writer learns the latest version."""
         coordinator = self._granted_by.pop(key, None) or self._coordinator(key)
         if coordinator is not None:
+            self._send_pass(key, coordinator, written)
+
+    def _send_pass(self, key: str, coordinator: Link, written: Known | None) -> None:
+        """Send a Pass. A link that is congested or reconnecting keeps it until it can send it."""
+        if key in self._passes or len(self._passes) >= MAX_NOTED_KEYS:
+            stale = self._passes.pop(key if key in self._passes else next(iter(self._passes)))
+            stale.coordinator.forget(stale.request.frame)
+        requests: list[Array] = [(PASS, key)]
+        if written is not None:
             ver, proposer, serial, _ = written
-            self._cluster.ask_once(coordinator, (COMMIT, key, ver, proposer, serial), (PASS, key))
+            requests.insert(0, (COMMIT, key, ver, proposer, serial))
+        request = coordinator.ask(self._cluster.frame(requests))
+        self._passes[key] = _Pass(coordinator, request, written)
 
     def _coordinator(self, key: str) -> Link | None:
         """Return the link to the coordinator of a key, or None if no acceptor is responsive.

@@ -157,6 +157,7 @@ class Client:
             self._key_locks,
             nursery,
             self.rounds.grace_period,
+            self.rounds.notices,
             enabled=courtesy,
         )
         # Whether the last key that the client knew nothing of was new. Then a put to another such
@@ -558,7 +559,7 @@ class Client:
             if chosen is not None and same_proposal(chosen, own):
                 # This may free a lock. If there are turns, passing one on tells of it.
                 if not blind and turn is None and lease_of(value) is not None:
-                    self.rounds.notices.expedite()
+                    self.rounds.notices.flush()
                 return chosen
             if chosen is not None and chosen[VERSION] < call.top:  # perhaps there are many more
                 known, sure = await self._look_up(name, key, deadline, writes=True), True

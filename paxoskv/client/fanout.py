@@ -57,8 +57,12 @@ class FanOut:
     async def _wait_for(self, acceptor: AcceptorId, count: Count) -> None:
         await self.outstanding[acceptor].answered.wait()
         enough = count(acceptor, self.outstanding.pop(acceptor))
-        if enough:
+        if enough and self.outstanding:
             self._scope.cancel()  # the quorum is complete: stop waiting for the other acceptors
+
+    def has_arrived(self) -> bool:
+        """Return whether a response has arrived that is about to be counted."""
+        return any(each.answered.is_set() for each in self.outstanding.values())
 
     def abandon(self) -> None:
         """End :meth:`until_quorum` early, because no call needs the responses any more."""

@@ -31,6 +31,7 @@ from ..errors import PaxosKVError, ProtocolError, StoreError
 from ..identity import Address, Epoch
 from ..limits import (
     CONNECT_TIMEOUT,
+    FIRST_ONE_WAY,
     MAX_GREETING_BYTES,
     MAX_LINK_ADDRESSES,
     MAX_UNANSWERED_BYTES,
@@ -227,6 +228,23 @@ class Link:
         if self._stream is not None and not self._behind:
             self._send(asked)
         return asked
+
+    @property
+    def takes_one_way(self) -> bool:
+        """Whether a one-way frame may be sent now.
+
+        A slow acceptor must get frames that it responds to, or it could never prove that it has
+        recovered. So must one with a backlog, because responses are the link's flow control.
+        """
+        return self.prompt and not self._rest and not self._behind
+
+    def send_once(self, frame: Frame) -> None:
+        """Send a frame if that is possible now. It is never resent, and no response is awaited."""
+        if frame.number < FIRST_ONE_WAY:
+            self.ask(frame)
+            self.forget(frame)
+        elif self._stream is not None and not self._is_too_late(frame):
+            self._transmit(frame.data)
 
     def _is_too_late(self, frame: Frame) -> bool:
         """Return whether this is a former member that is not told of the epoch of a frame."""
@@ -515,7 +533,7 @@ class Link:
         if epoch.number > self.greeting.epoch.number:
             self.greeting = self.greeting._replace(epoch=epoch)
         self._moved(self.greeting.cluster, epoch)
-        if number is None:
+        if number is None or number >= FIRST_ONE_WAY:
             return
         asked = self._sent.get(number)
         is_member = self.greeting.acceptor in epoch.everybody
@@ -538,6 +556,8 @@ class Link:
         """
         asked = self._sent.get(number)
         if asked is None:
+            if number >= FIRST_ONE_WAY:
+                return  # older acceptors respond to every frame
             raise ProtocolError("an answer to what was not asked, or was answered")
         requests = asked.frame.requests
         for index, reply in replies.items():

@@ -1,0 +1,200 @@
+"""What a call costs in frames and wake-ups, which is what limits many processes on one machine."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager
+from itertools import pairwise
+
+import pytest
+import trio
+from trio.testing import MockClock
+
+from paxoskv import KV, open_kv
+from paxoskv.limits import COMMIT_DELAY, FIRST_ONE_WAY, MAX_NUMBER, TURN_TIME
+from paxoskv.paxos.messages import Turn
+from paxoskv.paxos.requests import ACCEPT, COMMIT, PASS, TURN
+
+from .network import ROUND_TRIP, Member, network
+from .test_rounds import addresses, trips, warm
+from .test_turns import keeper_of, meet_a_stranger
+
+
+class Steps(trio.abc.Instrument):
+    """Counts the steps of tasks, by the name of their function."""
+
+    def __init__(self) -> None:
+        self.of: Counter[str] = Counter()
+        trio.lowlevel.add_instrument(self)
+
+    def before_task_step(self, task: trio.lowlevel.Task) -> None:
+        _, _, function = task.name.rpartition(".")
+        self.of[function] += 1
+
+
+async def test_consecutive_calls_cost_one_frame_per_acceptor_and_never_wake_the_timer(
+    autojump_clock: MockClock,
+) -> None:
+    async with network() as members, open_kv(addresses(members)) as kv:
+        await warm(kv)
+        members[0].frames.clear()
+        steps = Steps()
+        for number in range(20):
+            await kv.set(f"{number}", 0, number)
+            await kv.get(f"{number}")
+        assert len(members[0].frames) == 40
+        assert steps.of["_run_rounds"] > 0
+        assert steps.of["_run_timer"] == 0
+        await trio.sleep(2 * COMMIT_DELAY)
+        await kv.set("last", 0, 0)
+        await trio.sleep(2 * COMMIT_DELAY)
+        assert steps.of["_run_timer"] > 0, "it sends the last commit"
+
+
+@pytest.mark.parametrize("acceptors_respond", [False, True])
+async def test_r8_a_commit_without_a_round_is_one_way(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, acceptors_respond: bool
+) -> None:
+    """Older acceptors respond all the same, and the client ignores that."""
+    if acceptors_respond:
+        monkeypatch.setattr("paxoskv.acceptor.server.FIRST_ONE_WAY", MAX_NUMBER)
+    async with network() as members, open_kv(addresses(members)) as kv:
+        await warm(kv)
+        await kv.set("foo", 0, 1)
+        before = [member.answered for member in members]
+        await trio.sleep(1)
+        for member, answered in zip(members, before, strict=True):
+            assert member.frames[-1].number >= FIRST_ONE_WAY
+            assert (member.answered > answered) == acceptors_respond
+            assert len(member.tried) == 1, "the connection must last"
+            assert await member.knows("foo", 0)
+
+
+async def test_a_slow_acceptor_proves_its_recovery_by_acknowledging_a_commit(
+    autojump_clock: MockClock,
+) -> None:
+    async with network() as members, open_kv(addresses(members)) as kv:
+        await warm(kv)
+        members[2].delay = 10 * ROUND_TRIP
+        await kv.set("foo", 0, 1)
+        members[2].delay = ROUND_TRIP
+        await trio.sleep(1)
+        assert await trips(kv.set, "foo", 1, 1) == 1
+
+
+async def test_cancelling_many_calls_takes_no_search_for_each(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    comparisons = 0
+
+    def compare(one: object, other: object) -> bool:
+        nonlocal comparisons
+        comparisons += 1
+        return one is other
+
+    monkeypatch.setattr("paxoskv.client._call.Call.__eq__", compare, raising=False)
+    async with network() as members, open_kv(addresses(members)) as kv:
+        for member in members:
+            member.stop()
+        with trio.move_on_after(1):
+            async with trio.open_nursery() as nursery:
+                for number in range(200):
+                    nursery.start_soon(kv.get, f"{number}")
+    assert comparisons < 200
+
+
+# --- a queue of writers --------------------------------------------------------------------------
+
+
+@asynccontextmanager
+async def writers(members: list[Member], count: int) -> AsyncIterator[list[float]]:
+    """Let clients put to "foo" until they all queue. Yield the times at which later puts end."""
+    ended: list[float] = []
+
+    async def write(kv: KV) -> None:
+        while True:
+            await kv.put("foo", 1)
+            ended.append(trio.current_time())
+
+    for member in members:
+        member.delay = 3 * ROUND_TRIP  # one write per turn, and a queue longer than `COMMIT_DELAY`
+    async with AsyncExitStack() as stack:
+        clients = [
+            await stack.enter_async_context(open_kv(addresses(members))) for _ in range(count)
+        ]
+        for kv in clients:
+            for _ in range(10):
+                await kv.get("warm")
+        async with trio.open_nursery() as nursery:
+            for kv in clients:
+                nursery.start_soon(write, kv)
+            await trio.sleep(0.3)
+            ended.clear()
+            for member in members:
+                member.frames.clear()
+            yield ended
+            nursery.cancel_scope.cancel()
+
+
+async def test_a_queued_write_costs_one_round_and_two_frames_to_the_coordinator(
+    autojump_clock: MockClock,
+) -> None:
+    """There are no probes, no frames for commits alone, and no explicit replies to votes."""
+    async with network() as members, writers(members, 6) as ended:
+        await trio.sleep(0.12)
+        for member in members:
+            frames = Counter(tuple(kind for kind, *_ in each.requests) for each in member.frames)
+            expected = {(ACCEPT,)}
+            if member is keeper_of(members, "foo"):
+                expected |= {(TURN,), (COMMIT, PASS)}
+            assert frames.keys() == expected
+            assert all(abs(count - len(ended)) <= 1 for count in frames.values())
+
+
+@pytest.mark.parametrize("offset", [0.5, 3.5])
+async def test_a_long_queue_notices_a_frozen_coordinator_as_soon_as_a_short_one(
+    autojump_clock: MockClock, offset: float
+) -> None:
+    """It freezes between two turns, or during one."""
+    async with network() as members, writers(members, 12) as ended:
+        await trio.sleep(7 * ROUND_TRIP)  # a turn takes 6
+        await trio.sleep_until(ended[-1] + (6 + offset) * ROUND_TRIP)
+        keeper_of(members, "foo").freeze()
+        await trio.sleep(0.1)
+        ended.append(trio.current_time())
+        assert max(after - before for before, after in pairwise(ended)) < 35 * ROUND_TRIP
+
+
+async def test_a_watcher_hears_of_each_queued_write_at_once(autojump_clock: MockClock) -> None:
+    async with (
+        network() as members,
+        open_kv(addresses(members)) as kv,
+        writers(members, 6) as ended,
+    ):
+        latest = await kv.latest("foo")
+        assert latest is not None
+        heard = 0
+        async for _ in kv.watch("foo", after=latest.ver + 1):
+            assert trio.current_time() - ended[-1] < 4 * ROUND_TRIP
+            heard += 1
+            if heard == 8:
+                break
+        assert len(ended) <= heard + 3, "it has skipped no version"
+
+
+async def test_a_pass_waits_for_a_connection(autojump_clock: MockClock) -> None:
+    """If it were dropped, the next writer would have to wait until the turn times out."""
+    async with network() as members, open_kv(addresses(members)) as kv:
+        coordinator = keeper_of(members, "foo")
+        await meet_a_stranger(kv, coordinator)
+
+        def disconnect(_: object) -> None:
+            nonlocal granted
+            granted = trio.current_time()
+            coordinator.cut()
+
+        granted = 0.0
+        await kv.update("foo", disconnect)
+        await coordinator.ask(Turn("foo"))
+        assert trio.current_time() - granted < 0.8 * TURN_TIME
