@@ -20,7 +20,7 @@ from ..limits import DEFAULT_TIMEOUT
 from ..status import cluster_status
 from ..wire.tls import client_context
 from ._exits import EXIT_NOTHING, EXIT_UNAVAILABLE
-from ._output import show_entry, show_key, show_nothing, show_raw, show_status
+from ._output import show_entry, show_key, show_nothing, show_raw, show_status, warn
 from ._params import (
     ADDRESSES,
     JSON_OPTION,
@@ -272,9 +272,14 @@ def watch(
 
 
 @click.command()
+@click.option("--all", "needs_all", is_flag=True, help="Exit with 4 unless every member answers.")
 @_with_client
-def status(client: Client, as_json: bool) -> int:
+def status(needs_all: bool, client: Client, as_json: bool) -> int:
     """Print the state of each acceptor, one per line; exit with 4 if fewer than a quorum answer."""
     found = trio.run(cluster_status, *client)
     show_status(found, as_json)
+    down = [each.address for each in found.acceptors if each.problem]
+    if needs_all and down:
+        warn(f"not every member is up: no answer from {', '.join(down)}")
+        return EXIT_UNAVAILABLE
     return 0 if found.available else EXIT_UNAVAILABLE

@@ -175,6 +175,16 @@ def test_the_state_of_each_acceptor(
     assert "1 of 3 acceptors answered, and 2 are needed" in done.error
 
 
+def test_status_all_fails_unless_every_member_is_up(paxoskv_cluster: LocalCluster) -> None:
+    first, _, last = paxoskv_cluster.addresses
+    assert command("status", "--all", cluster=[first]).code == 0
+    paxoskv_cluster.stop(2)
+    assert command("status", cluster=[first]).code == 0
+    done = command("status", "--all", cluster=[first])
+    assert (done.code, [line["up"] for line in done.json]) == (4, [True, True, False])
+    assert f"no answer from {last}" in done.error
+
+
 def test_a_write_of_unknown_outcome() -> None:
     with open_local_cluster(1) as cluster, socket.create_server(("127.0.0.1", 0)) as silent:
         host, _, port = cluster.addresses[0].partition(":")
