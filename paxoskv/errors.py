@@ -12,26 +12,27 @@ if TYPE_CHECKING:
 class PaxosKVError(Exception):
     """The base class of all errors that paxoskv defines.
 
-    Each can be printed, pickled and copied also if it was made with no arguments, as a mock does,
-    or with text in their place, as a task queue does. Its attributes then are None or that text.
+    Every error can be printed, pickled and copied even if it was created without arguments, as
+    mocks do, or with strings as arguments, as task queues do. Its attributes are then None or those
+    strings.
     """
 
     def __str__(self) -> str:
         try:
             return self._describe()
-        except (AttributeError, IndexError, TypeError, ValueError):  # other arguments than ours
+        except (AttributeError, IndexError, TypeError, ValueError):  # not raised by paxoskv
             return ", ".join(str(each) for each in self.args if each is not None)
 
     def _describe(self) -> str:
-        """Return the message, given the arguments with which paxoskv raises this error."""
+        """Format the message, assuming the arguments with which paxoskv raises this error."""
         return super().__str__()
 
 
-class VersionTaken(PaxosKVError):  # noqa: N818 - says what it is
-    """The version holds another value, and always will.
+class VersionTaken(PaxosKVError):  # noqa: N818 - the name describes the condition
+    """The version already holds another value. Versions are immutable, so it always will.
 
     Attributes:
-        entry: the entry that the version holds.
+        entry: the entry at that version.
     """
 
     def __init__(self, entry: Entry | str | None = None) -> None:
@@ -39,14 +40,14 @@ class VersionTaken(PaxosKVError):  # noqa: N818 - says what it is
         self.entry = cast("Entry", entry)
 
     def _describe(self) -> str:
-        held = "is deleted" if self.entry.deleted else f"holds {_brief(self.entry.val)}"
+        held = "is deleted" if self.entry.deleted else f"holds {_short_repr(self.entry.val)}"
         if self.entry.ttl is not None:
             held += f" with a ttl of {self.entry.ttl:g} s"
         return f"version {self.entry.ver} of {self.entry.key!r} {held} already"
 
 
-class Compacted(PaxosKVError):  # noqa: N818 - says what it is
-    """The version was dropped; only newer ones are kept (rule R9).
+class Compacted(PaxosKVError):  # noqa: N818 - the name describes the condition
+    """The version was dropped by compaction; only newer versions are retained (rule R9).
 
     Attributes:
         latest: the latest entry of the key.
@@ -61,19 +62,19 @@ class Compacted(PaxosKVError):  # noqa: N818 - says what it is
         return f"that version was dropped; {latest}"
 
 
-class Unavailable(PaxosKVError):  # noqa: N818 - says what it is
-    """The call did not end within its timeout, or it cannot tell how it ended.
+class Unavailable(PaxosKVError):  # noqa: N818 - the name describes the condition
+    """The call timed out, or its outcome is unknown.
 
-    The message names the acceptors that did not answer, and why, or says what else the call waited
-    for. A put, an update or a delete raises this before its timeout if other writers overtook it
-    and it cannot tell whether its own entry was written (rule R7).
+    The message names the acceptors that did not respond, and why, or says what else the call was
+    waiting for. A put, an update or a delete raises this before its timeout if other writers
+    overtook it and it cannot determine whether its own entry was written (rule R7).
 
     Attributes:
-        maybe: the entry that may have been written all the same, or may yet be; None: the call
-            certainly wrote nothing. ``KV.settle`` finds out which. After a ``set``, the same
-            ``set`` again does so too (rule R11), unless it was exclusive.
-        proposal: identifies the write, so that ``KV.settle`` can tell that entry from an equal one
-            of another writer.
+        maybe: the entry that may have been written, or may still be; None: the call definitely
+            wrote nothing. ``KV.settle`` determines the outcome. So does repeating a ``set`` that is
+            not exclusive, because that is idempotent (rule R11).
+        proposal: identifies the write, so that ``KV.settle`` can distinguish its entry from an
+            equal one by another writer.
     """
 
     def __init__(
@@ -95,34 +96,36 @@ class Unavailable(PaxosKVError):  # noqa: N818 - says what it is
         return f"{self.reason}; it may have been written all the same: settle(error) tells"
 
 
-class LeaseLost(PaxosKVError):  # noqa: N818 - says what it is
-    """A lock, or a value that was kept, could not be renewed in time, or somebody else has it."""
+class LeaseLost(PaxosKVError):  # noqa: N818 - the name describes the condition
+    """The lease of a lock or an ephemeral key could not be renewed in time, or was taken over."""
 
     def _describe(self) -> str:
-        return f"{self.args[0]} was lost before the end of its block"
+        lease, *_ = self.args
+        return f"{lease} was lost before the end of its block"
 
 
-class LockTimeout(PaxosKVError):  # noqa: N818 - says what it is
-    """Others had a lock for as long as the call was to wait for it."""
+class LockTimeout(PaxosKVError):  # noqa: N818 - the name describes the condition
+    """A lock could not be acquired within ``wait`` seconds, because other clients held it."""
 
     def _describe(self) -> str:
-        return f"others had the lock {self.args[0]!r} for {self.args[1]:g} s"
+        name, seconds, *_ = self.args
+        return f"others had the lock {name!r} for {seconds:g} s"
 
 
-class TooLarge(PaxosKVError):  # noqa: N818 - says what it is
-    """A key or a value is over its limit, or no version is left; the message says which."""
+class TooLarge(PaxosKVError):  # noqa: N818 - the name describes the condition
+    """A key or value exceeds its size limit, or a key has run out of version numbers."""
 
 
 class ProtocolError(PaxosKVError):
-    """An acceptor or a client sent something that breaks the rules of the protocol."""
+    """An acceptor or a client sent a message that violates the protocol."""
 
 
-class WrongCluster(PaxosKVError):  # noqa: N818 - says what it is
-    """The acceptors that answer are not the members of one cluster."""
+class WrongCluster(PaxosKVError):  # noqa: N818 - the name describes the condition
+    """The acceptors that responded do not all belong to the same cluster."""
 
 
-class ChangeRefused(PaxosKVError):  # noqa: N818 - says what it is
-    """The members cannot be changed like this, and were not; the message says why."""
+class ChangeRefused(PaxosKVError):  # noqa: N818 - the name describes the condition
+    """A reconfiguration was refused, and the membership is unchanged; the message says why."""
 
 
 class DirectoryError(PaxosKVError):
@@ -130,17 +133,18 @@ class DirectoryError(PaxosKVError):
 
 
 class StoreError(PaxosKVError):
-    """An acceptor cannot read or write its store at the moment."""
+    """An acceptor currently cannot read or write its store."""
 
 
-class StoreDamaged(StoreError):  # noqa: N818 - says what it is
-    """The store of an acceptor does not hold what the acceptor wrote there."""
+class StoreDamaged(StoreError):  # noqa: N818 - the name describes the condition
+    """An acceptor's store is corrupt: it does not contain what the acceptor wrote."""
 
     def _describe(self) -> str:
-        return f"{self.args[0]}; its disk cannot be trusted, so this acceptor must not serve again"
+        damage, *_ = self.args
+        return f"{damage}; its disk cannot be trusted, so this acceptor must not serve again"
 
 
-def _brief(value: object, limit: int = 80) -> str:
+def _short_repr(value: object, limit: int = 80) -> str:
     try:
         text = repr(value)
     except ValueError:  # Python will not print integers of more than 4300 digits

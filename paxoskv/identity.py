@@ -1,7 +1,7 @@
 """The identities of clusters and acceptors, and the addresses of acceptors (rule R10).
 
-In each epoch, a cluster is a set of acceptor identities. Clients count votes by identity. An
-address only says where to look for an acceptor.
+In each epoch, a cluster is a set of acceptor ids. Clients count votes by id. An address is only a
+hint for reaching an acceptor.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ from .limits import MAX_ACCEPTORS
 ID_BYTES: Final = 16
 """The length of the random ids of clusters, acceptors and proposers."""
 
-_EVERYWHERE: Final = "0.0.0.0", "::"  # noqa: S104 - refused, for no client can connect to these
+_WILDCARDS: Final = "0.0.0.0", "::"  # noqa: S104 - rejected: clients cannot connect to these
 
 
 def new_id() -> bytes:
-    """Return a new random id, which no other cluster, acceptor or proposer has."""
+    """Return a new random id for a cluster, an acceptor or a proposer."""
     return secrets.token_bytes(ID_BYTES)
 
 
@@ -37,43 +37,49 @@ class Address(NamedTuple):
 
 
 _ADDRESS: Final = re.compile(
-    r"(?:\[([0-9A-Fa-f:.]+(?:%[\w.~-]+)?)\]|([^\s:\[\]/@\"\\]+)):([0-9]{1,5})", re.ASCII
+    r"(?:\[(?P<ipv6>[0-9A-Fa-f:.]+(?:%[\w.~-]+)?)\]|(?P<name>[^\s:\[\]/@\"\\]+))"
+    r":(?P<port>[0-9]{1,5})",
+    re.ASCII,
 )
 
 
 def parse_address(text: object, *, lowest_port: int = 1) -> Address:
     """Parse an address: ``HOST:PORT``, or ``[IPV6]:PORT``.
 
-    Capital letters become small ones, but not in ``[fe80::1%Eth0]:3331``: there, ``Eth0`` is the
-    name of a network interface.
+    The host is converted to lower case, except for an IPv6 zone such as ``Eth0`` in
+    ``[fe80::1%Eth0]:3331``, which names a network interface.
 
     Args:
         text: the address.
-        lowest_port: the lowest port that is allowed; 0 for an address to listen at, where it means
-            any free port.
+        lowest_port: the lowest valid port. Pass 0 for a listening address, where port 0 means any
+            free port.
 
     Raises:
-        TypeError: it is no ``str``.
-        ValueError: it is no such address, or the port is below ``lowest_port``.
+        TypeError: ``text`` is not a ``str``.
+        ValueError: it is malformed, or the port is out of range.
     """
     if not isinstance(text, str):
-        raise TypeError(f"an address is a str like '127.0.0.1:3331', not {type(text).__name__}")
+        raise TypeError(
+            f"an address must be a str like '127.0.0.1:3331', not {type(text).__name__}"
+        )
     match = _ADDRESS.fullmatch(text)
     if match is None or not text.isprintable():
         raise ValueError(f"{text!r} is no address; write HOST:PORT, or [IPV6]:PORT")
-    port = int(match[3])
+    ipv6, name, port = match["ipv6"], match["name"], int(match["port"])
     if not lowest_port <= port <= 65535:
-        raise ValueError(f"{text!r} is no address; a port is between {lowest_port} and 65535")
-    host = match[1] or match[2].lower()
+        raise ValueError(
+            f"{text!r} is no address; the port must be between {lowest_port} and 65535"
+        )
+    host = ipv6 or name.lower()
     try:
-        if match[1]:
-            host = str(IPv6Address(host))  # the same host may be written in several ways
+        if ipv6:
+            host = str(IPv6Address(host))  # normalize: an IPv6 address has several spellings
         else:
             host.encode("idna")
     except ValueError:
-        raise ValueError(f"{text!r} is no address; its host is no name") from None
-    if match[2] and not all(letter.isalnum() or letter in "-_." for letter in host):
-        raise ValueError(f"{text!r} is no address; its host is no name")
+        raise ValueError(f"{text!r} is no address; the host name is invalid") from None
+    if name and not all(letter.isalnum() or letter in "-_." for letter in host):
+        raise ValueError(f"{text!r} is no address; the host name is invalid")
     return Address(host, port)
 
 
@@ -83,14 +89,14 @@ def split_addresses(text: str) -> list[str]:
 
 
 def parse_addresses(texts: Iterable[object], *, may_be_none: bool = False) -> tuple[Address, ...]:
-    """Parse addresses, and drop repeated ones.
+    """Parse addresses, and drop duplicates.
 
     Raises:
-        TypeError: ``texts`` is no collection of ``str``.
-        ValueError: it is empty and may not be, or one of them is no address.
+        TypeError: ``texts`` is not a collection of ``str``.
+        ValueError: an address is malformed, or there are none and ``may_be_none`` is false.
     """
     if isinstance(texts, str | bytes) or not isinstance(texts, Iterable):
-        raise TypeError("addresses come in a list, also when there is only one")
+        raise TypeError("pass addresses in a list, even if there is only one")
     addresses = tuple(dict.fromkeys(parse_address(text) for text in texts))
     if not addresses and not may_be_none:
         raise ValueError("at least one address of the cluster is needed")
@@ -98,24 +104,24 @@ def parse_addresses(texts: Iterable[object], *, may_be_none: bool = False) -> tu
 
 
 class Member(NamedTuple):
-    """One acceptor of a cluster: its id, and the address at which clients look for it."""
+    """One acceptor of a cluster: its id, and the address that it advertises to clients."""
 
     id: bytes
     address: Address
 
 
 def addresses_of(members: Iterable[Member]) -> str:
-    """Return the addresses of members as ``--cluster`` takes them."""
+    """Return the addresses of members as a comma-separated list, as for ``--cluster``."""
     return ",".join(str(member.address) for member in members)
 
 
 class Epoch(NamedTuple):
-    """Who the members of a cluster are for a time; see :mod:`paxoskv.paxos.eras`.
+    """One configuration of a cluster's membership; see :mod:`paxoskv.paxos.eras`.
 
     Attributes:
-        number: counts the epochs of the cluster, from 0.
-        members: the members; in a change, the old ones.
-        coming: in a change, the members after it. Otherwise there are none.
+        number: the sequence number of the epoch, from 0.
+        members: the members; during a reconfiguration, the old ones.
+        coming: during a reconfiguration (joint consensus), the new members; otherwise empty.
     """
 
     number: int
@@ -124,20 +130,18 @@ class Epoch(NamedTuple):
 
     @property
     def everybody(self) -> dict[bytes, Address]:
-        """The addresses of the members of both lists, by their ids."""
+        """The addresses of all old and new members, by id."""
         return dict(self.members + self.coming)
 
 
 class Identity(NamedTuple):
-    """The identity of an acceptor, as it was made. The ids never change. Only addresses may.
+    """The identity that an acceptor was created with. The ids never change; the addresses may.
 
     Attributes:
         cluster: the id of its cluster.
         acceptor: its own id.
-        members: the acceptors that were made together, itself included: the first members of the
-            cluster, or a newcomer alone.
-        token_base: what clients add to the version of a lock to get its fencing token. It is 0,
-            or for a cluster that was restored from a backup, that time in microseconds since 1970.
+        members: the acceptors that were created together, including this one: the initial members
+            of the cluster, or only this acceptor if it was created by ``paxoskv join``.
     """
 
     cluster: bytes
@@ -147,19 +151,19 @@ class Identity(NamedTuple):
 
     @property
     def address(self) -> Address:
-        """The address at which clients look for this acceptor."""
+        """The address that this acceptor advertises to clients."""
         return next(member.address for member in self.members if member.id == self.acceptor)
 
     @property
     def first_epoch(self) -> Epoch:
-        """The epoch with which the cluster began, if this is one of its first members."""
+        """The cluster's initial epoch, provided that this acceptor is an initial member."""
         return Epoch(0, self.members)
 
     def check(self) -> None:
         """Check that the members can form a cluster, and that the acceptor is one of them.
 
         Raises:
-            ValueError: they cannot, or it is not; the message says why.
+            ValueError: the identity is invalid; the message says why.
         """
         ids = {member.id for member in self.members}
         if not 1 <= len(self.members) <= MAX_ACCEPTORS:
@@ -175,17 +179,16 @@ class Identity(NamedTuple):
 
 
 def new_cluster(addresses: Sequence[Address]) -> list[Identity]:
-    """Make a new cluster with an acceptor at each address, and return their identities.
+    """Generate the identities of a new cluster with one acceptor at each address.
 
     Raises:
-        ValueError: there are no addresses or too many, one of them occurs twice, or clients cannot
-            connect to one of them.
+        ValueError: there are no addresses or too many, or one is a duplicate or a wildcard address.
     """
     for address in addresses:
-        if address.host in _EVERYWHERE:
+        if address.host in _WILDCARDS:
             raise ValueError(
-                f"nobody finds an acceptor at {address}: give the address of its machine, and "
-                f"`serve --listen {address}` if it is to listen on all that the machine has"
+                f"nobody finds an acceptor at the wildcard address {address}: give the address of "
+                f"its machine, and use `serve --listen {address}` to listen on all interfaces"
             )
     cluster = new_id()
     members = tuple(Member(new_id(), address) for address in addresses)

@@ -21,13 +21,13 @@ from .tasks import Protected, background_nursery
 
 
 class LocalCluster:
-    """Acceptors in this process. They serve on loopback TCP, and keep everything in memory.
+    """Acceptors in this process, which listen on loopback TCP and keep their state in memory.
 
-    Unlike those of ``paxoskv serve``, they do not catch up on what they missed. They connect to
-    each other, so ``n`` of them take about ``2 * n * n`` file descriptors.
+    Unlike those of ``paxoskv serve``, they do not catch up on writes that they missed. They connect
+    to each other, so ``n`` of them use about ``2 * n * n`` file descriptors.
 
     Attributes:
-        addresses: the addresses of all acceptors, running or not, as ``open_kv`` takes them.
+        addresses: the addresses of all acceptors, running or not, in the form for ``open_kv``.
     """
 
     def __init__(self, identities: list[Identity], nursery: trio.Nursery) -> None:
@@ -35,13 +35,13 @@ class LocalCluster:
         self._identities = identities
         self._stores = [Memory() for _ in identities]
         self._running: dict[int, trio.CancelScope] = {}
-        self._ended: dict[int, trio.Event] = {}  # of the last run of each
+        self._stopped: dict[int, trio.Event] = {}  # set when an acceptor's latest run has ended
         self._nursery = nursery
 
     def stop(self, index: int) -> None:
         """Stop an acceptor: its connections break, and new ones are refused.
 
-        It keeps what it remembers, for :meth:`start`.
+        Its state is preserved for :meth:`start`.
 
         Args:
             index: the position of the acceptor in ``addresses``.
@@ -56,20 +56,20 @@ class LocalCluster:
         self._running.pop(index).cancel()
 
     async def start(self, index: int) -> None:
-        """Start an acceptor that was stopped, at the same address.
+        """Restart a stopped acceptor at the same address.
 
         Args:
             index: the position of the acceptor in ``addresses``.
 
         Raises:
             TypeError, ValueError: there is no such acceptor.
-            RuntimeError: it is running already.
-            OSError: another process has taken the port meanwhile.
+            RuntimeError: it is already running.
+            OSError: another process has taken the port in the meantime.
         """
         self._check(index)
         if index in self._running:
             raise RuntimeError(f"acceptor {index} runs already")
-        await self._ended[index].wait()  # until then it may still listen
+        await self._stopped[index].wait()  # until then, it may still hold the port
         listeners = await listen(self._identities[index].address)
         await self._serve(index, listeners)
 
@@ -86,7 +86,7 @@ class LocalCluster:
         task_status: trio.TaskStatus[trio.CancelScope],
     ) -> None:
         """Run an acceptor until it is stopped."""
-        ended = self._ended[index] = trio.Event()
+        stopped = self._stopped[index] = trio.Event()
         try:
             with trio.CancelScope() as scope, closed_at_the_end(listeners):
                 host = Host(self._identities[index], self._stores[index])
@@ -95,16 +95,16 @@ class LocalCluster:
                     nursery.start_soon(Background(host, [settle, expire]).run)
                     task_status.started(scope)
         finally:
-            ended.set()
+            stopped.set()
 
 
 def open_local_cluster(n: int = 3) -> AbstractAsyncContextManager[LocalCluster]:
-    """Run a cluster of ``n`` acceptors in this process, for the time of a block.
+    """Run a cluster of ``n`` acceptors in this process, for the duration of a block.
 
-    A wrong argument raises at the call, before the block begins.
+    An invalid argument raises immediately, before the block is entered.
 
     Raises:
-        TypeError: ``n`` is no ``int``.
+        TypeError: ``n`` is not an ``int``.
         ValueError: ``n`` is not between 1 and ``MAX_ACCEPTORS``.
     """
     count = check_int(n, "the number of acceptors", 1, MAX_ACCEPTORS)
@@ -113,7 +113,7 @@ def open_local_cluster(n: int = 3) -> AbstractAsyncContextManager[LocalCluster]:
 
 @asynccontextmanager
 async def _open_local_cluster(n: int) -> AsyncIterator[LocalCluster]:
-    # The members must know all addresses, so all listen before the first one serves.
+    # The members must know all addresses, so bind every port before starting any acceptor.
     with ExitStack() as opened:
         listeners = []
         for _ in range(n):

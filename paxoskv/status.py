@@ -24,15 +24,15 @@ class AcceptorStatus:
     """The status of one acceptor.
 
     Attributes:
-        address: where the acceptor was looked for.
-        acceptor: its identity in hexadecimal; "" if that is not known.
-        problem: why it did not answer; "" if it did. The attributes below are set only then.
-        round_trip: how long it took to answer, in seconds.
+        address: the address at which the acceptor was contacted.
+        acceptor: its id in hexadecimal; "" if unknown.
+        problem: why it did not respond; "" if it did. The attributes below are set only if it did.
+        round_trip: its response latency, in seconds.
         release: the release of paxoskv that it runs.
-        keys: how many keys it knows, not counting those that it has only made promises for.
-        size: how much it has on disk, in bytes; 0: it keeps everything in memory.
-        unreachable: the addresses of the members that it cannot reach, although they have answered
-            this client. Values expire only if some member reaches a quorum.
+        keys: how many keys it stores, not counting those for which it has only made promises.
+        size: its disk usage, in bytes; 0: it runs in memory.
+        unreachable: the addresses of members that it cannot reach although they responded to this
+            client. Values expire only if some member can reach a quorum.
     """
 
     address: str
@@ -50,11 +50,11 @@ class ClusterStatus:
     """The status of a cluster.
 
     Attributes:
-        acceptors: the status of each member, in their order. If the members are not known, there
-            is one for each address that was given.
-        quorum: how many acceptors must answer for calls to succeed.
-        cluster: its identity in hexadecimal; "" if that is not known.
-        changing: whether a change of the members has begun, and is not over.
+        acceptors: the status of each member, in membership order. If the membership is unknown,
+            there is one item for each address that was given.
+        quorum: how many acceptors must respond for calls to succeed.
+        cluster: the cluster id in hexadecimal; "" if unknown.
+        changing: whether a reconfiguration is in progress.
     """
 
     acceptors: Sequence[AcceptorStatus]
@@ -64,25 +64,26 @@ class ClusterStatus:
 
     @property
     def available(self) -> bool:
-        """Whether a quorum has answered."""
+        """Whether a quorum responded."""
         return sum(not each.problem for each in self.acceptors) >= self.quorum
 
 
 async def cluster_status(
     addresses: Iterable[str], timeout: float, ssl_context: SSLContext | None = None
 ) -> ClusterStatus:
-    """Ask all acceptors of a cluster for their status.
+    """Query the status of every acceptor of a cluster.
 
     Args:
-        addresses: ``HOST:PORT`` of one or more of them.
-        timeout: seconds to wait for those that are silent. One that refuses the connection, or
-            whose name does not exist, is not waited for.
-        ssl_context: has the certificates of the client, if the acceptors ask for TLS.
+        addresses: ``HOST:PORT`` of one or more acceptors.
+        timeout: seconds to wait for unresponsive acceptors. A refused connection or an unknown host
+            name is reported without waiting.
+        ssl_context: the client's TLS configuration, if the acceptors require TLS.
 
     Raises:
-        TypeError, ValueError: an address is malformed, there is none, or the timeout is not above
-            zero.
-        WrongCluster: the addresses belong to different clusters, and none has most of them.
+        TypeError, ValueError: an address is malformed, there is none, or the timeout is not
+            positive.
+        WrongCluster: the addresses belong to different clusters, and none of these has a majority
+            of the addresses.
     """
     parsed, encrypt = parse_addresses(addresses), connecting(ssl_context)
     changed = trio.Event()
@@ -92,28 +93,28 @@ async def cluster_status(
         found: dict[Link, AcceptorStatus] = {}
 
         async def ask(link: Link) -> None:
-            began = trio.current_time()
+            started = trio.current_time()
             state = None
             while state is None and link.greeting is not None and link in cluster.members():
                 state = await cluster.ask(link, (STATUS,), epoch=link.greeting.epoch.number)
             if isinstance(state, State):
-                took = trio.current_time() - began
+                latency = trio.current_time() - started
                 found[link] = AcceptorStatus(
-                    str(link.addresses[0]), _identity(link), "", took, *state
+                    str(link.addresses[0]), _acceptor_id(link), "", latency, *state
                 )
 
         asked: set[Link] = set()
         with trio.move_on_after(check_timeout(timeout)):
             async with trio.open_nursery() as asking:
-                # Greetings show further members. Go on until each was asked or proved unreachable.
+                # Greetings reveal more members. Loop until each is queried or known to be down.
                 while True:
                     for link in cluster.members():
                         if link.up and link not in asked:
                             asked.add(link)
                             asking.start_soon(ask, link)
                     missing = [link for link in cluster.members() if not link.up]
-                    may_come = cluster.searching or not all(each.unreachable for each in missing)
-                    if cluster.sure and not (missing and may_come):
+                    may_connect = cluster.searching or not all(each.unreachable for each in missing)
+                    if cluster.sure and not (missing and may_connect):
                         break
                     await changed.wait()
                     changed = trio.Event()
@@ -126,7 +127,7 @@ async def cluster_status(
             if link in answered and link.greeting is not None:
                 lost = [each for each in answered if each.acceptor in link.greeting.unreachable]
                 return replace(found[link], unreachable=tuple(found[each].address for each in lost))
-            return AcceptorStatus(str(link.addresses[0]), _identity(link), cluster.reason(link))
+            return AcceptorStatus(str(link.addresses[0]), _acceptor_id(link), cluster.reason(link))
 
         acceptors = [status_of(link) for link in cluster.members()]
     up = [bytes.fromhex(each.acceptor) for each in acceptors if not each.problem]
@@ -137,5 +138,5 @@ async def cluster_status(
     )
 
 
-def _identity(link: Link) -> str:
+def _acceptor_id(link: Link) -> str:
     return "" if link.acceptor is None else link.acceptor.hex()

@@ -1,4 +1,4 @@
-"""Certificate files: loading them, checking that members can use them, and when they expire."""
+"""Certificate files: loading, checking that members can use them, and expiry dates."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, BinaryIO, Final, NamedTuple
 
-_NOTICE: Final = 30 * 86400.0
-_NOTICE_SHARE: Final = 0.1
-"""A certificate is near its end in its last 30 days, or in the last tenth of its lifetime if that
-is shorter. So one that lives for a day and is renewed in time never causes a warning."""
+_WARNING_PERIOD: Final = 30 * 86400.0
+_WARNING_FRACTION: Final = 0.1
+"""A certificate expires soon in its last 30 days, or in the last tenth of its lifetime if that is
+shorter. So a one-day certificate that is renewed on time never causes a warning."""
 
 _PEM: Final = re.compile(rb"-----BEGIN [A-Z0-9 ]*CERTIFICATE-----([^-]*)-----END")
 
@@ -26,38 +26,38 @@ _UNKNOWN_ISSUER: Final = 2, 7, 18, 19, 20, 21
 
 
 class Validity(NamedTuple):
-    """When a certificate is valid.
+    """The validity period of a certificate.
 
     Attributes:
         name: the common name of its subject.
-        start, end: seconds since 1970.
+        start, end: Unix times.
     """
 
     name: str
     start: float
     end: float
 
-    def is_near_end(self, now: float) -> bool:
-        """Return whether it is time to replace the certificate, or past that time."""
-        return self.end - now < min(_NOTICE, _NOTICE_SHARE * (self.end - self.start))
+    def expires_soon(self, now: float) -> bool:
+        """Return whether the certificate has expired or is due for renewal."""
+        return self.end - now < min(_WARNING_PERIOD, _WARNING_FRACTION * (self.end - self.start))
 
 
 class Credentials:
-    """What the certificate files of an acceptor held at one moment.
+    """A snapshot of an acceptor's certificate files.
 
     Args:
-        ca: the file with the certificates of the CAs. Only what they signed is trusted.
-        cert: the file with the acceptor's own certificate. Those of intermediate CAs follow.
-        key: the file with the key of that certificate, without a password.
-        host: the host of the acceptor's address. The files must let a member connect to it there.
-            None: this is not checked, and the end of its own certificate is not known.
+        ca: the file with the trusted CA certificates.
+        cert: the file with the acceptor's certificate, followed by any intermediate CAs.
+        key: the file with the private key of that certificate, without a password.
+        host: the host in the acceptor's address, for which the certificate must be valid. None: the
+            certificate is not verified, and its expiry date is unknown.
 
     Attributes:
         client, server: the contexts for outgoing and incoming connections.
-        trusted: the certificates in ``ca``, in a form that can be compared.
+        trusted: the certificates in ``ca``, normalized for comparison.
 
     Raises:
-        ValueError: a file cannot be used. The message names it, and says what to do.
+        ValueError: a file is unusable. The message names it and says what to do.
     """
 
     def __init__(self, ca: Path, cert: Path, key: Path, host: str | None) -> None:
@@ -67,13 +67,13 @@ class Credentials:
         self.client = client_context(ca, cert, key)
         self.server = _load(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), ca, cert, key)
         self.server.verify_mode = ssl.CERT_REQUIRED
-        self.server.num_tickets = 0  # nobody resumes a session
-        self._validities = {ca: _authorities(ca), cert: _authorities(cert)}
+        self.server.num_tickets = 0  # sessions are never resumed
+        self._validities = {ca: _ca_validities(ca), cert: _ca_validities(cert)}
         if host is not None:
-            self._validities[cert].append(self._connect_to_itself(host))
+            self._validities[cert].append(self._verify_by_handshake(host))
 
     def expiry(self) -> dict[str, float]:
-        """Return when the first certificate in "ca" and in "cert" ends, in seconds since 1970."""
+        """Return the earliest expiry in the files "ca" and "cert", as Unix times."""
         files = {"ca": self._validities[self._ca], "cert": self._validities[self._cert]}
         return {name: min(each.end for each in found) for name, found in files.items() if found}
 
@@ -81,10 +81,10 @@ class Credentials:
         """Return a warning for each file with a certificate that has expired or soon will."""
         now, found = time.time(), []
         for file, validities in self._validities.items():
-            ending = [each for each in validities if each.is_near_end(now)]
-            if not ending:
+            expiring = [each for each in validities if each.expires_soon(now)]
+            if not expiring:
                 continue
-            first = min(ending, key=lambda each: each.end)
+            first = min(expiring, key=lambda each: each.end)
             expires = "has expired" if first.end < now else "expires"
             date = time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(first.end))
             remedy = "renew it" if file == self._cert else "replace that CA, or remove it if unused"
@@ -94,20 +94,20 @@ class Credentials:
             )
         return found
 
-    def _connect_to_itself(self, host: str) -> Validity:
-        """Do in memory the handshake of two members. Return the validity of the certificate.
+    def _verify_by_handshake(self, host: str) -> Validity:
+        """Run a member-to-member handshake in memory, and return the certificate's validity.
 
-        Members use one certificate as servers and as clients, so OpenSSL checks here all that it
-        will check between them: dates, purposes, the name and the chain up to a CA.
+        Members use one certificate as both server and client, so OpenSSL verifies here all that it
+        will verify between them: dates, key usage, host name, and the chain to a CA.
 
         Raises:
             ValueError: the handshake fails.
         """
-        there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
+        to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
         try:
-            client = self.client.wrap_bio(back, there, server_hostname=host)
-            server = self.server.wrap_bio(there, back, server_side=True)
-            for side in (client, server) * 3:  # TLS 1.2, or a retried hello, takes three turns
+            client = self.client.wrap_bio(to_client, to_server, server_hostname=host)
+            server = self.server.wrap_bio(to_server, to_client, server_side=True)
+            for side in (client, server) * 3:  # TLS 1.2, or a retried hello, takes three flights
                 with suppress(ssl.SSLWantReadError):
                     side.do_handshake()
             own = server.getpeercert()
@@ -124,9 +124,9 @@ class Credentials:
         if code == _EXPIRED:
             now = time.time()
             for file, validities in self._validities.items():
-                if ended := [each.name for each in validities if each.end < now]:
+                if expired := [each.name for each in validities if each.end < now]:
                     return (
-                        f"or its CA has expired, as {ended[0]!r} in {file} has; renew them, or "
+                        f"or its CA has expired, as {expired[0]!r} in {file} has; renew them, or "
                         "correct the clock of this machine"
                     )
             return "has expired; renew it, or correct the clock of this machine"
@@ -135,7 +135,7 @@ class Credentials:
         if code == _WRONG_PURPOSE:
             return (
                 "is not for both servers and clients, but acceptors connect to each other with it; "
-                "issue one with extendedKeyUsage=serverAuth,clientAuth, or with no such limit"
+                "issue one with extendedKeyUsage=serverAuth,clientAuth, or without that field"
             )
         if code in _WRONG_HOST:
             return (
@@ -151,22 +151,22 @@ class Credentials:
 
 
 def client_context(ca: Path, cert: Path, key: Path) -> ssl.SSLContext:
-    """Return the context of a client. The arguments and errors are those of `Credentials`."""
+    """Return a client's TLS context. The arguments and errors are those of `Credentials`."""
     return _load(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), ca, cert, key)
 
 
 def _load(context: ssl.SSLContext, ca: Path, cert: Path, key: Path) -> ssl.SSLContext:
     for file in (ca, cert, key):
-        _open(file).close()  # the errors below do not name it
+        _open(file).close()  # OpenSSL's errors do not name the file
     try:
         context.load_verify_locations(ca)
     except OSError:
         raise ValueError(f"{ca} holds no certificate") from None
     try:
-        context.load_cert_chain(cert, key, password="")  # so that OpenSSL asks for none
+        context.load_cert_chain(cert, key, password="")  # so that OpenSSL does not prompt
     except OSError:
         raise ValueError(
-            f"{cert} and {key} are no certificate and its key, or the key has a password"
+            f"{cert} and {key} contain no certificate and its key, or the key has a password"
         ) from None
     return context
 
@@ -178,7 +178,7 @@ def _open(file: Path) -> BinaryIO:
         raise ValueError(f"cannot read {file}: {error.strerror}") from None
 
 
-def _authorities(file: Path) -> list[Validity]:
+def _ca_validities(file: Path) -> list[Validity]:
     """Return the validity of each CA certificate in a file."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     try:
@@ -189,7 +189,7 @@ def _authorities(file: Path) -> list[Validity]:
 
 
 def _validity(decoded: Mapping[str, Any]) -> Validity:
-    """Return the validity of a certificate, given as :mod:`ssl` decodes it."""
+    """Return the validity of a certificate in the form that :mod:`ssl` decodes."""
     subject = dict(field for part in decoded["subject"] for field in part)
     start, end = (ssl.cert_time_to_seconds(decoded[each]) for each in ("notBefore", "notAfter"))
     return Validity(subject.get("commonName", ""), start, end)

@@ -1,6 +1,7 @@
-"""Epochs as arrays, and *notices*: the frames in which either side tells the other of an epoch.
+"""The encoding of epochs, and of epoch notices, with which either side announces an epoch.
 
-A notice is ``[number, epoch]``. With a number, an acceptor turns that frame of the client away.
+A notice is ``[number, epoch]``. If ``number`` is not null, the acceptor is rejecting the client's
+frame with that number.
 """
 
 from __future__ import annotations
@@ -16,26 +17,26 @@ from .frames import frame
 from .messages import array_of, identifier, integer
 
 NOTICE: Final = b"\x82"
-"""What the payload of a notice begins with, and no other: the head of an array of two items."""
+"""The first byte of a notice, and of no other payload: the CBOR header of a two-item array."""
 
 
 def encode_notice(epoch: Epoch, number: int | None = None) -> bytes:
-    """Return a notice of an epoch. ``number``: that of the frame which it answers, if any."""
+    """Encode an epoch notice. ``number`` is that of the frame that it rejects, if any."""
     return frame(encode_one((number, epoch_array(epoch))))
 
 
 def open_notice(payload: bytes) -> tuple[Epoch, int | None]:
-    """Return the epoch in a notice, and the number of the frame that it answers, or None.
+    """Decode a notice into its epoch and the number of the rejected frame, or None.
 
     Raises:
-        ProtocolError: it is no notice.
+        ProtocolError: the notice is malformed.
     """
     number, epoch = array_of(decode_one(payload, NO_TAGS, MAX_ENVELOPE_DEPTH), 2, 2)
     return read_epoch(epoch), None if number is None else integer(number, 0, MAX_NUMBER)
 
 
 def epoch_array(epoch: Epoch) -> list[object]:
-    """Return the array for an epoch."""
+    """Convert an epoch to its array form."""
     return [_members_array(epoch.members), epoch.number, _members_array(epoch.coming)]
 
 
@@ -44,10 +45,10 @@ def _members_array(members: tuple[Member, ...]) -> list[object]:
 
 
 def read_epoch(array: Any) -> Epoch:
-    """Return the epoch that an array stands for.
+    """Convert an array to an epoch.
 
     Raises:
-        ProtocolError: it stands for none.
+        ProtocolError: the array is not a valid epoch.
     """
     members, number, coming = array_of(array, 3, 3)
     epoch = Epoch(integer(number, 0, MAX_EPOCH), _members(members), _members(coming))

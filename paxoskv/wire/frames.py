@@ -1,12 +1,12 @@
-"""Frames: what travels on a connection after the greetings.
+"""Frames: the messages on a connection after the greetings.
 
-A frame is a 4-byte big-endian length and that many bytes of CBOR. A client sends
-``[epoch, number, requests, chosen]``. The acceptor answers ``[number, replies, more]``: only the
-replies that are not the usual ones, each with the index of its request. An answer may come in
-several frames, and ``more`` says whether another one follows. ``docs/protocol.md`` has the rest.
+A frame is a 4-byte big-endian length followed by that many bytes of CBOR. A client sends ``[epoch,
+number, requests, chosen]``. The acceptor responds with ``[number, replies, more]``, which omits the
+implicit replies (those that the client can predict) and tags each other reply with the index of its
+request. A response may span several frames; ``more`` says whether another follows. See
+``docs/protocol.md`` for details.
 
-The functions that open frames trust no byte: they raise :class:`ProtocolError` for everything that
-is no such frame.
+The decoders treat their input as untrusted, and raise :class:`ProtocolError` if it is malformed.
 """
 
 from __future__ import annotations
@@ -42,12 +42,12 @@ def _header(length: int) -> bytes:
 
 
 class FrameBuffer:
-    """Cuts a stream of bytes into the payloads of its frames.
+    """Splits a byte stream into frame payloads.
 
-    Besides the bytes that were fed last, it holds at most one unfinished frame.
+    Besides the most recently fed bytes, it buffers at most one incomplete frame.
 
     Args:
-        limit: the longest payload that it accepts, in bytes.
+        limit: the maximum payload size, in bytes.
     """
 
     __slots__ = ("_data", "limit")
@@ -57,17 +57,17 @@ class FrameBuffer:
         self._data = bytearray()
 
     def __len__(self) -> int:
-        """Return how many bytes of an unfinished frame it holds."""
+        """Return the number of buffered bytes of an incomplete frame."""
         return len(self._data)
 
     def feed(self, data: bytes | bytearray) -> Iterator[bytes]:
-        """Take the next bytes of the stream, and return an iterator over the complete payloads.
+        """Add the next bytes of the stream, and return an iterator over the complete payloads.
 
-        The caller must use up the iterator before it calls this again.
+        The caller must exhaust the iterator before calling this again.
 
         Raises:
-            ProtocolError: a frame announces more bytes than the limit. The iterator raises it,
-                after the payloads of the frames before.
+            ProtocolError: a frame announces more bytes than the limit. The iterator raises this
+                after yielding the preceding payloads.
         """
         length = len(data) - _HEADER_BYTES
         if not self._data and 0 <= length <= self.limit and data.startswith(_header(length)):
@@ -84,12 +84,12 @@ class FrameBuffer:
             end = _HEADER_BYTES + length
             if len(self._data) < end:
                 return
-            yield self._cut(end)
+            yield self._pop_payload(end)
 
-    def _cut(self, end: int) -> bytes:
+    def _pop_payload(self, end: int) -> bytes:
         """Remove the frame that ends at ``end``, and return its payload.
 
-        This is a method of its own, for a variable in :meth:`_feed` would keep the payload alive.
+        This is a separate method because a local in :meth:`_feed` would keep the payload alive.
         """
         payload = bytes(self._data[_HEADER_BYTES:end])
         del self._data[:end]
@@ -102,26 +102,26 @@ class FrameBuffer:
 def encode_requests(
     number: int, requests: Sequence[Array], chosen: Sequence[Sequence[int]] = (), epoch: int = 0
 ) -> bytes:
-    """Return a frame of requests.
+    """Encode a frame of requests.
 
     Args:
-        number: the number of the frame. No other frame of the client has it.
+        number: the frame number, unique among this client's frames.
         requests: the requests.
-        chosen: the numbers of earlier frames whose Accepts are all for chosen proposals, each with
-            the indexes of the exceptions.
+        chosen: commit notices. Each is the number of an earlier frame whose proposals were chosen,
+            followed by the indexes of any that were not.
         epoch: the number of the epoch that the requests belong to.
     """
     return frame(encode_one((epoch, number, requests, chosen)))
 
 
 def open_requests(payload: bytes) -> tuple[int, int, list[Any], list[list[int]]]:
-    """Open a frame of requests. The requests themselves are not checked.
+    """Decode a frame of requests. The individual requests are not validated.
 
     Returns:
-        Its epoch, its number, the requests, and the earlier frames whose proposals are chosen.
+        The epoch, the frame number, the requests, and the commit notices.
 
     Raises:
-        ProtocolError: it is no such frame.
+        ProtocolError: the frame is malformed.
     """
     match decode_one(payload, NO_TAGS, MAX_ENVELOPE_DEPTH):
         case [epoch, number, list(requests), list(chosen)]:
@@ -140,11 +140,11 @@ def open_requests(payload: bytes) -> tuple[int, int, list[Any], list[list[int]]]
 
 
 def encode_replies(number: int, replies: Iterable[tuple[int, Reply]], *, more: bool) -> bytes:
-    """Return a frame that answers another one, or a part of that answer.
+    """Encode a response to a frame, or one part of that response.
 
     Args:
-        number: the number of the frame that is answered.
-        replies: the replies that are not the usual ones, each with the index of its request.
+        number: the number of the request frame.
+        replies: the explicit replies, each with the index of its request.
         more: whether another part follows.
     """
     arrays = [(index, reply_array(reply)) for index, reply in replies]
@@ -152,15 +152,15 @@ def encode_replies(number: int, replies: Iterable[tuple[int, Reply]], *, more: b
 
 
 def open_replies(payload: bytes) -> tuple[int, dict[int, Reply], bool]:
-    """Open a frame of replies.
+    """Decode a frame of replies.
 
     Returns:
-        The number of the frame that is answered; the replies that are not the usual ones, by the
-        index of their request; and whether another part of the answer follows.
+        The number of the request frame; the explicit replies, by the index of their request; and
+        whether another part of the response follows.
 
     Raises:
-        StoreError: the acceptor says that it cannot serve now, and why.
-        ProtocolError: it is no such frame.
+        StoreError: the acceptor reports that it cannot serve now, and why.
+        ProtocolError: the frame is malformed.
     """
     match decode_one(payload, NO_TAGS, MAX_ENVELOPE_DEPTH):
         case [number, list(pairs), bool(more)]:
@@ -168,7 +168,8 @@ def open_replies(payload: bytes) -> tuple[int, dict[int, Reply], bool]:
             for pair in pairs:
                 if type(pair) is not list or len(pair) != 2:
                     raise ProtocolError(f"expected [index, reply], not {shown(pair)}")
-                replies[integer(pair[0], 0, MAX_FRAME_REQUESTS - 1)] = read_reply(pair[1])
+                index, array = pair
+                replies[integer(index, 0, MAX_FRAME_REQUESTS - 1)] = read_reply(array)
             return integer(number, 0, MAX_NUMBER), replies, more
         case [reason]:
             raise StoreError(text(reason, MAX_REASON_LENGTH))
@@ -176,6 +177,6 @@ def open_replies(payload: bytes) -> tuple[int, dict[int, Reply], bool]:
 
 
 def encode_farewell(reason: str) -> bytes:
-    """Return the frame in which an acceptor says why it closes the connection."""
+    """Encode the final frame, in which an acceptor says why it is closing the connection."""
     printable = "".join(each if each.isprintable() else "?" for each in reason)
     return frame(encode_one([printable[:MAX_REASON_LENGTH]]))

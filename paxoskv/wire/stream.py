@@ -1,8 +1,8 @@
-"""A connection that can also send without waiting, which trio's streams cannot.
+"""Byte streams with a non-blocking send, which trio's streams lack.
 
-:meth:`Stream.send_now` is a plain call. So a message leaves without a pass of the scheduler: the
-call cannot be cancelled, and no other task runs meanwhile. What the system does not take at once is
-left to the caller, for :meth:`Stream.send_all`.
+:meth:`Stream.send_now` is synchronous, so a message is sent without a trip through the scheduler:
+the call cannot be cancelled, and no other task runs during it. The caller passes whatever does not
+fit into the socket buffer to :meth:`Stream.send_all`.
 """
 
 from __future__ import annotations
@@ -19,24 +19,24 @@ import trio
 from ..identity import Address
 from ..limits import RECEIVE_BYTES
 
-_IDLE: Final = 60
-"""After so many seconds without data, the system asks whether the other end is still there. Some
-gateways forget a connection that is silent for 350 s."""
+_KEEPALIVE_SECONDS: Final = 60
+"""Idle seconds before TCP keepalive probes start. Some NAT gateways drop a connection that is idle
+for 350 s."""
 
 if sys.platform == "darwin":
-    _KEEP_IDLE: Final = socket.TCP_KEEPALIVE
+    _KEEPIDLE_OPTION: Final = socket.TCP_KEEPALIVE
 else:
-    _KEEP_IDLE: Final = socket.TCP_KEEPIDLE
+    _KEEPIDLE_OPTION: Final = socket.TCP_KEEPIDLE
 
 
 class Stream(ABC):
-    """A connection. At the end of a ``with`` block it is closed, without waiting for anything.
+    """A connection. A ``with`` block closes it on exit, without blocking.
 
-    One task at a time may send, and one may receive. Whatever happens to the connection, the
-    methods of every kind of stream raise only the errors that are listed here.
+    At most one task may send, and one may receive, at a time. Whatever happens to the connection,
+    all implementations raise only the errors documented here.
 
     Attributes:
-        peer: the other end, as text for a log.
+        peer: a description of the remote end, for logs.
     """
 
     __slots__ = ("peer",)
@@ -46,15 +46,15 @@ class Stream(ABC):
     @staticmethod
     @trio.lowlevel.enable_ki_protection  # or Ctrl-C could leave a socket with two owners
     def over(stream: trio.abc.Stream) -> Stream:
-        """Take over a connection that trio opened or accepted. It cannot be used any more.
+        """Take ownership of a stream that trio opened or accepted. The original becomes unusable.
 
         Args:
-            stream: a TCP connection, or one end of a connection in memory.
+            stream: a TCP stream, or one end of an in-memory stream pair.
         """
         if isinstance(stream, trio.SocketStream):
-            return _Direct(stream)
+            return _TCPStream(stream)
         if isinstance(stream, trio.StapledStream):
-            return _InMemory(stream)
+            return _MemoryStream(stream)
         raise TypeError(f"cannot take over a {type(stream).__name__}")
 
     def __enter__(self) -> Self:
@@ -65,20 +65,20 @@ class Stream(ABC):
 
     @abstractmethod
     def close(self) -> None:
-        """Close the connection at once. Tasks that wait for it get a ``ClosedResourceError``."""
+        """Close the connection immediately. Tasks blocked on it get ``ClosedResourceError``."""
 
     def reset(self) -> None:
-        """Close the connection, and discard what the system has not delivered yet."""
+        """Close the connection, and discard unsent data in the socket buffer."""
         self.close()
 
     @abstractmethod
     def send_now(self, data: bytes | bytearray | memoryview) -> int:
-        """Send as much as the system takes at once, and return how many bytes that were.
+        """Send as much as possible without blocking, and return the number of bytes sent.
 
-        Whatever is sent next must begin with the rest of the data: TLS may have encrypted it.
+        The next send must start with the remainder of ``data``: TLS may already have encrypted it.
 
-        This never raises. It returns 0 if the connection is broken or closed, and :meth:`send_all`
-        raises the error. It always returns 0 if this kind of stream cannot send without waiting.
+        This never raises. It returns 0 if the connection is broken or closed; :meth:`send_all` then
+        raises the error. Streams without a non-blocking send always return 0.
         """
 
     @abstractmethod
@@ -87,7 +87,7 @@ class Stream(ABC):
 
         Raises:
             trio.BrokenResourceError: the connection broke.
-            trio.ClosedResourceError: it was closed here.
+            trio.ClosedResourceError: it was closed locally.
         """
 
     @abstractmethod
@@ -98,22 +98,24 @@ class Stream(ABC):
 
         Raises:
             trio.BrokenResourceError: the connection broke.
-            trio.ClosedResourceError: it was closed here.
+            trio.ClosedResourceError: it was closed locally.
         """
 
 
-class _Direct(Stream):
-    """A TCP connection, used by the system's calls."""
+class _TCPStream(Stream):
+    """A TCP connection that uses a non-blocking socket directly."""
 
     __slots__ = ("_socket",)
 
     def __init__(self, stream: trio.SocketStream) -> None:
-        theirs = stream.socket
-        self.peer = _peer(theirs)
-        _keep_alive(theirs)
-        # In this order: if there is no memory for the new object, the old one can be closed.
-        self._socket = socket.socket(theirs.family, theirs.type, theirs.proto, theirs.fileno())
-        theirs.detach()
+        original = stream.socket
+        self.peer = _peer(original)
+        _enable_keepalive(original)
+        # Detach last: if allocating the new socket object fails, the old one can still be closed.
+        self._socket = socket.socket(
+            original.family, original.type, original.proto, original.fileno()
+        )
+        original.detach()
         self._socket.setblocking(False)
 
     def close(self) -> None:
@@ -122,7 +124,7 @@ class _Direct(Stream):
             self._socket.close()
 
     def reset(self) -> None:
-        with suppress(OSError):  # it is closed or broken already
+        with suppress(OSError):  # already closed or broken
             self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
         self.close()
 
@@ -133,14 +135,14 @@ class _Direct(Stream):
             return 0
 
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
-        with memoryview(data) as rest:
+        with memoryview(data) as view:
             sent = 0
-            while sent < len(rest):
+            while sent < len(view):
                 self._check_open()
                 try:
                     await trio.lowlevel.wait_writable(self._socket)
                     self._check_open()  # it may have been closed after this task was woken
-                    sent += self._socket.send(rest[sent:])
+                    sent += self._socket.send(view[sent:])
                 except BlockingIOError:
                     continue
                 except OSError as error:
@@ -163,8 +165,8 @@ class _Direct(Stream):
             raise trio.ClosedResourceError("the connection was closed")
 
 
-class _InMemory(Stream):
-    """A connection made of two of trio's streams in memory, one for each direction."""
+class _MemoryStream(Stream):
+    """A connection made of two in-memory trio streams, one for each direction."""
 
     __slots__ = ("_stream",)
 
@@ -173,7 +175,7 @@ class _InMemory(Stream):
         self._stream = stream
 
     def close(self) -> None:
-        self._stream.send_stream.close()  # aclose() would wait
+        self._stream.send_stream.close()  # aclose() would be a checkpoint
         self._stream.receive_stream.close()
 
     def send_now(self, data: bytes | bytearray | memoryview) -> int:
@@ -188,14 +190,14 @@ class _InMemory(Stream):
 
 def _peer(connected: trio.socket.SocketType) -> str:
     try:
-        host, port = connected.getpeername()[:2]
-    except (OSError, ValueError):  # it is gone already, or it is no TCP connection
+        host, port, *_ = connected.getpeername()
+    except (OSError, ValueError):  # already disconnected, or not TCP
         return "an unknown peer"
     return str(Address(host, port))
 
 
-def _keep_alive(connected: trio.socket.SocketType) -> None:
-    """Let the system ask now and then whether the other end is still there."""
+def _enable_keepalive(connected: trio.socket.SocketType) -> None:
+    """Enable TCP keepalive."""
     with suppress(OSError):  # macOS may refuse after a reset, and only TCP has the second option
         connected.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-        connected.setsockopt(socket.IPPROTO_TCP, _KEEP_IDLE, _IDLE)
+        connected.setsockopt(socket.IPPROTO_TCP, _KEEPIDLE_OPTION, _KEEPALIVE_SECONDS)

@@ -1,7 +1,7 @@
-"""TLS over a connection, where both ends have certificates that one CA has signed.
+"""Mutual TLS: both ends of a connection present certificates signed by a trusted CA.
 
-The handshake comes before all else. If it fails, both ends learn why, also if one of them does not
-speak TLS at all. Then everything goes on as without TLS.
+The TLS handshake precedes the greeting. If it fails, both ends learn why, even if one of them does
+not speak TLS. After it, the protocol is the same as without TLS.
 """
 
 from __future__ import annotations
@@ -38,28 +38,29 @@ __all__ = [
 logger: Final = logging.getLogger(__name__)
 
 Connect: TypeAlias = Callable[[Stream, str], Awaitable[Stream]]
-"""Encrypts a new connection to a host, as :func:`connect` does."""
+"""Wraps a new outgoing connection in TLS, as :func:`connect` does."""
 
 Accept: TypeAlias = Callable[[Stream], Awaitable[Stream]]
-"""Encrypts a new connection from a client, as :func:`accept` does."""
+"""Wraps a newly accepted connection in TLS, as :func:`accept` does."""
 
-_PATIENCE: Final = 1.0
-"""How many seconds an acceptor waits for a client to begin with TLS. One that speaks it begins at
-once. Another one waits for a greeting, and learns after this time why there is none."""
+_CLIENT_HELLO_TIMEOUT: Final = 1.0
+"""Seconds that an acceptor waits for a ClientHello. A TLS client sends it immediately. A plaintext
+client waits for a greeting instead, and gets an explanation after this timeout."""
 
 _TLS_ONLY: Final = "this acceptor serves only clients with TLS and a certificate of its CA"
 
 _HANDSHAKE: Final = b"\x16"
 _ALERT: Final = b"\x15"
-"""How the first record of each side begins. No greeting begins so, for it would be too long."""
+"""The TLS record types that can start a connection. As the first byte of a frame, either would
+announce a length far above the limit for greetings, so there is no ambiguity."""
 
-_EXPIRY_CHECK: Final = 60.0
-_EXPIRY_REMINDER: Final = 3600.0
-"""Seconds between two checks of when certificates expire, and between two equal warnings."""
+_EXPIRY_CHECK_INTERVAL: Final = 60.0
+_EXPIRY_REMINDER_INTERVAL: Final = 3600.0
+"""Seconds between certificate expiry checks, and between repetitions of the same warning."""
 
 
 class Certificates:
-    """The certificates of an acceptor, which it shows to clients and to other members.
+    """An acceptor's reloadable certificates, which it presents to clients and to other members.
 
     The arguments and errors are those of :class:`.Credentials`.
     """
@@ -67,20 +68,20 @@ class Certificates:
     def __init__(self, ca: Path, cert: Path, key: Path, host: str | None = None) -> None:
         self._load = partial(Credentials, ca, cert, key, host)
         self._credentials = self._load()
-        self._admitted: WeakSet[_Encrypted] = WeakSet()  # since a CA was last removed
-        self._warned: tuple[list[str], float] = [], -math.inf  # of what, and when
+        self._admitted: WeakSet[_TLSStream] = WeakSet()  # since a CA was last removed
+        self._warned: tuple[list[str], float] = [], -math.inf  # last warnings, and their time
 
     def read(self) -> bool:
-        """Read the files again, for all connections from now on.
+        """Reload the files. New connections use the new certificates.
 
-        If a CA is no longer among those trusted, all connections made so far are broken, in both
-        directions. Peers that are still trusted connect again.
+        If a CA is no longer trusted, all existing connections are aborted, incoming and outgoing.
+        Peers that are still trusted reconnect.
 
         Returns:
             Whether a CA was removed.
 
         Raises:
-            ValueError: a file cannot be used. Then all stays as it is.
+            ValueError: a file is unusable. The previous certificates remain in use.
         """
         before, self._credentials = self._credentials, self._load()
         if before.trusted <= self._credentials.trusted:
@@ -95,10 +96,10 @@ class Certificates:
         return self._credentials.expiry()
 
     def warn_of_expiry(self, *, repeat_after: float = 0.0) -> None:
-        """Log which certificates have expired or soon will.
+        """Log a warning for each certificate that has expired or expires soon.
 
         Args:
-            repeat_after: the seconds that must have passed before the same is logged again.
+            repeat_after: the minimum interval between identical warnings, in seconds.
         """
         warnings, now = self._credentials.warnings(), trio.current_time()
         before, when = self._warned
@@ -108,10 +109,10 @@ class Certificates:
                 logger.warning("%s", warning)
 
     async def watch_expiry(self) -> NoReturn:
-        """Warn of expiry now and regularly, until cancelled."""
+        """Check for expiring certificates now and periodically, until cancelled."""
         while True:
-            self.warn_of_expiry(repeat_after=_EXPIRY_REMINDER)
-            await trio.sleep(_EXPIRY_CHECK)
+            self.warn_of_expiry(repeat_after=_EXPIRY_REMINDER_INTERVAL)
+            await trio.sleep(_EXPIRY_CHECK_INTERVAL)
 
     async def connect(self, stream: Stream, host: str) -> Stream:
         """Encrypt a new connection to another member. The errors are those of :func:`connect`."""
@@ -125,207 +126,210 @@ class Certificates:
         encrypted = await accept(self._credentials.server, stream)
         return self._admit(encrypted, admitted)
 
-    def _admit(self, stream: _Encrypted, admitted: WeakSet[_Encrypted]) -> Stream:
-        """Keep track of a connection, whose handshake began while ``admitted`` was current."""
+    def _admit(self, stream: _TLSStream, admitted: WeakSet[_TLSStream]) -> Stream:
+        """Track a connection whose handshake began while ``admitted`` was the current set."""
         if admitted is self._admitted:
             admitted.add(stream)
-        else:  # a CA was removed meanwhile
+        else:  # a CA was removed during the handshake
             stream.abort()
         return stream
 
 
 def connecting(context: ssl.SSLContext | None) -> Connect | None:
-    """Return what encrypts the connections of a client that a user has given a context, or none.
+    """Return the function that encrypts a client's connections; None if there is no context.
 
     Raises:
-        TypeError: it is no context.
-        ValueError: it is one for servers.
+        TypeError: ``context`` is not an ``ssl.SSLContext``.
+        ValueError: it is a server-side context.
     """
     if context is None:
         return None
     if not isinstance(context, ssl.SSLContext):
-        raise TypeError(f"ssl_context is an ssl.SSLContext, not {type(context).__name__}")
+        raise TypeError(f"ssl_context must be an ssl.SSLContext, not {type(context).__name__}")
     if context.protocol is ssl.PROTOCOL_TLS_SERVER:
-        raise ValueError("ssl_context is one for servers; ssl.create_default_context makes others")
+        raise ValueError("ssl_context is for servers; create one with ssl.create_default_context()")
     return partial(connect, context)
 
 
-async def connect(context: ssl.SSLContext, stream: Stream, host: str) -> _Encrypted:
-    """Encrypt a new connection to an acceptor.
+async def connect(context: ssl.SSLContext, stream: Stream, host: str) -> _TLSStream:
+    """Perform the client side of the TLS handshake on a new connection to an acceptor.
 
     Args:
-        context: has the certificates.
+        context: the client's TLS configuration.
         stream: the connection.
-        host: the host, for which the acceptor must have a certificate.
+        host: the name or IP address for which the acceptor's certificate must be valid.
 
     Raises:
-        ProtocolError: the acceptor does not speak TLS, or one side refuses the certificate of the
-            other. In TLS 1.3, a client may hear of that only later: see :func:`refusal`.
+        ProtocolError: the acceptor does not speak TLS, or one side rejects the other's certificate.
+            In TLS 1.3, a client may learn of that only on a later read: see :func:`refusal`.
         OSError: the connection was lost.
-        trio.ClosedResourceError: it was closed here.
+        trio.ClosedResourceError: it was closed locally.
     """
     try:
-        encrypted = _Encrypted(stream, context, host)
+        encrypted = _TLSStream(stream, context, host)
     except (ValueError, ssl.SSLError) as error:
         raise ProtocolError(f"TLS cannot be used with the name {host!r}: {error}") from None
     try:
-        await encrypted.take_step()
+        await encrypted.advance_handshake()
         first = await stream.receive()
         if _TLS_ONLY.encode() in first:
-            raise OSError("did not wait for this client to begin with TLS")
+            raise OSError("did not wait for this client's TLS handshake")
         if first and first[:1] not in {_HANDSHAKE, _ALERT}:
             raise ProtocolError("it speaks no TLS; if it should, start it with --ca, --cert, --key")
-        await encrypted.shake_hands(first)
+        await encrypted.handshake(first)
     except trio.BrokenResourceError:
         raise OSError("the connection broke during the TLS handshake") from None
     return encrypted
 
 
-async def accept(context: ssl.SSLContext, stream: Stream) -> _Encrypted:
-    """Encrypt a new connection from a client.
+async def accept(context: ssl.SSLContext, stream: Stream) -> _TLSStream:
+    """Perform the server side of the TLS handshake on a new connection from a client.
 
     Args:
-        context: has the certificates.
+        context: the acceptor's TLS configuration.
         stream: the connection.
 
     Raises:
-        ProtocolError: the client does not speak TLS, or one side refuses the certificate of the
-            other.
+        ProtocolError: the client does not speak TLS, or one side rejects the other's certificate.
         trio.BrokenResourceError: the connection was lost.
-        trio.ClosedResourceError: it was closed here.
+        trio.ClosedResourceError: it was closed locally.
     """
-    with trio.move_on_after(_PATIENCE) as waiting:
+    with trio.move_on_after(_CLIENT_HELLO_TIMEOUT) as waiting:
         first = await stream.receive()
     if waiting.cancelled_caught or (first and not begins_tls(first)):
         raise ProtocolError(_TLS_ONLY)
-    encrypted = _Encrypted(stream, context)
-    await encrypted.shake_hands(first)
+    encrypted = _TLSStream(stream, context)
+    await encrypted.handshake(first)
     return encrypted
 
 
 def begins_tls(first: bytes) -> bool:
-    """Return whether a client that begins with these bytes speaks TLS."""
+    """Return whether these first bytes from a client start a TLS handshake."""
     return first.startswith(_HANDSHAKE)
 
 
 def refusal(error: trio.BrokenResourceError) -> str:
-    """Return why the other side has refused our certificate; "" if it has not."""
-    return _why(error.__cause__) if isinstance(error.__cause__, ssl.SSLError) else ""
+    """Return the TLS error that broke a connection, such as a rejected certificate; "" if none."""
+    return _describe_error(error.__cause__) if isinstance(error.__cause__, ssl.SSLError) else ""
 
 
-def _why(error: ssl.SSLError) -> str:
+def _describe_error(error: ssl.SSLError) -> str:
     if isinstance(error, ssl.SSLCertVerificationError):
         return f"its certificate is not accepted here: {error.verify_message}"
     reason = (error.reason or str(error)).lower().replace("_", " ")
-    _, alert, told = reason.partition(" alert ")
-    return f"it refuses our certificate: {told}" if alert else f"no TLS with it: {reason}"
+    _, alert, detail = reason.partition(" alert ")
+    return f"it refuses our certificate: {detail}" if alert else f"TLS failed: {reason}"
 
 
-class _Encrypted(Stream):
-    """TLS over another connection. It is closed without close_notify: frames tell their length.
+class _TLSStream(Stream):
+    """TLS over another stream. It closes without close_notify, because frames carry their length.
 
-    This is not ``trio.SSLStream``, which cannot send without waiting and takes a lock for each
-    operation. With that class, a cluster makes about a third fewer calls per second, with 1 caller
-    or with 64, and each call takes about 1.5 times the CPU time.
+    ``trio.SSLStream`` is not used because it has no non-blocking send and takes a lock for each
+    operation. With it, throughput drops by about a third, with 1 caller or with 64, and each call
+    takes about 1.5 times the CPU time.
 
-    OpenSSL allows no I/O after an error, and counts the end of the connection as one. So it is
-    never told of the end, and not called again after an error.
+    OpenSSL allows no I/O after an error, and treats EOF as one. So EOF is never passed to it, and
+    it is not called again after an error.
 
     Args:
-        stream: the other connection.
-        context: has the certificates.
-        host: the host that must be at the other end; None: that is a client.
+        stream: the underlying transport.
+        context: the TLS configuration.
+        host: the expected server name; None: this is the server side.
     """
 
     __slots__ = (
         "__weakref__",
-        "_ahead",
-        "_arrived",
         "_failure",
-        "_leaving",
-        "_rest",
-        "_stream",
+        "_incoming",
+        "_outgoing",
         "_tls",
+        "_transport",
+        "_unsent",
+        "_unsent_plaintext",
     )
 
     def __init__(self, stream: Stream, context: ssl.SSLContext, host: str | None = None) -> None:
         self.peer = stream.peer
-        self._stream = stream
-        self._arrived = ssl.MemoryBIO()
-        self._leaving = ssl.MemoryBIO()
+        self._transport = stream
+        self._incoming = ssl.MemoryBIO()
+        self._outgoing = ssl.MemoryBIO()
         self._tls = context.wrap_bio(
-            self._arrived, self._leaving, server_side=host is None, server_hostname=host
+            self._incoming, self._outgoing, server_side=host is None, server_hostname=host
         )
-        self._rest = b""  # what is encrypted, but was not sent
-        self._ahead = 0  # how many bytes it is of the data that the caller still has
-        self._failure: type[Exception] | None = None  # what all further operations raise
+        self._unsent = b""  # ciphertext that was not sent yet
+        self._unsent_plaintext = 0  # plaintext bytes in it, which the caller will pass again
+        self._failure: type[Exception] | None = None  # raised by all further operations
 
-    async def shake_hands(self, arrived: bytes) -> None:
-        """Go through the handshake, of which some data has arrived already.
+    async def handshake(self, received: bytes) -> None:
+        """Complete the handshake, given the bytes that were already received.
 
         Raises:
-            ProtocolError: one side refuses the certificate of the other.
+            ProtocolError: one side rejects the other's certificate.
             trio.BrokenResourceError: the connection was lost.
         """
-        self._arrived.write(arrived)
-        while not await self.take_step():
+        self._incoming.write(received)
+        while not await self.advance_handshake():
             if not await self._receive():
                 raise trio.BrokenResourceError("the connection was lost")
 
-    async def take_step(self) -> bool:
-        """Send the next part of the handshake. Return whether that was the last one."""
-        ended = True
+    async def advance_handshake(self) -> bool:
+        """Send the next handshake flight, and return whether the handshake is complete."""
+        complete = True
         try:
             self._tls.do_handshake()
         except ssl.SSLWantReadError:
-            ended = False
+            complete = False
         except (ssl.SSLZeroReturnError, ssl.SSLEOFError) as error:  # the peer sent close_notify
             raise trio.BrokenResourceError("the connection was lost") from error
         except ssl.SSLError as error:
             with suppress(trio.BrokenResourceError):
-                await self._stream.send_all(self._leaving.read())  # this tells the other side why
-            raise ProtocolError(_why(error)) from None
-        await self._stream.send_all(self._leaving.read())
-        return ended
+                await self._transport.send_all(self._outgoing.read())  # the alert for the peer
+            raise ProtocolError(_describe_error(error)) from None
+        await self._transport.send_all(self._outgoing.read())
+        return complete
 
     def close(self) -> None:
         self._failure = trio.ClosedResourceError
-        self._stream.close()
+        self._transport.close()
 
     def reset(self) -> None:
-        self._stream.reset()
+        self._transport.reset()
         self.close()
 
     def abort(self) -> None:
         """Close the connection so that its owner sees it break, as after a reset."""
         self._failure = self._failure or trio.BrokenResourceError
-        self._stream.close()
+        self._transport.close()
 
     def send_now(self, data: bytes | bytearray | memoryview) -> int:
-        if self._rest or self._failure:
+        if self._unsent or self._failure:
             return 0
         try:
             self._tls.write(data)
         except ssl.SSLError:
             self.abort()
             return 0
-        encrypted = self._leaving.read()
-        self._rest = encrypted[self._stream.send_now(encrypted) :]
-        self._ahead = len(data) if self._rest else 0
-        return len(data) - self._ahead
+        encrypted = self._outgoing.read()
+        self._unsent = encrypted[self._transport.send_now(encrypted) :]
+        self._unsent_plaintext = len(data) if self._unsent else 0
+        return len(data) - self._unsent_plaintext
 
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
         self._check_usable()
         try:
             with memoryview(data) as whole:
-                if len(whole) > self._ahead:
-                    self._tls.write(whole[self._ahead :])
+                if len(whole) > self._unsent_plaintext:
+                    self._tls.write(whole[self._unsent_plaintext :])
         except ssl.SSLError as error:
             self.abort()
             raise trio.BrokenResourceError("the connection broke") from error
-        encrypted, self._rest, self._ahead = self._rest + self._leaving.read(), b"", 0
+        encrypted, self._unsent, self._unsent_plaintext = (
+            self._unsent + self._outgoing.read(),
+            b"",
+            0,
+        )
         try:
-            await self._stream.send_all(encrypted)
+            await self._transport.send_all(encrypted)
         except trio.ClosedResourceError:
             self._check_usable()
             raise
@@ -346,13 +350,13 @@ class _Encrypted(Stream):
                 return b""
 
     async def _receive(self) -> bool:
-        """Wait for encrypted data. Return False at the end of the connection."""
+        """Wait for ciphertext. Return False at EOF."""
         try:
-            data = await self._stream.receive()
+            data = await self._transport.receive()
         except trio.ClosedResourceError:
             self._check_usable()
             raise
-        self._arrived.write(data)
+        self._incoming.write(data)
         return bool(data)
 
     def _check_usable(self) -> None:
