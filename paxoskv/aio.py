@@ -358,8 +358,8 @@ class KV(ClientProxy):
     ) -> Block:
         """Hold a lock while an ``async with`` block runs. It has at most one holder.
 
-        Waiters are served in arrival order. If a holder dies, the lock is free after
-        about ``ttl`` seconds, and waiters of different clients requeue in any order.
+        Waiters are served in arrival order. If a holder dies, the lock is free after about ``ttl``
+        seconds, and waiters of different clients requeue in any order.
         A partitioned holder is cancelled before that, unless its loop is blocked or its process
         is stopped. To guard against those cases, use the fencing token ``held.token``.
 
@@ -429,8 +429,8 @@ def connect(
     """Return a client that needs no ``with`` block, so that it can be a module global.
 
     It connects on first use, and again in each forked child. It needs no running event loop, and
-    serves whichever loop calls it. It is closed by :meth:`KV.aclose`, when it
-    is garbage collected, or when the interpreter exits.
+    serves whichever loop calls it. It is closed by :meth:`KV.aclose`, when it is garbage collected,
+    or when the interpreter exits.
 
     Args:
         addresses: ``HOST:PORT`` of one or more acceptors, in a list or in one string with commas;

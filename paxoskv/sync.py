@@ -375,8 +375,8 @@ class KV(ClientProxy):
     ) -> Block:
         """Hold a lock while a ``with`` block runs. It has at most one holder.
 
-        Waiters are served in arrival order. If a holder dies, the lock is free after
-        about ``ttl`` seconds, and waiters of different clients requeue in any order.
+        Waiters are served in arrival order. If a holder dies, the lock is free after about ``ttl``
+        seconds, and waiters of different clients requeue in any order.
         A thread that loses the lock cannot be stopped: check ``held.lost``, and send the fencing
         token ``held.token`` with every write to the protected service.
 

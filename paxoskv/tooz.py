@@ -313,10 +313,14 @@ class PaxosKVDriver(coordination.CoordinationDriverCachedRunWatchers):
 
 
 class Lock(locking.Lock):
-    """A lock of a coordinator. Any of its threads may release it.
+    """A coordinator's lock. Threads may share it, and any thread may release it.
 
-    Threads may share it. One that has acquired it releases only its own acquisition. Any other
-    releases a lost acquisition first, since that may be the one that it was handed.
+    A thread that has acquired the lock releases only its own latest acquisition. Any other thread
+    releases a lost acquisition first, since that may be the one it was handed.
+
+    ``release()`` cannot name an acquisition. So if a pool passes acquisitions between its threads,
+    get a separate ``Lock`` for each acquisition: otherwise the release of a lost one, in a thread
+    that has since acquired the lock again, frees the new one.
     """
 
     def __init__(self, coordinator: PaxosKVDriver, name: bytes) -> None:
