@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import signal
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
@@ -16,7 +17,6 @@ from . import pages, pictures, report
 from .duel.command import duel
 from .machine import describe, sentence
 from .progress import say
-from .summary import summary
 from .systems import System
 from .systems.echo import Echo
 from .systems.etcd import Etcd
@@ -37,10 +37,11 @@ QUICK: Final = Scale(
     holders=(2,),
     keys=(10_000, 100_000),
     stall_seconds=10.0,
+    window=5.0,
 )
 """What `quick` measures."""
 
-SHORT: Final = ("calls", "duel", "lock", "doors", "failover")
+SHORT: Final = ("calls", "duel", "lock", "wrappers", "failover")
 """The workloads that `quick` measures without ``--only``."""
 
 SMOKE: Final = Scale(
@@ -52,11 +53,17 @@ SMOKE: Final = Scale(
     keys=(1_000,),
     stall_seconds=1.0,
     processes=2,
-    delays_ms=(5,),
+    delays_ms=(1,),
+    window=0.5,
 )
 """What `smoke` measures."""
 
-ALIASES: Final = {"latency": "calls", "throughput": "calls", "recovery": "growth"}
+ALIASES: Final = {
+    "latency": "calls",
+    "throughput": "calls",
+    "recovery": "growth",
+    "doors": "wrappers",
+}
 """Other names that ``--only`` accepts, each with the workload that measures it."""
 
 MOST_KEYS: Final = 10_000_000
@@ -75,7 +82,7 @@ def available(names: Sequence[str]) -> list[System]:
     return found
 
 
-async def measure(parts: Sequence[Part], tell: Callable[[Record], None]) -> None:
+async def measure(parts: Sequence[Part], emit: Callable[[Record], None]) -> None:
     """Measure parts of workloads, until SIGTERM or SIGINT."""
     with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
         async with trio.open_nursery() as nursery:
@@ -87,15 +94,16 @@ async def measure(parts: Sequence[Part], tell: Callable[[Record], None]) -> None
 
             nursery.start_soon(stop)
             for part in parts:
-                await part.measure(tell)
+                await part.measure(emit)
             nursery.cancel_scope.cancel()
 
 
 def run(scale: Scale, names: Sequence[str], results: Path | None = None) -> None:
-    """Measure workloads, save what comes, and print it as tables."""
+    """Measure workloads, save each record, and print all as tables."""
     machine = describe()
-    say(f"{sentence(machine)}; paxoskv is that of {Path(paxoskv.__file__).parent}")
+    say(f"{sentence(machine)}; paxoskv from {Path(paxoskv.__file__).parent}")
     systems = available(scale.peers)
+    scale = replace(scale, workloads=tuple(names))
     plan = {name: WORKLOADS[name](scale, systems) for name in names}
     minutes = {name: sum(part.seconds for part in parts) / 60 for name, parts in plan.items()}
     each = ", ".join(f"{name} {took:.1f}" for name, took in minutes.items())
@@ -103,16 +111,16 @@ def run(scale: Scale, names: Sequence[str], results: Path | None = None) -> None
     path = report.new_result(results or report.RESULTS)
     records: list[Record] = []
 
-    def tell(record: Record) -> None:
+    def emit(record: Record) -> None:
         records.append(record)
         say(report.line(record))
         report.save(path, machine, records)
 
     try:
-        trio.run(measure, [part for parts in plan.values() for part in parts], tell)
+        trio.run(measure, [part for parts in plan.values() for part in parts], emit)
     finally:
         if records:
-            click.echo(f"{summary(machine, records)}\n\n{report.tables(records)}".strip())
+            click.echo(f"{pages.comparisons(machine, records)}\n\n{report.tables(records)}".strip())
             say(f"saved in {path}")
 
 
@@ -122,13 +130,13 @@ only: Final = click.option(
     type=click.Choice([*WORKLOADS, *ALIASES]),
     callback=lambda _context, _option, names: tuple(ALIASES.get(name, name) for name in names),
     help="Only this workload; may be given several times. `latency` and `throughput` mean `calls`, "
-    "and `recovery` means `growth`.",
+    "`recovery` means `growth`, and `doors` means `wrappers`.",
 )
 
 
 @click.group(context_settings={"help_option_names": ["-h", "--help"]})
 def main() -> None:
-    """Measure paxoskv beside etcd, ZooKeeper, PySyncObj, and a mere echo."""
+    """Measure paxoskv beside etcd, ZooKeeper, PySyncObj, and an echo server."""
 
 
 main.add_command(duel)
@@ -139,7 +147,7 @@ main.add_command(duel)
 def quick(only: tuple[str, ...]) -> None:
     """Measure paxoskv, etcd and the lock of ZooKeeper once, in about two minutes.
 
-    It measures `calls`, `duel`, `lock`, `doors` and `failover`. With --only it measures any
+    It measures `calls`, `duel`, `lock`, `wrappers` and `failover`. With --only it measures any
     workload, once and with at most 100,000 keys.
     """
     run(QUICK, only or SHORT)
@@ -159,12 +167,13 @@ def smoke(only: tuple[str, ...]) -> None:
     type=click.IntRange(10_000, MOST_KEYS),
     default=1_000_000,
     show_default=True,
-    help="Up to how many keys `growth` and `members` go, in powers of ten.",
+    help="The number of keys in `jobs`, `fill`, `restart` and `members`, and the highest in "
+    "`growth`. It is rounded down to a power of ten.",
 )
 @click.option(
     "--most-keys",
     type=click.IntRange(min=1_000),
-    help="Like --keys, but the last step has exactly this many. It overrides --keys.",
+    help="Like --keys, but not rounded. It overrides --keys.",
 )
 @click.option(
     "--stall-seconds",
@@ -183,7 +192,7 @@ def smoke(only: tuple[str, ...]) -> None:
 def full(
     only: tuple[str, ...], keys: int, most_keys: int | None, stall_seconds: float, repetitions: int
 ) -> None:
-    """Measure everything, most of it five times. It says beforehand how long this takes."""
+    """Measure everything, most of it five times. It prints the expected duration first."""
     powers = [10**power for power in range(4, 8)]
     if most_keys is None:
         sizes = tuple(size for size in powers if size <= keys)
@@ -199,7 +208,7 @@ def full(
     "results",
     multiple=True,
     type=click.Path(path_type=Path, exists=True, dir_okay=False),
-    help="Take this result, and not those in bench/results; may be given several times.",
+    help="Use this result instead of those in bench/results; may be given several times.",
 )
 @click.option(
     "--pictures",
@@ -211,12 +220,13 @@ def readme(results: tuple[Path, ...], directory: Path | None) -> None:
     """Write docs/figures.md, its pictures, and the figures in the README.
 
     Each workload is taken from the newest result that has it, or from the last --result that does.
+    The figures of a workload without a result are left as they are.
     """
     front, page = pages.ROOT / "README.md", pages.ROOT / "docs" / "figures.md"
     try:
         machine, records, sources = report.combine(results or sorted(report.RESULTS.glob("*.json")))
-        if lacking := [f"--only {name}" for name in WORKLOADS if name not in sources]:
-            raise click.ClickException(f"measure first: python -m bench full {' '.join(lacking)}")
+        if not records:
+            raise click.ClickException("measure first: python -m bench full")
         text = pages.with_headlines(front.read_text(encoding="utf-8"), machine, records)
     except ValueError as error:
         raise click.ClickException(str(error)) from None
@@ -225,6 +235,7 @@ def readme(results: tuple[Path, ...], directory: Path | None) -> None:
     drawn = pictures.draw(records, page.with_name("pictures"))
     if directory is not None:
         drawn += pictures.draw(records, directory)
+    page.parent.mkdir(exist_ok=True)
     old = page.read_text(encoding="utf-8") if page.exists() else ""
     page.write_text(pages.figures(machine, records, old), encoding="utf-8")
     front.write_text(text, encoding="utf-8")

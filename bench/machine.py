@@ -39,7 +39,7 @@ def sentence(machine: dict[str, str]) -> str:
 
 
 def versions(machine: dict[str, str]) -> str:
-    """Return the releases of what is measured as one line."""
+    """Return the versions of the measured software as one line."""
     names = "paxoskv", "trio", "etcd", "ZooKeeper", "kazoo", "PySyncObj"
     return ", ".join(f"{name} {found}" for name in names if (found := machine.get(name.lower())))
 

@@ -1,4 +1,4 @@
-"""What it takes to replace a member that is lost, and what writers notice of it."""
+"""The time to replace a lost member, and its effect on writers."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import trio
 
 from paxoskv import KV, open_kv
 
-from .cluster import PAXOSKV, acceptor_processes, free_addresses, start_acceptor
+from .cluster import PAXOSKV, acceptor_processes, free_addresses, run_command, start_acceptor
 from .growth import TIMEOUT, VALUE, key, write
 from .progress import shown
 
@@ -30,7 +30,7 @@ async def measure_replacement(keys: int, seconds: float) -> dict[str, Any]:
         seconds: how long the callers write before the command begins.
 
     Returns:
-        ``keys``; the seconds of the ``copy`` and of the ``change``; the puts a second ``before``
+        ``keys``; the seconds of the ``copy`` and of the ``change``; the puts per second ``before``
         and ``during`` the copy; and the longest gap between two puts, in ms, in the copy
         (``gap``) and from then on (``later_gap``).
     """
@@ -40,8 +40,7 @@ async def measure_replacement(keys: int, seconds: float) -> dict[str, Any]:
         await lost.kill()
         cluster = f"--cluster={','.join(addresses)}"
         directory, new = lost.directory.with_name("new"), str(*free_addresses(1))
-        join = [*PAXOSKV, "join", cluster, str(directory), new]
-        await trio.run_process(join, capture_stdout=True, capture_stderr=True)
+        await run_command("join", cluster, str(directory), new)
         acceptors.append(await start_acceptor(directory))
         puts: list[float] = []
         async with open_kv(addresses, timeout=TIMEOUT) as kv, trio.open_nursery() as nursery:
@@ -73,7 +72,7 @@ async def _put(kv: KV, rng: Random, puts: list[float]) -> None:
 
 async def _change(*options: str) -> tuple[float, float]:
     """Run `paxoskv members`, and return when the change began and when it was over."""
-    said: dict[str, float] = {"": 0.0}  # its lines, each with when it came
+    said: dict[str, float] = {"": 0.0}  # the time of each line of output
 
     async def run(task_status: trio.TaskStatus[trio.Process]) -> None:
         command = [*PAXOSKV, "members", *options]

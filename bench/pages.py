@@ -1,4 +1,4 @@
-"""What the documents show of the results: the page of figures, and a few lines of the README."""
+"""Writes results into docs/figures.md and the README. Figures without a new result are kept."""
 
 from __future__ import annotations
 
@@ -10,27 +10,39 @@ from textwrap import fill
 from typing import Final
 
 from .machine import sentence, versions
-from .report import COLUMNS, OURS, Record, growth_table, head, row, what
-from .summary import HEADLINES, LINES, PEER, SYSTEMS, table
+from .report import COLUMNS, OURS, Record, by_workload, label, plain_table, row
+from .sections import HEADLINES, SECTIONS, Section
+from .summary import PEER, heading, table
 
 ROOT: Final = Path(__file__).parents[1]
 """Where the README and `docs/` are."""
 
 BEGIN: Final = "<!-- figures: written by `python -m bench readme` -->\n"
 END: Final = "<!-- end of figures -->\n"
-"""The figures of the README stand between these two lines."""
+"""The figures of the README are between these two lines."""
 
 DUEL_BEGIN: Final = "<!-- duel: written by `python -m bench duel --docs` -->\n"
 DUEL_END: Final = "<!-- end of duel -->\n"
-"""The figures of the duel stand between these two lines, on both pages."""
+"""The figures of the duel are between these two lines, on both pages."""
+
+SECTION_BEGIN: Final = "<!-- workload: {} -->\n"
+SECTION_END: Final = "<!-- end of workload -->\n"
+"""The section of a workload is between these two lines."""
 
 WIDTH: Final = 100
 """The length of a line of text."""
 
-_PAGE: Final = """\
+_TOP: Final = """\
 # Figures
 
-<!-- Written by `python -m bench readme`. The text is in bench/pages.py. -->
+<!-- Written by `python -m bench readme`. The text is in bench/pages.py and bench/sections.py. -->
+
+Three members and their clients share one machine. Values have 100 bytes, and a write counts once it
+is on the disks of a majority. A key is *cached* if the client knows its latest value: a `get` still
+asks a quorum, but the replies need not carry the value. `set` is compared with etcd's put.
+
+Each section is a separate run and names its machine, so compare figures only within a section.
+[bench/README.md](../bench/README.md) describes the method, and what is not measured.
 
 ## Duelling proposers
 
@@ -38,111 +50,105 @@ Proposer processes compete for the next version of one key. A *round* is one fan
 acceptors, or one compare-and-set request to etcd; a *decision* is a version that is chosen.
 `python -m bench duel` measures this in about a minute; the strategies and the columns are defined
 in [bench/README.md](../bench/README.md#the-duel).
-
-{duel}
-## Beside other systems
-
-Three members and their clients share one machine. Values have 100 bytes, and a write is on the
-disks of a majority before it counts, except with PySyncObj, which never flushes. The echo has no
-consensus and no keys: it shows what the machine takes for a round trip and a flush. *Better by*
-compares paxoskv with etcd; below 1, etcd is better.
-
-{table}
-
-![New keys: writes a second, and the time of one, by the number of callers](pictures/throughput.svg)
-
-![One key: versions a second, and fairness, by the number of writers](pictures/duel.svg)
-
-## With many keys
-
-{growth}
-
-First reads are measured with all tables in the system's cache, and with none. Without it, a key
-costs a read from the disk once the keys outgrow the acceptor's [own memory](storage.md#memory).
-The newest keys add nothing on disk: they are still in the journal, whose size is fixed. All these
-clusters run at once, so compare the columns with each other, and not with the table above.
-
-## Replacing a member
-
-One of three is dead, and 16 callers write meanwhile.
-
-{members}
-
-## From threads and from asyncio
-
-Processor time for each call.
-
-{doors}
-
-## How it was measured
-
-{machine}
-
-Each figure is the median of its runs. The more other processes used of the processors, the less
-rates and times say. [bench/README.md](../bench/README.md) has the method, and what is not measured.
-
-{runs}
 """
+
+
+def _split(page: str, begin: str, end: str) -> tuple[str, str, str] | None:
+    before, _, rest = page.partition(begin)
+    between, found, after = rest.partition(end)
+    return (before, between, after) if found else None
 
 
 def split_duel(page: str) -> tuple[str, str, str] | None:
     """Return the text before, between and after the duel's two lines; None: they are not there."""
-    before, _, rest = page.partition(DUEL_BEGIN)
-    between, end, after = rest.partition(DUEL_END)
-    return (before, between, after) if end else None
+    return _split(page, DUEL_BEGIN, DUEL_END)
+
+
+def _fill(text: str) -> str:
+    return fill(text, WIDTH, break_long_words=False, break_on_hyphens=False)
 
 
 def figures(machine: dict[str, str], records: Sequence[Record], old: str) -> str:
-    """Return the page of figures, from records of all workloads and the duel of the old page."""
+    """Return the page of figures. A workload without records keeps its section of the old page."""
     _, duel, _ = split_duel(old) or ("", "", "")
-    return _PAGE.format(
-        duel=f"{DUEL_BEGIN}{duel}{DUEL_END}",
-        table=table(records, LINES, SYSTEMS[2:]),
-        growth=growth_table([record for record in records if record["workload"] == "growth"]),
-        members=_own_table("members", records),
-        doors=_own_table("doors", records),
-        machine=fill(f"{sentence(machine)}; {versions(machine)}.", WIDTH),
-        runs=_runs(records),
-    )
+    parts = [_TOP, f"{DUEL_BEGIN}{duel}{DUEL_END}"]
+    measured = by_workload(records)
+    for workload in {**SECTIONS, **COLUMNS}:
+        begin = SECTION_BEGIN.format(workload)
+        _, text, _ = _split(old, begin, SECTION_END) or ("", "", "")
+        if workload in measured:
+            text = f"\n{_section(workload, machine, measured[workload])}\n\n"
+        if text:
+            parts.append(f"{begin}{text}{SECTION_END}")
+    return "\n".join(parts)
 
 
-def _own_table(workload: str, records: Sequence[Record]) -> str:
-    """Return the table of a workload that only paxoskv has, and that runs once."""
-    columns = COLUMNS[workload]
-    lines = head(["", *(column.heading for column in columns)])
-    lines += [
-        row([what(each), *(column.show(each[column.field]) for column in columns)])
-        for each in records
-        if each["workload"] == workload
+def _section(workload: str, machine: dict[str, str], records: Sequence[Record]) -> str:
+    section = SECTIONS.get(workload, Section(workload.capitalize()))
+    tables = [table(title, records, lines) for title, lines in section.tables.items()]
+    paragraphs = [
+        f"## {section.title}",
+        _fill(section.text.format_map(records[0])),
+        *(tables or [plain_table(workload, records)]),
+        _fill(section.after),
+        _fill(_provenance(workload, machine, records)),
     ]
-    return "\n".join(lines)
+    return "\n\n".join(filter(None, paragraphs))
 
 
-def _runs(records: Sequence[Record]) -> str:
-    """Return a table of how often each workload ran, and how busy the machine was otherwise."""
-    lines = head(["command", "runs", "other processes"])
-    for workload in dict.fromkeys(record["workload"] for record in records):
-        own = [record for record in records if record["workload"] == workload]
-        runs = min(Counter((what(each), each.get("system", OURS)) for each in own).values())
-        others = [record["others"] for record in own if "others" in record]
-        busy = f"{max(median(others), 0):.0f} %" if others else ""
-        lines.append(row([f"`python -m bench full --only {workload}`", str(runs), busy]))
-    return "\n".join(lines)
+def _provenance(workload: str, machine: dict[str, str], records: Sequence[Record]) -> str:
+    """Return the command, the number of runs, the machine, and how busy it was otherwise."""
+    runs = Counter((label(each), each.get("system", OURS)) for each in records)
+    fewest = min(runs.values())
+    systems = {system.lower() for _, system in runs}
+    used = systems | {"trio"} | ({"kazoo"} if "zookeeper" in systems else set())
+    text = (
+        f"`python -m bench full --only {workload}`, "
+        f"{'one run' if fewest == 1 else f'median of {fewest} runs'}. {sentence(machine)}; "
+        f"{versions({name: found for name, found in machine.items() if name in used})}."
+    )
+    if others := [record["others"] for record in records if "others" in record]:
+        text += f" Other processes used {max(median(others), 0):.0f} % of the CPUs."
+    return text
+
+
+def comparisons(machine: dict[str, str], records: Sequence[Record]) -> str:
+    """Return all comparisons for which there are records, and the machine."""
+    tables = [
+        table(f"{workload}: {title}", records, lines)
+        for workload, section in SECTIONS.items()
+        for title, lines in section.tables.items()
+    ]
+    text = sentence(machine)
+    if others := [record["others"] for record in records if "others" in record]:
+        text += f"; other processes used {median(others):.0f} % of the CPUs"
+    return "\n\n".join(filter(None, [*tables, text]))
 
 
 def with_headlines(readme: str, machine: dict[str, str], records: Sequence[Record]) -> str:
-    """Return the text of the README with new figures.
+    """Return the README with new figures. A row without records is kept as it is.
 
     Raises:
-        ValueError: it has no place for them.
+        ValueError: the README has no place for them.
     """
-    before, _, rest = readme.partition(BEGIN)
-    _, end, after = rest.partition(END)
-    if not end:
+    parts = _split(readme, BEGIN, END)
+    if parts is None:
         raise ValueError(f"the README needs these two lines:\n{BEGIN}{END}".strip())
-    text = fill(
-        f"Beside {PEER}, with three members and their clients on one machine of {machine['cores']} "
-        "cores, and values of 100 bytes, on disk ([all figures](docs/figures.md)):",
-        WIDTH,
-    )
-    return f"{before}{BEGIN}\n{text}\n\n{table(records, HEADLINES)}\n\n{END}{after}"
+    before, old, after = parts
+    paragraphs = [
+        _fill(
+            f"Beside {PEER}: three members and their clients on one machine with "
+            f"{machine['cores']} cores, values of 100 bytes, synced to disk. "
+            "Latencies are medians ([all figures](docs/figures.md))."
+        )
+    ]
+    for title, lines in HEADLINES.items():
+        if rows := [text for line in lines if (text := line.row(records) or _kept(line.name, old))]:
+            paragraphs.append("\n".join([*heading(title), *rows]))
+    text = "\n\n".join(paragraphs)
+    return f"{before}{BEGIN}\n{text}\n\n{END}{after}"
+
+
+def _kept(name: str, old: str) -> str:
+    """Return the row with this label in an old table; "" if there is none."""
+    return next((text for text in old.splitlines() if text.startswith(row([name]))), "")

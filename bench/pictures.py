@@ -6,12 +6,12 @@ They must be readable at half the width of a page, so the text is large, and the
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 from statistics import median
 from typing import TYPE_CHECKING, Any, Final
 
-from .report import Record
+from .report import Record, by_workload
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
@@ -72,41 +72,40 @@ def plot(
 
 
 def duel(records: Sequence[Record], rate: Axes, fairness: Axes) -> None:
-    """Draw how many versions are written, and how fairly, against the number of writers."""
-    duels = [record for record in records if record["workload"] == "duel"]
+    """Draw throughput and fairness against the number of writers."""
     writers = "writers of one key"
-    plot(rate, duels, "rate", "One key: rate", writers, "versions/s", log=True)
-    plot(fairness, duels, "fairness", "One key: fairness", writers, "Jain's index", log=False)
+    plot(rate, records, "rate", "One key: throughput", writers, "versions/s", log=True)
+    plot(fairness, records, "fairness", "One key: fairness", writers, "Jain's index", log=False)
     fairness.set_ylim(0, 1.05)
 
 
 def throughput(records: Sequence[Record], rate: Axes, times: Axes) -> None:
-    """Draw writes of new keys per second, and how long one takes, against the number of callers."""
+    """Draw the throughput and latency of writing new keys against the number of callers."""
     writes = [
         record
         for record in records
-        if record["workload"] == "calls"
-        and record["operation"] == ("set" if record["system"] == "paxoskv" else "put")
+        if record["operation"] == ("set" if record["system"] == "paxoskv" else "put")
     ]
     callers = "concurrent callers"
-    plot(rate, writes, "rate", "New keys: rate", callers, "writes/s", log=True)
-    plot(times, writes, "median", "New keys: median", callers, "ms", log=True)
+    plot(rate, writes, "rate", "New keys: throughput", callers, "writes/s", log=True)
+    plot(times, writes, "median", "New keys: median latency", callers, "ms", log=True)
 
 
-PICTURES: Final[dict[str, Callable[[Sequence[Record], Axes, Axes], None]]] = {
-    "duel": duel,
-    "throughput": throughput,
-}
-"""Draws the two halves of each picture."""
+PICTURES: Final = {"duel": duel, "calls": throughput}
+"""The function that draws the two panels of a workload. Its name is also that of the file."""
 
 
 def draw(records: Sequence[Record], directory: Path) -> list[Path]:
-    """Draw all pictures, and return the files.
+    """Draw the pictures for which there are records, and return the files.
 
     Args:
-        records: the records, of `calls` and `duel` at least.
+        records: the records.
         directory: where the files go.
     """
+    measured = {name: own for name, own in by_workload(records).items() if name in PICTURES}
+    if not measured:
+        return []
+
     import matplotlib as mpl
 
     mpl.use("Agg")
@@ -114,13 +113,14 @@ def draw(records: Sequence[Record], directory: Path) -> list[Path]:
 
     directory.mkdir(parents=True, exist_ok=True)
     files = []
-    for name, picture in PICTURES.items():
+    for workload, own in measured.items():
+        picture = PICTURES[workload]
         with plt.rc_context(RC):
             figure, axes = plt.subplots(1, 2, figsize=(11, 5))
-            picture(records, *axes)
+            picture(own, *axes)
             handles, labels = axes[0].get_legend_handles_labels()
             figure.legend(handles, labels, loc="outside lower center", ncols=5, frameon=False)
-            files.append(directory / f"{name}.svg")
+            files.append(directory / f"{picture.__name__}.svg")
             figure.savefig(files[-1], metadata={"Date": None})
             plt.close(figure)
     return files

@@ -1,4 +1,4 @@
-"""What standard error shows while the benchmarks run."""
+"""Progress output on standard error."""
 
 from __future__ import annotations
 
@@ -10,19 +10,19 @@ import click
 import trio
 
 INTERVAL = 10.0
-"""Seconds between the lines that show how far long work has come."""
+"""Seconds between two lines of progress."""
 
 _BEGAN = time.monotonic()
 
 
 def say(text: str) -> None:
-    """Print a line, after the seconds since the program began."""
+    """Print a line, prefixed with the seconds since the program started."""
     click.echo(f"{time.monotonic() - _BEGAN:5.0f} s  {text}", err=True)
 
 
 @asynccontextmanager
 async def shown(text: Callable[[], str]) -> AsyncIterator[None]:
-    """Show how far the work in an ``async with`` block has come, again and again.
+    """Print the progress of an ``async with`` block periodically.
 
     Args:
         text: returns the line to print.

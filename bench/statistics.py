@@ -1,4 +1,4 @@
-"""The few numbers that sum up many samples."""
+"""Summary statistics of samples."""
 
 from __future__ import annotations
 
@@ -16,10 +16,10 @@ def percentile(values: Iterable[float], percent: float) -> float:
     ordered = sorted(values)
     if not ordered:
         return float("nan")
-    place = (len(ordered) - 1) * percent / 100
-    low = int(place)
+    position = (len(ordered) - 1) * percent / 100
+    low = int(position)
     high = min(low + 1, len(ordered) - 1)
-    return ordered[low] + (ordered[high] - ordered[low]) * (place - low)
+    return ordered[low] + (ordered[high] - ordered[low]) * (position - low)
 
 
 def jain(shares: Sequence[float]) -> float:
@@ -43,7 +43,7 @@ def longest_gap(times: Iterable[float], began: float, ended: float) -> float:
 def longest_wait(measured: Measured, since: float) -> float:
     """Return the longest time in which one of the callers completed nothing, in seconds.
 
-    So calls that failed or never ended count too, unlike in a percentile of those completed.
+    Unlike a latency percentile, this includes calls that failed or never ended.
 
     Args:
         measured: what was measured.
@@ -57,11 +57,11 @@ def longest_wait(measured: Measured, since: float) -> float:
     )
 
 
-def handovers(held: Measured) -> Measured:
-    """Turn the times for which a lock was held into those from one holder to the next.
+def handoffs(held: Measured) -> Measured:
+    """Convert the intervals in which a lock was held into handoff latencies.
 
     Raises:
-        RuntimeError: two held it at the same time.
+        RuntimeError: two callers held it at the same time.
     """
     completed, took, by = [], [], []
     holders = sorted(zip(held.completed, held.took, held.by, strict=True))
@@ -69,7 +69,7 @@ def handovers(held: Measured) -> Measured:
         began = end - seconds
         if began < freed:
             raise RuntimeError(f"callers {before:.0f} and {caller:.0f} held the lock at once")
-        if caller != before:  # or nobody was waiting
+        if caller != before:  # otherwise no other caller was waiting
             completed.append(began)
             took.append(began - freed)
             by.append(caller)
@@ -80,8 +80,8 @@ def summarize(measured: Measured) -> dict[str, Any]:
     """Return what was measured under a load, as the results have it.
 
     ``rate`` is in calls per second, ``median`` and ``p99`` are in milliseconds. ``clients`` and
-    ``members`` are the processor time of a call, in microseconds. ``others`` is the share of the
-    processors that all other processes used meanwhile, in percent.
+    ``members`` are the CPU time of a call, in microseconds. ``others`` is the share of the
+    CPUs that all other processes used meanwhile, in percent.
     """
     times = sorted(measured.took)
     calls = len(times) or float("nan")

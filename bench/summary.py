@@ -1,163 +1,121 @@
-"""The table of figures: what a user wants to know, beside other systems."""
+"""Tables that compare paxoskv with other systems."""
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
 from statistics import median
-from typing import Final, Literal
+from typing import Any, Final, NamedTuple
 
-from .machine import sentence
 from .report import OURS, VARIANTS, Record, head, row
 
 PEER: Final = "etcd"
 """The system that paxoskv is compared with."""
 
-SYSTEMS: Final = (OURS, PEER, "ZooKeeper", "PySyncObj", "echo")
-"""The systems that have a column."""
+OTHERS: Final = "ZooKeeper", "PySyncObj", "echo"
+"""The systems that get a further column where they were measured."""
 
-INSTEAD: Final = {"set": "put", "first": "get"}
-"""What the other systems do where paxoskv does this.
-
-They have no versions that are written once and for all, and no clients that remember values.
-"""
+EQUIVALENT: Final = {"set": "put", "first": "get"}
+"""The closest operation of the other systems: they have no write-once versions and no cache."""
 
 
-@dataclass(frozen=True)
-class Line:
-    """A line of the table.
+class Metric(NamedTuple):
+    """What a row shows.
 
     Attributes:
-        name: what it shows.
-        wanted: what the records have whose numbers it shows.
-        fields: the numbers. If there are several, their sum is shown too.
+        fields: the fields of a record. Several are shown with their sum.
         form: the format of a number, with its unit.
-        better: whether more or less is better; "": there is no ratio.
+        above, below: the word for a value of paxoskv above and below etcd's; "": no comparison.
     """
 
-    name: str
-    wanted: Record
     fields: tuple[str, ...]
     form: str
-    better: Literal["more", "less", ""]
-
-    def values(self, records: Iterable[Record], system: str) -> list[float]:
-        """Return the medians of the numbers of a system; none if it has no such records.
-
-        If several members were killed or stopped, each in turn, this is the worst of their medians.
-        """
-        wanted = {**self.wanted, "system": system}
-        if system != OURS and wanted.get("operation") in INSTEAD:
-            wanted["operation"] = INSTEAD[wanted["operation"]]
-        members: dict[object, list[Record]] = defaultdict(list)
-        for record in records:
-            if wanted.items() <= record.items() and record.keys() & VARIANTS <= wanted.keys():
-                members[record.get("member")].append(record)
-        medians = [
-            [median(record[field] for record in own) for field in self.fields]
-            for own in members.values()
-        ]
-        return max(medians, default=[])
+    above: str = ""
+    below: str = ""
 
     def show(self, values: Sequence[float]) -> str:
         """Return the numbers of a system as text."""
         if len(values) < 2:
             return "".join(map(self.form.format, values))
-        parts = [round(value) for value in values]  # whole numbers, so that their sum is seen right
+        parts = [round(value) for value in values]  # rounded first, so that the sum adds up
         return f"{' + '.join(map(str, parts))} = {self.form.format(sum(parts))}"
 
-    def ratio(self, ours: Sequence[float], theirs: Sequence[float]) -> str:
-        """Return how many times better paxoskv is."""
-        if not (self.better and ours and theirs):
+    def compare(self, ours: float, theirs: float) -> str:
+        """Return a comparison such as "5.1x slower", with two significant digits."""
+        if not (self.above and ours > 0 and theirs > 0):
             return ""
-        more = sum(ours) / sum(theirs)
-        return f"{more if self.better == 'more' else 1 / more:.2f} x"
+        ratio = float(f"{max(ours / theirs, theirs / ours):.2g}")
+        if ratio == 1:
+            return "the same"
+        word = self.above if ours > theirs else self.below
+        return f"{ratio:,.{1 if ratio < 10 else 0}f}x {word}"
 
 
-def _calls(operation: str, name: str, numbers: Iterable[int] = (1, 64, 256)) -> Iterable[Line]:
-    for callers in numbers:
-        wanted = {"workload": "calls", "operation": operation, "callers": callers}
-        if callers == 1:
-            yield Line(f"one {name}, median", wanted, ("median",), "{:,.2f} ms", "less")
-        else:
-            yield Line(f"{name}, {callers} callers", wanted, ("rate",), "{:,.0f}/s", "more")
+def latency(name: str = "median", digits: int = 2) -> Metric:
+    """Return the metric of a field that is a latency in ms."""
+    return Metric((name,), f"{{:,.{digits}f}} ms", "slower", "faster")
 
 
-def _processor(operation: str) -> Line:
-    wanted = {"workload": "calls", "operation": operation, "callers": 64}
-    name = f"processor time of a `{operation}`: client + members"
-    return Line(name, wanted, ("clients", "members"), "{:,.0f} µs", "less")
+MEDIAN: Final = latency()
+THROUGHPUT: Final = Metric(("rate",), "{:,.0f}/s", "faster", "slower")
+CPU_TIME: Final = Metric(("clients", "members"), "{:,.0f} µs", "more", "less")
+GAP: Final = Metric(("gap",), "{:,.0f} ms", "longer", "shorter")
+FAIRNESS: Final = Metric(("fairness",), "{:.2f}")
 
 
-def _failover(operation: str, who: str) -> Iterable[Line]:
-    for event, done in ("kill", "killed"), ("stop", "stopped"):
-        wanted = {"workload": "failover", "event": event, "operation": operation}
-        name = f"a member is {done}: longest time without a write, {who}"
-        yield Line(name, wanted, ("gap",), "{:,.0f} ms", "less")
+@dataclass(frozen=True)
+class Line:
+    """A row of a comparison.
 
-
-def _lock(callers: int) -> Line:
-    name = f"a lock passes to the next of {callers} processes, median"
-    return Line(name, {"workload": "lock", "callers": callers}, ("median",), "{:,.2f} ms", "less")
-
-
-def _stalls(name: str, field: str) -> Line:
-    return Line(name, {"workload": "stalls"}, (field,), "{:,.1f} ms", "less")
-
-
-_DUEL: Final = {"workload": "duel", "callers": 16}
-
-LINES: Final = (
-    *_calls("set", "`set` of a new key"),
-    *_calls("put", "`put`"),
-    *_calls("get", "`get` of the latest version", (1, 64)),
-    *_calls("first", "the same, keys new to the client", (64,)),
-    *map(_processor, ("set", "put", "get")),
-    Line("16 writers of one key", _DUEL, ("rate",), "{:,.0f}/s", "more"),
-    Line("their fairness (Jain's index; 1 is even)", _DUEL, ("fairness",), "{:.2f}", ""),
-    *map(_lock, (2, 8)),
-    *_failover("put", "16 writers"),
-    *_failover("duel", "16 writers of one key"),
-    Line(
-        "`set`, 64 callers for a long time", {"workload": "stalls"}, ("rate",), "{:,.0f}/s", "more"
-    ),
-    _stalls("the same, median", "median"),
-    _stalls("the same, 99.9th percentile", "p999"),
-    _stalls("the same, the longest wait", "longest"),
-)
-"""All lines, in order."""
-
-HEADLINES: Final = (
-    *_calls("set", "`set` of a new key", (1, 64)),
-    *_calls("get", "`get` of the latest version", (64,)),
-    _lock(8),
-    next(iter(_failover("put", "16 writers"))),
-)
-"""Those that the README shows."""
-
-
-def table(records: Sequence[Record], lines: Iterable[Line], further: Sequence[str] = ()) -> str:
-    """Return a table of the lines for which paxoskv has records; "" if there is none.
-
-    Args:
-        records: the records.
-        lines: the lines.
-        further: the systems that have a column besides paxoskv and etcd, if they have records.
+    Attributes:
+        name: its label.
+        metric: what it shows.
+        wanted: selects the records of paxoskv.
+        theirs: the fields in which the records of the other systems differ from these.
     """
-    further = [name for name in further if any(each.get("system") == name for each in records)]
-    rows = []
-    for line in lines:
-        values = {system: line.values(records, system) for system in (OURS, PEER, *further)}
-        if values[OURS]:
-            ours, peer, *rest = map(line.show, values.values())
-            rows.append(row([line.name, ours, peer, line.ratio(values[OURS], values[PEER]), *rest]))
-    return "\n".join([*head(["", OURS, PEER, "better by", *further]), *rows]) if rows else ""
+
+    name: str
+    metric: Metric
+    wanted: Mapping[str, Any]
+    theirs: Mapping[str, Any] = field(default_factory=dict)
+
+    def values(self, records: Iterable[Record], system: str) -> list[float]:
+        """Return the medians of a system's numbers; none if it has no such records.
+
+        If several members were killed or stopped in turn, this is the worst of their medians.
+        """
+        wanted = {**self.wanted, "system": system}
+        if system != OURS:
+            if wanted.get("operation") in EQUIVALENT:
+                wanted["operation"] = EQUIVALENT[wanted["operation"]]
+            wanted |= self.theirs
+        members: dict[object, list[Record]] = defaultdict(list)
+        for record in records:
+            if wanted.items() <= record.items() and record.keys() & VARIANTS <= wanted.keys():
+                members[record.get("member")].append(record)
+        medians = [
+            [median(record[name] for record in own) for name in self.metric.fields]
+            for own in members.values()
+        ]
+        return max(medians, default=[])
+
+    def row(self, records: Sequence[Record], others: Sequence[str] = ()) -> str:
+        """Return the row, with columns for further systems; "" if paxoskv has no records for it."""
+        ours, peer, *rest = (self.values(records, system) for system in (OURS, PEER, *others))
+        if not ours:
+            return ""
+        show, comparison = self.metric.show, self.metric.compare(sum(ours), sum(peer))
+        return row([self.name, show(ours), show(peer), comparison, *map(show, rest)])
 
 
-def summary(machine: dict[str, str], records: Sequence[Record]) -> str:
-    """Return the whole table, and where it was measured."""
-    text = sentence(machine)
-    if others := [record["others"] for record in records if "others" in record]:
-        text += f"; other processes used {median(others):.0f} % of the processors meanwhile"
-    return f"{table(records, LINES, SYSTEMS[2:])}\n\n{text}"
+def heading(title: str, others: Sequence[str] = ()) -> list[str]:
+    """Return the first two lines of a comparison."""
+    return head([title, OURS, PEER, f"{OURS} is", *others])
+
+
+def table(title: str, records: Sequence[Record], lines: Sequence[Line]) -> str:
+    """Return a table of the lines for which paxoskv has records; "" if there is none."""
+    others = [name for name in OTHERS if any(line.values(records, name) for line in lines)]
+    rows = [text for line in lines if (text := line.row(records, others))]
+    return "\n".join([*heading(title, others), *rows]) if rows else ""

@@ -1,4 +1,4 @@
-"""What processes have used, as ``/proc`` tells. On a system without it, all numbers are 0."""
+"""What processes have used, according to ``/proc``. On a system without it, all numbers are 0."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ BLOCK = 512
 
 @dataclass(frozen=True)
 class Usage:
-    """The processor time that a cluster, its clients and the whole machine used, in seconds.
+    """The CPU time that a cluster, its clients and the whole machine used, in seconds.
 
     Attributes:
         members: that of all members.
@@ -37,31 +37,33 @@ class Usage:
         )
 
     def others(self, seconds: float) -> float:
-        """Return the share of the processors that all others had in so many seconds, in percent."""
+        """Return the share of the CPUs that other processes used in an interval, in percent."""
         return (self.machine - self.members - self.clients) / seconds / (os.cpu_count() or 1) * 100
 
 
 def usage(members: Iterable[int], clients: Iterable[int]) -> Usage:
     """Return what these processes, given by their ids, have used so far."""
-    return Usage(sum(map(processor_time, members)), sum(map(processor_time, clients)), busy())
+    return Usage(sum(map(cpu_time, members)), sum(map(cpu_time, clients)), busy())
 
 
 def busy() -> float:
-    """Return how long the processors were busy so far, in seconds. What a host took away counts."""
-    times = list(map(int, _read("/proc/stat").partition("\n")[0].split()[1:9]))
-    return (sum(times) - sum(times[3:5])) * TICK  # without idle and iowait
+    """Return how long the CPUs have been busy, in seconds, including steal time."""
+    fields = _read("/proc/stat").partition("\n")[0].split()[1:]
+    names = "user", "nice", "system", "idle", "iowait", "irq", "softirq", "steal"
+    times = dict(zip(names, map(int, fields), strict=False))
+    return sum(ticks for name, ticks in times.items() if name not in ("idle", "iowait")) * TICK
 
 
-def processor_time(pid: int) -> float:
-    """Return the processor time that a process with all its threads has used, in seconds."""
+def cpu_time(pid: int) -> float:
+    """Return the CPU time that a process with all its threads has used, in seconds."""
     fields = _read(f"/proc/{pid}/stat").rpartition(")")[2].split()
     return (int(fields[11]) + int(fields[12])) * TICK if fields else 0.0
 
 
 def memory(pid: int, *, peak: bool = False) -> float:
-    """Return the memory that a process has for its data, or the most that it ever had, in bytes.
+    """Return the anonymous resident memory of a process, or its peak resident memory, in bytes.
 
-    Only the peak includes its program files, whose pages the system may take back at any time.
+    Only the peak includes mapped files, whose pages the kernel may reclaim at any time.
     """
     for line in _read(f"/proc/{pid}/status").splitlines():
         if line.startswith("VmHWM:" if peak else "RssAnon:"):

@@ -1,7 +1,6 @@
 """The workloads. Each plans its parts, which are then measured one after the other.
 
-What is measured comes as records, the items of the results. A record has the workload, the system,
-what was varied, and numbers.
+A part emits records. A record has the workload, the system, the parameters, and the figures.
 """
 
 from __future__ import annotations
@@ -19,20 +18,21 @@ from typing import Any, Final, Protocol, TypeAlias
 
 import trio
 
-from . import certificates, doors
+from . import certificates, restart, wrappers
 from .cluster import acceptor_processes
 from .growth import measure_growth
+from .jobs import EtcdQueue, PaxosKVQueue, Queue, measure_jobs
 from .load import HOLD, Client, Load, Operation, run
 from .members import measure_replacement
 from .progress import say, shown
-from .statistics import fairness, handovers, longest_gap, longest_wait, percentile, summarize
+from .statistics import fairness, handoffs, longest_gap, longest_wait, percentile, summarize
 from .systems import Cluster, System
-from .systems.etcd import Etcd, aetcd_missing
-from .systems.paxoskv import PaxosKV
+from .systems.etcd import Etcd, EtcdCluster, aetcd_missing
+from .systems.paxoskv import PaxosKV, PaxosKVCluster
 
 Record: TypeAlias = dict[str, Any]
-Tell: TypeAlias = Callable[[Record], None]
-"""Takes each record as soon as it is there."""
+Emit: TypeAlias = Callable[[Record], None]
+"""Receives each record as soon as it is measured."""
 
 START: Final = 1.5
 """About how many seconds a cluster takes to start."""
@@ -50,8 +50,8 @@ CLIENTS: Final[dict[str, tuple[Client, ...]]] = {
 LONG_HOLD: Final = 0.15
 """A hold time, in seconds, that exceeds the 100 ms at which etcd serves new watches."""
 
-SETTLE: Final = 1.0
-"""The warm-up of callers that write one key, in seconds. They have to find each other first."""
+CONTENDED_WARM_UP: Final = 1.0
+"""The warm-up of callers that write one key, in seconds: their wait queue has to form first."""
 
 WRITERS: Final = 16
 """How many callers write through an outage."""
@@ -63,7 +63,7 @@ BEFORE: Final = 1.0
 """Seconds that writers are measured before a member is killed or stopped."""
 
 AFTER: Final = 3.0
-"""Seconds that they are measured from then on. A longer gap is cut to this."""
+"""Seconds that they are measured from then on. A longer gap is capped at this."""
 
 STALLED: Final = 64
 """How many callers write new keys while stalls are measured."""
@@ -85,10 +85,12 @@ class Scale:
         callers: the numbers of callers, in `calls`.
         proposers: the numbers of callers that write one key, in `duel`.
         holders: the numbers of callers that want one lock, in `lock`.
-        keys: the numbers of keys, in `growth`; `members` takes the highest.
+        keys: the numbers of keys, in `growth`; other workloads take the highest.
         stall_seconds: how long `stalls` writes.
         processes: the number of client processes, in `processes`.
         delays_ms: the one-way delays, in `distance`.
+        window: the seconds of each rate in `restart`; `jobs` waits twice as long after deleting.
+        workloads: all workloads of this run, so that they can share a cluster.
     """
 
     peers: tuple[str, ...] = ("etcd", "ZooKeeper", "PySyncObj", "echo")
@@ -101,6 +103,8 @@ class Scale:
     stall_seconds: float = 120.0
     processes: int = 16
     delays_ms: tuple[int, ...] = (1, 20)
+    window: float = 10.0
+    workloads: tuple[str, ...] = ()
 
 
 class Part(Protocol):
@@ -110,7 +114,7 @@ class Part(Protocol):
     def seconds(self) -> float:
         """About how long it takes."""
 
-    async def measure(self, tell: Tell) -> None:
+    async def measure(self, emit: Emit) -> None:
         """Measure it."""
 
 
@@ -167,11 +171,11 @@ class Interleaved:
             CONNECT + PER_PROCESS * load.processes + load.warm_up + load.seconds
             for load in self.loads
             for system in self.systems
-            if _supports(system, load)
+            if supports(system, load)
         ]
         return START * len(self.systems) + self.repetitions * sum(each)
 
-    async def measure(self, tell: Tell) -> None:
+    async def measure(self, emit: Emit) -> None:
         """Measure each load on each system that supports it, and repeat all of this."""
         async with AsyncExitStack() as stack:
             clusters = [
@@ -181,33 +185,37 @@ class Interleaved:
             for _ in range(self.repetitions):
                 for load in self.loads:
                     for system, cluster in clusters:
-                        if _supports(system, load):
-                            tell({"system": system.name, **await self._measure(cluster, load)})
+                        if supports(system, load):
+                            emit({"system": system.name, **await self._measure(cluster, load)})
+
+    def describe(self, load: Load) -> Record:
+        """Return the fields that identify the records of a load."""
+        variant = {
+            "client": load.client,
+            "hold_ms": load.hold != HOLD and round(load.hold * 1e3),
+            **asdict(self.conditions),
+        }
+        return {
+            "workload": self.workload,
+            "operation": load.operation,
+            "callers": load.callers,
+            **{name: value for name, value in variant.items() if value},
+        }
 
     async def _measure(self, cluster: Cluster, load: Load) -> Record:
         if load.client in ("leader", "follower", "aetcd") and not self.conditions.down:
             await cluster.leader()  # it may have changed
         measured = await run(cluster, replace(load, name=f"{self.workload}{next(_names)}"))
         if load.operation == "lock":
-            measured = handovers(measured)
-        variant = {
-            "client": load.client,
-            "hold_ms": load.hold != HOLD and round(load.hold * 1e3),
-            **asdict(self.conditions),
-        }
-        record = {
-            "workload": self.workload,
-            "operation": load.operation,
-            "callers": load.callers,
-            **{name: value for name, value in variant.items() if value},
-            **summarize(measured),
-        }
+            measured = handoffs(measured)
+        record = self.describe(load) | summarize(measured)
         if load.operation in ("duel", "lock"):
             record["fairness"] = fairness(measured)
         return record
 
 
-def _supports(system: System, load: Load) -> bool:
+def supports(system: System, load: Load) -> bool:
+    """Return whether a system has the operation and the client of a load."""
     clients = "", *CLIENTS.get(system.name, ())
     return load.operation in system.operations and load.client in clients
 
@@ -231,7 +239,7 @@ class Outage:
     @property
     def seconds(self) -> float:
         """About how long it takes."""
-        return START + CONNECT + SETTLE + BEFORE + AFTER
+        return START + CONNECT + CONTENDED_WARM_UP + BEFORE + AFTER
 
     @property
     def _who(self) -> str:
@@ -239,23 +247,23 @@ class Outage:
             return "the leader"
         return f"member {self.member + 1}" if self.operation == "duel" else "a member"
 
-    async def measure(self, tell: Tell) -> None:
+    async def measure(self, emit: Emit) -> None:
         """Measure it in a fresh cluster."""
         happened = 0.0
         async with self.system.start() as cluster:
             member = await cluster.leader() if self.system.has_leader else self.member
 
-            async def strike() -> None:
+            async def fail() -> None:
                 nonlocal happened
                 await trio.sleep(BEFORE)
                 happened = time.time()
                 cluster.processes[member].send_signal(EVENTS[self.event])
 
             processes = PROCESSES if self.operation == "duel" else 1
-            load = Load(self.operation, WRITERS, BEFORE + AFTER, processes, SETTLE)
-            measured = await run(cluster, load, strike)
+            load = Load(self.operation, WRITERS, BEFORE + AFTER, processes, CONTENDED_WARM_UP)
+            measured = await run(cluster, load, fail)
         completed = measured.completed
-        tell(
+        emit(
             {
                 "workload": "failover",
                 "system": self.system.name,
@@ -273,28 +281,29 @@ class Outage:
 
 @dataclass(frozen=True)
 class Stalls:
-    """Many callers write new keys for a while, so that members save what they have."""
+    """Many callers write new keys for long enough that the members take checkpoints."""
 
     system: System
     seconds: float
 
-    async def measure(self, tell: Tell) -> None:
-        """Measure how long calls take, and the longest above all."""
+    async def measure(self, emit: Emit) -> None:
+        """Measure sustained throughput and tail latency."""
         operation: Operation = "set" if "set" in self.system.operations else "put"
         load = Load(operation, STALLED, self.seconds)
         began = trio.current_time()
 
-        def far() -> str:
+        def progress() -> str:
             return f"stalls: {trio.current_time() - began:.0f} of {self.seconds:.0f} s"
 
-        async with self.system.start() as cluster, shown(far):
+        async with self.system.start() as cluster, shown(progress):
             measured = await run(cluster, load)
-        tell(
+        emit(
             {
                 "workload": "stalls",
                 "system": self.system.name,
                 "operation": operation,
                 "callers": load.callers,
+                "seconds": load.seconds,
                 **summarize(measured),
                 "p999": percentile(measured.took, 99.9) * 1e3,
                 "longest": longest_wait(measured, measured.began) * 1e3,
@@ -313,9 +322,9 @@ class Growth:
         """About how long it takes."""
         return 10 * len(self.keys) + max(self.keys) / 3_000
 
-    async def measure(self, tell: Tell) -> None:
+    async def measure(self, emit: Emit) -> None:
         """Measure a cluster for each number of keys."""
-        await measure_growth(self.keys, lambda record: tell({"workload": "growth", **record}))
+        await measure_growth(self.keys, lambda record: emit({"workload": "growth", **record}))
 
 
 @dataclass(frozen=True)
@@ -330,28 +339,90 @@ class Replacement:
         """About how long it takes."""
         return 4 * self.before + self.keys / 1_800
 
-    async def measure(self, tell: Tell) -> None:
+    async def measure(self, emit: Emit) -> None:
         """Measure the command and the writers."""
         record = await measure_replacement(self.keys, self.before)
-        tell({"workload": "members", "system": "paxoskv", **record})
+        emit({"workload": "members", "system": "paxoskv", **record})
 
 
-class Doors:
+@dataclass(frozen=True)
+class JobQueue:
+    """A few live keys among many deleted ones are listed."""
+
+    system: System
+    deleted: int
+    each: float
+    wait: float
+
+    @property
+    def seconds(self) -> float:
+        """About how long it takes."""
+        return START + self.deleted / 8_000 + self.wait + 4 * (self.each + CONNECT)
+
+    async def measure(self, emit: Emit) -> None:
+        """Measure it in a fresh cluster."""
+        common = {"workload": "jobs", "system": self.system.name}
+        async with self.system.start() as cluster:
+            queue: Queue
+            if isinstance(cluster, EtcdCluster):
+                queue = EtcdQueue(cluster.client_urls[await cluster.leader()])
+            else:
+                assert isinstance(cluster, PaxosKVCluster)
+                queue = PaxosKVQueue(cluster.addresses)
+            await measure_jobs(
+                cluster, queue, self.deleted, self.each, self.wait, lambda each: emit(common | each)
+            )
+
+
+@dataclass(frozen=True)
+class Filled:
+    """A new cluster of paxoskv is filled.
+
+    Attributes:
+        keys: with how many keys.
+        order: in which order: an item of ``restart.ORDERS``.
+        workloads: what is reported: `fill`, `restart` or both.
+        window: for how many seconds `restart` measures each rate.
+    """
+
+    keys: int
+    order: str
+    workloads: Sequence[str]
+    window: float
+
+    @property
+    def seconds(self) -> float:
+        """About how long it takes."""
+        restarts = 3 * self.window + 20 if "restart" in self.workloads else 0
+        return START + self.keys / 20_000 + restart.IDLE_SECONDS + restarts
+
+    async def measure(self, emit: Emit) -> None:
+        """Measure the fill, and then the restarts of a member."""
+        async with acceptor_processes() as acceptors:
+            record = await restart.measure_fill(acceptors, self.keys, self.order)
+            if "fill" in self.workloads:
+                emit({"workload": "fill", "system": "paxoskv", **record})
+            if "restart" in self.workloads:
+                record = await restart.measure_restart(acceptors, self.keys, self.window)
+                emit({"workload": "restart", "system": "paxoskv", **record})
+
+
+class Wrappers:
     """The same call of paxoskv on trio, from threads and from asyncio."""
 
     seconds = 12.0
 
-    async def measure(self, tell: Tell) -> None:
-        """Measure the processor time of the client."""
+    async def measure(self, emit: Emit) -> None:
+        """Measure the CPU time of the client."""
         async with acceptor_processes() as acceptors:
             costs = await trio.to_thread.run_sync(
-                doors.measure, [each.address for each in acceptors]
+                wrappers.measure, [each.address for each in acceptors]
             )
-        on_trio = {cost.callers: cost.microseconds for cost in costs if cost.door == "trio"}
-        for door, callers, took in costs:
-            load = {"operation": f"get, {door}", "callers": callers}
+        on_trio = {cost.callers: cost.microseconds for cost in costs if cost.api == "trio"}
+        for api, callers, took in costs:
+            load = {"operation": f"get, {api}", "callers": callers}
             numbers = {"clients": took, "more": took - on_trio[callers]}
-            tell({"workload": "doors", "system": "paxoskv", **load, **numbers})
+            emit({"workload": "wrappers", "system": "paxoskv", **load, **numbers})
 
 
 def _calls(scale: Scale, systems: Sequence[System]) -> Sequence[Part]:
@@ -362,21 +433,21 @@ def _calls(scale: Scale, systems: Sequence[System]) -> Sequence[Part]:
         for operation in operations
     ]
     loads.append(Load("first", 64, scale.seconds))
-    return [Interleaved("calls", _able(systems, "put"), loads, scale.repetitions)]
+    return [Interleaved("calls", _supporting(systems, "put"), loads, scale.repetitions)]
 
 
 def _duel(scale: Scale, systems: Sequence[System]) -> Sequence[Part]:
     loads = [
-        Load("duel", proposers, 2.5 * scale.seconds, min(proposers, PROCESSES), SETTLE)
+        Load("duel", proposers, 2.5 * scale.seconds, min(proposers, PROCESSES), CONTENDED_WARM_UP)
         for proposers in scale.proposers
     ]
-    return [Interleaved("duel", _able(systems, "duel"), loads, scale.repetitions)]
+    return [Interleaved("duel", _supporting(systems, "duel"), loads, scale.repetitions)]
 
 
 def _lock(scale: Scale, systems: Sequence[System]) -> Sequence[Part]:
     loads = [Load("lock", callers, 2.5 * scale.seconds, callers) for callers in scale.holders]
     loads.append(Load("lock", 2, 2.5 * scale.seconds, 2, hold=LONG_HOLD))
-    return [Interleaved("lock", _able(systems, "lock"), loads, scale.repetitions)]
+    return [Interleaved("lock", _supporting(systems, "lock"), loads, scale.repetitions)]
 
 
 def _processes(scale: Scale, systems: Sequence[System]) -> Sequence[Part]:
@@ -396,7 +467,7 @@ def _processes(scale: Scale, systems: Sequence[System]) -> Sequence[Part]:
         say(missing)
     number = scale.processes
     loads = [
-        Load(operation, number, 2.5 * scale.seconds, number, SETTLE / 2, client=client)
+        Load(operation, number, 2.5 * scale.seconds, number, CONTENDED_WARM_UP / 2, client=client)
         for operation, client in calls
         if not (missing and client == "aetcd")
     ]
@@ -452,22 +523,42 @@ def _failover(scale: Scale, systems: Sequence[System]) -> Sequence[Part]:
     outages: list[Part] = []
     for repetition in range(scale.repetitions):
         for event in EVENTS:
-            for system in _able(systems, "duel"):
-                # With keys of their own, it is all the same which member it is. But one member may
-                # have a special part for a key that all write.
+            for system in _supporting(systems, "duel"):
+                # With separate keys, all members are alike. For a shared key, one member hosts
+                # the wait queue, so each fails in turn.
                 outages.append(Outage(system, event, "put", repetition % 3))
                 members = 1 if system.has_leader else 3
                 outages += [Outage(system, event, "duel", member) for member in range(members)]
     return outages
 
 
-def _able(systems: Sequence[System], operation: Operation) -> list[System]:
-    """Return the systems whose clients can do something."""
+def _supporting(systems: Sequence[System], operation: Operation) -> list[System]:
+    """Return the systems that support an operation."""
     return [system for system in systems if operation in system.operations]
 
 
 def _stalls(scale: Scale, systems: Sequence[System]) -> Sequence[Part]:
     return [Stalls(system, scale.stall_seconds) for system in _with_etcd(systems)]
+
+
+def _jobs(scale: Scale, systems: Sequence[System]) -> Sequence[Part]:
+    if missing := aetcd_missing():
+        say(missing)
+    return [
+        JobQueue(system, max(scale.keys), 2.5 * scale.seconds, 2 * scale.window)
+        for system in _with_etcd(systems)
+        if not (missing and isinstance(system, Etcd))
+    ]
+
+
+def _fill(scale: Scale, _: Sequence[System]) -> Sequence[Part]:
+    # `restart` fills a cluster with scattered keys anyway, and reports that too.
+    orders = ["ascending"] if "restart" in scale.workloads else list(restart.ORDERS)
+    return [Filled(max(scale.keys), order, ["fill"], scale.window) for order in orders]
+
+
+def _restart(scale: Scale, _: Sequence[System]) -> Sequence[Part]:
+    return [Filled(max(scale.keys), "scattered", ["restart", *scale.workloads], scale.window)]
 
 
 def _growth(scale: Scale, _: Sequence[System]) -> Sequence[Part]:
@@ -482,9 +573,12 @@ WORKLOADS: Final[dict[str, Callable[[Scale, Sequence[System]], Sequence[Part]]]]
     "distance": _distance,
     "tls": _tls,
     "degraded": _degraded,
-    "doors": lambda _scale, _systems: [Doors()],
+    "wrappers": lambda _scale, _systems: [Wrappers()],
     "failover": _failover,
     "stalls": _stalls,
+    "jobs": _jobs,
+    "fill": _fill,
+    "restart": _restart,
     "growth": _growth,
     "members": lambda scale, _: [Replacement(max(scale.keys))],
 }

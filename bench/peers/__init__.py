@@ -1,1 +1,1 @@
-"""What the harness runs in processes of their own for what is not paxoskv."""
+"""The client and member processes of the systems other than paxoskv."""

@@ -1,4 +1,4 @@
-"""A client process of PySyncObj: a node without a vote, whose commands go to the leader.
+"""A client process of PySyncObj: a non-voting node, whose commands go to the leader.
 
 Each call is made by the callback of the one before, in the thread of PySyncObj. The callers of one
 process share one node, also in a duel.
@@ -19,7 +19,7 @@ from bench.load import Load, parse, wait_for_go, write_samples
 from bench.peers.pysyncobj_dict import Dict
 
 CALL_TIMEOUT = 5.0
-"""Seconds until a caller gives a call up, and makes it again."""
+"""Seconds until a call times out and is retried."""
 
 
 class Caller:
@@ -87,7 +87,7 @@ class Caller:
         self.begin()
 
     def give_up_if_late(self) -> None:
-        """Make the call again if there is no answer for long."""
+        """Retry the call if it has timed out."""
         if time.time() - self._sent > CALL_TIMEOUT:
             self.errors += 1
             self._attempt()
@@ -95,7 +95,7 @@ class Caller:
 
 def work(load: Load, addresses: Sequence[str]) -> tuple[array[float], int]:
     """Make the calls. Return the samples of those that were completed, and how many failed."""
-    logging.disable()  # a node without a vote often logs that its state may have diverged
+    logging.disable()  # a non-voting node often logs that its state may have diverged
     node = Dict(None, list(addresses))
     while not node.isReady():
         time.sleep(0.02)

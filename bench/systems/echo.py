@@ -1,7 +1,7 @@
 """The echo: three processes that write what arrives to disk, and send it back.
 
-There is no consensus, no key, and no value that is read again. So it shows what the machine itself
-takes for a round trip to a majority, with one flush for a ``put`` and none for a ``get``.
+There is no consensus, no key, and no value that is read again. So it shows the machine's own cost
+of a round trip to a majority, with one fsync for a ``put`` and none for a ``get``.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ class EchoCluster(Processes):
 
 
 class Echo:
-    """What the machine takes."""
+    """The baseline without consensus."""
 
     name = "echo"
     operations: frozenset[Operation] = frozenset({"put", "get"})

@@ -29,7 +29,7 @@ class PySyncObjCluster(Processes):
         self._directories = directories
 
     def client(self, load: Load) -> list[str]:
-        """Return the command of a node without a vote, whose commands go to the leader."""
+        """Return the command of a non-voting node, whose commands go to the leader."""
         addresses = ",".join(self._addresses)
         return [sys.executable, "-m", "bench.peers.pysyncobj_load", f"--addresses={addresses}"]
 

@@ -1,4 +1,4 @@
-"""What a call costs more from threads and from asyncio than on trio: processor time."""
+"""The CPU time that the sync and asyncio wrappers add to a call."""
 
 from __future__ import annotations
 
@@ -27,18 +27,18 @@ class Cost(NamedTuple):
     """What one ``get`` costs the process that makes it.
 
     Attributes:
-        door: where it is called: "trio", "threads" or "asyncio".
+        api: how it is called: "trio", "threads" or "asyncio".
         callers: how many callers share the client.
-        microseconds: of processor time, of all threads of the process.
+        microseconds: CPU time, of all threads of the process.
     """
 
-    door: str
+    api: str
     callers: int
     microseconds: float
 
 
-class _Watch:
-    """Takes the processor time of this process during a ``with`` block."""
+class _Stopwatch:
+    """Measures the CPU time of this process during a ``with`` block."""
 
     took = 0.0
 
@@ -49,7 +49,7 @@ class _Watch:
         self.took = process_time() - began
 
 
-def on_trio(addresses: Sequence[str], callers: int, calls: int, watch: _Watch) -> None:
+def on_trio(addresses: Sequence[str], callers: int, calls: int, watch: _Stopwatch) -> None:
     """Make calls from tasks of trio."""
 
     async def main() -> None:
@@ -67,7 +67,7 @@ def on_trio(addresses: Sequence[str], callers: int, calls: int, watch: _Watch) -
     trio.run(main)
 
 
-def in_threads(addresses: Sequence[str], callers: int, calls: int, watch: _Watch) -> None:
+def in_threads(addresses: Sequence[str], callers: int, calls: int, watch: _Stopwatch) -> None:
     """Make calls from threads."""
 
     def call(_: int) -> None:
@@ -80,7 +80,7 @@ def in_threads(addresses: Sequence[str], callers: int, calls: int, watch: _Watch
             list(pool.map(call, range(callers)))
 
 
-def in_asyncio(addresses: Sequence[str], callers: int, calls: int, watch: _Watch) -> None:
+def in_asyncio(addresses: Sequence[str], callers: int, calls: int, watch: _Stopwatch) -> None:
     """Make calls from tasks of asyncio."""
 
     async def main() -> None:
@@ -96,7 +96,7 @@ def in_asyncio(addresses: Sequence[str], callers: int, calls: int, watch: _Watch
     asyncio.run(main())
 
 
-DOORS: Final[dict[str, Callable[[Sequence[str], int, int, _Watch], None]]] = {
+APIS: Final[dict[str, Callable[[Sequence[str], int, int, _Stopwatch], None]]] = {
     "trio": on_trio,
     "threads": in_threads,
     "asyncio": in_asyncio,
@@ -104,7 +104,7 @@ DOORS: Final[dict[str, Callable[[Sequence[str], int, int, _Watch], None]]] = {
 
 
 def measure(addresses: Sequence[str]) -> list[Cost]:
-    """Measure what a ``get`` costs at each door. This blocks for some seconds.
+    """Measure what a ``get`` costs through each API. This blocks for some seconds.
 
     Nothing else may run in this process meanwhile. From trio, call it with
     ``trio.to_thread.run_sync``.
@@ -112,13 +112,13 @@ def measure(addresses: Sequence[str]) -> list[Cost]:
     Args:
         addresses: of a cluster in other processes.
     """
-    watch = _Watch()
+    watch = _Stopwatch()
     costs = []
     for callers, calls in CALLS.items():
-        took: dict[str, list[float]] = {door: [] for door in DOORS}
+        took: dict[str, list[float]] = {api: [] for api in APIS}
         for _ in range(REPETITIONS):
-            for door, run in DOORS.items():
+            for api, run in APIS.items():
                 run(addresses, callers, calls // callers, watch)
-                took[door].append(watch.took / calls * 1e6)
-        costs += [Cost(door, callers, median(each)) for door, each in took.items()]
+                took[api].append(watch.took / calls * 1e6)
+        costs += [Cost(api, callers, median(each)) for api, each in took.items()]
     return costs

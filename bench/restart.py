@@ -1,0 +1,151 @@
+"""The background work that follows filling a cluster, and restarting one of its members.
+
+Only public behaviour is observed: the CPU time of the members, and their status.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import deque
+from collections.abc import Callable, Sequence
+from typing import Any, Final, NamedTuple
+
+import trio
+
+from .cluster import Acceptor
+from .growth import key, until_caught_up, write
+from .load import Load, run
+from .progress import shown
+from .systems.paxoskv import PaxosKVCluster
+from .usage import cpu_time
+
+ORDERS: Final[dict[str, Callable[[int], str]]] = {"ascending": "{:08x}".format, "scattered": key}
+"""The key with each number, for each order of filling."""
+
+IDLE_CORES: Final = 0.05
+IDLE_SECONDS: Final = 2.0
+"""A cluster is idle once all members together use less than so many cores for so many seconds."""
+
+SAMPLES: Final = 20
+"""How often the CPU time is read in ``IDLE_SECONDS``."""
+
+MAX_BUSY: Final = 600.0
+"""Seconds after which a cluster that is still busy is no longer waited for."""
+
+MISSED: Final = 10_000
+"""How many writes a member misses, unless the cluster has fewer keys."""
+
+CALLERS: Final = 64
+"""How many callers write new keys before and after a restart."""
+
+
+class Sample(NamedTuple):
+    """A moment on trio's clock, and the CPU seconds that the members had used by then."""
+
+    time: float
+    cpu: float
+
+
+async def until_idle(cpu: Callable[[], float]) -> Sample:
+    """Wait until a cluster is idle, or for ``MAX_BUSY``. Return the moment when it became idle.
+
+    Args:
+        cpu: returns the CPU seconds that the members have used so far.
+    """
+    began = trio.current_time()
+    window = deque([Sample(began, cpu())], maxlen=SAMPLES + 1)
+    async with shown(
+        lambda: f"the members are still busy after {trio.current_time() - began:.0f} s"
+    ):
+        while trio.current_time() < began + MAX_BUSY:
+            await trio.sleep(IDLE_SECONDS / SAMPLES)
+            first, last = window[0], Sample(trio.current_time(), cpu())
+            window.append(last)
+            seconds = last.time - first.time
+            if seconds >= IDLE_SECONDS and last.cpu - first.cpu < IDLE_CORES * seconds:
+                return first
+    return window[-1]
+
+
+def _cpu(acceptors: Sequence[Acceptor]) -> float:
+    return sum(cpu_time(acceptor.process.pid) for acceptor in acceptors)
+
+
+def _now(acceptors: Sequence[Acceptor]) -> Sample:
+    return Sample(trio.current_time(), _cpu(acceptors))
+
+
+async def measure_fill(acceptors: Sequence[Acceptor], keys: int, order: str) -> dict[str, Any]:
+    """Fill a cluster that has just started, and wait until it is idle.
+
+    Returns:
+        ``keys`` and ``order``; the ``rate`` in keys per second; the CPU time of the ``members`` per
+        key until the last write, in microseconds; and for how many seconds they stay ``busy``
+        afterwards, using how many seconds of ``cpu``.
+    """
+    began = _now(acceptors)
+    await write(acceptors, range(keys), ORDERS[order])
+    filled = _now(acceptors)
+    idle = await until_idle(lambda: _cpu(acceptors))
+    return {
+        "keys": keys,
+        "order": order,
+        "rate": keys / (filled.time - began.time),
+        "members": (filled.cpu - began.cpu) / keys * 1e6,
+        "busy": idle.time - filled.time,
+        "cpu": idle.cpu - filled.cpu,
+    }
+
+
+async def measure_restart(acceptors: list[Acceptor], keys: int, seconds: float) -> dict[str, Any]:
+    """Stop the last member of an idle cluster cleanly and start it again, three times.
+
+    Args:
+        acceptors: the members. The last one is replaced in this list.
+        keys: how many scattered keys they have.
+        seconds: how long the idle cluster, and the throughput, are measured.
+
+    Returns:
+        ``keys``, and the cores that the cluster uses when ``idle``. For a member that missed
+        nothing: the seconds to ``start``, the seconds for which the cluster is ``busy`` from when
+        it listens, and the ``cpu`` seconds of these. For one that ``missed`` so many writes: the
+        seconds from when it listens until it has ``caught_up``, ``missed_busy`` and ``missed_cpu``.
+        The writes per second ``before`` and ``after`` a restart, and their ratio in ``percent``.
+    """
+
+    async def restart(missed: range) -> tuple[float, Sample]:
+        """Return the seconds that the start takes, and the moment when the member listens."""
+        await acceptors[-1].end()
+        if missed:
+            await write(acceptors, missed)
+        began = trio.current_time()
+        acceptors[-1] = await acceptors[-1].start_again()
+        return trio.current_time() - began, _now(acceptors)
+
+    async def throughput(name: str) -> float:
+        measured = await run(PaxosKVCluster(acceptors), Load("set", CALLERS, seconds, name=name))
+        return len(measured.completed) / seconds
+
+    used = _cpu(acceptors)
+    await trio.sleep(seconds)
+    record = {"keys": keys, "seconds": seconds, "idle": (_cpu(acceptors) - used) / seconds}
+
+    start, listening = await restart(range(0))
+    idle = await until_idle(lambda: _cpu(acceptors))
+    record |= {"start": start, "busy": idle.time - listening.time, "cpu": idle.cpu - listening.cpu}
+
+    missed = range(keys, keys + min(MISSED, keys))
+    _, listening = await restart(missed)
+    await until_caught_up(acceptors, missed.stop)
+    record |= {"missed": len(missed), "caught_up": trio.current_time() - listening.time}
+    idle = await until_idle(lambda: _cpu(acceptors))
+    record |= {"missed_busy": idle.time - listening.time, "missed_cpu": idle.cpu - listening.cpu}
+
+    before = await throughput("before")
+    await restart(range(0))
+    after = await throughput("after")
+    return record | {
+        "before": before,
+        "after": after,
+        "percent": 100 * after / (before or math.nan),
+    }
