@@ -268,8 +268,8 @@ MEND_PAUSE: Final = 0.5
 """The pause before an acceptor whose disk failed reads its store again."""
 
 MAX_MISSED_KEYS: Final = 1024
-"""The most keys for which an acceptor notes that it missed a commit. If there are more, it goes
-through all keys."""
+"""The most keys for which an acceptor notes that it missed a commit. If there are more, it finds
+them in the change logs."""
 
 SETTLE_PAUSE: Final = 1.0
 """An acceptor looks at least so often for versions on which it has voted, and of which nobody has
@@ -402,7 +402,7 @@ CATCH_UP_PAUSE: Final = 1.0
 """How often an acceptor checks whether it has missed something."""
 
 CATCH_UP_LEAST: Final = 10.0
-"""The shortest time between two passes through all keys that an acceptor begins because it seems to
+"""The shortest time between two passes of catch-up that an acceptor begins because it seems to
 have missed something. If all acceptors are merely slow, or a client sends commits for what nobody
 has voted for, it would otherwise begin again and again."""
 
@@ -410,10 +410,11 @@ AWAY: Final = 3.0
 """An acceptor was away if it was stopped, or got no answer from others, for longer than this."""
 
 CATCH_UP_INTERVAL: Final = 600.0
-"""How often at most an acceptor goes through all keys if it knows of nothing that it missed."""
+"""How often an acceptor scans all keys without a reason, while no quorum keeps change logs."""
 
 CATCH_UP_REST: Final = 20
-"""It then reads so many times slower, so that clients do not notice it."""
+"""Such a scan reads this many times slower. And while clients are active, any comparison of all
+keys rests this many times as long as it has worked, for each member: all may do it at once."""
 
 # --- Changing the members ----------------------------------------------------------
 

@@ -47,6 +47,7 @@ from ..paxos.messages import (
     Prepare,
     ProposalId,
     Read,
+    ReadLog,
     Reply,
     Request,
     Scan,
@@ -57,6 +58,7 @@ from ..paxos.messages import (
     Voted,
     Watch,
 )
+from ..paxos.quorums import Quorums
 from ..paxos.requests import ACCEPT, COMMIT, FIND, usual
 from ..storage.keys import Keys
 from ..storage.standing import Standing
@@ -65,6 +67,7 @@ from ..wire.epochs import NOTICE, encode_notice, open_notice
 from ..wire.frames import encode_replies, encode_requests, open_requests
 from ..wire.messages import read_request, size_of
 from ._expiring import Expiring
+from ._log_server import LogServer
 from ._trail import Trail
 from ._watches import Watches
 from ._writer_queues import WriterQueues
@@ -75,8 +78,8 @@ _VALUE: Final = 6  # the place of the value in an Accept
 _UNKNOWN: Final = -1  # in place of the turn in which a frame came
 _ACCEPT_TYPES: Final = [int, str, int, int, type(None), int, bytes, bool]
 _CHANGES: Final = Prepare, Commit, Drop  # besides votes
-_REST_ON_NOTHING: Final = Commit, Pass, Turn, Watch, Forget, Follow
-_MAY_WAIT: Final = Scan, Status, Turn, Watch, Forget, Follow, Survey, Fetch, Trace
+_REST_ON_NOTHING: Final = Commit, Pass, Turn, Watch, Forget, Follow, ReadLog
+_MAY_WAIT: Final = Scan, Status, Turn, Watch, Forget, Follow, Survey, Fetch, Trace, ReadLog
 _FIND_TYPES: Final = [int, str, int, int]
 
 
@@ -116,6 +119,7 @@ class Answers:
         standing: the epoch of the acceptor.
 
     Attributes:
+        log_server: serves the change log.
         record: the senders and payloads of the frames that the next record must have.
         size: about the size of that record, in bytes.
         unsaved: how many requests there were in frames with changes since the files of the journal
@@ -141,7 +145,8 @@ class Answers:
         self._expiring = expiring
         self._standing = standing
         self._trail: Trail | None = None  # while somebody follows it
-        acceptor.epoch = standing.epoch.number
+        self.log_server = LogServer(keys)
+        self._adopt_epoch()
         self._turn = 0  # counts how often the files of the journal turned
         # Frames of which it is not known yet what is chosen, by sender and number: the turn in
         # which they came, and their requests without values.
@@ -156,9 +161,15 @@ class Answers:
         """Enter an epoch if it is a later one, and return whether it is."""
         if not self._standing.enter(epoch):
             return False
-        self._acceptor.epoch = epoch.number
+        self._adopt_epoch()
         self._note(b"", encode_notice(epoch)[4:], 1)
         return True
+
+    def _adopt_epoch(self) -> None:
+        epoch, count = self._standing.epoch, len(self._standing.epoch.members)
+        self._acceptor.epoch = epoch.number
+        if self._keys.log is not None:
+            self._keys.log.is_unanimous = Quorums(count).fast_quorum == count
 
     def to(self, sender: bytes, payload: bytes) -> Answer:
         """Answer a frame. The answer may be sent only once the record is on disk (R1).
@@ -297,6 +308,7 @@ class Answers:
     def sweep(self) -> None:
         """End the trail if nobody follows it any more, and forget keys if there are too many."""
         self._keys.make_room(0)  # catching up reads keys even if no frame comes
+        self.log_server.sweep()
         if self._trail is not None and self._trail.over:
             self._trail = None
 
@@ -368,11 +380,15 @@ class Answers:
         if isinstance(message, Trace):
             self._trail = self._trail or Trail()
             return self._trail.since(message)
+        if isinstance(message, ReadLog):
+            return self.log_server.read(message, sender, self._acceptor.epoch)
         if isinstance(message, Fetch):
             self._keys.bring(
                 {name: None for name, _ in message.instances if name not in self._keys.near}
             )
         reply = self._acceptor.handle(message)
+        if isinstance(message, Accept) and isinstance(reply, Voted) and self._keys.log is not None:
+            self._keys.log.slow_votes.add(message.instance.key)
         if isinstance(message, Commit):
             name = message.instance.key
             key = self._keys.get(name)

@@ -25,6 +25,7 @@ from .catchup import catch_up, probe
 from .expiry import expire
 from .host import Host
 from .peers import report_peers
+from .scrubbing import scrub
 from .settling import settle
 
 logger: Final = logging.getLogger(__name__)
@@ -32,7 +33,7 @@ logger: Final = logging.getLogger(__name__)
 Job: TypeAlias = Callable[[Host, Client, Random], Awaitable[object]]
 """Works for an acceptor through its client, until cancelled."""
 
-JOBS: Final[tuple[Job, ...]] = catch_up, settle, expire, report_peers
+JOBS: Final[tuple[Job, ...]] = catch_up, settle, expire, report_peers, scrub
 
 
 class Background:

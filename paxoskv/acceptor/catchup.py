@@ -1,21 +1,19 @@
-"""Catching up: an acceptor that was away learns what it missed.
+"""Catch-up: an acceptor learns the chosen versions that it has missed.
 
-The acceptor asks the others as any client does, page by page, for the latest version of each key.
-It learns each that is newer than what it knows to be chosen, with the versions in between that the
-others still keep. So only chosen entries are sent, never votes or promises. A version that is not
-decided yet is finished first, as for any reader (rule R6).
+It follows the change logs of the members all the time, so the cost depends on what it has missed,
+not on the number of keys. A log has only what its member has checkpointed. A *pass* asks the
+members for checkpoints first. One begins when the acceptor starts, after it was suspended or cut
+off, after its store has failed, and otherwise once in ``PASS_INTERVAL``.
 
-The acceptor goes through all keys when it starts, after it was stopped or cut off from the others,
-and after its store has failed. Without a reason it does so slowly, and at most once in
-``CATCH_UP_INTERVAL``. It looks up a single key after a commit for a proposal that it had not voted
-for.
+Members of protocol 6 have no log. While there is no quorum without them, a pass scans all keys.
+
+After a commit for a proposal that it had not voted for, the acceptor looks up that key at once.
 """
 
 from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Mapping
 from random import Random
 from time import time
 from typing import Final
@@ -23,36 +21,32 @@ from typing import Final
 import trio
 
 from ..client.client import Client
-from ..errors import PaxosKVError, ProtocolError, StoreDamaged
+from ..errors import PaxosKVError, StoreDamaged
 from ..limits import (
     AWAY,
-    CATCH_UP_BATCH,
-    CATCH_UP_BYTES,
     CATCH_UP_INTERVAL,
-    CATCH_UP_KEYS,
     CATCH_UP_LEAST,
     CATCH_UP_PAUSE,
     CATCH_UP_REST,
-    CATCH_UP_SPEED,
-    MAX_BATCH_BYTES,
     MAX_VERSION,
 )
-from ..paxos.messages import Commit, Instance
-from ..paxos.operation import Latest
-from ..tasks import each_at_once
+from ._learner import Learner
+from ._log_reader import LogReader, yield_to_clients
 from ._retry import repeat
 from .host import Host
 
 logger: Final = logging.getLogger(__name__)
 
-_OVERHEAD: Final = 1024  # a key in a page takes as much time as so many bytes of a value, roughly
-_SHORT: Final = 0.005  # so short pauses, in seconds, are put together: each takes longer than told
+PASS_INTERVAL: Final = 60.0
+"""Seconds between two passes over the logs if the acceptor knows of nothing that it has missed."""
+
+_CHECKPOINT_POLL: Final = 0.1  # seconds between two reads while a new pass waits for checkpoints
 
 
 async def catch_up(host: Host, client: Client, rng: Random) -> None:
-    """Learn what this acceptor missed, again and again until cancelled.
+    """Learn what this acceptor has missed, again and again until cancelled.
 
-    The only acceptor of a cluster asks itself: it may have lost a commit in a crash, and then that
+    The only acceptor of a cluster does so too: it may have lost a commit in a crash, and then that
     value would never expire.
 
     Args:
@@ -60,9 +54,10 @@ async def catch_up(host: Host, client: Client, rng: Random) -> None:
         client: its client.
         rng: the source of jitter.
     """
-    learner = Learner(host, client)
+    host.own_client = client.cluster.me
+    job = CatchUp(host, client)
     async with trio.open_nursery() as nursery:
-        for step, what in (learner.notice, "probe the members"), (learner.learn, "catch up"):
+        for step, what in (job.detect_absence, "probe the members"), (job.learn, "catch up"):
             nursery.start_soon(repeat, step, CATCH_UP_PAUSE, what, logger, rng)
 
 
@@ -70,59 +65,58 @@ async def probe(client: Client) -> None:
     """Wait until a quorum has answered in the client's epoch, or in a later one.
 
     Raises:
-        PaxosKVError: it has not, within the client's timeout.
+        PaxosKVError: no quorum has answered within the client's timeout.
     """
-    await client.read("is anybody there?", MAX_VERSION)  # nobody ever writes it
+    await client.read("is anybody there?", MAX_VERSION)  # this version is never written
 
 
-class Learner:
-    """Finds out what an acceptor missed, and tells it.
+class CatchUp:
+    """Decides when an acceptor catches up, and in which way.
 
     Args:
         host: the acceptor.
-        client: the client by which it asks the others.
+        client: its client.
 
     Attributes:
-        due: when it is to go through all keys because it was away, on trio's clock.
+        due: when a pass must begin because the acceptor was away, on trio's clock.
     """
 
     def __init__(self, host: Host, client: Client) -> None:
         self.due = trio.current_time()
         self._host = host
         self._client = client
-        self._after: str | None = None  # the key after which to go on; None: not under way
-        self._began = -math.inf  # when it last began to go through all keys
-        self._learned = 0  # versions learned since then
-        self._is_routine = False  # whether it began without a reason, and so takes its time
-        self._read_by = -math.inf  # when all that was read is read at the speed allowed
-        self._commits: list[Commit] = []  # learned, but not given to the acceptor yet
-        self._size = 0  # of these commits, in bytes
+        self._learner = Learner(host, client)
+        self._logs = LogReader(host, client, self._learner)
+        self._started: float | None = trio.current_time()  # None once the first pass is done
+        self._began = -math.inf  # when the last pass began
+        self._in_pass = False
+        self._is_routine = False  # whether the pass began without a reason
+        self._after: str | None = None  # the key after which a scan continues; None: no scan
 
     @property
     def is_needed(self) -> bool:
-        """Whether the acceptor is a member of a stable epoch. A change has its own way to learn."""
+        """Whether the acceptor is a member of a stable epoch. A reconfiguration copies the keys."""
         standing = self._host.standing
         return standing.is_member and not standing.epoch.coming
 
-    async def notice(self) -> None:
-        """Watch whether the acceptor was stopped or cut off from the others, until cancelled.
+    async def detect_absence(self) -> None:
+        """Make a pass due whenever the acceptor was suspended or cut off, until cancelled.
 
-        If it was, going through all keys is due. A connection may be lost without a sign, so this
-        asks the others something every ``CATCH_UP_PAUSE``.
+        A connection may be lost silently, so this probes the members every ``CATCH_UP_PAUSE``.
         """
         while True:
-            began, told = trio.current_time(), time()
+            began, wall_time = trio.current_time(), time()
             await trio.sleep(CATCH_UP_PAUSE)
             asked = trio.current_time()
-            # While the machine is suspended, only the time of day goes on.
-            if max(asked - began, time() - told) > AWAY:
-                self.due = asked  # it was stopped
+            # While the machine is suspended, only the wall clock advances.
+            if max(asked - began, time() - wall_time) > AWAY:
+                self.due = asked
             try:
                 await probe(self._client)
                 cut_off = trio.current_time() - asked > AWAY
             except PaxosKVError:
                 cut_off = True
-            if cut_off:  # or all others are slow, which may last: so not again too soon
+            if cut_off:  # or all others are slow, which may last: so limit the rate of passes
                 self.due = max(trio.current_time(), self._began + CATCH_UP_LEAST)
 
     async def learn(self) -> None:
@@ -139,132 +133,80 @@ class Learner:
         if failure is not None:
             raise failure
 
+    async def learn_missed(self) -> None:
+        """Look up the keys of commits for proposals that the acceptor had not voted for."""
+        await self._learner.learn_missed()
+
     async def learn_all(self) -> None:
-        """Go through all keys if that is due. If it failed the last time, go on from there."""
+        """Read the logs to their ends, or else scan all keys if due. After a failure, resume."""
+        if self._host.log is not None and (self._in_pass or self._is_due):
+            await probe(self._client)  # the members' greetings show which of them keep logs
+        if not self._logs.is_supported:
+            await self._scan()
+        if self._logs.is_supported:
+            await self._read_logs()
+
+    async def _read_logs(self) -> None:
+        self._after = None
+        while self.is_needed:
+            if self._is_due:
+                self._begin_pass(is_routine=False)
+            elif not self._in_pass and trio.current_time() >= self._began + PASS_INTERVAL:
+                self._begin_pass(is_routine=True)
+            has_more = await self._logs.read()
+            if self._in_pass and self._logs.is_done:
+                self._end_pass()
+            if has_more:
+                await self.learn_missed()
+            elif self._in_pass and trio.current_time() < self._began + AWAY:
+                await trio.sleep(_CHECKPOINT_POLL)
+            else:
+                return
+
+    async def _scan(self) -> None:
+        """Scan all keys if that is due. A routine scan is slow, and gives way to a due one."""
         if self._is_due and (self._after is None or self._is_routine):
-            self._begin(is_routine=False)
+            self._begin_pass(is_routine=False)
+            self._after = ""
         elif self._after is None:
             if trio.current_time() < self._began + CATCH_UP_INTERVAL:
                 return
-            self._begin(is_routine=True)
+            self._begin_pass(is_routine=True)
+            self._after = ""
         while self._after is not None:
-            if not self.is_needed or (self._is_routine and self._is_due):
+            if not self.is_needed or self._logs.is_supported or (self._is_routine and self._is_due):
                 return
             began = trio.current_time()
             page, after = await self._client.page("", self._after)
-            size = await self._learn_page(page)
-            await self._hand_over()
+            read = trio.current_time()
+            size = await self._learner.learn_page(page)
             self._after = after
-            await self._pace(size * CATCH_UP_REST if self._is_routine else size, since=began)
+            await yield_to_clients(self._host, read - began, trio.current_time() - read)
+            await self._learner.pace(size * CATCH_UP_REST if self._is_routine else size, began)
             await self.learn_missed()
-        took = trio.current_time() - self._began
-        if self._learned:
-            logger.info("caught up in %.1f s: versions learned: %d", took, self._learned)
+        self._end_pass()
 
     @property
     def _is_due(self) -> bool:
-        """Whether there is a reason to go through all keys now."""
+        """Whether there is a reason to begin a pass now."""
         now = trio.current_time()
-        missed = self._host.acceptor.missed_unnamed and now >= self._began + CATCH_UP_LEAST
-        return missed or now >= self.due
+        is_allowed = self._is_routine or now >= self._began + CATCH_UP_LEAST
+        return now >= self.due or (self._host.acceptor.missed_unnamed and is_allowed)
 
-    def _begin(self, *, is_routine: bool) -> None:
+    def _begin_pass(self, *, is_routine: bool) -> None:
         self._host.acceptor.missed_unnamed = False
         self._began, self.due = trio.current_time(), math.inf
-        self._after, self._learned, self._is_routine = "", 0, is_routine
+        if is_routine:  # single keys that were looked up since the last pass are not reported
+            self._learner.learned = 0
+        self._in_pass, self._is_routine = True, is_routine
+        self._logs.begin_pass()
 
-    async def _learn_page(self, page: Mapping[str, Latest | ProtocolError]) -> int:
-        """Learn the latest versions of some keys, ``CATCH_UP_KEYS`` at a time.
-
-        Returns:
-            As how many bytes they count.
-        """
-        items = iter(page.items())
-        size = 0
-
-        async def learn_some(_: int) -> None:
-            nonlocal size
-            for key, latest in items:
-                if isinstance(latest, ProtocolError):
-                    logger.warning("cannot catch up on %r: %s", key, latest)
-                    continue
-                size += _OVERHEAD + _size(key, latest)
-                await trio.lowlevel.checkpoint()  # others are served between look-ups on disk
-                await self._learn(key, latest)
-
-        await each_at_once(learn_some, range(CATCH_UP_KEYS))
-        return size
-
-    async def _pace(self, size: int, since: float = math.inf) -> None:
-        """Wait until what was read is no more than the speed allows.
-
-        Args:
-            size: how many further bytes were read.
-            since: when that began, on trio's clock, if it has taken a while.
-        """
+    def _end_pass(self) -> None:
+        self._in_pass = False
         now = trio.current_time()
-        self._read_by = max(self._read_by, min(since, now)) + size / CATCH_UP_SPEED
-        wait = self._read_by - now
-        await trio.sleep(wait if wait > _SHORT else 0)
-
-    async def learn_missed(self) -> None:
-        """Look up the keys of commits for proposals that the acceptor had not voted for."""
-        missed = self._host.acceptor.missed
-        for key in list(missed):
-            del missed[key]  # another commit may add it again while we look it up
-            try:
-                latest = await self._client.find(key)
-                if latest is not None:
-                    await self._learn(key, latest)
-                    await self._hand_over()
-                    await self._pace(_size(key, latest))
-            except BaseException:
-                missed[key] = None  # at worst, this is one more than MAX_MISSED_KEYS
-                raise
-
-    async def _learn(self, key: str, latest: Latest) -> None:
-        """Learn the latest version of a key, and those before it that the acceptor missed."""
-        if latest.ver <= self._host.known(key):
-            return
-        # The latest comes last: once the acceptor knows it, older ones are not looked up any more.
-        for version in reversed(await self._missed(key, latest)):
-            proposal = version.proposal
-            self._commits.append(Commit(Instance(key, version.ver), proposal.id, proposal))
-            self._size += _size(key, version)
-            self._learned += 1
-            if len(self._commits) >= CATCH_UP_BATCH or self._size >= MAX_BATCH_BYTES:
-                await self._hand_over()
-
-    async def _missed(self, key: str, latest: Latest) -> list[Latest]:
-        """Return the versions above the latest one that the acceptor knows, newest first.
-
-        The oldest are left out if all together take more than ``CATCH_UP_BYTES``.
-        """
-        known = self._host.known(key)
-        versions = [latest]
-        room = CATCH_UP_BYTES - _size(key, latest)
-        while room > 0 and versions[-1].ver > known + 1:
-            before = await self._client.find(key, below=versions[-1].ver)
-            if before is None or before.ver <= known:
-                break
-            versions.append(before)
-            room -= _size(key, before)
-            await self._pace(_size(key, before))
-        return versions
-
-    async def _hand_over(self) -> None:
-        """Give the acceptor the commits that were collected."""
-        commits, self._commits, self._size = self._commits, [], 0
-        try:
-            if commits:
-                await self._host.learn(commits)
-        except ProtocolError:
-            for commit in commits:  # one that is refused must not stop the others
-                try:
-                    await self._host.learn([commit])
-                except ProtocolError as error:
-                    logger.error("cannot learn %r: %s", commit.instance.key, error)  # noqa: TRY400
-
-
-def _size(key: str, version: Latest) -> int:
-    return 4 * len(key) + len(version.proposal.value or b"")
+        learned, self._learner.learned = self._learner.learned, 0
+        if learned:
+            logger.info("caught up in %.1f s: versions learned: %d", now - self._began, learned)
+        if self._started is not None and self._host.log is not None:
+            logger.info("is up to date, %.1f s after its start", now - self._started)
+            self._started = None

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from typing import Final, NoReturn, Protocol
 
@@ -34,8 +34,9 @@ from ..limits import (
     SAVED_VERSIONS,
 )
 from ..paxos.acceptor import Acceptor
-from ..paxos.messages import Commit, Follow, Reply, Watch
+from ..paxos.messages import AcceptorId, Commit, Cursor, Follow, ReadLog, Reply, Watch
 from ..paxos.requests import to_array
+from ..storage.changelog import ChangeLog
 from ..storage.journal import Journal
 from ..storage.keys import Keys
 from ..storage.standing import Standing
@@ -60,6 +61,7 @@ _BACKLOG_POLL: Final = 0.1  # seconds between two looks at whether compaction ha
 _NOT_SERVING: Final = "cannot serve"
 _NOT_SAVING: Final = "cannot save, and tries again"
 _SLOW_CHECKPOINT: Final = "the journal waits for a checkpoint: the machine or its disk is too busy"
+_IDLE_REQUESTS: Final = 16  # in HINT_FLUSH_INTERVAL; the members' probes are fewer
 _SMOOTHING: Final = 0.1  # the weight of the latest write in the expected time of the next
 
 
@@ -147,6 +149,8 @@ class Host:
         counters: what has happened, for monitoring.
         on_enter: what to call when it has entered an epoch.
         unreachable: returns the ids of the members that it cannot reach, for its greeting.
+        own_client: the id of the client through which it catches up.
+        is_busy: whether other clients have used it in the last moments.
 
     Raises:
         StoreDamaged, StoreError: as :meth:`Storage.open`.
@@ -159,6 +163,9 @@ class Host:
         self.counters = Counters()
         self.on_enter: dict[Callable[[], object], None] = {}
         self.unreachable: Callable[[], list[bytes]] = list
+        self.own_client = b""
+        self.is_busy = False
+        self._recent_requests = 0  # since `is_busy` was set
         self._storage = storage
         self._keep = keep
         # One for the journal and one for the rows. Look-ups of names may use up trio's own.
@@ -252,7 +259,10 @@ class Host:
             StoreError: the disk has failed.
         """
         with self._reading():
-            return self._answers.to(sender, payload)
+            answer = self._answers.to(sender, payload)
+        if sender not in (self.own_client, self.identity.acceptor):
+            self._recent_requests += answer.asked - len(answer.later)
+        return answer
 
     def pieces(self, answer: Answer, sender: bytes) -> Iterator[bytes]:
         """Yield the frames of an answer. Before each is sent, :meth:`durable` must be awaited.
@@ -279,6 +289,46 @@ class Host:
         with self._reading():
             return self._keys.get(key).latest
 
+    def missing(self, tops: Mapping[str, int]) -> dict[str, int]:
+        """Return those of these keys and versions that are above the latest version known here.
+
+        Raises:
+            StoreError: the disk has failed.
+        """
+        with self._reading():
+            self._keys.make_room(0)
+            return self._keys.missing(tops)
+
+    @property
+    def log(self) -> ChangeLog | None:
+        """Its change log, a new object after each failure of the disk; None: it has no disk."""
+        return self._keys.log
+
+    def save_cursor(self, member: AcceptorId, cursor: Cursor) -> None:
+        """Store how far it has read a member's log. What it learned there must be durable.
+
+        Raises:
+            StoreError: the disk has failed.
+        """
+        assert self.log is not None
+        members = self.standing.epoch.everybody
+        cursors = {id_: each for id_, each in self.log.cursors.items() if id_ in members}
+        self._life.check()
+        self.log.save_cursors(cursors | {member: cursor})
+
+    def request_checkpoint(self) -> None:
+        """Begin a checkpoint soon, even if the journal has room."""
+        self._keys.request_checkpoint(self._keys.checkpoints + 1)
+
+    def read_rows(self, start: bytes, most: int, most_bytes: int) -> bytes:
+        """Read some rows: see :meth:`.Keys.read_rows`.
+
+        Raises:
+            StoreError: the disk has failed.
+        """
+        with self._reading():
+            return self._keys.read_rows(start, most, most_bytes)
+
     def has_news(self, request: Watch | Follow) -> bool:
         """Return whether there is something to tell already.
 
@@ -289,7 +339,7 @@ class Host:
             return self.known(request.key) > request.known
         return self.watches.feed is None or self.watches.feed.since(request) != []
 
-    def tell(self, request: Watch | Follow) -> Reply:
+    def tell(self, request: Watch | Follow | ReadLog) -> Reply:
         """Answer a request that had to wait. This answer rests on nothing: see :class:`.Told`.
 
         Raises:
@@ -460,9 +510,9 @@ class Host:
             self._journal.full or self._answers.unsaved >= self._journal.share * MAX_UNSAVED
         )
 
-    def _turn(self) -> None:
-        """Let the files of the journal turn if they must, and if the last turn is saved."""
-        if self._must_turn and not self._saving.is_set():
+    def _turn(self, *, early: bool = False) -> None:
+        """Let the files of the journal turn if they must or ``early``, once the last is saved."""
+        if (early or self._must_turn) and not self._saving.is_set():
             assert self._journal is not None
             self._journal.turn()
             self._keys.turn()
@@ -481,7 +531,10 @@ class Host:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._save)
                 nursery.start_soon(self._write_hints)
-                await self._life.ended.wait()
+                try:
+                    await self._life.ended.wait()
+                finally:
+                    self._answers.log_server.close()
                 nursery.cancel_scope.cancel()
             while self._writing:
                 await self._written.park()
@@ -549,5 +602,7 @@ class Host:
             self.writer_queues.sweep()
             self.watches.sweep()
             self._answers.sweep()
+            self.is_busy, self._recent_requests = self._recent_requests > _IDLE_REQUESTS, 0
             with suppress(StoreError):  # then the storage is opened anew
                 await self.durable()
+                self._turn(early=self._keys.wants_checkpoint())

@@ -9,10 +9,22 @@ from typing import Final
 import trio
 
 from ..paxos.messages import Reply
-from ..paxos.requests import FETCH, FOLLOW, SCAN, STATUS, SURVEY, TRACE, TURN, WATCH, Array, usual
+from ..paxos.requests import (
+    FETCH,
+    FOLLOW,
+    READ_LOG,
+    SCAN,
+    STATUS,
+    SURVEY,
+    TRACE,
+    TURN,
+    WATCH,
+    Array,
+    usual,
+)
 from ..wire.frames import encode_requests
 
-_UNUSUAL: Final = frozenset({FETCH, FOLLOW, SCAN, STATUS, SURVEY, TRACE, TURN, WATCH})
+_UNUSUAL: Final = frozenset({FETCH, FOLLOW, READ_LOG, SCAN, STATUS, SURVEY, TRACE, TURN, WATCH})
 """The kinds of requests that have no usual answer. Each must be replied to."""
 
 

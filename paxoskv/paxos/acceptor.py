@@ -36,6 +36,7 @@ from .messages import (
     Found,
     Has,
     Instance,
+    LogPage,
     Noted,
     Page,
     Pass,
@@ -44,6 +45,7 @@ from .messages import (
     Proposal,
     ProposalId,
     Read,
+    ReadLog,
     Refusal,
     Reply,
     Report,
@@ -464,6 +466,8 @@ class Acceptor:
                 return Noted()
             case Trace():
                 return Traced(b"", 0, None)  # whoever keeps a trail answers otherwise
+            case ReadLog(cursor):
+                return LogPage(b"", cursor, 0, 0, is_saved=False)  # the same for a log
             case _:
                 assert_never(request)
 

@@ -206,6 +206,30 @@ class Trace(NamedTuple):
     place: int
 
 
+class Cursor(NamedTuple):
+    """How far a reader has come in the change log of an acceptor.
+
+    Attributes:
+        epoch: the number of the epoch in which it is valid.
+        offset: where the next entries are.
+        after: the key after which a listing of all keys continues; None: there is no listing.
+    """
+
+    epoch: int
+    offset: int
+    after: str | None
+
+
+class ReadLog(NamedTuple):
+    """Ask for the next page of an acceptor's change log, and for a checkpoint.
+
+    ``checkpoint``: its number, as in the last reply; None: one with all changes so far.
+    """
+
+    cursor: Cursor
+    checkpoint: int | None
+
+
 Request: TypeAlias = (
     Read
     | Prepare
@@ -223,6 +247,7 @@ Request: TypeAlias = (
     | Fetch
     | Drop
     | Trace
+    | ReadLog
 )
 
 # --- Replies. Most replies about one key carry the acceptor's ``top`` of that key -----
@@ -394,9 +419,29 @@ class Traced(NamedTuple):
     keys: tuple[Instance, ...] | None
 
 
+class LogPage(NamedTuple):
+    """The answer to a :class:`ReadLog`.
+
+    Attributes:
+        entries: keys with their tops, as :mod:`paxoskv.wire.changelog` encodes them.
+        cursor: where the reader continues once it has learned these.
+        end: the offset at which the log ends.
+        checkpoint: the number of the checkpoint that was asked for.
+        is_saved: whether that checkpoint is durable, so that its entries are before ``end``.
+    """
+
+    entries: bytes
+    cursor: Cursor
+    end: int
+    checkpoint: int
+    is_saved: bool
+
+
 WithTop: TypeAlias = Report | Promise | Voted | Refusal | Chosen | Compacted | Found
 
-Reply: TypeAlias = WithTop | Noted | Told | Changes | Page | State | Stock | Fetched | Traced
+Reply: TypeAlias = (
+    WithTop | Noted | Told | Changes | Page | State | Stock | Fetched | Traced | LogPage
+)
 
 
 def answers(reply: Reply, request: Request) -> bool:
@@ -462,4 +507,6 @@ def answers(reply: Reply, request: Request) -> bool:
             return isinstance(reply, Fetched) and 0 < len(reply.items) <= len(instances)
         case Trace():
             return isinstance(reply, Traced)
+        case ReadLog():
+            return isinstance(reply, LogPage)
     return False

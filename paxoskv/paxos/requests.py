@@ -17,6 +17,7 @@ from .messages import (
     Accept,
     Ballot,
     Commit,
+    Cursor,
     Drop,
     Fetch,
     Find,
@@ -31,6 +32,7 @@ from .messages import (
     Proposal,
     ProposalId,
     Read,
+    ReadLog,
     Reply,
     Report,
     Request,
@@ -65,6 +67,7 @@ SURVEY: Final = 12  # key, version, keys
 FETCH: Final = 13  # pairs of a key and a version
 DROP: Final = 14  # key, version
 TRACE: Final = 15  # life, place
+READ_LOG: Final = 16  # epoch, offset, after or None, checkpoint or None
 
 
 def to_array(request: Request, sender: bytes) -> Array:
@@ -106,6 +109,8 @@ def to_array(request: Request, sender: bytes) -> Array:
             return DROP, *instance
         case Trace():
             return TRACE, *request
+        case ReadLog(cursor, checkpoint):
+            return READ_LOG, *cursor, checkpoint
         case _:
             assert_never(request)
 
@@ -147,6 +152,8 @@ def to_request(array: Array, sender: bytes) -> Request:
             return Drop(Instance(key, ver))
         case 15, life, place:
             return Trace(life, place)
+        case 16, epoch, offset, after, checkpoint:
+            return ReadLog(Cursor(epoch, offset, after), checkpoint)
     raise AssertionError(f"{array!r:.100} is no request")
 
 

@@ -99,6 +99,9 @@ class Rows(Protocol):
     def backlog(self) -> str | None:
         """Return why further writes should wait for compaction, or None if they need not."""
 
+    def is_compacting(self) -> bool:
+        """Return whether so many new tables wait that an optional flush should not add one."""
+
     def rows(
         self, start: bytes, end: bytes | None = None, *, backwards: bool = False
     ) -> Iterator[Row]:
@@ -199,10 +202,18 @@ class Database:
             if platform == "darwin":
                 sync_directory(self._path)
 
+    def is_compacting(self) -> bool:
+        """Return whether so many new tables wait that an optional flush should not add one."""
+        with _told(self._path):
+            return self._new_tables() >= MERGED_TABLES
+
+    def _new_tables(self) -> int:
+        return int(self._rocks.property_value("rocksdb.num-files-at-level0") or 0)
+
     def backlog(self) -> str | None:
         """Return why further writes should wait for compaction, or None if they need not."""
         with _told(self._path):
-            tables = int(self._rocks.property_value("rocksdb.num-files-at-level0") or 0)
+            tables = self._new_tables()
             if tables < MAX_UNCOMPACTED_TABLES:
                 return None
             self._rocks.write(WriteBatch(raw_mode=True))  # raises if compaction has failed for good

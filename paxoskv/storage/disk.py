@@ -15,6 +15,7 @@ import cbor2
 
 from ..errors import DirectoryError, StoreDamaged, StoreError
 from ..identity import Epoch, Identity, new_id
+from .changelog import NEW_LOG
 from .files import sync_all
 from .journal import Journal
 from .keys import COUNT, JOURNAL, STANDING, Keys
@@ -61,7 +62,7 @@ class Disk:
         """
         from ._rocks import Database
 
-        rows = [(_IDENTITY, owner_row(identity)), (COUNT, cbor2.dumps(0))]
+        rows = [(_IDENTITY, owner_row(identity)), (COUNT, cbor2.dumps(0)), NEW_LOG]
         if identity.token_base:
             rows.append((_TOKEN_BASE, cbor2.dumps(identity.token_base)))
         if joins is not None:
@@ -84,7 +85,10 @@ class Disk:
         first, *others = directories
         with closing(Database.open(first / STORE)) as database:
             database.write([(JOURNAL, bytes(8))])
-            load(Keys(database))
+            keys = Keys(database)
+            assert keys.log is not None
+            keys.log.is_unanimous = True  # no member misses these keys, so none is logged
+            load(keys)
         for directory in others:
             shutil.rmtree(directory / STORE)
             copy_store(first, directory)

@@ -13,7 +13,7 @@ An acceptor without a disk has no rows. All its keys have changed and are never 
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from heapq import merge
 from itertools import chain, islice
 from operator import itemgetter
@@ -27,6 +27,7 @@ from ..errors import StoreDamaged
 from ..limits import KIB, MAX_NEAR_BYTES, SAVED_VERSIONS
 from ..paxos.acceptor import First, Key, Register, Registers
 from ..paxos.messages import NO_TOP
+from .changelog import ChangeLog
 from .records import (
     DEAD,
     EXPIRING,
@@ -85,11 +86,11 @@ class _StoredRegisters(Registers):
     Attributes:
         floor: the floor of the key as it was saved last. Rows of versions below it are gone.
         only: whether the key has a single version with a small value, and so a single row.
-        counted: whether the key counts among those that have more than promises.
+        top: the top of the key as it was saved last.
         dead: whether its summary is among those of the dead keys.
     """
 
-    __slots__ = ("_name", "_rows", "counted", "dead", "floor", "only")
+    __slots__ = ("_name", "_rows", "dead", "floor", "only", "top")
 
     def __init__(self, rows: Rows, name: str, key: Key, *, only: bool, dead: bool) -> None:
         self._rows = rows
@@ -97,7 +98,7 @@ class _StoredRegisters(Registers):
         self.floor = key.floor
         self.only = only
         self.dead = dead
-        self.counted = key.top != NO_TOP
+        self.top = key.top
 
     def __missing__(self, ver: int) -> Register | First:
         """Read the register of a version that is not in memory."""
@@ -181,6 +182,8 @@ class Keys:
         recorded: the number of the last record of the journal that the rows contained at first.
         standing: the row with the epoch, or None. It is saved along with any keys, so that none of
             them is ever found with a vote of a later epoch.
+        log: the change log; None: there are no rows.
+        checkpoints: how many checkpoints have begun since the rows were opened.
 
     Raises:
         StoreDamaged: what is on disk is not what was written there.
@@ -202,6 +205,9 @@ class Keys:
         self._timers: dict[str, bytes] = {}  # only if there are no rows
         self._count = self.recorded = 0  # of the keys on disk that have more than promises
         self.standing: bytes | None = None
+        self.log = None if rows is None else ChangeLog(rows)
+        self.checkpoints = 0
+        self._durable_checkpoint = self._requested_checkpoint = 0
         self._has_dead_rows = False  # until it has, a new key takes one look-up instead of two
         self._migrated: str | None = None  # the key after which `migrate` goes on; None: it is done
         if rows is not None:
@@ -312,6 +318,26 @@ class Keys:
             for name, data in self._rows.rows(start, end):
                 yield name[1:].decode(), _Row(data, dead)
 
+    def missing(self, tops: Mapping[str, int]) -> dict[str, int]:
+        """Return those of these keys and versions that are above the latest version known here."""
+        near, far, changed = self.near, self._far, self.changed
+        found = {name: near.get(name) or far.get(name) or changed.get(name) for name in tops}
+        self.bring([name for name, key in found.items() if key is None])
+        return {name: top for name, top in tops.items() if (found[name] or near[name]).latest < top}
+
+    def tops(self, after: str) -> Iterator[tuple[str, int]]:
+        """Iterate in order over a snapshot of the saved keys after ``after``, with their tops."""
+        stored = [self._stored("", after, dead=dead) for dead in (False, True)]
+        return ((name, key.top) for name, key in self._merged(*stored))
+
+    def read_rows(self, start: bytes, most: int, most_bytes: int) -> bytes:
+        """Read some rows, which verifies their checksums. Return the next name, or b"" if none."""
+        for name, data in () if self._rows is None else self._rows.rows(start):
+            if most <= 0 or most_bytes <= 0:
+                return name
+            most, most_bytes = most - 1, most_bytes - len(data)
+        return b""
+
     def may_expire(self, after: str, most: int) -> list[str]:
         """Return some of the keys behind ``after`` whose latest value expires, in order.
 
@@ -380,9 +406,25 @@ class Keys:
         self.changed.dead[name] = key
         self.obsolete += isinstance(key.registers, _StoredRegisters) and not key.registers.dead
 
+    @property
+    def next_checkpoint(self) -> int:
+        """The number of the first checkpoint that has all changes so far."""
+        return self.checkpoints + bool(self.changed or self.changed.dead)
+
+    def request_checkpoint(self, number: int) -> bool:
+        """Ask for a checkpoint before the journal is full. Return whether it is durable already."""
+        self._requested_checkpoint = max(self._requested_checkpoint, number)
+        return number <= self._durable_checkpoint
+
+    def wants_checkpoint(self) -> bool:
+        """Return whether a checkpoint was requested, and compaction has room for its table."""
+        is_requested = self._requested_checkpoint > self.checkpoints
+        return is_requested and self._rows is not None and not self._rows.is_compacting()
+
     def turn(self) -> None:
         """Begin to save all that has changed by now. What was to be saved before must be saved."""
         assert not self._saving, "the last turn must be saved"
+        self.checkpoints += 1
         self._saving, self.changed = self.changed, _Changed()
         self._saving_expiring, self.expiring = self.expiring, SortedDict()
         self.obsolete = 0
@@ -402,7 +444,7 @@ class Keys:
 
         They are durable only after :meth:`finish`.
         """
-        assert self._rows is not None
+        assert self.log is not None
         keys = []
         for item in self._unsaved:
             keys.append(item)
@@ -418,7 +460,7 @@ class Keys:
         for news in filter(None, (self._saving_expiring, self.expiring)):
             rows += [(expiring_name(name), b"") for name, _ in keys if news.get(name)]
         rows += [(COUNT, cbor2.dumps(count)), (STANDING, self.standing)]
-        self._rows.write(rows)
+        self.log.write(rows, [(name, key, _saved_top(key)) for name, key in keys])
         self._count = count
         for (_, key), registers in zip(keys, kept, strict=True):
             key.registers = registers
@@ -445,6 +487,9 @@ class Keys:
     def saved(self) -> None:
         """Take note that all that had changed at the last turn is durable."""
         self._saving = _Changed()
+        self._durable_checkpoint = self.checkpoints
+        if self.log is not None:
+            self.log.saved()
 
     def _dump(
         self, name: str, key: Key, rows: list[tuple[bytes, bytes | None]]
@@ -574,7 +619,11 @@ def _value_in(register: Register | First) -> bytes | None:
 
 
 def _is_counted(key: Key) -> bool:
-    return isinstance(key.registers, _StoredRegisters) and key.registers.counted
+    return _saved_top(key) != NO_TOP
+
+
+def _saved_top(key: Key) -> int:
+    return key.registers.top if isinstance(key.registers, _StoredRegisters) else NO_TOP
 
 
 def _load_register(name: bytes, data: bytes) -> Register:

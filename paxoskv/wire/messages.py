@@ -18,6 +18,7 @@ from ..limits import (
     MAX_BALLOT,
     MAX_BATCH_BYTES,
     MAX_ENCODED_VALUE_BYTES,
+    MAX_EPOCH,
     MAX_KEY_BYTES,
     MAX_NUMBER,
     MAX_PAGE_KEYS,
@@ -37,6 +38,7 @@ from ..paxos.messages import (
     Commit,
     Compacted,
     Copy,
+    Cursor,
     Drop,
     Fetch,
     Fetched,
@@ -46,6 +48,7 @@ from ..paxos.messages import (
     Found,
     Has,
     Instance,
+    LogPage,
     Noted,
     Page,
     Pass,
@@ -54,6 +57,7 @@ from ..paxos.messages import (
     Proposal,
     ProposalId,
     Read,
+    ReadLog,
     Refusal,
     Reply,
     Report,
@@ -175,6 +179,11 @@ def _trace(_: bytes, life: Any, place: Any) -> Trace:
     return Trace(_life(life), integer(place, 0, MAX_NUMBER))
 
 
+def _read_log(_: bytes, epoch: Any, offset: Any, after: Any, checkpoint: Any) -> ReadLog:
+    number = None if checkpoint is None else integer(checkpoint, 0, MAX_NUMBER)
+    return ReadLog(_cursor(epoch, offset, after), number)
+
+
 # --- Replies -----------------------------------------------------------------------
 
 
@@ -215,6 +224,8 @@ def reply_array(reply: Reply) -> tuple[object, ...]:
             return (13, [None if copy is None else _copy_array(copy) for copy in copies])
         case Traced():
             return (14, *reply)
+        case LogPage():
+            return (15, *reply)
         case _:
             assert_never(reply)
 
@@ -344,6 +355,18 @@ def _traced(life: Any, place: Any, keys: Any) -> Traced:
     return Traced(_life(life), integer(place, 0, MAX_NUMBER), firsts)
 
 
+def _log_page(entries: Any, cursor: Any, end: Any, checkpoint: Any, is_saved: Any) -> LogPage:
+    if type(entries) is not bytes:
+        raise ProtocolError(f"expected entries of a change log, not {shown(entries)}")
+    return LogPage(
+        entries,
+        _cursor(*array_of(cursor, 3, 3)),
+        integer(end, 0, MAX_NUMBER),
+        integer(checkpoint, 0, MAX_NUMBER),
+        _bool(is_saved),
+    )
+
+
 def _by_kind(*functions: Callable[..., _MessageT], given: int = 0) -> _Kinds[_MessageT]:
     """Return these functions, each with the lengths that an array for it may have.
 
@@ -378,6 +401,7 @@ _REQUESTS: Final[_Kinds[Request]] = _by_kind(
     _fetch,
     _drop,
     _trace,
+    _read_log,
     given=1,
 )
 _REPLIES: Final[_Kinds[Reply]] = _by_kind(
@@ -396,6 +420,7 @@ _REPLIES: Final[_Kinds[Reply]] = _by_kind(
     _stock,
     _fetched,
     _traced,
+    _log_page,
 )
 
 # --- Fields ------------------------------------------------------------------------
@@ -471,6 +496,11 @@ def _instances(item: Any, least: int, most: int) -> tuple[Instance, ...]:
     return tuple(_instance(*array_of(pair, 2, 2)) for pair in array_of(item, least, most))
 
 
+def _cursor(epoch: Any, offset: Any, after: Any) -> Cursor:
+    key = None if after is None else _name(after)
+    return Cursor(integer(epoch, 0, MAX_EPOCH), integer(offset, 0, MAX_NUMBER), key)
+
+
 def _ballot(n: Any, proposer: Any) -> Ballot:
     if n == 0 and type(n) is int:
         if proposer != FAST.proposer:
@@ -533,7 +563,7 @@ def size_of(reply: Reply) -> int:
             return _size_of_sight(sight)
         case Page(items) | Changes(_, _, tuple(items)):
             return sum([4 * len(key) + _size_of_sight(sight) for key, _, sight in items])
-        case Stock() | Fetched() | Traced():
+        case Stock() | Fetched() | Traced() | LogPage():
             return MAX_BATCH_BYTES  # so each ends its frame
         case _:
             return _FIXED_BYTES

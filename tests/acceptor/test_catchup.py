@@ -1,4 +1,4 @@
-"""Catching up, without a cluster. `test_durability` tests it with processes."""
+"""Catch-up by scans, and when it begins, without a cluster. `test_changelog` tests the logs."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ import trio
 from trio.testing import MockClock
 
 from paxoskv import ProtocolError, StoreError, Unavailable
-from paxoskv.acceptor import catchup
+from paxoskv.acceptor import _learner, catchup
 from paxoskv.acceptor.background import Background
-from paxoskv.acceptor.catchup import Learner, catch_up
+from paxoskv.acceptor.catchup import CatchUp, catch_up
 from paxoskv.acceptor.host import Host
 from paxoskv.identity import Address, new_cluster
 from paxoskv.limits import (
@@ -43,7 +43,7 @@ async def test_r8_who_was_away_learns_the_versions_between_as_well() -> None:
 
     host = Host(IDENTITY, Memory())
     host.acceptor.handle(Commit(Instance("foo", 0), versions[0].proposal.id, versions[0].proposal))
-    await Learner(host, Others()).learn_all()  # type: ignore[arg-type]
+    await CatchUp(host, Others()).learn_all()  # type: ignore[arg-type]
     assert [*host.acceptor.keys.get("foo").chosen] == [0, 1, 2, 3, 4]
 
 
@@ -90,7 +90,7 @@ async def test_r12_the_versions_of_one_key_are_read_no_faster_and_no_more_than_t
 
     monkeypatch.setattr(host, "learn", noted)
     began = trio.current_time()
-    await Learner(host, Others()).learn_all()  # type: ignore[arg-type]
+    await CatchUp(host, Others()).learn_all()  # type: ignore[arg-type]
     assert asked == CATCH_UP_BYTES // MIB - 1
     assert handed_over == [1] * (asked + 1), "each large value must be learned by itself"
     assert trio.current_time() - began >= (asked + 1) * MIB / CATCH_UP_SPEED
@@ -111,7 +111,7 @@ async def test_what_was_learned_in_part_is_learned_in_full_the_next_time() -> No
             return chosen(below - 1)
 
     host = Host(IDENTITY, Memory())
-    learner = Learner(host, Others())  # type: ignore[arg-type]
+    learner = CatchUp(host, Others())  # type: ignore[arg-type]
     with pytest.raises(Unavailable):
         await learner.learn_all()
     fails = False
@@ -121,7 +121,7 @@ async def test_what_was_learned_in_part_is_learned_in_full_the_next_time() -> No
 
 async def test_the_latest_is_learned_last(monkeypatch: pytest.MonkeyPatch) -> None:
     """Otherwise, if the disk failed in between, the acceptor would never learn the older ones."""
-    monkeypatch.setattr(catchup, "CATCH_UP_BATCH", 2)
+    monkeypatch.setattr(_learner, "CATCH_UP_BATCH", 2)
 
     class Others:
         async def page(self, prefix: str, after: str) -> tuple[dict[str, Latest], str | None]:
@@ -131,7 +131,7 @@ async def test_the_latest_is_learned_last(monkeypatch: pytest.MonkeyPatch) -> No
             return chosen(below - 1) if below else None
 
     host = Host(IDENTITY, Memory())
-    learner = Learner(host, Others())  # type: ignore[arg-type]
+    learner = CatchUp(host, Others())  # type: ignore[arg-type]
     learn = host.learn
     disk = iter((learn, None))
 
@@ -162,7 +162,7 @@ async def test_where_a_page_cannot_be_read_it_goes_on_from_there(
             return {(after or "0") + "a": chosen(0)}, {"": "a", "a": "b", "b": None}[after]
 
     host = Host(IDENTITY, Memory())
-    learner = Learner(host, Others())  # type: ignore[arg-type]
+    learner = CatchUp(host, Others())  # type: ignore[arg-type]
     with pytest.raises(Unavailable):
         await learner.learn_all()
     await learner.learn_all()
@@ -192,7 +192,7 @@ async def test_a_missed_key_is_looked_up_between_two_pages_of_all_keys(
 
     looked_up_at: list[int] = []
     host = Host(IDENTITY, Memory())
-    await Learner(host, Others()).learn_all()  # type: ignore[arg-type]
+    await CatchUp(host, Others()).learn_all()  # type: ignore[arg-type]
     assert looked_up_at == [1]
 
 
@@ -205,10 +205,10 @@ async def test_who_was_stopped_or_cut_off_goes_through_all_keys(autojump_clock: 
             await trio.sleep(takes.pop() if takes else 0.001)
 
     host = Host(IDENTITY, Memory())
-    learner = Learner(host, Others())  # type: ignore[arg-type]
+    learner = CatchUp(host, Others())  # type: ignore[arg-type]
     learner.due = later = trio.current_time() + CATCH_UP_INTERVAL
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(learner.notice)
+        nursery.start_soon(learner.detect_absence)
         await trio.sleep(20.5)
         assert learner.due == later
         autojump_clock.jump(AWAY + 0.01)  # stopped
@@ -241,10 +241,10 @@ async def test_r12_the_keys_are_not_gone_through_without_end(
             return {}, None
 
     host = Host(IDENTITY, Memory())
-    learner = Learner(host, Others())  # type: ignore[arg-type]
+    learner = CatchUp(host, Others())  # type: ignore[arg-type]
     with trio.move_on_after(20 * CATCH_UP_LEAST):
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(learner.notice)
+            nursery.start_soon(learner.detect_absence)
             while True:
                 host.acceptor.missed_unnamed = not slow
                 await learner.learn_all()
@@ -263,7 +263,7 @@ async def test_r12_missed_keys_are_read_no_faster_than_the_limit_says(
     for number in range(16):
         host.acceptor.handle(Commit(Instance(f"{number}", 0), ProposalId(b"m" * 16, 1), None))
     began = trio.current_time()
-    await Learner(host, Others()).learn_missed()  # type: ignore[arg-type]
+    await CatchUp(host, Others()).learn_missed()  # type: ignore[arg-type]
     assert trio.current_time() - began >= 16 * MIB / CATCH_UP_SPEED
 
 
@@ -273,14 +273,14 @@ async def test_a_missed_key_that_cannot_be_looked_up_does_not_hold_up_the_others
     monkeypatch.setattr(catchup, "CATCH_UP_PAUSE", 0.01)
     passed = trio.Event()
 
-    async def missed(_: Learner) -> None:
+    async def missed(_: CatchUp) -> None:
         raise ProtocolError("two proposals where there can be only one")
 
-    async def learn_all(_: Learner) -> None:
+    async def learn_all(_: CatchUp) -> None:
         passed.set()
 
-    monkeypatch.setattr(Learner, "learn_missed", missed)
-    monkeypatch.setattr(Learner, "learn_all", learn_all)
+    monkeypatch.setattr(CatchUp, "learn_missed", missed)
+    monkeypatch.setattr(CatchUp, "learn_all", learn_all)
     addresses = [Address("127.0.0.1", port) for port in (1, 2, 3)]
     async with trio.open_nursery() as nursery:
         nursery.start_soon(Background(Host(new_cluster(addresses)[0], Memory()), [catch_up]).run)
@@ -297,10 +297,10 @@ async def test_an_acceptor_notices_that_it_is_cut_off(
             raise Unavailable("nobody is there")
 
     host = Host(IDENTITY, Memory())
-    learner = Learner(host, Nobody())  # type: ignore[arg-type]
+    learner = CatchUp(host, Nobody())  # type: ignore[arg-type]
     learner.due = trio.current_time() + CATCH_UP_INTERVAL
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(learner.notice)
+        nursery.start_soon(learner.detect_absence)
         await trio.sleep(1.5)
         assert learner.due <= trio.current_time()
         nursery.cancel_scope.cancel()
@@ -319,7 +319,7 @@ async def test_a_key_that_is_missed_again_while_it_is_looked_up_is_looked_up_aga
             return latest
 
     host.acceptor.handle(Commit(Instance("foo", 0), versions[0].proposal.id, None))
-    learner = Learner(host, Others())  # type: ignore[arg-type]
+    learner = CatchUp(host, Others())  # type: ignore[arg-type]
     await learner.learn_missed()
     assert host.known("foo") == 0
     await learner.learn_missed()
@@ -336,7 +336,7 @@ async def test_a_key_that_cannot_be_looked_up_stays_missed() -> None:
 
     host.acceptor.handle(Commit(Instance("foo", 0), ProposalId(b"m" * 16, 1), None))
     with pytest.raises(Unavailable):
-        await Learner(host, Others()).learn_missed()  # type: ignore[arg-type]
+        await CatchUp(host, Others()).learn_missed()  # type: ignore[arg-type]
     assert list(host.acceptor.missed) == ["foo"]
 
 
@@ -363,7 +363,7 @@ async def test_r12_all_keys_are_gone_through_no_faster_than_the_limit_says(
 
     host = Host(IDENTITY, Memory())
     began = trio.current_time()
-    await Learner(host, Others()).learn_all()  # type: ignore[arg-type]
+    await CatchUp(host, Others()).learn_all()  # type: ignore[arg-type]
     assert least <= trio.current_time() - began < most
     assert host.known("key 11") == 0
 
@@ -385,7 +385,7 @@ async def test_one_bad_key_stops_no_other(
     host.acceptor.handle(Commit(Instance("foo", 1), other.id, other))
     host.acceptor.handle(Commit(Instance("foo", 0), other.id, other))
     monkeypatch.setattr(host, "known", lambda _: -1)
-    await Learner(host, Others()).learn_all()  # type: ignore[arg-type]
+    await CatchUp(host, Others()).learn_all()  # type: ignore[arg-type]
     monkeypatch.undo()
     assert host.known("bar") == host.known("qux") == 1
     assert "cannot learn 'foo': another proposal is known" in caplog.text
@@ -401,10 +401,10 @@ async def test_who_was_suspended_goes_through_all_keys(
     class Others:
         async def read(self, key: str, ver: int) -> None: ...
 
-    learner = Learner(Host(IDENTITY, Memory()), Others())  # type: ignore[arg-type]
+    learner = CatchUp(Host(IDENTITY, Memory()), Others())  # type: ignore[arg-type]
     learner.due = later = trio.current_time() + CATCH_UP_INTERVAL
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(learner.notice)
+        nursery.start_soon(learner.detect_absence)
         await trio.sleep(20.5)
         assert learner.due == later
         now += 3600
@@ -429,7 +429,7 @@ async def test_r12_without_a_reason_the_keys_are_gone_through_slowly(
         return trio.current_time() - began
 
     host = Host(IDENTITY, Memory())
-    learner = Learner(host, Others())
+    learner = CatchUp(host, Others())
     quick = await seconds()
     await trio.sleep(CATCH_UP_INTERVAL)
     assert await seconds() > 10 * quick

@@ -13,6 +13,7 @@ from paxoskv.paxos.messages import (
     Accept,
     Ballot,
     Commit,
+    Cursor,
     Drop,
     Fetch,
     Find,
@@ -24,6 +25,7 @@ from paxoskv.paxos.messages import (
     Proposal,
     ProposalId,
     Read,
+    ReadLog,
     Request,
     Scan,
     Status,
@@ -58,6 +60,7 @@ REQUESTS: list[Request] = [
     Fetch((FOO,)),
     Drop(FOO),
     Trace(b"", 0),
+    ReadLog(Cursor(2, 7, "foo"), None),
 ]
 
 
@@ -76,7 +79,9 @@ def test_a_request_comes_back_equal(request_: Request) -> None:
 @pytest.mark.parametrize("request_", REQUESTS, ids=str)
 def test_a_usual_answer_is_an_answer(request_: Request) -> None:
     answer = usual(to_array(request_, ME))
-    has_none = isinstance(request_, Scan | Status | Turn | Watch | Follow | Survey | Fetch | Trace)
+    has_none = isinstance(
+        request_, Scan | Status | Turn | Watch | Follow | Survey | Fetch | Trace | ReadLog
+    )
     assert has_none if answer is None else answers(answer, request_)
 
 

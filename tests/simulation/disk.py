@@ -10,6 +10,7 @@ import cbor2
 import trio
 
 from paxoskv.identity import Epoch
+from paxoskv.storage.changelog import NEW_LOG
 from paxoskv.storage.journal import Journal
 from paxoskv.storage.keys import COUNT, JOURNAL, STANDING, Keys
 from paxoskv.storage.standing import standing_row
@@ -52,7 +53,7 @@ class Disk(disks.Disk):
         self._fatal: tuple[int, Callable[[], None]] | None = None
         self._go_on = trio.Event()
         rows = self.open_rows()
-        rows.write([(COUNT, cbor2.dumps(0)), (JOURNAL, bytes(8))])
+        rows.write([(COUNT, cbor2.dumps(0)), (JOURNAL, bytes(8)), NEW_LOG])
         if joins is not None:
             rows.write([(STANDING, standing_row(joins, has_served=False))])
         rows.flush()

@@ -235,6 +235,9 @@ class Rows:
         self._disk._flushed = self._rows.copy()
         self._disk._batches = []
 
+    def is_compacting(self) -> bool:
+        return self.backlog() is not None
+
     def backlog(self) -> str | None:
         self._check()
         return self._disk.backlog

@@ -32,6 +32,7 @@ from paxoskv.paxos.messages import (
     Commit,
     Compacted,
     Copy,
+    Cursor,
     Drop,
     Fetch,
     Fetched,
@@ -39,6 +40,7 @@ from paxoskv.paxos.messages import (
     Found,
     Has,
     Instance,
+    LogPage,
     Noted,
     Page,
     Pass,
@@ -47,6 +49,7 @@ from paxoskv.paxos.messages import (
     Proposal,
     ProposalId,
     Read,
+    ReadLog,
     Refusal,
     Reply,
     Report,
@@ -98,6 +101,7 @@ commits = st.builds(
     proposals,
     st.booleans(),
 )
+cursors = st.builds(Cursor, st.integers(0, 9), st.integers(0, 2**40), st.none() | keys)
 requests: st.SearchStrategy[Request] = (
     st.builds(Read, instances)
     | st.builds(Prepare, instances, own_ballots)
@@ -112,6 +116,7 @@ requests: st.SearchStrategy[Request] = (
     | st.builds(Fetch, st.tuples(instances))
     | st.builds(Drop, instances)
     | st.builds(Trace, ids, versions)
+    | st.builds(ReadLog, cursors, st.none() | st.integers(0, 9))
 )
 items = st.tuples(keys, versions, votes | proposals)
 replies: st.SearchStrategy[Reply] = (
@@ -131,6 +136,7 @@ replies: st.SearchStrategy[Reply] = (
     )
     | st.builds(Fetched, st.tuples(st.none() | st.builds(Copy, versions, proposals, st.booleans())))
     | st.builds(Traced, ids, versions, st.none() | st.tuples(instances))
+    | st.builds(LogPage, st.binary(), cursors, st.integers(0, 9), st.just(1), st.booleans())
 )
 
 

@@ -1,0 +1,192 @@
+"""Reads the change logs of all members, and learns the versions that they show to be missing.
+
+The acceptor's own log is one of them: it has the votes whose outcome the acceptor never heard.
+"""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass
+from typing import Final
+
+import trio
+
+from ..client.client import Client
+from ..client.link import Link
+from ..errors import ProtocolError
+from ..limits import CATCH_UP_REST
+from ..paxos.messages import MEMBERS, AcceptorId, Cursor, LogPage, ReadLog
+from ..paxos.requests import to_array
+from ..wire.changelog import decode_entries
+from ._learner import Learner, logger
+from ._retry import try_each
+from .host import Host
+
+SETTLE_DELAY: Final = 2.0
+"""How long an undecided vote is left to its proposer before catch-up settles it, in seconds."""
+
+_FIRST_PROTOCOL: Final = 7  # earlier versions of the protocol have no change log
+_START: Final = Cursor(0, 0, None)  # of every log in a new cluster
+_LINK_POLL: Final = 0.1  # seconds between two checks whether a link is still up
+_MAX_REST: Final = 10.0  # seconds
+_LEARNING_REST: Final = 10  # seconds of rest for each second of learning in a full comparison
+
+
+async def yield_to_clients(host: Host, reading: float, learning: float) -> None:
+    """Rest after a step of a full comparison, so that clients lose under a tenth of their rate.
+
+    Args:
+        host: the acceptor. It does not rest if no clients use it.
+        reading: how many seconds it took to compare the keys. All members may do that at once.
+        learning: how many seconds it took to learn what was missing.
+    """
+    rest = CATCH_UP_REST * len(host.standing.epoch.members) * reading + _LEARNING_REST * learning
+    await trio.sleep(min(rest, _MAX_REST) if host.is_busy else 0)
+
+
+@dataclass
+class _Progress:
+    """How far the current pass has come in one member's log.
+
+    Attributes:
+        checkpoint: the member's checkpoint that the pass waits for; None: not requested yet.
+        goal: the end of the log once that checkpoint was durable.
+        is_done: whether the cursor has reached the goal.
+        has_more: whether the last page was followed by others.
+        since: when the first of these consecutive pages was read, on trio's clock.
+    """
+
+    checkpoint: int | None = None
+    goal: float = math.inf
+    is_done: bool = False
+    has_more: bool = False
+    since: float = 0.0
+
+
+class LogReader:
+    """Follows the change logs of the members of a stable epoch.
+
+    A *pass* asks each member for a checkpoint, and reads its log up to there. Once that is done for
+    a quorum, the acceptor knows the latest version of each key as of the start of the pass.
+
+    Args:
+        host: the acceptor.
+        client: its client.
+        learner: learns what is missing.
+    """
+
+    def __init__(self, host: Host, client: Client, learner: Learner) -> None:
+        self._host = host
+        self._client = client
+        self._learner = learner
+        self._epoch = host.standing.epoch.number
+        self._progress: dict[AcceptorId, _Progress] = {}
+
+    @property
+    def is_supported(self) -> bool:
+        """Whether a quorum of the members is known to keep logs, and this acceptor does."""
+        if self._host.log is None:
+            return False
+        cluster = self._client.cluster
+        others = [id_ for id_, link in cluster.links.items() if link.protocol >= _FIRST_PROTOCOL]
+        return cluster.quorums.reached({self._host.identity.acceptor, *others})
+
+    @property
+    def is_done(self) -> bool:
+        """Whether the pass is done for a quorum, and for all others that have entries to read."""
+        done = [id_ for id_, each in self._progress.items() if each.is_done]
+        return (
+            self._host.identity.acceptor in done
+            and self._epoch == self._client.cluster.epoch.number
+            and self._client.cluster.quorums.reached(done)
+            and not any(each.has_more and not each.is_done for each in self._progress.values())
+        )
+
+    def begin_pass(self) -> None:
+        """Begin a new pass. The cursors stay where they are."""
+        self._progress = {}
+
+    async def read(self) -> bool:
+        """Learn from the next page of each member that answers. Return whether more are waiting."""
+        epoch = self._host.standing.epoch
+        if epoch.number != self._epoch:
+            self._epoch = epoch.number
+            self.begin_pass()
+        for member, _ in epoch.members:
+            await self._read_page(member, self._progress.setdefault(member, _Progress()))
+        return any(each.has_more for each in self._progress.values())
+
+    async def _read_page(self, member: AcceptorId, progress: _Progress) -> None:
+        host, log = self._host, self._host.log
+        assert log is not None
+        began = trio.current_time()
+        if not progress.has_more:
+            progress.since = began
+        progress.has_more = False
+        cursor = log.cursors.get(member, _START)
+        page = await self._ask(member, ReadLog(cursor, progress.checkpoint))
+        if page is None:
+            return
+        missing = host.missing(decode_entries(page.entries))
+        compared = trio.current_time()
+        await self._learn(missing, settle_at=progress.since + SETTLE_DELAY)
+        if page.cursor != cursor:
+            await host.durable()  # also the commits because of which an entry was skipped
+            if host.log is not log:  # the disk has failed, and these may be lost
+                return
+            host.save_cursor(member, page.cursor)
+        progress.checkpoint = page.checkpoint
+        if page.is_saved:
+            progress.goal = min(progress.goal, page.end)
+        is_valid, is_listing = page.cursor.epoch == self._epoch, page.cursor.after is not None
+        progress.is_done = is_valid and not is_listing and page.cursor.offset >= progress.goal
+        progress.has_more = page.cursor != cursor and (is_listing or page.cursor.offset < page.end)
+        if is_listing and page.cursor.offset == cursor.offset:
+            await yield_to_clients(host, compared - began, trio.current_time() - compared)
+        elif cursor.after is not None and not is_listing:
+            host.request_checkpoint()  # or a crash would make it list the keys again
+
+    async def _learn(self, missing: dict[str, int], settle_at: float) -> None:
+        """Learn the latest versions of some keys, and settle the votes that are above them."""
+        missing.pop(MEMBERS, None)  # members learn of epochs by notices
+        await self._learner.learn_keys(missing)
+        if not self._host.missing(missing):
+            return
+        # The entry is never read again, so a vote that is still in transit must not decide it.
+        await trio.sleep_until(settle_at)
+        undecided = self._host.missing(missing)
+        await try_each(self._settle, undecided.items())
+        await self._learner.learn_keys(undecided)
+
+    async def _settle(self, instance: tuple[str, int]) -> None:
+        key, ver = instance
+        try:
+            await self._client.settle(key, ver, None)
+        except ProtocolError as error:  # one bad key must not stop the others
+            logger.warning("cannot catch up on %r: %s", key, error)
+
+    async def _ask(self, member: AcceptorId, request: ReadLog) -> LogPage | None:
+        """Return a member's reply, or None if it has no log or does not answer in this epoch."""
+        host, cluster = self._host, self._client.cluster
+        cluster.enter(cluster.id, host.standing.epoch)
+        await trio.lowlevel.checkpoint()
+        if not self._epoch == cluster.epoch.number == host.standing.epoch.number:
+            return None
+        if member == host.identity.acceptor:
+            reply = host.tell(request)
+            return reply if isinstance(reply, LogPage) else None
+        return await self._ask_over(cluster.links[member], request)
+
+    async def _ask_over(self, link: Link, request: ReadLog) -> LogPage | None:
+        if not link.up or link.failed or link.protocol < _FIRST_PROTOCOL:
+            return None
+        cluster = self._client.cluster
+        with (
+            cluster.asking(link, [to_array(request, cluster.me)], self._epoch) as asked,
+            trio.move_on_after(self._client.timeout),
+        ):
+            while link.up and not asked.answered.is_set():
+                with trio.move_on_after(_LINK_POLL):
+                    await asked.answered.wait()
+        reply = asked.last_reply
+        return reply if isinstance(reply, LogPage) else None

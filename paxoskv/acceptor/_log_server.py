@@ -1,0 +1,95 @@
+"""Serves an acceptor's change log to the members that catch up.
+
+If the log cannot tell a reader what it has missed, the reader gets a *listing* of all keys instead,
+and continues at what was the end of the log. That happens if the log was trimmed, if the store was
+upgraded from an earlier format, and in each new epoch: a log omits what the members of its epoch
+all voted for, and new members did not.
+
+A listing reads a snapshot of the store, so it ends however fast clients add keys.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import islice
+from typing import Final, NamedTuple
+
+import trio
+
+from ..limits import FEED_TIME, MAX_ACCEPTORS
+from ..paxos.messages import NO_TOP, Cursor, LogPage, ReadLog
+from ..storage.keys import Keys
+from ..wire.changelog import encode_entries
+
+LISTED_KEYS: Final = 1024
+"""The most keys in a page of a listing."""
+
+
+class _Snapshot(NamedTuple):
+    """The rest of a listing: the keys after ``after``. It is released at ``deadline``."""
+
+    after: str
+    tops: Iterator[tuple[str, int]]
+    deadline: float
+
+
+class LogServer:
+    """Answers :class:`.ReadLog`.
+
+    Args:
+        keys: the keys of the acceptor, with their log.
+    """
+
+    def __init__(self, keys: Keys) -> None:
+        self._keys = keys
+        self._snapshots: dict[bytes, _Snapshot] = {}  # by reader, the least recently used first
+
+    def read(self, request: ReadLog, reader: bytes, epoch: int) -> LogPage:
+        """Return the next page for a reader, and request the checkpoint that it waits for.
+
+        Args:
+            request: the request.
+            reader: the id of the client.
+            epoch: the number of the acceptor's epoch.
+        """
+        keys, log = self._keys, self._keys.log
+        cursor, checkpoint = request
+        if checkpoint is None or checkpoint > keys.next_checkpoint:  # they count anew at a start
+            checkpoint = keys.next_checkpoint
+        if log is None:
+            return LogPage(b"", cursor, cursor.offset, checkpoint, is_saved=False)
+        is_saved = keys.request_checkpoint(checkpoint)
+        entries = log.read(cursor.offset) if cursor.epoch == epoch else None
+        if entries is None:
+            # Only saved keys are listed, and the log may omit those of the last epoch.
+            cursor = Cursor(epoch, log.end, "") if is_saved else cursor
+        elif entries:  # before the listing, or the log might be trimmed again meanwhile
+            cursor = cursor._replace(offset=cursor.offset + len(entries))
+        elif cursor.after is not None:
+            entries, after = self._list(reader, cursor.after)
+            cursor = cursor._replace(after=after)
+        return LogPage(entries or b"", cursor, log.end, checkpoint, is_saved)
+
+    def _list(self, reader: bytes, after: str) -> tuple[bytes, str | None]:
+        """Return a page of a listing, and the key after which it continues; None: it has ended."""
+        snapshot = self._snapshots.pop(reader, None)
+        tops = snapshot.tops if snapshot and snapshot.after == after else self._keys.tops(after)
+        page = [*islice(tops, LISTED_KEYS)]
+        entries = encode_entries([(key, top) for key, top in page if top != NO_TOP])
+        if len(page) < LISTED_KEYS:
+            return entries, None
+        last, _ = page[-1]
+        if len(self._snapshots) >= MAX_ACCEPTORS:
+            del self._snapshots[next(iter(self._snapshots))]
+        self._snapshots[reader] = _Snapshot(last, tops, trio.current_time() + FEED_TIME)
+        return entries, last
+
+    def sweep(self) -> None:
+        """Release the snapshots that are no longer read: each keeps old tables on disk."""
+        for reader, snapshot in [*self._snapshots.items()]:
+            if snapshot.deadline < trio.current_time():
+                del self._snapshots[reader]
+
+    def close(self) -> None:
+        """Release all snapshots: they would keep the store open."""
+        self._snapshots.clear()

@@ -1,0 +1,51 @@
+"""Scrubbing: an acceptor slowly reads all its rows, to find damaged blocks before it needs them.
+
+The store verifies the checksum of each block that it reads. A damaged one stops the acceptor, while
+the other members still have the data.
+"""
+
+from __future__ import annotations
+
+import logging
+from random import Random
+from typing import Final, NoReturn
+
+import trio
+
+from ..client.client import Client
+from ..limits import KIB
+from ._retry import repeat
+from .host import Host
+
+logger: Final = logging.getLogger(__name__)
+
+SCRUB_INTERVAL: Final = 600.0
+"""The longest pause between two reads of all rows, in seconds."""
+
+SCRUB_PAUSE: Final = 0.25
+"""The pause between two steps, in seconds."""
+
+SCRUB_ROWS: Final = 512
+"""The most rows in one step."""
+
+SCRUB_BYTES: Final = 256 * KIB
+"""A step ends with the row that reaches this size."""
+
+
+async def scrub(host: Host, _: Client, rng: Random) -> NoReturn:
+    """Read all rows again and again, until cancelled.
+
+    Raises:
+        StoreDamaged: a block is damaged. The error comes in an exception group.
+    """
+    start = b""
+    due = trio.current_time()
+
+    async def step() -> None:
+        nonlocal start, due
+        await trio.sleep_until(due)
+        start = host.read_rows(start, SCRUB_ROWS, SCRUB_BYTES)
+        if not start:
+            due = trio.current_time() + SCRUB_INTERVAL
+
+    await repeat(step, SCRUB_PAUSE, "check the store", logger, rng)

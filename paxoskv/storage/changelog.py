@@ -1,0 +1,137 @@
+"""The change log: the keys for which some member may not know the latest chosen version.
+
+A checkpoint appends the entries in the same batch as the keys, so a crash never separates them.
+Each member reads all logs, its own included, and stores a cursor for each. No rule of Paxos depends
+on the log: it only tells catch-up where to look.
+
+A version is chosen in one of two ways, and each leaves the entries that catch-up needs:
+
+- On the slow path, by a majority. Each voter logs the key, and any quorum of logs includes one.
+- On the fast path. With up to three members that takes every vote, so only a member that has not
+  heard the outcome logs the key, and a healthy cluster logs almost nothing. With more members,
+  every voter logs it.
+
+Promises are not logged. Catch-up causes them when it settles a vote, and would never end.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+import cbor2
+
+from ..errors import StoreDamaged
+from ..limits import KIB, MIB
+from ..paxos.acceptor import Key
+from ..paxos.messages import AcceptorId, Cursor
+from ..wire.changelog import encode_entries
+
+if TYPE_CHECKING:
+    from ._rocks import Rows
+
+MAX_LOG_BYTES: Final = 64 * MIB
+"""The size of a change log. Older entries are trimmed; each takes the key and about 4 bytes."""
+
+LOG_PAGE_BYTES: Final = 16 * KIB
+"""A page of a change log ends with the block that reaches this size."""
+
+_BLOCK_ENTRIES: Final = 256
+_BLOCK: Final = b"c"  # followed by the offset of the block
+_BOUNDS: Final = b"log"
+_CURSORS: Final = b"log cursors"
+
+NEW_LOG: Final = (_BOUNDS, cbor2.dumps([0, 0]))
+"""The row of a log that lacks nothing: all members of a new cluster begin with the same keys."""
+
+_TRIMMED: Final = 1, 1
+"""The bounds in a store of an earlier format, whose changes so far were not logged."""
+
+
+class ChangeLog:
+    """The change log of an acceptor, and its cursors in the logs of all members.
+
+    An offset counts the bytes that were logged before it.
+
+    Args:
+        rows: the store.
+
+    Attributes:
+        end: the offset up to which the log is durable. Nothing beyond it is served: after a crash,
+            the same offsets would have other entries.
+        is_unanimous: whether the fast path takes the vote of every member.
+        slow_votes: the keys with a vote on the slow path since they were last saved.
+        cursors: how far this acceptor has read the log of each member.
+
+    Raises:
+        StoreDamaged, StoreError: the store cannot be read. All methods may raise these.
+    """
+
+    def __init__(self, rows: Rows) -> None:
+        self._rows = rows
+        self.is_unanimous = False
+        self.slow_votes: set[str] = set()
+        bounds, cursors = rows.get([_BOUNDS, _CURSORS])
+        start, end = _TRIMMED if bounds is None else cbor2.loads(bounds)
+        self._start: int = start
+        self._next: int = end  # the offset of the next block
+        self.end = self._next
+        stored = {} if cursors is None else cbor2.loads(cursors)
+        self.cursors: dict[AcceptorId, Cursor] = {id_: Cursor(*at) for id_, at in stored.items()}
+
+    def write(
+        self, rows: list[tuple[bytes, bytes | None]], keys: list[tuple[str, Key, int]]
+    ) -> None:
+        """Write the rows of some keys and their log entries in one batch, and trim the log.
+
+        Args:
+            rows: the rows of the keys.
+            keys: the name of each, its state, and its top when it was last saved.
+        """
+        slow_votes, is_unanimous = self.slow_votes, self.is_unanimous
+        entries = [
+            (name, key.top)
+            for name, key, saved_top in keys
+            if name in slow_votes
+            or (key.top > saved_top and not (is_unanimous and key.top in key.chosen))
+        ]
+        start, end = self._start, self._next
+        while end - start > MAX_LOG_BYTES:
+            rows.append((_block_name(start), None))
+            start += len(self._block(start))
+        for first in range(0, len(entries), _BLOCK_ENTRIES):
+            block = encode_entries(entries[first : first + _BLOCK_ENTRIES])
+            rows.append((_block_name(end), block))
+            end += len(block)
+        self._rows.write([*rows, (_BOUNDS, cbor2.dumps([start, end]))])
+        self._start, self._next = start, end
+        slow_votes.difference_update([name for name, _ in entries])
+
+    def saved(self) -> None:
+        """Take note that all that was written is durable."""
+        self.end = self._next
+
+    def read(self, offset: int) -> bytes | None:
+        """Return the next page of entries, or None if the log does not have this offset."""
+        if offset == self.end:
+            return b""
+        if not self._start <= offset < self.end:
+            return None
+        (page,) = self._rows.get([_block_name(offset)])
+        while page is not None and len(page) < LOG_PAGE_BYTES and offset + len(page) < self.end:
+            page += self._block(offset + len(page))
+        return page
+
+    def save_cursors(self, cursors: dict[AcceptorId, Cursor]) -> None:
+        """Replace the cursors. They are durable after the next checkpoint, or perhaps earlier."""
+        self._rows.write([(_CURSORS, cbor2.dumps(cursors))])
+        self.cursors = cursors
+
+    def _block(self, offset: int) -> bytes:
+        (block,) = self._rows.get([_block_name(offset)])
+        if not block:
+            raise StoreDamaged(f"the store is damaged: its change log lacks offset {offset}")
+        return block
+
+
+def _block_name(offset: int) -> bytes:
+    return _BLOCK + offset.to_bytes(8, "big")
