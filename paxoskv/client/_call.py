@@ -11,9 +11,10 @@ import trio
 from ..errors import Unavailable
 from ..paxos import round as pure
 from ..paxos.appender import Appender
+from ..paxos.ballots import Ballots
 from ..paxos.messages import MEMBERS, NO_TOP
 from ..paxos.operation import Known, Operation
-from ..paxos.proposer import Ballots, Proposer
+from ..paxos.proposer import Proposer
 from ..paxos.quorums import Quorums
 from ..paxos.requests import ACCEPT, READ, Array
 from ..values import to_entry

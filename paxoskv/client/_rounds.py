@@ -28,9 +28,9 @@ from ..limits import (
     MAX_PAUSE,
     MAX_ROUND_CALLS,
 )
+from ..paxos.ballots import Ballots
 from ..paxos.messages import NO_TOP, AcceptorId
 from ..paxos.operation import Done, Pause
-from ..paxos.proposer import Ballots
 from ..paxos.requests import ACCEPT, KIND, PREPARE, to_array
 from ..paxos.round import Round, Steps, operation_of
 from ..tasks import take_arrivals

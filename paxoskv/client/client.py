@@ -21,6 +21,7 @@ from ..identity import Address, Epoch
 from ..leases import lease_of
 from ..limits import MAX_VERSION
 from ..paxos.appender import Appender
+from ..paxos.ballots import Ballots
 from ..paxos.messages import (
     END,
     NO_TOP,
@@ -41,7 +42,7 @@ from ..paxos.operation import (
     same_proposal,
     to_latest,
 )
-from ..paxos.proposer import Ballots, Proposer
+from ..paxos.proposer import Proposer
 from ..paxos.requests import ACCEPT, FIND, READ, SCAN, Array
 from ..paxos.scanner import Merged, Scanner
 from ..tasks import background_nursery, each_at_once

@@ -1,7 +1,7 @@
 """The appender: writes the version after the latest, or finds out what the latest is now.
 
 Rule R7. One appender tries one version. Its result is its own proposal, another one that won
-the version, or a later version that was there first. The caller goes on from that.
+the version, or a later version that was there first. The caller continues from there.
 """
 
 from __future__ import annotations
@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from collections.abc import Set as AbstractSet
 
+from .append_proposer import AppendProposer
+from .ballots import Ballots
 from .messages import (
     AcceptorId,
     Commit,
@@ -19,9 +21,10 @@ from .messages import (
     Request,
 )
 from .operation import Done, Doubtful, Latest, Outcome
-from .proposer import Ballots, Decision, Proposer, Tops
+from .proposer import Decision
 from .quorums import Quorums
 from .reader import Finder
+from .tops import Tops
 
 
 class Appender:
@@ -29,17 +32,17 @@ class Appender:
 
     The result is one of these:
 
-    - what the version holds in the end;
+    - the version, with the proposal that is chosen for it;
     - if later versions may have been chosen before the call, the latest version of the key (None:
       it has none);
-    - :class:`Doubtful`, if besides that its own proposal may be chosen, now or later.
+    - :class:`Doubtful`, if in that case its own proposal may also be chosen, now or later.
 
     Args:
         instance: the version after the latest that the client knows.
         own: the proposal to make.
         quorums: the quorums of the cluster.
-        ballots: makes the ballots of this client.
-        fast: whether to begin with phase 2 at ballot 0; see :class:`~.proposer.Proposer`.
+        ballots: generates the ballots of this client.
+        fast: whether to begin on the fast path; see :class:`~.proposer.Proposer`.
     """
 
     def __init__(
@@ -55,7 +58,7 @@ class Appender:
         self.quorums = quorums
         self._ballots = ballots
         self._tops = Tops(quorums)
-        self._proposer = Proposer(instance, own, quorums, ballots, self._tops, fast=fast)
+        self._proposer = AppendProposer(instance, own, quorums, ballots, self._tops, fast=fast)
         self._finder: Finder | None = None  # once it looks for later versions
 
     @property
@@ -65,11 +68,11 @@ class Appender:
 
     @property
     def maybe(self) -> Proposal | None:
-        """Its own proposal, if that may be chosen now or later (rule R7); else None."""
+        """The own proposal, if it may be chosen now or later (rule R7); otherwise None."""
         return self._proposer.maybe
 
     @property
-    def _active(self) -> Proposer | Finder:
+    def _active(self) -> AppendProposer | Finder:
         return self._proposer if self._finder is None else self._finder
 
     @property
@@ -79,36 +82,36 @@ class Appender:
 
     @property
     def lost(self) -> int:
-        """How many of its attempts to write were refused."""
+        """How many attempts to write were refused."""
         return self._proposer.lost
 
     @property
     def crowded(self) -> bool:
-        """Whether other clients have or await the turn to write the key."""
+        """Whether other clients hold or wait for the key's write turn."""
         return self._proposer.crowded
 
     @property
     def commit(self) -> Commit | None:
-        """What to tell the acceptors if they may not know what is chosen, or None."""
+        """The notice for acceptors that may not know what is chosen, or None."""
         return self._active.commit
 
     def missed(self, acceptors: Iterable[AcceptorId]) -> None:
-        """Take note that these acceptors have not taken the current request, and never will."""
+        """Record that these acceptors have not handled the current request, and never will."""
         if self._finder is None:
             self._proposer.missed(acceptors)
 
     def enter(self, quorums: Quorums) -> None:
-        """Begin again in a later epoch. A proposal that was given up is never sent there (R13)."""
+        """Start again in a later epoch. An abandoned proposal is never sent there (R13)."""
         self.quorums = quorums
         self._tops.enter(quorums)
         self._finder = None
-        if self._proposer.given_up:
+        if self._proposer.is_abandoned:
             self._look_up()
         else:
             self._proposer.enter(quorums)
 
     def ask(self) -> Request:
-        """Return the next request: the proposer's, or once that was overtaken, the look-up's."""
+        """Return the next request: the proposer's, or once that is overtaken, the lookup's."""
         if self._finder is None and self._proposer.overtaken:
             return self._look_up()
         return self._active.ask()
@@ -132,7 +135,7 @@ class Appender:
     def _decided(self, decision: Decision) -> Outcome[Latest | Doubtful | None]:
         if isinstance(decision, Compacted):
             return self._found(Latest(decision.latest, decision.proposal))
-        assert decision is not None, "whoever proposes something ends with something"
+        assert decision is not None, "with a proposal of its own, a proposer ends with a decision"
         if decision.id == self._own.id and not self._tops.allow(self.instance.ver):
             return self._look_up()  # another client finished it, and did not check the tops
         return Done(Latest(self.instance.ver, decision))

@@ -1,15 +1,16 @@
 """Epochs and eras: which ballots belong to which members (rule R13).
 
-Epochs alternate. One with an even number is *stable*, and has one list of members. The *change*
-after it has two, the old and the new one. A change and the stable epoch after it are one *era*.
+Epochs alternate. One with an even number is *stable*, and has one list of members. The *joint*
+epoch after it has two, the old and the new one (joint consensus). A joint epoch and the stable
+epoch after it form one *era*.
 
     epoch                0      1        2      3        4
     members              ABC    ABC+ABD  ABD    ABD+ADE  ADE
     ballots are of era   0      1        1      2        2
     votes count from     0      0        1      1        2
 
-Each era has ballots of its own, above all earlier ones. A change hands over to the new members what
-was chosen before it. From then on, the votes of earlier eras are *void*.
+Each era has ballots of its own, above all earlier ones. During a joint epoch, everything that
+was chosen before it is copied to the new members. From then on, votes of earlier eras are *void*.
 """
 
 from __future__ import annotations
@@ -31,8 +32,8 @@ def ballots_of(epoch: int) -> range:
 def zero_of(epoch: int) -> int:
     """Return the number that "ballot 0" stands for in an epoch. All votes below it are void.
 
-    In a change this is ballot 0 of the era before, at which nobody votes any more. So there is
-    always just one, and only acceptors need to know its number.
+    In a joint epoch this is ballot 0 of the previous era, at which no more votes are cast. So
+    there is always just one, and only acceptors need to know its number.
     """
     return _start(epoch // 2)
 

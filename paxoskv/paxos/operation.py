@@ -26,7 +26,7 @@ class Done(NamedTuple, Generic[ResultT]):
 class Pause(NamedTuple):
     """Wait for a random time between ``low`` and ``high`` round trips, then ``ask`` again.
 
-    Replies that arrive during the pause still count, and may end it. The driver waits at most
+    Replies that arrive meanwhile still count, and may end it. The driver waits at most
     ``MAX_PAUSE`` seconds, even if the bounds are infinite.
     """
 
@@ -35,7 +35,7 @@ class Pause(NamedTuple):
 
 
 Outcome: TypeAlias = Request | Pause | Done[ResultT]
-"""What the driver does next: send this request to all acceptors, pause, or end."""
+"""What the driver does next: send this request to all acceptors, back off, or end."""
 
 
 class Latest(NamedTuple):
@@ -87,17 +87,17 @@ class Doubtful(NamedTuple):
 class Operation(Protocol[ResultT]):
     """A state machine for one operation: messages in, messages out.
 
-    ``ask`` and ``receive`` raise :class:`~paxoskv.errors.ProtocolError` if the acceptors say what
-    they never would if they kept the rules. That ends this operation, and no other.
+    ``ask`` and ``receive`` raise :class:`~paxoskv.errors.ProtocolError` if the replies violate the
+    rules of the protocol. That ends this operation only.
     """
 
     @property
     def quorums(self) -> Quorums:
-        """The quorums of its epoch. It must get replies of that epoch alone."""
+        """The quorums of its epoch. It must get replies of that epoch only."""
         ...
 
     def enter(self, quorums: Quorums) -> None:
-        """Begin again in a later epoch (rule R13). The driver calls :meth:`ask` next."""
+        """Start again in a later epoch (rule R13). The driver calls :meth:`ask` next."""
         ...
 
     @property
@@ -107,11 +107,11 @@ class Operation(Protocol[ResultT]):
 
     @property
     def commit(self) -> Commit | None:
-        """What to tell the acceptors if they may not know what is chosen (R8), or None."""
+        """The notice for acceptors that may not know what is chosen (R8), or None."""
         ...
 
     def ask(self) -> Request:
-        """Return the request to send now: the first one, or the one after a pause."""
+        """Return the request to send now: the first one, or the one after a backoff."""
         ...
 
     def receive(

@@ -24,7 +24,7 @@ class Quorums:
         quorum: how many acceptors are a quorum: a majority. Two quorums always share an acceptor.
         fast_quorum: how many are a fast quorum: ⌈3n/4⌉. Two fast quorums and a quorum always share
             an acceptor (Lamport, *Fast Paxos*, section 2.2, the Fast Quorum Requirement).
-        obliging: the fewest votes at ballot 0 that can oblige a proposer; see :meth:`choose`.
+        obliging: the fewest votes at ballot 0 that can constrain a proposer; see :meth:`choose`.
     """
 
     __slots__ = ("epoch", "fast_quorum", "n", "obliging", "quorum")
@@ -62,7 +62,7 @@ class Quorums:
         """
         seen = [*sights.values()]
         if seen and seen.count(first := seen[0]) == len(seen):
-            # Mostly all sights are equal, and then votes only have to be counted.
+            # Usually all are equal, and then the votes only have to be counted.
             if isinstance(first, Proposal):
                 return first
             return first.proposal if len(seen) >= self._votes_needed(first.ballot) else None
@@ -82,7 +82,7 @@ class Quorums:
         return self.fast_quorum if ballot == FAST else self.quorum
 
     def choose(self, promises: Mapping[AcceptorId, Vote | None]) -> Proposal | None:
-        """Return the proposal that a quorum of promises obliges to, or None: the choice is free.
+        """Return the proposal that a quorum of promises requires, or None if the choice is free.
 
         This is rule R4. Only the votes at the highest ballot count. A ballot above 0 has a single
         proposal (R5), which may have been chosen. Ballot 0 may have several. Of these, only one
@@ -107,9 +107,9 @@ class Quorums:
 
 
 class Joint(Quorums):
-    """The quorums of a change: a majority of the old members, and one of the new (rule R13).
+    """Joint consensus: a majority of the old members and a majority of the new ones (rule R13).
 
-    There is no fast quorum. Votes from before the change count as they did, among the old members.
+    There is no fast quorum. Votes of the previous epoch still count among the old members.
     """
 
     __slots__ = ("_before", "_new", "_old")
@@ -132,7 +132,7 @@ class Joint(Quorums):
         return len(acceptors) + max(missing)
 
     def chosen(self, sights: Mapping[AcceptorId, Sight]) -> Proposal | None:
-        """Return what is chosen, before the change or in it; see :meth:`Quorums.chosen`."""
+        """Return what is chosen, before or during this epoch; see :meth:`Quorums.chosen`."""
         before: dict[AcceptorId, Sight] = {}
         since: dict[Ballot, dict[AcceptorId, Proposal]] = {}
         for who, sight in sights.items():
@@ -146,9 +146,9 @@ class Joint(Quorums):
         return self._before.chosen(before)
 
     def choose(self, promises: Mapping[AcceptorId, Vote | None]) -> Proposal | None:
-        """Return what a quorum of promises obliges to; see :meth:`Quorums.choose`."""
+        """Return what a quorum of promises requires; see :meth:`Quorums.choose`."""
         assert self.reached(promises), "choosing without a quorum of promises"
-        # That a newcomer has no vote says nothing about ballot 0, for it was never asked there.
+        # A new member without a vote says nothing about ballot 0, because it was never asked there.
         return self._before.choose(
             {who: vote for who, vote in promises.items() if vote or who in self._old}
         )

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Set as AbstractSet
 from typing import Generic, TypeVar
 
+from .ballots import Ballots
 from .messages import (
     END,
     NO_TOP,
@@ -29,20 +30,21 @@ from .messages import (
     WithTop,
 )
 from .operation import Done, Latest, Outcome, Pause
-from .proposer import Ballots, Decision, Proposer, Tops
+from .proposer import Decision, Proposer
 from .quorums import Quorums
+from .tops import Tops
 
 _SeenT = TypeVar("_SeenT")
 
 
-class _Looking(Generic[_SeenT]):
+class _Lookup(Generic[_SeenT]):
     """What both readers share: the replies so far, and a proposer that finishes an instance."""
 
     def __init__(self, quorums: Quorums, ballots: Ballots) -> None:
         self.quorums = quorums
         self._ballots = ballots
         self._seen: dict[AcceptorId, _SeenT] = {}
-        self._hesitating = False
+        self._waiting = False
         self._finisher: Proposer | None = None
 
     @property
@@ -52,34 +54,34 @@ class _Looking(Generic[_SeenT]):
 
     @property
     def commit(self) -> Commit | None:
-        """What to tell the acceptors if it had to finish an instance, or None."""
+        """The notice for the acceptors if it had to finish an instance, or None."""
         return None if self._finisher is None else self._finisher.commit
 
     def enter(self, quorums: Quorums) -> None:
-        """Begin again in a later epoch."""
+        """Start again in a later epoch."""
         self.quorums = quorums
-        self._forget()
+        self._reset()
 
-    def _forget(self) -> None:
+    def _reset(self) -> None:
         self._seen = {}
         self._finisher = None
-        self._hesitating = False
+        self._waiting = False
 
-    def _hesitate(self) -> Pause | None:
-        """Pause before finishing an instance: one more reply may show what is chosen."""
-        waiting = len(self._seen) < self.quorums.n
-        if self._hesitating and waiting:
+    def _wait_for_more(self) -> Pause | None:
+        """Wait before finishing an instance: one more reply may show what is chosen."""
+        outstanding = len(self._seen) < self.quorums.n
+        if self._waiting and outstanding:
             return None
-        self._hesitating = True
-        return Pause(1.0, 1.0) if waiting else Pause(0.0, 0.0)
+        self._waiting = True
+        return Pause(1.0, 1.0) if outstanding else Pause(0.0, 0.0)
 
     def _finish(self, instance: Instance, own: Proposal | None = None) -> Request:
-        self._hesitating = False
+        self._waiting = False
         self._finisher = Proposer(instance, own, self.quorums, self._ballots)
         return self._finisher.ask()
 
 
-class Reader(_Looking["Vote | None"]):
+class Reader(_Lookup["Vote | None"]):
     """Reads one version of a key."""
 
     def __init__(self, instance: Instance, quorums: Quorums, ballots: Ballots) -> None:
@@ -87,10 +89,10 @@ class Reader(_Looking["Vote | None"]):
         self._instance = instance
 
     def ask(self) -> Request:
-        """Return the Read, or after a pause the next request that finishes the instance."""
+        """Return the Read, or after a wait the next request that finishes the instance."""
         if self._finisher is not None:
             return self._finisher.ask()
-        return self._finish(self._instance) if self._hesitating else Read(self._instance)
+        return self._finish(self._instance) if self._waiting else Read(self._instance)
 
     def receive(
         self, acceptor: AcceptorId, reply: Reply, again: bool = False
@@ -113,19 +115,19 @@ class Reader(_Looking["Vote | None"]):
         chosen = self.quorums.chosen(votes)
         if chosen is not None or self.quorums.reached(self._seen.keys() - votes):
             return Done(chosen)
-        return self._hesitate()
+        return self._wait_for_more()
 
 
-class Finder(_Looking[Found]):
+class Finder(_Lookup[Found]):
     """Finds the highest chosen version of a key, or the highest below a given one.
 
     Args:
         key: the key.
         quorums: the quorums of the cluster.
-        ballots: makes the ballots of this client, if it has to finish an instance.
+        ballots: generates the ballots of this client, if it has to finish an instance.
         below: look only below this version. The result may then be :class:`Compacted`: the
             versions below it have been dropped.
-        tops: for the look-up of a put (rule R7), receives the tops that acceptors report. The
+        tops: for the lookup of a put (rule R7), receives the tops that acceptors report. The
             highest version with a vote is then finished even if nothing can be chosen there yet,
             with a proposal that an acceptor voted for: as long as that vote is above the latest
             version, the tops allow no put. The vote for an append is no such obstacle: it is for
@@ -146,19 +148,19 @@ class Finder(_Looking[Found]):
         self._start = self._below = below
         self._tops = tops
         self._highest = NO_TOP  # the highest version shown, once a quorum has replied
-        self._leftover: Proposal | None = None  # what to propose there if the choice is free
+        self._orphan: Proposal | None = None  # what to propose there if the choice is free
 
     def enter(self, quorums: Quorums) -> None:
-        """Begin again in a later epoch."""
+        """Start again in a later epoch."""
         super().enter(quorums)
         self._below = self._start
 
     def ask(self) -> Request:
-        """Return the Find, or after a pause the next request that finishes the highest version."""
+        """Return the Find, or after a wait the next request that finishes the highest version."""
         if self._finisher is not None:
             return self._finisher.ask()
-        if self._hesitating:
-            return self._finish(Instance(self._key, self._highest), self._leftover)
+        if self._waiting:
+            return self._finish(Instance(self._key, self._highest), self._orphan)
         return Find(self._key, self._below)
 
     def receive(
@@ -167,7 +169,7 @@ class Finder(_Looking[Found]):
         """Take a reply, and return what to do next; see :meth:`.Operation.receive`."""
         assert isinstance(reply, WithTop)
         if self._tops is not None:
-            self._tops.hear(acceptor, reply.top)
+            self._tops.record(acceptor, reply.top)
         if self._finisher is not None:
             outcome = self._finisher.receive(acceptor, reply)
             return self._finished(outcome.result) if isinstance(outcome, Done) else outcome
@@ -175,13 +177,13 @@ class Finder(_Looking[Found]):
             return self._compacted(reply)
         assert isinstance(reply, Found)
         self._seen[acceptor] = reply
-        return self._judge() if self.quorums.reached(self._seen) else None
+        return self._evaluate() if self.quorums.reached(self._seen) else None
 
-    def _judge(self) -> Outcome[Latest | Compacted | None] | None:
-        """Judge the replies of a quorum: only the highest version that they show counts."""
+    def _evaluate(self) -> Outcome[Latest | Compacted | None] | None:
+        """Evaluate the replies of a quorum: only the highest version that they show counts."""
         seen = self._seen.values()
         self._highest = highest = max([ver for ver, _, _ in seen])
-        self._leftover = None  # of another version, if a repeated reply shows a higher one
+        self._orphan = None  # of another version, if a repeated reply shows a higher one
         if highest == NO_TOP:
             return Done(None)
         sights = {
@@ -192,10 +194,10 @@ class Finder(_Looking[Found]):
             return Done(Latest(highest, chosen))
         votes = [sight for sight in sights.values() if isinstance(sight, Vote) and not sight.append]
         if self._tops is not None and votes:
-            self._leftover = max(votes, key=lambda vote: vote.ballot).proposal
+            self._orphan = max(votes, key=lambda vote: vote.ballot).proposal
         elif self.quorums.reached(self._seen.keys() - sights):
-            return self._look(below=highest)
-        return self._hesitate()
+            return self._find(below=highest)
+        return self._wait_for_more()
 
     def _finished(self, decision: Decision) -> Outcome[Latest | Compacted | None]:
         match decision:
@@ -204,14 +206,14 @@ class Finder(_Looking[Found]):
             case Compacted():
                 return self._compacted(decision)
             case None:
-                return self._look(below=self._highest)
+                return self._find(below=self._highest)
 
     def _compacted(self, reply: Compacted) -> Outcome[Latest | Compacted | None]:
         """Look for the latest version again. If only lower ones were wanted, end: they are gone."""
-        return self._look(below=END) if self._start == END else Done(reply)
+        return self._find(below=END) if self._start == END else Done(reply)
 
-    def _look(self, below: int) -> Outcome[Latest | Compacted | None]:
-        """Ask a quorum afresh for the highest version below ``below``."""
-        self._forget()
+    def _find(self, below: int) -> Outcome[Latest | Compacted | None]:
+        """Ask a quorum again for the highest version below ``below``."""
+        self._reset()
         self._below = below
         return self.ask() if below > 0 else Done(None)

@@ -14,9 +14,10 @@ from typing import Any, TypeAlias
 
 from ..errors import ProtocolError
 from .appender import Appender
+from .ballots import Ballots
 from .messages import AcceptorId, Instance, Proposal, ProposalId, Reply
 from .operation import Known, Operation, Outcome, Pause
-from .proposer import Ballots, Proposer
+from .proposer import Proposer
 from .quorums import Quorums
 from .reader import Finder, Reader
 from .requests import ACCEPT, FIND, READ, Array, usual

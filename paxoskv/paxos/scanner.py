@@ -11,9 +11,9 @@ from collections.abc import Set as AbstractSet
 from typing import NamedTuple
 
 from ..errors import ProtocolError
+from .ballots import Ballots
 from .messages import NO_TOP, AcceptorId, Commit, Found, Page, Reply, Request, Scan
 from .operation import Done, Latest
-from .proposer import Ballots
 from .quorums import Quorums
 from .reader import Finder
 

@@ -14,6 +14,7 @@ import pytest
 
 from paxoskv.paxos import acceptor, handover
 from paxoskv.paxos.acceptor import Key, Register
+from paxoskv.paxos.ballots import Ballots
 from paxoskv.paxos.messages import (
     MEMBERS,
     Accept,
@@ -29,11 +30,12 @@ from paxoskv.paxos.messages import (
     Vote,
     Voted,
 )
-from paxoskv.paxos.proposer import Ballots, Proposer, Tops
+from paxoskv.paxos.proposer import Proposer
 from paxoskv.paxos.quorums import Joint, Quorums
 from paxoskv.paxos.reader import Finder, Reader
 from paxoskv.paxos.requests import ACCEPT
 from paxoskv.paxos.round import Round, Steps
+from paxoskv.paxos.tops import Tops
 
 from .frames import Member
 
@@ -187,7 +189,7 @@ def _r6_one_answer_is_enough_for_a_read(right: Any) -> Any:
     return broken
 
 
-@_replaces(Finder, "_judge")
+@_replaces(Finder, "_evaluate")
 def _r6_what_is_known_counts_more_than_what_is_newer(right: Any) -> Any:
     def broken(self: Finder) -> Any:
         known = [found for found in self._seen.values() if isinstance(found.sight, Proposal)]
@@ -221,9 +223,9 @@ def _r7_who_dropped_a_version_is_believed_never_to_have_voted(right: Any) -> Any
     return broken
 
 
-@_replaces(Proposer, "_exclude")
-def _r7_who_refuses_is_believed_never_to_have_voted(_: Any) -> Any:
-    return lambda self, who, voted: self._never.add(who)
+@_replaces(Proposer, "_record_earlier_vote")
+def _r7_who_refuses_is_believed_never_to_have_voted(right: Any) -> Any:
+    return lambda self, who, vote: right(self, who, vote) or self._prospects.rule_out([who])
 
 
 @_replaces(Round, "part")
@@ -292,7 +294,7 @@ def _r13_1_replies_of_different_epochs_count_together(right: Any) -> Any:
     return broken
 
 
-@_replaces(Proposer, "_begin_phase_2")
+@_replaces(Proposer, "_accept")
 def _r13_2_each_mover_insists_on_its_own_list(right: Any) -> Any:
     def broken(self: Proposer, proposal: Proposal) -> Any:
         return right(self, (self.instance.key == MEMBERS and self.own) or proposal)
@@ -387,9 +389,10 @@ def _r13_5_votes_at_ballot_0_count_among_both_lists(_: Any) -> Any:
 @_replaces(Proposer, "enter")
 def _r13_6_a_put_gives_up_on_replies_of_a_later_epoch(right: Any) -> Any:
     def broken(self: Proposer, quorums: Quorums) -> None:
-        sent = self._sent_fast, self._sent_classic
+        before = self._prospects
         right(self, quorums)
-        self._sent_fast, self._sent_classic = sent
+        self._prospects._sent_fast = before._sent_fast
+        self._prospects.irrevocable = before.irrevocable
 
     return broken
 
@@ -405,7 +408,7 @@ def _r13_6_who_is_silent_is_believed_to_have_missed_the_frame(right: Any) -> Any
 # --- calls end, and leave nothing behind ---------------------------------------------------
 
 
-@_replaces(Proposer, "_pause")
+@_replaces(Proposer, "_back_off")
 def _who_was_refused_waits_for_ever(_: Any) -> Any:
     return lambda self: None
 

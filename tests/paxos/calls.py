@@ -7,6 +7,7 @@ from typing import Any, NamedTuple, TypeAlias
 
 from paxoskv.errors import ProtocolError
 from paxoskv.paxos.appender import Appender
+from paxoskv.paxos.ballots import Ballots
 from paxoskv.paxos.messages import (
     END,
     MEMBERS,
@@ -19,7 +20,7 @@ from paxoskv.paxos.messages import (
     Reply,
 )
 from paxoskv.paxos.operation import Done, Doubtful, Known, Latest, Pause, in_short, to_latest
-from paxoskv.paxos.proposer import Ballots, Proposer
+from paxoskv.paxos.proposer import Proposer
 from paxoskv.paxos.quorums import Quorums
 from paxoskv.paxos.requests import ACCEPT, FIND, PREPARE, READ, Array, to_array
 from paxoskv.paxos.round import Call, Round, Steps, operation_of

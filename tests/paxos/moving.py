@@ -8,6 +8,7 @@ from __future__ import annotations
 from typing import Any, NamedTuple
 
 from paxoskv.paxos import handover
+from paxoskv.paxos.ballots import Ballots
 from paxoskv.paxos.messages import (
     MEMBERS,
     AcceptorId,
@@ -22,7 +23,7 @@ from paxoskv.paxos.messages import (
     Survey,
 )
 from paxoskv.paxos.operation import Done, Outcome, Pause
-from paxoskv.paxos.proposer import Ballots, Decision, Proposer
+from paxoskv.paxos.proposer import Decision, Proposer
 from paxoskv.paxos.quorums import Joint, Quorums
 
 

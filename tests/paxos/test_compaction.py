@@ -7,6 +7,7 @@ import pytest
 from paxoskv.errors import ProtocolError
 from paxoskv.limits import MAX_MISSED_KEYS
 from paxoskv.paxos.acceptor import Acceptor, Key, Register
+from paxoskv.paxos.ballots import Ballots
 from paxoskv.paxos.messages import (
     NO_TOP,
     Accept,
@@ -29,7 +30,7 @@ from paxoskv.paxos.messages import (
     Voted,
 )
 from paxoskv.paxos.operation import Done, Latest
-from paxoskv.paxos.proposer import Ballots, Proposer
+from paxoskv.paxos.proposer import Proposer
 from paxoskv.paxos.quorums import Quorums
 from paxoskv.paxos.reader import Finder, Reader
 from paxoskv.storage.keys import Keys

@@ -8,6 +8,7 @@ import pytest
 
 from paxoskv.paxos.acceptor import BLANK, Register, answer
 from paxoskv.paxos.appender import Appender
+from paxoskv.paxos.ballots import Ballots
 from paxoskv.paxos.messages import (
     FAST,
     NO_TOP,
@@ -27,9 +28,10 @@ from paxoskv.paxos.messages import (
     Voted,
 )
 from paxoskv.paxos.operation import Done, Doubtful, Latest, Pause
-from paxoskv.paxos.proposer import Ballots, Proposer, Tops
+from paxoskv.paxos.proposer import Proposer
 from paxoskv.paxos.quorums import Quorums
 from paxoskv.paxos.reader import Finder, Reader
+from paxoskv.paxos.tops import Tops
 
 from .pure import Acceptors, proposal_of
 

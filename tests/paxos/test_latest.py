@@ -10,6 +10,7 @@ from paxoskv.errors import ProtocolError
 from paxoskv.limits import MAX_PAGE_BYTES
 from paxoskv.paxos.acceptor import Acceptor, Key, Registers
 from paxoskv.paxos.appender import Appender
+from paxoskv.paxos.ballots import Ballots
 from paxoskv.paxos.messages import (
     FAST,
     NO_TOP,
@@ -33,10 +34,11 @@ from paxoskv.paxos.messages import (
     answers,
 )
 from paxoskv.paxos.operation import Done, Doubtful, Latest, Pause
-from paxoskv.paxos.proposer import Ballots, Proposer, Tops
+from paxoskv.paxos.proposer import Proposer
 from paxoskv.paxos.quorums import Quorums
 from paxoskv.paxos.reader import Finder, Reader
 from paxoskv.paxos.scanner import Scanner
+from paxoskv.paxos.tops import Tops
 from paxoskv.storage.keys import Keys
 
 from .pure import Acceptors, proposal_of
@@ -212,10 +214,10 @@ def test_r7_leftover_votes_never_block_a_put_for_good() -> None:
 
 def test_r7_the_lowest_top_that_an_acceptor_reported_counts() -> None:
     tops = Tops(THREE)
-    tops.hear(A, 3)
+    tops.record(A, 3)
     assert not tops.allow(3)
-    tops.hear(A, 9)
-    tops.hear(B, 2)
+    tops.record(A, 9)
+    tops.record(B, 2)
     assert tops.allow(3)
     assert not tops.allow(2)
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from paxoskv.errors import ProtocolError
+from paxoskv.paxos.ballots import Ballots
 from paxoskv.paxos.messages import (
     END,
     FAST,
@@ -17,7 +18,7 @@ from paxoskv.paxos.messages import (
     Vote,
 )
 from paxoskv.paxos.operation import Pause
-from paxoskv.paxos.proposer import Ballots, Proposer
+from paxoskv.paxos.proposer import Proposer
 from paxoskv.paxos.quorums import Quorums
 from paxoskv.paxos.requests import ACCEPT, FIND, READ, SCAN
 from paxoskv.paxos.round import Call, Round

@@ -11,6 +11,7 @@ import pytest
 from paxoskv.errors import ProtocolError
 from paxoskv.limits import MAX_BALLOT, MAX_BALLOT_BY_HAND, MAX_PAUSE_ROUND_TRIPS
 from paxoskv.paxos.acceptor import BLANK, Acceptor, Register, answer
+from paxoskv.paxos.ballots import Ballots
 from paxoskv.paxos.messages import (
     FAST,
     NO_TOP,
@@ -30,7 +31,7 @@ from paxoskv.paxos.messages import (
     answers,
 )
 from paxoskv.paxos.operation import Done, Operation, Pause
-from paxoskv.paxos.proposer import Ballots, Proposer
+from paxoskv.paxos.proposer import Proposer
 from paxoskv.paxos.quorums import Quorums
 from paxoskv.paxos.reader import Reader
 from paxoskv.storage.keys import Keys

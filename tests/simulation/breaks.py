@@ -26,12 +26,14 @@ from paxoskv.members._copier import Copier
 from paxoskv.paxos import acceptor
 from paxoskv.paxos.acceptor import BLANK, Key, Register
 from paxoskv.paxos.appender import Appender
+from paxoskv.paxos.ballots import Ballots
 from paxoskv.paxos.messages import FAST, MEMBERS, Accept, Pass, Prepare, Promise, Report
 from paxoskv.paxos.operation import Done
-from paxoskv.paxos.proposer import Ballots, Proposer, Tops
+from paxoskv.paxos.proposer import Proposer
 from paxoskv.paxos.quorums import Joint, Quorums
 from paxoskv.paxos.reader import Reader
 from paxoskv.paxos.round import Round
+from paxoskv.paxos.tops import Tops
 from paxoskv.storage import keys, standing
 from paxoskv.storage.journal import Journal
 from paxoskv.storage.keys import Keys

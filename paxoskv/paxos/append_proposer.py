@@ -1,0 +1,140 @@
+"""The proposer of a put: it proposes only for a version above all earlier ones (rule R7)."""
+
+from __future__ import annotations
+
+import math
+from typing import Final
+
+from .ballots import Ballots
+from .messages import (
+    FAST,
+    Accept,
+    AcceptorId,
+    Compacted,
+    Instance,
+    Proposal,
+    Reply,
+    Voted,
+    WithTop,
+)
+from .operation import Outcome, Pause
+from .proposer import Decision, Proposer
+from .quorums import Quorums
+from .tops import Tops
+
+_WAIT_FOR_ALL: Final = Pause(math.inf, math.inf)
+"""Wait as long as the driver allows, since any further reply may rule the own proposal out."""
+
+
+class AppendProposer(Proposer):
+    """A :class:`~.proposer.Proposer` whose own proposal is conditional on its version being last.
+
+    On the fast path, the Accept is marked ``append``, and each acceptor checks the condition. At
+    higher ballots, the own proposal is sent only if the tops of a quorum allow its version.
+
+    Args:
+        tops: receives the tops that acceptors report during the call. For the other arguments,
+            see :class:`~.proposer.Proposer`.
+
+    Attributes:
+        overtaken: whether it cannot go on, because the tops do not allow its version or the version
+            was dropped. After the backoff, the :class:`~.appender.Appender` looks for later ones.
+    """
+
+    def __init__(
+        self,
+        instance: Instance,
+        own: Proposal,
+        quorums: Quorums,
+        ballots: Ballots,
+        tops: Tops,
+        *,
+        fast: bool = False,
+    ) -> None:
+        self._tops = tops
+        super().__init__(instance, own, quorums, ballots, fast=fast)
+
+    def _reset(self, quorums: Quorums, *, fast: bool) -> None:
+        super()._reset(quorums, fast=fast)
+        self.overtaken = False
+        self._is_dropped = False  # whether an acceptor has dropped the instance
+
+    @property
+    def _votes_to_be_adopted(self) -> int:
+        """Other proposers adopt an append only if rule R4 requires it."""
+        return self.quorums.obliging
+
+    @property
+    def is_abandoned(self) -> bool:
+        """Whether the own proposal was sent, and can no longer be chosen."""
+        return self._prospects.is_abandoned
+
+    def _accept(self, proposal: Proposal) -> Accept:
+        self.overtaken = False
+        instance, ballot, *_ = super()._accept(proposal)
+        return Accept(instance, ballot, proposal, append=ballot == FAST)
+
+    def receive(
+        self, acceptor: AcceptorId, reply: Reply, again: bool = False
+    ) -> Outcome[Decision] | None:
+        """Record the top in a reply, and take the reply; see :meth:`.Operation.receive`."""
+        assert isinstance(reply, WithTop)
+        top = reply.top
+        if isinstance(reply, Voted) and self._ballot == FAST:
+            # It voted for the append during this call, so its top was no higher at that moment.
+            top = min(top, self.instance.ver)
+        self._tops.record(acceptor, top)
+        return super().receive(acceptor, reply, again)
+
+    def _on_undecided(self) -> Outcome[Decision] | None:
+        return self._wait_after_drop(first=False) if self._is_dropped else super()._on_undecided()
+
+    def _on_free_choice(self) -> Outcome[Decision] | None:
+        if self._tops.allow(self.instance.ver):
+            return super()._on_free_choice()
+        return self._yield_to_later_versions()
+
+    def _yield_to_later_versions(self) -> Pause | None:
+        """Wait instead of beginning phase 2, because later versions may exist.
+
+        One more reply may still allow phase 2, or rule the own proposal out.
+        """
+        keeps_waiting = self._backing_off and (self.overtaken or self.maybe is not None)
+        if keeps_waiting and not self._all_replied:
+            return None
+        self.overtaken = True  # unless another reply allows phase 2 in time
+        if self._all_replied:
+            return Pause(0.0, 0.0)
+        self._backing_off = True
+        if self.maybe is None:
+            return Pause(1.0, 1.0)
+        self.lost += 1
+        return _WAIT_FOR_ALL
+
+    def _on_collision(self) -> Pause:
+        if self.maybe is None and not self._tops.allow(self.instance.ver):
+            self.overtaken = True  # the append came too late, and can no longer be chosen
+            return Pause(0.0, 0.0)
+        return super()._on_collision()
+
+    def _on_compacted(
+        self, acceptor: AcceptorId, reply: Compacted, again: bool
+    ) -> Outcome[Decision] | None:
+        done = super()._on_compacted(acceptor, reply, again)
+        if self.maybe is None:
+            return done
+        first = not self._is_dropped
+        self._backing_off = self.overtaken = self._is_dropped = True
+        return self._wait_after_drop(first=first)
+
+    def _wait_after_drop(self, *, first: bool) -> Pause | None:
+        """Wait for replies that may rule the own proposal out, now that its version is dropped.
+
+        Args:
+            first: whether the wait begins now; otherwise it continues.
+        """
+        if self.maybe is None or self._all_replied:
+            return Pause(0.0, 0.0)
+        if not first:
+            return None
+        return Pause(1.0, 2.0) if self._prospects.irrevocable else _WAIT_FOR_ALL

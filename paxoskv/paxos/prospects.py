@@ -1,0 +1,55 @@
+"""Whether a proposal that was sent can still be chosen (rule R7).
+
+A write that fails reports this to its caller, and a put may move on to another version only after
+its proposal has been ruled out.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from .messages import FAST, AcceptorId, Ballot
+
+
+class Prospects:
+    """What a proposer knows about the fate of its own proposal, within one epoch.
+
+    A proposal that was sent at ballot 0 only is ruled out once too few acceptors are left that may
+    have voted for it. One that was sent at a higher ballot is never ruled out.
+
+    Args:
+        acceptors: the number of acceptors.
+        votes_to_be_adopted: the fewest votes at ballot 0 with which another proposer may adopt it.
+
+    Attributes:
+        irrevocable: whether no reply can rule the proposal out.
+    """
+
+    __slots__ = ("_non_voters", "_sent_fast", "_tolerated", "irrevocable")
+
+    def __init__(self, acceptors: int, votes_to_be_adopted: int) -> None:
+        self.irrevocable = False
+        self._sent_fast = False
+        self._non_voters: set[AcceptorId] = set()
+        self._tolerated = acceptors - votes_to_be_adopted  # how many non-voters it survives
+
+    def sent_at(self, ballot: Ballot) -> None:
+        """Record that the proposal was sent in an Accept."""
+        if ballot == FAST:
+            self._sent_fast = True
+        else:
+            self.irrevocable = True
+
+    def rule_out(self, acceptors: Iterable[AcceptorId]) -> None:
+        """Record that these acceptors have not voted for it at ballot 0, and never will."""
+        self._non_voters.update(acceptors)
+
+    @property
+    def may_be_chosen(self) -> bool:
+        """Whether the proposal may be chosen, now or later."""
+        return self.irrevocable or (self._sent_fast and len(self._non_voters) <= self._tolerated)
+
+    @property
+    def is_abandoned(self) -> bool:
+        """Whether the proposal was sent, and can no longer be chosen."""
+        return self._sent_fast and not self.may_be_chosen
