@@ -25,6 +25,7 @@ class Feature(StrEnum):
     RECONFIGURATION = "reconfiguration"
     STRAYS = "strays"  # acceptors of another cluster answer at the addresses of members
     METRICS = "metrics"  # a monitor scrapes the acceptors
+    BACKUPS = "backups"
 
 
 Features = frozenset[Feature]

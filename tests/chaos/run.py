@@ -25,6 +25,7 @@ from tests.linearizability.holds import Hold, check_holds, holds
 from tests.linearizability.versions import check
 
 from . import checks
+from .backups import Backups
 from .client import Spec
 from .cluster import Cluster, open_cluster
 from .features import APIS, Feature, Features
@@ -97,14 +98,15 @@ async def run(
             say(f"the machine is busy: all goes {cluster.slowness:.0f} times slower")
         await _write_permanent(scratch, cluster)
         callers = _clients(scratch, cluster, clients, features, seed)
-        async with ending(callers):
+        backups = Backups(scratch, cluster)
+        async with ending([*callers, backups.command]):
             await _all(
                 partial(each.start, seed * 1000 + n, cluster.slowness)
                 for n, each in enumerate(callers)
             )
             log = scratch / "faults.log"
             nemesis = Nemesis(cluster, callers, features, faults, log, seed, longest=seconds / 4)
-            async with trio.open_nursery() as talk:
+            async with backups.running(Feature.BACKUPS in features), trio.open_nursery() as talk:
                 talk.start_soon(_progress, faults, seconds, say)
                 if Feature.METRICS in features:
                     talk.start_soon(scrape, cluster.made, problems)
@@ -129,6 +131,7 @@ async def run(
         problems += checks.tracebacks(sorted(scratch.glob("*.log")))
         problems += check(history)
         problems += check_holds(held)
+        problems += backups.check(history)
     return Result(problems, history, held, faults, recovery, interrupted.is_set())
 
 

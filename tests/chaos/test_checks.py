@@ -10,10 +10,11 @@ import trio
 import trio.testing
 
 from paxoskv import Entry, Unavailable, open_kv, open_local_cluster
+from tests.backup.files import make, read
 from tests.linearizability.history import Entry as Shown
-from tests.linearizability.history import Operation, Recorder
+from tests.linearizability.history import Operation, Outcome, Recorder
 
-from . import checks
+from . import backups, checks
 from .client import Spec
 from .cluster import open_cluster
 from .features import Feature
@@ -134,3 +135,14 @@ async def test_a_dropped_connection_stays_silent_while_a_new_one_works() -> None
                 with trio.move_on_after(0.05):
                     pytest.fail(f"the client hears {await outside.receive_some()!r}")
         nursery.cancel_scope.cancel()
+
+
+def test_a_backup_that_lacks_or_changes_an_acknowledged_write_is_found() -> None:
+    told = [Shown("key", 1, 7, deleted=False)]
+    history = [Operation("c", 0, "put", "key", 1.0, ended=2.0, outcome=Outcome.OK, entries=told)]
+
+    def problems(began: float, ver: int, value: bytes) -> int:
+        return len([*backups.missing(read(make([("key", ver, value)])), began, history)])
+
+    assert problems(3.0, 1, b"\x07") == problems(3.0, 2, b"\x08") == problems(1.5, 0, b"\x06") == 0
+    assert problems(3.0, 0, b"\x06") == problems(1.5, 1, b"\x08") == 1

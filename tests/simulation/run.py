@@ -20,6 +20,7 @@ from tests.linearizability.history import Event, operations
 from tests.linearizability.holds import holds
 from tests.linearizability.versions import check
 
+from . import backups
 from .checks import check_calls
 from .clients import CONTENDED, PATIENCE, Clients
 from .clock import Clock
@@ -45,9 +46,10 @@ CALM = 2.0
 UNFAIR = 10
 """How many times as often one client may write a key as another one that writes it as well."""
 
-WORKS = "calls", "locks", "calls+changes", "locks+changes"
+WORKS = "calls", "locks", "calls+changes", "locks+changes", "calls+backups", "calls+changes+backups"
 """What the clients of a run do: they call; or they hold locks and keep values. And whether the
-members change meanwhile. Others always watch a key, and all keys."""
+members change, or backups are made, meanwhile. Others always watch a key, and all
+keys."""
 
 
 @dataclass
@@ -57,7 +59,7 @@ class Report:
     Attributes:
         seed: the seed.
         violations: for people, what is wrong; empty if nothing is.
-        outcomes: how many calls ended in which way; and how many blocks held something.
+        outcomes: how many calls and backups ended in which way; how many blocks held something.
         changes: how often the members were changed in which way.
         seconds: how much simulated time passed.
         trace: all that happened.
@@ -127,7 +129,7 @@ class _World:
             distances = {f"a{number}": rng.choice((0.0, 0.01, 0.03)) for number in range(1, 20)}
             self.network.distances = distances
         self.processes = Processes(clock, self._skew)
-        self._held: Counter[str] = Counter()
+        self._counts: Counter[str] = Counter()
         self._seconds = seconds
         self._faults = faults
         self._work = work.split("+")
@@ -200,6 +202,10 @@ class _World:
     async def _fail(self, clients: list[str], nursery: trio.Nursery) -> None:
         """Let things fail for a while, and mend them. Then the last change of members must end."""
         hosts = Operators.hosts if "changes" in self._work else ()
+        if "backups" in self._work:
+            clients = [*clients, backups.HOST]
+            args = Random(f"{self.seed} backups"), self.cluster, self.network, self._observer
+            nursery.start_soon(backups.make_backups, *args, self._counts)
         nemesis = Nemesis(
             self.clock,
             Random(f"{self.seed} nemesis"),
@@ -275,8 +281,8 @@ class _World:
                 await trio.sleep(1)
         self.violations += holders.check(self._observer)
         await self._check_watchers(watchers)
-        self._held["held"] = len(holds(holders.events))
-        self._held["handed off"] = holders.count_handoffs(self._observer)
+        self._counts["held"] = len(holds(holders.events))
+        self._counts["handed off"] = holders.count_handoffs(self._observer)
 
     async def _end_early(self, run: trio.CancelScope) -> None:
         """End the run at the first violation: the next ones would only be its effects."""
@@ -289,7 +295,7 @@ class _World:
         self.violations += self._observer.violations
         self.violations += check_calls(calls, self._observer)
         self.violations += check(calls)
-        outcomes = Counter(str(call.outcome) for call in calls) + self._held
+        outcomes = Counter(str(call.outcome) for call in calls) + self._counts
         return Report(seed, self.violations, outcomes, self._changes, self.clock.now, self.trace)
 
 

@@ -24,6 +24,7 @@ import trio
 import paxoskv.identity
 from paxoskv import leases
 from paxoskv.acceptor import _answers, _trail, _watches, host
+from paxoskv.backup import online
 from paxoskv.client import _dial, _names, _watching, link
 from paxoskv.client._names import Endpoint
 from paxoskv.identity import Address
@@ -85,7 +86,7 @@ def simulated(network: Network, processes: Processes, seed: str, keep: int) -> I
             (keys, "MAX_NEAR_BYTES", keys.MAX_NEAR_BYTES if few == 1 else 4000),
             (journal, "MAX_RECORD_BYTES", MAX_RECORD_BYTES),
             *[(each, "MAX_PAGE_KEYS", page) for each in (acceptor, messages, _watches, _copier)],
-            *[(each, "MAX_TRAIL_PAGE", trail_page) for each in (messages, _trail, _copier)],
+            *[(each, "MAX_TRAIL_PAGE", trail_page) for each in (messages, _trail, _copier, online)],
             (acceptor, "MAX_PAGE_BYTES", rng.choice((20, acceptor.MAX_PAGE_BYTES))),
             (_trail, "MAX_TRAIL", rng.choice((64, _trail.MAX_TRAIL))),
             (_copier, "_LEEWAY", rng.choice((0, _copier._LEEWAY))),

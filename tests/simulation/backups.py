@@ -1,0 +1,64 @@
+"""A host that makes one backup after the other, and what each of them must contain."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Iterator
+from random import Random
+
+import trio
+
+from paxoskv import Unavailable
+from paxoskv.backup.file import Guarantee
+from paxoskv.paxos.messages import MEMBERS, NO_TOP, Instance
+from tests.backup.files import Contents, Recording
+
+from .cluster import Cluster
+from .network import Network
+from .observer import Observer
+from .processes import HERE
+
+HOST = "b1"
+
+
+async def make_backups(
+    rng: Random, cluster: Cluster, network: Network, observer: Observer, outcomes: Counter[str]
+) -> None:
+    """Make and check backups until cancelled, and count in ``outcomes`` how they end."""
+    HERE.set(HOST)
+    while True:
+        await trio.sleep(rng.uniform(0.0, 1.0))
+        timeout = rng.choice((0.5, 5.0))
+        async with cluster.client(cluster.addresses, timeout, Random(rng.random())) as kv:
+            writer, began = Recording(), next(observer.order)
+            try:
+                contents = await writer.back_up(kv)
+            except Unavailable as error:
+                network.trace.note(HOST, "cannot back up", error)
+                continue
+            network.trace.note(HOST, "has a backup", contents.summary)
+            outcomes[f"backup ({contents.summary.guarantee})"] += 1
+            for problem in _check(contents, writer.uncertain, began, observer):
+                observer.violated(f"a backup {problem}")
+
+
+def _check(
+    contents: Contents, uncertain: Collection[str], began: int, observer: Observer
+) -> Iterator[str]:
+    """Yield what is wrong with a backup. ``began`` is a number from the counter of all events."""
+    moment = began  # the earliest of which it can be a snapshot
+    for key, (ver, value) in contents.latest.items():
+        chosen = observer.chosen.get(Instance(key, ver))
+        if chosen is None or chosen.proposal.value != value:
+            yield f"has version {ver} of {key!r} with a value that is not chosen"
+        elif key not in uncertain:
+            moment = max(moment, chosen.order)
+    is_snapshot = contents.summary.guarantee is Guarantee.SNAPSHOT
+    for (key, ver), chosen in observer.chosen.items():
+        has, _ = contents.latest.get(key, (NO_TOP, None))
+        if key == MEMBERS or ver <= has:
+            continue
+        if chosen.order < began:
+            yield f"lacks {chosen}, which was chosen before it began"
+        elif is_snapshot and key not in uncertain and chosen.order < moment:
+            yield f"is no snapshot: it lacks {chosen}, and has something that was chosen later"

@@ -1,0 +1,33 @@
+"""Backups hold what they promise while things fail, and the simulation notices if they do not."""
+
+from __future__ import annotations
+
+import pytest
+
+from paxoskv.backup.online import _Snapshot
+
+from .run import simulate
+from .seams import replaced
+
+SEEDS = range(2, 50)
+
+
+def test_backups_are_made_while_things_fail() -> None:
+    for seed in SEEDS:
+        report = simulate(seed, 4.0, work="calls+backups", brief=True)
+        assert not report.violations
+        if report.outcomes["backup (snapshot)"]:
+            return
+    pytest.fail("no backup was a snapshot")
+
+
+def test_a_backup_that_overlooks_votes_is_caught() -> None:
+    async def skip(self: _Snapshot, keys: list[str]) -> None:
+        pass
+
+    for seed in SEEDS:
+        with replaced(_Snapshot, "_copy_keys", skip):
+            violations = simulate(seed, 4.0, work="calls+backups", brief=True).violations
+        if "chosen before it began" in str(violations):
+            return
+    pytest.fail("it was not found")
