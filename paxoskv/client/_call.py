@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from enum import Enum
-from typing import Any
+from typing import Any, Final
 
 import trio
 
@@ -32,6 +32,11 @@ class Outcome(Enum):
 
     CONFIRMED = "confirmed"
     UNFINISHED = "unfinished"
+
+
+# Every call tests for these, and a global is much quicker to look up than a member of an enum.
+CONFIRMED: Final = Outcome.CONFIRMED
+UNFINISHED: Final = Outcome.UNFINISHED
 
 
 class Call(pure.Call):

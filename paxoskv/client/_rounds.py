@@ -35,7 +35,7 @@ from ..paxos.requests import ACCEPT, KIND, PREPARE, to_array
 from ..paxos.round import Round, Steps, operation_of
 from ..tasks import take_arrivals
 from ._asked import Asked
-from ._call import Call, Outcome
+from ._call import CONFIRMED, UNFINISHED, Call, Outcome
 from ._commits import LAST_CHANCE, CommitNotices
 from .cluster import Cluster
 from .fanout import FanOut
@@ -194,8 +194,10 @@ class Rounds:
             assert isinstance(call, Call)
             if call.request is None:
                 continue  # it has ended meanwhile
-            if step is None:  # all replies were implicit
-                self._end(call, Value(Outcome.CONFIRMED))
+            if step is None:  # all replies were implicit; this is `_end`, inlined for speed
+                call.request = None
+                assert call.task is not None
+                trio.lowlevel.reschedule(call.task, Value(CONFIRMED))
                 continue
             self._backoffs.pop(call, None)
             match step:
@@ -223,7 +225,7 @@ class Rounds:
             return
         assert call.operation is not None
         if not call.writes:
-            self._end(call, Value(Outcome.UNFINISHED))
+            self._end(call, Value(UNFINISHED))
             return
         try:
             self._advance({call: call.operation.ask()})

@@ -25,7 +25,7 @@ from ..limits import MAX_ROUND_CALLS, WATCH_PAUSE
 from ..paxos.messages import END, AcceptorId, Changes
 from ..paxos.operation import Done, Known, in_short
 from ..paxos.requests import FIND
-from ._call import Call, Outcome
+from ._call import UNFINISHED, Call
 from ._rounds import Rounds
 from ._waits import FeedWait, KeyWait, Wait
 from .cluster import Cluster
@@ -225,6 +225,6 @@ class Watching:
         request = FIND, wait.key, END, wait.ver
         call = Call("watch", request, None, deadline, writes=wait.unfinished)
         done = await self._rounds.perform(call)
-        wait.unfinished = done is Outcome.UNFINISHED
+        wait.unfinished = done is UNFINISHED
         if isinstance(done, Done) and done.result is not None and done.result.ver > wait.ver:
             wait.find(in_short(*done.result))

@@ -48,7 +48,7 @@ from ..paxos.scanner import Merged, Scanner
 from ..tasks import background_nursery, each_at_once
 from ..values import to_entry
 from ..wire.tls import Connect
-from ._call import Call, Outcome
+from ._call import CONFIRMED, UNFINISHED, Call, Outcome
 from ._remembered import Remembered
 from ._rounds import Rounds
 from ._turns import KeyLocks, Turns
@@ -287,7 +287,7 @@ class Client:
                 return await self._up_to_date(key, done.result, deadline)
             else:
                 chosen = in_short(ver, done.result)
-            if done is not Outcome.CONFIRMED or turn is not None:
+            if done is not CONFIRMED or turn is not None:
                 self._end_turn(call, chosen, turn, beaten=is_new)
             self._remembered.keep(key, chosen)
             return chosen
@@ -372,7 +372,7 @@ class Client:
     async def _decision(self, call: Call) -> Any:
         """Carry a call about one version to its end, and return what became of the version."""
         done = await self.rounds.perform(call)
-        if done is Outcome.UNFINISHED:
+        if done is UNFINISHED:
             done = await self._finish(call)
         if not isinstance(done, Done):
             return None  # no acceptor of a quorum has voted
@@ -426,7 +426,7 @@ class Client:
         request = FIND, key, END, NO_TOP if known is None else known[VERSION]
         call = Call(name, request, known, deadline, writes=writes)
         done = await self.rounds.perform(call)
-        if done is Outcome.UNFINISHED:
+        if done is UNFINISHED:
             done = await self._finish(call)
         if not isinstance(done, Done):
             return known
@@ -467,7 +467,7 @@ class Client:
         """
         call = Call(name, (FIND, key, below, NO_TOP), None, self.begin(), writes=False)
         done = await self.rounds.perform(call)
-        if done is Outcome.UNFINISHED:
+        if done is UNFINISHED:
             done = await self._finish(call)
         if not isinstance(done, Done) or isinstance(done.result, Compacted):
             return None
@@ -555,7 +555,7 @@ class Client:
             if chosen is not None:
                 self._remembered.keep(key, chosen)
             # To be beaten once may only mean that the client knew an old version.
-            if done is not Outcome.CONFIRMED or turn is not None:
+            if done is not CONFIRMED or turn is not None:
                 self._end_turn(call, chosen, turn, beaten=beaten)
             if chosen is not None and same_proposal(chosen, own):
                 # This may free a lock. If there are turns, passing one on tells of it.
