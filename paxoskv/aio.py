@@ -324,6 +324,7 @@ class KV(ClientProxy):
     settle = _awaiting(on_trio.KV.settle)
     history = _awaiting(on_trio.KV.history)
     contenders = _awaiting(on_trio.KV.contenders)
+    compact = _awaiting(on_trio.KV.compact)
     members = _awaiting(on_trio.KV.members)
     change_members = _awaiting(on_trio.KV.change_members)
     scan = _iterating(on_trio.KV.scan)

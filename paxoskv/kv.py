@@ -31,6 +31,7 @@ from .leases import alike, bare, leased
 from .limits import DEFAULT_TIMEOUT
 from .locks import Block, LeaseManager, check_owner, contenders, keep, lock, open_lease_manager
 from .members import change_members, current_epoch
+from .members.compaction import compact
 from .paxos import messages
 from .paxos.operation import Known, Latest, in_short
 from .tasks import Protected
@@ -502,6 +503,25 @@ class KV:
         if limit is not None:
             check_int(limit, "a limit", 0, sys.maxsize)
         return _Scan(self._client, prefix, after, limit)
+
+    @trio.lowlevel.enable_ki_protection
+    async def compact(self, prefix: str = "") -> list[str]:
+        """Drop all but the latest version of each key with a prefix, and free the disk space.
+
+        A deleted key keeps only its tombstone, so its versions and fencing tokens go on from there.
+        Reading a dropped version, or repeating or settling its write, raises :class:`Compacted`.
+
+        This reads every key, and may take minutes: the timeout applies to each step. It logs its
+        progress to ``paxoskv.members.compaction``, at level INFO. It may be cancelled and repeated.
+
+        Args:
+            prefix: what the keys begin with; "": all keys.
+
+        Returns:
+            ``HOST:PORT`` of each member that was away. It keeps its old versions until this call
+            is repeated.
+        """
+        return [*map(str, await compact(self._client, check_prefix(prefix, "prefix")))]
 
     # --- the members of the cluster ------------------------------------------------------
 

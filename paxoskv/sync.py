@@ -341,6 +341,7 @@ class KV(ClientProxy):
     settle = _blocking(on_trio.KV.settle)
     history = _blocking(on_trio.KV.history)
     contenders = _blocking(on_trio.KV.contenders)
+    compact = _blocking(on_trio.KV.compact)
     members = _blocking(on_trio.KV.members)
     change_members = _blocking(on_trio.KV.change_members)
     scan = _iterating(on_trio.KV.scan, _Entries, "Iterator[Entry]")

@@ -48,6 +48,8 @@ from ..paxos.messages import (
     ProposalId,
     Read,
     ReadLog,
+    Reclaim,
+    Reclaimed,
     Reply,
     Request,
     Scan,
@@ -69,6 +71,7 @@ from ..wire.messages import read_request, size_of
 from ._expiring import Expiring
 from ._log_server import LogServer
 from ._trail import Trail
+from ._upkeep import Upkeep
 from ._watches import Watches
 from ._writer_queues import WriterQueues
 
@@ -79,7 +82,7 @@ _UNKNOWN: Final = -1  # in place of the turn in which a frame came
 _ACCEPT_TYPES: Final = [int, str, int, int, type(None), int, bytes, bool]
 _CHANGES: Final = Prepare, Commit, Drop  # besides votes
 _REST_ON_NOTHING: Final = Commit, Pass, Turn, Watch, Forget, Follow, ReadLog
-_MAY_WAIT: Final = Scan, Status, Turn, Watch, Forget, Follow, Survey, Fetch, Trace, ReadLog
+_MAY_WAIT: Final = Reclaim, Scan, Status, Turn, Watch, Forget, Follow, Survey, Fetch, Trace, ReadLog
 _FIND_TYPES: Final = [int, str, int, int]
 
 
@@ -124,6 +127,7 @@ class Answers:
         size: about the size of that record, in bytes.
         unsaved: how many requests there were in frames with changes since the files of the journal
             turned. None of them has taken more than a key in memory.
+        upkeep: the background work on the store.
     """
 
     def __init__(
@@ -138,6 +142,7 @@ class Answers:
         self.record: list[tuple[bytes, bytes]] = []
         self.size = 0
         self.unsaved = 0
+        self.upkeep = Upkeep(keys)
         self._acceptor = acceptor
         self._keys = keys
         self._queues = queues
@@ -382,6 +387,10 @@ class Answers:
             return self._trail.since(message)
         if isinstance(message, ReadLog):
             return self.log_server.read(message, sender, self._acceptor.epoch)
+        if isinstance(message, Reclaim):
+            return Reclaimed(self.upkeep.reclaim())
+        if isinstance(message, Drop):
+            self.upkeep.has_garbage = True
         if isinstance(message, Fetch):
             self._keys.bring(
                 {name: None for name, _ in message.instances if name not in self._keys.near}
@@ -465,6 +474,7 @@ class Answers:
                 if name in self._watches or self._watches.feed:
                     self._watches.tell(name, key.latest)
                 if expires or name in self._expiring:
+                    keys.note(name, key)  # it may be deleted
                     self._expiring.note(name, key)
                 if turn < self._turn:
                     commits.append((COMMIT, name, ver, owner, serial))

@@ -40,6 +40,7 @@ from ..storage.changelog import ChangeLog
 from ..storage.journal import Journal
 from ..storage.keys import Keys
 from ..storage.standing import Standing
+from ..tasks import leaves
 from ..wire.frames import encode_requests
 from ._answers import Answer, Answers
 from ._expiring import Expiring
@@ -168,8 +169,8 @@ class Host:
         self._recent_requests = 0  # since `is_busy` was set
         self._storage = storage
         self._keep = keep
-        # One for the journal and one for the rows. Look-ups of names may use up trio's own.
-        self._threads = trio.CapacityLimiter(2)
+        # For the journal, checkpoints and upkeep. Look-ups of names may use up trio's own.
+        self._threads = trio.CapacityLimiter(3)
         self._written = trio.lowlevel.ParkingLot()  # tasks that wait for the end of a write
         self._room = trio.lowlevel.ParkingLot()  # tasks that wait until all keys are saved
         self._write_time = QUICK_FLUSH  # what the next write is expected to take, in seconds
@@ -531,6 +532,7 @@ class Host:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._save)
                 nursery.start_soon(self._write_hints)
+                nursery.start_soon(self._maintain_store)
                 try:
                     await self._life.ended.wait()
                 finally:
@@ -594,6 +596,18 @@ class Host:
             before = self._answers.unsaved
             await trio.lowlevel.checkpoint()
         await self._in_thread(self._keys.finish, self._last)
+
+    async def _maintain_store(self) -> None:
+        """Run the upkeep of the store. If the disk fails, checkpoints notice that and report it."""
+        while self._journal is not None:
+            try:
+                await self._answers.upkeep.run(self._in_thread, lambda: self.is_busy)
+            except* StoreDamaged as group:
+                damage = next(leaves(group))
+                assert isinstance(damage, StoreDamaged)
+                raise self._fail(damage) from None
+            except* StoreError:
+                await trio.sleep(MEND_PAUSE)
 
     async def _write_hints(self) -> None:
         """Write regularly what no client waits for, and forget unused queues and feeds."""

@@ -23,6 +23,7 @@ from ..tasks import leaves, unwrapped
 from ._acceptor import serve
 from ._backup import backup, restore_
 from ._client import get, history, propose, put, scan, set_, status, watch
+from ._compact import compact
 from ._delete import delete
 from ._demo import demo
 from ._dev import dev
@@ -81,6 +82,7 @@ for _command in (
     lock,
     contenders,
     status,
+    compact,
     join,
     members,
     backup,

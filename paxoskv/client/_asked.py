@@ -13,6 +13,7 @@ from ..paxos.requests import (
     FETCH,
     FOLLOW,
     READ_LOG,
+    RECLAIM,
     SCAN,
     STATUS,
     SURVEY,
@@ -24,7 +25,9 @@ from ..paxos.requests import (
 )
 from ..wire.frames import encode_requests
 
-_UNUSUAL: Final = frozenset({FETCH, FOLLOW, READ_LOG, SCAN, STATUS, SURVEY, TRACE, TURN, WATCH})
+_UNUSUAL: Final = frozenset(
+    {FETCH, FOLLOW, READ_LOG, RECLAIM, SCAN, STATUS, SURVEY, TRACE, TURN, WATCH}
+)
 """The kinds of requests that have no usual answer. Each must be replied to."""
 
 

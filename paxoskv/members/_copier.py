@@ -10,7 +10,7 @@ from __future__ import annotations
 import logging
 import math
 from collections import OrderedDict
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 import trio
@@ -188,20 +188,29 @@ class Copier:
         """Tell the pupils of the first of these lacks what is chosen, and wait for their disks."""
 
         async def teach(pupil: AcceptorId) -> None:
-            requests: list[Request] = []
-            size = 0
-            for lack, copy in zip(lacks, copies, strict=False):
-                if copy is None or pupil not in lack.pupils:
-                    continue
-                instance = Instance(lack.instance.key, copy.ver)
-                requests.append(Commit(instance, copy.proposal.id, copy.proposal))
-                if copy.is_floor:
-                    requests.append(Drop(instance))
-                size += len(copy.proposal.value or b"")
-                if size >= MAX_BATCH_BYTES or len(requests) >= MAX_FRAME_REQUESTS // 2:
-                    await self._party.ask(pupil, *requests, _DURABLY)
-                    requests, size = [], 0
-            if requests:
-                await self._party.ask(pupil, *requests, _DURABLY)
+            missing = [
+                (lack.instance.key, copy)
+                for lack, copy in zip(lacks, copies, strict=False)
+                if copy is not None and pupil in lack.pupils
+            ]
+            for requests in commit_frames(missing):
+                await self._party.ask(pupil, *requests)
 
         await each_at_once(teach, self._party.new)
+
+
+def commit_frames(copies: Iterable[tuple[str, Copy]]) -> Iterator[list[Request]]:
+    """Yield the requests of frames that teach an acceptor these versions and floors, durably."""
+    requests: list[Request] = []
+    size = 0
+    for key, (ver, proposal, is_floor) in copies:
+        instance = Instance(key, ver)
+        requests.append(Commit(instance, proposal.id, proposal))
+        if is_floor:
+            requests.append(Drop(instance))
+        size += len(proposal.value or b"")
+        if size >= MAX_BATCH_BYTES or len(requests) >= MAX_FRAME_REQUESTS // 2:
+            yield [*requests, _DURABLY]
+            requests, size = [], 0
+    if requests:
+        yield [*requests, _DURABLY]

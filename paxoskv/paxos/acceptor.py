@@ -46,6 +46,8 @@ from .messages import (
     ProposalId,
     Read,
     ReadLog,
+    Reclaim,
+    Reclaimed,
     Refusal,
     Reply,
     Report,
@@ -464,6 +466,8 @@ class Acceptor:
                 key.drop_below(ver)
                 self.keys.note(name, key)
                 return Noted()
+            case Reclaim():
+                return Reclaimed(done=True)  # whoever has a disk answers otherwise
             case Trace():
                 return Traced(b"", 0, None)  # whoever keeps a trail answers otherwise
             case ReadLog(cursor):

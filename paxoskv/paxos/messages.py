@@ -230,6 +230,10 @@ class ReadLog(NamedTuple):
     checkpoint: int | None
 
 
+class Reclaim(NamedTuple):
+    """Ask an acceptor to free the disk space of dropped versions, and whether it has done so."""
+
+
 Request: TypeAlias = (
     Read
     | Prepare
@@ -247,6 +251,7 @@ Request: TypeAlias = (
     | Fetch
     | Drop
     | Trace
+    | Reclaim
     | ReadLog
 )
 
@@ -437,10 +442,16 @@ class LogPage(NamedTuple):
     is_saved: bool
 
 
+class Reclaimed(NamedTuple):
+    """The answer to a :class:`Reclaim`. Unless ``done``, the work goes on in the background."""
+
+    done: bool
+
+
 WithTop: TypeAlias = Report | Promise | Voted | Refusal | Chosen | Compacted | Found
 
 Reply: TypeAlias = (
-    WithTop | Noted | Told | Changes | Page | State | Stock | Fetched | Traced | LogPage
+    WithTop | Noted | Told | Changes | Page | State | Stock | Fetched | Traced | Reclaimed | LogPage
 )
 
 
@@ -505,6 +516,8 @@ def answers(reply: Reply, request: Request) -> bool:
             return isinstance(reply, Stock) and (reply.end is None or reply.end > start)
         case Fetch(instances):
             return isinstance(reply, Fetched) and 0 < len(reply.items) <= len(instances)
+        case Reclaim():
+            return isinstance(reply, Reclaimed)
         case Trace():
             return isinstance(reply, Traced)
         case ReadLog():

@@ -33,6 +33,7 @@ from .messages import (
     ProposalId,
     Read,
     ReadLog,
+    Reclaim,
     Reply,
     Report,
     Request,
@@ -68,6 +69,7 @@ FETCH: Final = 13  # pairs of a key and a version
 DROP: Final = 14  # key, version
 TRACE: Final = 15  # life, place
 READ_LOG: Final = 16  # epoch, offset, after or None, checkpoint or None
+RECLAIM: Final = 17
 
 
 def to_array(request: Request, sender: bytes) -> Array:
@@ -111,6 +113,8 @@ def to_array(request: Request, sender: bytes) -> Array:
             return TRACE, *request
         case ReadLog(cursor, checkpoint):
             return READ_LOG, *cursor, checkpoint
+        case Reclaim():
+            return (RECLAIM,)
         case _:
             assert_never(request)
 
@@ -154,6 +158,8 @@ def to_request(array: Array, sender: bytes) -> Request:
             return Trace(life, place)
         case 16, epoch, offset, after, checkpoint:
             return ReadLog(Cursor(epoch, offset, after), checkpoint)
+        case (17,):
+            return Reclaim()
     raise AssertionError(f"{array!r:.100} is no request")
 
 

@@ -218,7 +218,8 @@ class Keys:
             self.recorded = int.from_bytes(recorded, "big")
             self._has_dead_rows = any(rows.rows(DEAD, DEAD + _BEYOND))
             (migrated,) = rows.get([MIGRATED])
-            self._migrated = "" if migrated is None else migrated.decode() or None
+            if self._count:
+                self._migrated = "" if migrated is None else migrated.decode() or None
 
     # --- Reading -----------------------------------------------------------------------
 
@@ -481,7 +482,8 @@ class Keys:
         )
         while some := [*islice(expiring, SAVED_VERSIONS)]:
             self._rows.write(some)
-        self._rows.write([(JOURNAL, number.to_bytes(8, "big")), (STANDING, self.standing)])
+        last = [(JOURNAL, number.to_bytes(8, "big")), (STANDING, self.standing)]
+        self._rows.write([*last, (MIGRATED, b"")] if self._migrated is None else last)
         self._rows.flush()
 
     def saved(self) -> None:

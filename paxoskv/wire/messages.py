@@ -58,6 +58,8 @@ from ..paxos.messages import (
     ProposalId,
     Read,
     ReadLog,
+    Reclaim,
+    Reclaimed,
     Refusal,
     Reply,
     Report,
@@ -184,6 +186,10 @@ def _read_log(_: bytes, epoch: Any, offset: Any, after: Any, checkpoint: Any) ->
     return ReadLog(_cursor(epoch, offset, after), number)
 
 
+def _reclaim(_: bytes) -> Reclaim:
+    return Reclaim()
+
+
 # --- Replies -----------------------------------------------------------------------
 
 
@@ -226,6 +232,8 @@ def reply_array(reply: Reply) -> tuple[object, ...]:
             return (14, *reply)
         case LogPage():
             return (15, *reply)
+        case Reclaimed(done):
+            return (16, done)
         case _:
             assert_never(reply)
 
@@ -367,6 +375,10 @@ def _log_page(entries: Any, cursor: Any, end: Any, checkpoint: Any, is_saved: An
     )
 
 
+def _reclaimed(done: Any) -> Reclaimed:
+    return Reclaimed(_bool(done))
+
+
 def _by_kind(*functions: Callable[..., _MessageT], given: int = 0) -> _Kinds[_MessageT]:
     """Return these functions, each with the lengths that an array for it may have.
 
@@ -402,6 +414,7 @@ _REQUESTS: Final[_Kinds[Request]] = _by_kind(
     _drop,
     _trace,
     _read_log,
+    _reclaim,
     given=1,
 )
 _REPLIES: Final[_Kinds[Reply]] = _by_kind(
@@ -421,6 +434,7 @@ _REPLIES: Final[_Kinds[Reply]] = _by_kind(
     _fetched,
     _traced,
     _log_page,
+    _reclaimed,
 )
 
 # --- Fields ------------------------------------------------------------------------

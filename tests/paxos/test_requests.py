@@ -26,6 +26,7 @@ from paxoskv.paxos.messages import (
     ProposalId,
     Read,
     ReadLog,
+    Reclaim,
     Request,
     Scan,
     Status,
@@ -60,6 +61,7 @@ REQUESTS: list[Request] = [
     Fetch((FOO,)),
     Drop(FOO),
     Trace(b"", 0),
+    Reclaim(),
     ReadLog(Cursor(2, 7, "foo"), None),
 ]
 
@@ -80,7 +82,7 @@ def test_a_request_comes_back_equal(request_: Request) -> None:
 def test_a_usual_answer_is_an_answer(request_: Request) -> None:
     answer = usual(to_array(request_, ME))
     has_none = isinstance(
-        request_, Scan | Status | Turn | Watch | Follow | Survey | Fetch | Trace | ReadLog
+        request_, Scan | Status | Turn | Watch | Follow | Survey | Fetch | Trace | ReadLog | Reclaim
     )
     assert has_none if answer is None else answers(answer, request_)
 

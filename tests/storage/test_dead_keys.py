@@ -12,7 +12,7 @@ import pytest
 from paxoskv.paxos.acceptor import Acceptor
 from paxoskv.paxos.messages import Ballot, Commit, Instance, Prepare, Proposal, ProposalId
 from paxoskv.storage._rocks import Database
-from paxoskv.storage.keys import COUNT, JOURNAL, Keys
+from paxoskv.storage.keys import COUNT, JOURNAL, MIGRATED, Keys
 from paxoskv.storage.records import DEAD, SUMMARY
 
 from .disks import PAGE, Disk, Rows
@@ -79,6 +79,7 @@ def test_the_migration_survives_crashes_and_writes(seed: int) -> None:
     save_all(keys, 1)
     for name, data in [*rows.rows(DEAD)]:  # as format 5 has them
         rows.write([(name, None), (SUMMARY + name[1:], data)])
+    rows.write([(MIGRATED, None)])
     rows.flush()
     keys = Keys(rows)
     expected = {name: key.told() for name, key in keys.after("", "")}

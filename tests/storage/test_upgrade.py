@@ -11,7 +11,7 @@ import sys
 import tomllib
 from collections import defaultdict
 from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import asynccontextmanager, closing, contextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, closing, contextmanager
 from itertools import pairwise
 from pathlib import Path
 from random import Random
@@ -172,13 +172,14 @@ async def served(directories: list[Path]) -> AsyncIterator[list[str]]:
     """Serve the data directories of a cluster at new addresses."""
     listeners = [await trio.open_tcp_listeners(0, host="127.0.0.1") for _ in directories]
     addresses = [Address(*each.socket.getsockname()) for (each,) in listeners]
-    async with trio.open_nursery() as nursery:
+    async with AsyncExitStack() as disks, trio.open_nursery() as nursery:
         for directory, listening in zip(directories, listeners, strict=True):
             identity = identity_of(directory)
             moved = zip(identity.members, addresses, strict=True)
             members = tuple(member._replace(address=address) for member, address in moved)
             identity = identity._replace(members=members)
-            await nursery.start(serve, identity, Disk(directory, identity), listening)
+            disk = disks.enter_context(closing(Disk(directory, identity)))
+            await nursery.start(serve, identity, disk, listening)
         yield [str(address) for address in addresses]
         nursery.cancel_scope.cancel()
 

@@ -50,6 +50,8 @@ from paxoskv.paxos.messages import (
     ProposalId,
     Read,
     ReadLog,
+    Reclaim,
+    Reclaimed,
     Refusal,
     Reply,
     Report,
@@ -116,6 +118,7 @@ requests: st.SearchStrategy[Request] = (
     | st.builds(Fetch, st.tuples(instances))
     | st.builds(Drop, instances)
     | st.builds(Trace, ids, versions)
+    | st.builds(Reclaim)
     | st.builds(ReadLog, cursors, st.none() | st.integers(0, 9))
 )
 items = st.tuples(keys, versions, votes | proposals)
@@ -135,6 +138,7 @@ replies: st.SearchStrategy[Reply] = (
         Stock, st.tuples(st.tuples(keys, versions, st.sampled_from(Has))), st.none() | instances
     )
     | st.builds(Fetched, st.tuples(st.none() | st.builds(Copy, versions, proposals, st.booleans())))
+    | st.builds(Reclaimed, st.booleans())
     | st.builds(Traced, ids, versions, st.none() | st.tuples(instances))
     | st.builds(LogPage, st.binary(), cursors, st.integers(0, 9), st.just(1), st.booleans())
 )

@@ -1,0 +1,128 @@
+"""Background work on the store, so that its cost follows the live data.
+
+- Dead keys that an earlier format has left among the live ones are moved, once.
+- When saved keys are deleted, scans step over their rows until the next checkpoint, which an idle
+  acceptor would never reach. So it asks for one early.
+- After ``paxoskv compact`` has dropped versions, the store is compacted to free their space.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable
+from typing import Final, TypeAlias
+
+import trio
+
+from ..errors import StoreDamaged, StoreError
+from ..storage.keys import Keys
+
+logger: Final = logging.getLogger(__name__)
+
+MAX_OBSOLETE_ROWS: Final = 128
+"""If so many rows of live keys are obsolete, a checkpoint begins early."""
+
+OBSOLETE_INTERVAL: Final = 4.0
+"""How often that is checked, in seconds. Each such checkpoint may cause a compaction."""
+
+MIGRATED_KEYS: Final = 64
+"""How many keys the migration looks at before others are served."""
+
+MIGRATION_REST: Final = 9.0
+"""While clients are active, the migration rests so many times as long as it works."""
+
+RECLAIM_PATIENCE: Final = 60.0
+"""How many seconds the freeing of space waits for a checkpoint before it goes on without one."""
+
+_POLL: Final = 0.1  # seconds between two looks at whether a checkpoint or a compaction has ended
+
+InThread: TypeAlias = Callable[[Callable[[], None]], Awaitable[None]]
+"""Runs a function in a thread, to its end."""
+
+
+class Upkeep:
+    """The background work on the store of one acceptor.
+
+    Args:
+        keys: the keys in that store.
+
+    Attributes:
+        has_garbage: whether versions may have been dropped since space was last freed.
+    """
+
+    def __init__(self, keys: Keys) -> None:
+        self.has_garbage = True
+        self._keys = keys
+        self._is_running = False
+        self._reclaiming = trio.Event()  # set while space is to be freed
+
+    def reclaim(self) -> bool:
+        """Begin to free the space of dropped versions, and return whether nothing is left to do."""
+        if self.has_garbage and self._is_running:
+            self._reclaiming.set()
+        return not self._reclaiming.is_set()
+
+    async def run(self, in_thread: InThread, is_busy: Callable[[], bool]) -> None:
+        """Work until cancelled.
+
+        Args:
+            in_thread: runs a step of a compaction.
+            is_busy: returns whether clients are active.
+
+        Raises:
+            StoreDamaged, StoreError: the disk has failed. The error comes in an exception group.
+        """
+        self._is_running = True
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._migrate, is_busy)
+            nursery.start_soon(self._save_deletions)
+            nursery.start_soon(self._reclaim_on_request, in_thread)
+
+    async def _migrate(self, is_busy: Callable[[], bool]) -> None:
+        while True:
+            began = trio.current_time()
+            if self._keys.backlog():
+                await trio.sleep(_POLL)
+            elif self._keys.migrate(MIGRATED_KEYS):
+                await trio.sleep(MIGRATION_REST * (trio.current_time() - began) * is_busy())
+            else:
+                return
+
+    async def _save_deletions(self) -> None:
+        keys = self._keys
+        while True:
+            await trio.sleep(OBSOLETE_INTERVAL)
+            if keys.obsolete >= MAX_OBSOLETE_ROWS:
+                keys.request_checkpoint(keys.checkpoints + 1)
+
+    async def _reclaim_on_request(self, in_thread: InThread) -> None:
+        while True:
+            await self._reclaiming.wait()
+            self.has_garbage = False
+            await self._wait_for_checkpoint()  # it deletes the rows
+            try:
+                await self._compact(in_thread)
+            except StoreDamaged:
+                raise
+            except StoreError as error:
+                logger.warning("cannot free the space of dropped versions: %s", error)
+            self._reclaiming = trio.Event()
+
+    async def _wait_for_checkpoint(self) -> None:
+        number = self._keys.next_checkpoint
+        with trio.move_on_after(RECLAIM_PATIENCE):
+            while not self._keys.request_checkpoint(number):  # noqa: ASYNC110 - it has no event
+                await trio.sleep(_POLL)
+
+    async def _compact(self, in_thread: InThread) -> None:
+        """Compact the whole store, in steps between which the acceptor can stop."""
+        start: bytes | None = b""
+
+        def step() -> None:
+            nonlocal start
+            assert start is not None
+            start = self._keys.compact(start)
+
+        while start is not None:
+            await trio.lowlevel.checkpoint()
+            await in_thread(step)

@@ -1,0 +1,105 @@
+"""Compaction on request: each member drops all but the latest version of each key (rule R9).
+
+A member is told the latest version with its value, because a Drop does nothing where that version
+is not known to be chosen. A tombstone stays, so versions and fencing tokens go on from it.
+"""
+
+from __future__ import annotations
+
+import logging
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+import trio
+
+from ..client.client import Client
+from ..errors import ProtocolError
+from ..identity import Address
+from ..paxos.messages import AcceptorId, Copy, Reclaim, Reclaimed, Reply, Request, Status
+from ..tasks import each_at_once
+from . import current_epoch
+from ._copier import commit_frames
+from ._party import EpochOver, ask
+
+logger: Final = logging.getLogger(__name__)
+
+_REPORT: Final = 2.0  # seconds between two lines of progress
+_POLL: Final = 0.1  # seconds between two questions whether a member has freed its space
+_WITH_RECLAIM: Final = 7  # the first version of the protocol that has this request
+
+
+async def compact(client: Client, prefix: str) -> list[Address]:
+    """Compact the keys with a prefix, and wait until the members have freed the space.
+
+    Returns:
+        The members that were away, and may still have old versions.
+
+    Raises:
+        Unavailable: no quorum answers.
+    """
+    await current_epoch(client)
+    while True:
+        with suppress(EpochOver):  # new members may have copied what was dropped only later
+            return await _Compaction(client).run(prefix)
+        logger.info("the members have changed: beginning again")
+
+
+class _Compaction:
+    """One pass through the keys in one epoch. It raises ``EpochOver`` if that epoch ends."""
+
+    def __init__(self, client: Client) -> None:
+        self._client = client
+        self._epoch = client.cluster.epoch
+        self._links = dict(client.cluster.links)  # to those that have answered everything so far
+
+    async def run(self, prefix: str) -> list[Address]:
+        """Compact the keys with a prefix, and return the members that were away."""
+        after: str | None = ""
+        count, reported = 0, trio.current_time()
+        while after is not None:
+            page, after = await self._client.page(prefix, after)
+            floors = []
+            for key, latest in page.items():
+                if isinstance(latest, ProtocolError):
+                    raise latest
+                if latest.ver > 0:
+                    floors.append((key, Copy(latest.ver, latest.proposal, is_floor=True)))
+            await each_at_once(partial(self._drop, floors), [*self._links])
+            count += len(page)
+            if after is not None and trio.current_time() >= reported + _REPORT:
+                reported = trio.current_time()
+                logger.info("compacted %d keys so far, up to %r", count, after)
+        logger.info("compacted %d keys; the members free their disk space", count)
+        await each_at_once(self._reclaim, [*self._links])
+        return [at for member, at in self._epoch.everybody.items() if member not in self._links]
+
+    async def _drop(self, floors: list[tuple[str, Copy]], member: AcceptorId) -> None:
+        for requests in commit_frames(floors):
+            if await self._ask(member, *requests) is None:
+                return
+
+    async def _reclaim(self, member: AcceptorId) -> None:
+        """Wait until a member has freed its space. One of protocol 6 does so in its own time."""
+        link = self._links[member]
+        if link.protocol < _WITH_RECLAIM:
+            await self._ask(member, Status())  # it may not have greeted yet
+        while member in self._links and link.protocol >= _WITH_RECLAIM:
+            if await self._ask(member, Reclaim()) != Reclaimed(done=False):
+                return
+            await trio.sleep(_POLL)
+
+    async def _ask(self, member: AcceptorId, *requests: Request) -> Reply | None:
+        """Return the reply of a member to the last request; None: it is away, and is left out."""
+        link, cluster = self._links[member], self._client.cluster
+
+        def in_vain() -> bool:
+            return (link.failed and not link.up) or cluster.epoch.number > self._epoch.number
+
+        reply = await ask(self._client, link, requests, self._epoch.number, in_vain)
+        if cluster.epoch.number > self._epoch.number:
+            raise EpochOver
+        if reply is None:
+            del self._links[member]
+            logger.info("going on without %s: %s", link.reached, link.explain())
+        return reply

@@ -1,0 +1,106 @@
+"""``compact``: all but the latest versions go, on every member that answers."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+
+from paxoskv import Compacted, Unavailable, open_kv, sync
+from paxoskv.client.client import Client
+from paxoskv.paxos.requests import RECLAIM
+from paxoskv.tasks import each_at_once
+from paxoskv.wire import greeting
+
+from ..cli.shell import command
+from .world import at, world_of
+
+
+def kept(member, key):
+    return [*member.host.acceptor.keys.get(key).chosen]
+
+
+async def write(kv, keys, versions=3):
+    for val in range(versions):
+        await each_at_once(lambda key, val=val: kv.put(key, val), keys)
+
+
+async def test_r9_only_the_latest_version_stays_and_versions_go_on(autojump_clock):
+    async with world_of() as world, open_kv(at("abc")) as kv:
+        await write(kv, ["a/live", "a/deleted", "other"])
+        await kv.delete("a/deleted")
+        assert await kv.compact("a/") == []
+        for member in world.values():
+            assert kept(member, "a/live") == [2]
+            assert kept(member, "a/deleted") == [3]
+            assert kept(member, "other") == [0, 1, 2]
+        with pytest.raises(Compacted):
+            await kv.get("a/deleted", 2)
+        async with open_kv(at("abc")) as other:
+            with pytest.raises(Compacted):
+                await other.set("a/deleted", 0, "again")
+            assert (await other.put("a/deleted", "again")).ver == 4
+
+
+async def test_a_member_that_was_away_is_named_and_compacted_by_the_next_call(autojump_clock):
+    async with world_of() as world, open_kv(at("abc")) as kv:
+        await write(kv, ["key"])
+        await trio.sleep(1)
+        world.stop("c")
+        await kv.delete("key")
+        assert await kv.compact() == at("c")
+        assert kept(world["c"], "key") == [0, 1, 2]
+        world["c"].start()
+        await trio.sleep(2)
+        assert await kv.compact() == []
+        assert kept(world["c"], "key") == [3]
+
+
+async def test_a_silent_member_is_named_and_without_a_quorum_it_raises(autojump_clock):
+    async with world_of() as world, open_kv(at("abc")) as kv:
+        await kv.put("key", 0)
+        world["c"].freeze()
+        assert await kv.compact() == at("c")
+        world.stop("b")
+        with pytest.raises(Unavailable):
+            await kv.compact()
+
+
+async def test_members_of_protocol_6_are_compacted_too(autojump_clock, monkeypatch):
+    monkeypatch.setattr(greeting, "HIGHEST", 6)
+    async with world_of() as world, open_kv(at("abc")) as kv:
+        await write(kv, ["key"])
+        assert await kv.compact() == []
+        assert kept(world["c"], "key") == [2]
+        assert [RECLAIM] not in world["c"].requests
+
+
+async def test_r13_members_that_join_meanwhile_are_compacted_too(autojump_clock, monkeypatch):
+    monkeypatch.setattr("paxoskv.paxos.acceptor.MAX_PAGE_KEYS", 4)
+    keys = [f"key {number:02}" for number in range(12)]
+    page = Client.page
+
+    async def change_after_the_first_page(self, prefix, after):
+        if after and "d" not in world:
+            await world.change("abc", "ade")
+        return await page(self, prefix, after)
+
+    async with world_of() as world, open_kv(at("abc")) as kv:
+        await write(kv, keys, versions=2)
+        monkeypatch.setattr(Client, "page", change_after_the_first_page)
+        assert await kv.compact() == []
+        for letter in "ade":
+            assert [kept(world[letter], key) for key in keys] == [[1]] * len(keys)
+
+
+def test_the_command(paxoskv_cluster):
+    addresses = paxoskv_cluster.addresses
+    with sync.open_kv(addresses, timeout=60) as kv:
+        for key in "a", "a", "b", "b":
+            kv.put(key, 0)
+        done = command("compact", "a", "--timeout", "60", cluster=addresses)
+        assert (done.code, done.output) == (0, b"")
+        assert [len(kv.history(key)) for key in "ab"] == [1, 2]
+        assert kv.compact() == []
+        assert len(kv.history("b")) == 1
+        with pytest.raises(TypeError):
+            kv.compact(None)
