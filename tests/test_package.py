@@ -39,7 +39,7 @@ def test_a_command_that_needs_rocksdict_says_what_to_do(
 ) -> None:
     monkeypatch.setitem(sys.modules, "rocksdict", None)
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr("paxoskv.cli._acceptor.look_at_young_objects_only", lambda: None)
+    monkeypatch.setattr("paxoskv.cli._acceptor.defer_full_collections", lambda: None)
     done = command(*line.split(), cluster=paxoskv_cluster.addresses)
     assert done.code == 6
     assert "needs the package rocksdict" in done.error

@@ -1,8 +1,4 @@
-"""The ``paxoskv`` command.
-
-Exit codes: 0 done, 1 nothing there, 2 wrong usage, 3 version taken, 4 unavailable, 5
-compacted, 6 another error of ours, 70 a bug, 130 interrupted, 141 nobody reads the output.
-"""
+"""The ``paxoskv`` command: its subcommands, and the mapping from errors to exit codes."""
 
 from __future__ import annotations
 
@@ -30,8 +26,8 @@ from ._dev import dev
 from ._exits import (
     EXIT_BUG,
     EXIT_COMPACTED,
+    EXIT_ERROR,
     EXIT_INTERRUPTED,
-    EXIT_OURS,
     EXIT_PIPE_CLOSED,
     EXIT_TAKEN,
     EXIT_UNAVAILABLE,
@@ -39,7 +35,7 @@ from ._exits import (
 from ._init import init
 from ._lock import contenders, lock
 from ._members import join, members
-from ._output import drop, heard_or_not
+from ._output import discard_output, ignoring_stderr_errors, note
 
 _EXPECTED: Final = PaxosKVError, click.ClickException, MemoryError, KeyboardInterrupt
 
@@ -50,21 +46,21 @@ def cli() -> None:
     """A linearizable key-value store: every version of every key is one Paxos instance.
 
     \b
-    See it at work:    paxoskv demo
+    See Paxos run:     paxoskv demo
     Run a cluster:     paxoskv dev    (in production: paxoskv init, paxoskv serve)
     Write and read:    export PAXOSKV_CLUSTER=127.0.0.1:3331,127.0.0.1:3332,127.0.0.1:3333
                        paxoskv put foo '{"answer": 42}'
                        paxoskv get foo
                        paxoskv set --exclusive foo 1 'a compare-and-set'
                        paxoskv status
-    See each change:   paxoskv watch foo
-    Run one at a time: paxoskv lock backup -- ./backup.sh
+    Watch a key:       paxoskv watch foo
+    Run under a lock:  paxoskv lock backup -- ./backup.sh
 
     \b
-    Exit codes: 0 done, 1 nothing there, 2 wrong usage, 3 version taken,
-    4 unavailable, 5 compacted, 6 another error, 70 a bug, 130 interrupted, 141 nobody
-    reads the output any more.
-    """  # noqa: D301 - click wants the control character: do not wrap what follows
+    Exit codes: 0 success, 1 not found, 2 usage error, 3 version or lock taken,
+    4 unavailable, 5 compacted, 6 other error, 70 internal error,
+    130 interrupted, 141 broken pipe.
+    """  # noqa: D301 - click needs the control character, which disables wrapping
 
 
 for _command in (
@@ -93,9 +89,9 @@ for _command in (
 
 
 def main() -> None:
-    """Run the command line, and exit with the code that tells what happened."""
+    """Run the command line, and exit with the code for its outcome."""
     for name in ("stdin", "stdout", "stderr"):
-        if getattr(sys, name) is None:  # it was closed before this process began
+        if getattr(sys, name) is None:  # closed by the parent process
             setattr(sys, name, Path(os.devnull).open("r+", encoding="utf-8"))  # noqa: SIM115
     code = _run()
     if code == EXIT_INTERRUPTED:
@@ -105,11 +101,11 @@ def main() -> None:
 
 def _run() -> int:
     try:
-        with _first_error(), unwrapped():  # Ctrl-C may arrive in a group of a nursery
+        with _first_error(), unwrapped():  # a nursery may wrap Ctrl-C in an exception group
             result = cli.main(standalone_mode=False, prog_name="paxoskv")
         sys.stdout.flush()
     except click.ClickException as error:
-        with heard_or_not():
+        with ignoring_stderr_errors():
             error.show()
         return error.exit_code
     except click.Abort:
@@ -117,27 +113,27 @@ def _run() -> int:
     except Unavailable as error:
         if error.maybe is None:
             return _fail(str(error), EXIT_UNAVAILABLE)
-        look = "look with `paxoskv get` before you write it again"
-        message = f"{error.reason}; it may have been written all the same: {look}"
+        advice = "look with `paxoskv get` before you write it again"
+        message = f"{error.reason}; it may have been written all the same: {advice}"
         return _fail(message, EXIT_UNAVAILABLE)
     except PaxosKVError as error:
         return _fail(str(error), _exit_code(error))
     except (BrokenPipeError, SystemExit) as error:
         if isinstance(error, SystemExit) and os.environ.get("_PAXOSKV_COMPLETE"):
-            return int(error.code or 0)  # a shell has asked how to complete a command
-        # The reader of our output, such as `head`, is gone. click turns that into a SystemExit.
-        drop(sys.stdout)
+            return int(error.code or 0)  # shell completion
+        # The reader, such as `head`, has closed the pipe. click turns that into a SystemExit.
+        discard_output(sys.stdout)
         return EXIT_PIPE_CLOSED
     except OSError as error:
-        drop(sys.stdout)
+        discard_output(sys.stdout)
         reason = error.strerror or error
-        return _fail(f"cannot go on: {reason}; what was asked may be done all the same", EXIT_OURS)
+        return _fail(f"cannot go on: {reason}; what was asked may be done all the same", EXIT_ERROR)
     except MemoryError:
-        return _fail("the memory of this process is used up", EXIT_OURS)
+        return _fail("the memory of this process is used up", EXIT_ERROR)
     except KeyboardInterrupt:
         return EXIT_INTERRUPTED
-    except (Exception, BaseExceptionGroup):  # noqa: BLE001 - all that is expected was caught above
-        with heard_or_not():
+    except (Exception, BaseExceptionGroup):  # noqa: BLE001 - expected errors were handled above
+        with ignoring_stderr_errors():
             traceback.print_exc()
         return _fail("this is a bug in paxoskv; please report the lines above", EXIT_BUG)
     return result if isinstance(result, int) else 0
@@ -145,10 +141,10 @@ def _run() -> int:
 
 @contextmanager
 def _first_error() -> Iterator[None]:
-    """Of several errors that are all expected, raise one: Ctrl-C, or else the first.
+    """Reduce a group of expected errors to one: Ctrl-C if present, otherwise the first.
 
-    One cause, such as a damaged file, often fails several tasks. A group with any other error
-    stays whole, and is reported as a bug.
+    One cause, such as a damaged file, often fails several tasks. A group that contains any
+    unexpected error is left intact, and reported as a bug.
     """
     try:
         yield
@@ -161,7 +157,7 @@ def _first_error() -> Iterator[None]:
 
 
 def _die_of_sigint() -> None:
-    """End as if nobody handled Ctrl-C. Only then does a shell end its script or loop as well."""
+    """Die of SIGINT instead of exiting. Only then does a shell abort its script or loop too."""
     with suppress(OSError):
         sys.stdout.flush()
     signal.signal(signal.SIGINT, signal.SIG_DFL)
@@ -175,10 +171,9 @@ def _exit_code(error: PaxosKVError) -> int:
         case Compacted():
             return EXIT_COMPACTED
         case _:
-            return EXIT_OURS
+            return EXIT_ERROR
 
 
 def _fail(message: str, code: int) -> int:
-    with heard_or_not():
-        click.echo(f"paxoskv: {message}", err=True)
+    note(f"paxoskv: {message}")
     return code

@@ -32,7 +32,7 @@ from ..storage.keys import Memory
 from ..tasks import unwrapped
 from ..wire.tls import Certificates
 from ._epoch_log import report_epochs
-from ._garbage import collect_old_objects, look_at_young_objects_only
+from ._garbage import collect_old_objects, defer_full_collections
 from ._output import count
 from ._params import (
     LISTEN_ADDRESS,
@@ -53,12 +53,12 @@ logger: Final = logging.getLogger(__name__)
     "listen_on",
     type=LISTEN_ADDRESS,
     metavar="HOST:PORT",
-    help="Where to listen, if not at the acceptor's own address. Port 0 takes a free one.",
+    help="Bind address, if it differs from the advertised one. Port 0: any free port.",
 )
 @click.option(
     "--memory",
     is_flag=True,
-    help="Keep everything in memory. The directory can never be served again.",
+    help="Keep all state in memory. The directory can never be served again.",
 )
 @click.option(
     "--keep",
@@ -66,7 +66,7 @@ logger: Final = logging.getLogger(__name__)
     default=DEFAULT_KEEP,
     show_default=True,
     metavar="K",
-    help="How many of the newest versions of each key to keep.",
+    help="Number of recent versions to retain for each key.",
 )
 @click.option(
     "--metrics",
@@ -85,28 +85,29 @@ def serve(
     cert_file: Path | None,
     key_file: Path | None,
 ) -> None:
-    """Run the acceptor of DIRECTORY, which `init` or `join` made, until SIGTERM or SIGINT.
+    """Run one acceptor, until SIGTERM or SIGINT.
 
-    What it promised and voted for is on disk before anybody hears of it. When it is ready,
-    a line on standard error says `listening on HOST:PORT`, and NOTIFY_SOCKET (systemd) is told.
+    DIRECTORY is a data directory created by `init`, `join` or `restore`. Promises and votes are
+    synced to disk before any reply. When the acceptor is ready, it prints `listening on HOST:PORT`
+    on standard error, and notifies systemd through NOTIFY_SOCKET.
 
-    With --ca, --cert and --key (mutual TLS), it serves only clients with a certificate of that CA,
-    and each of those has full rights. It refuses to start with a certificate that the other
-    acceptors would not accept. On SIGHUP, it reads these files again.
+    With --ca, --cert and --key (mutual TLS), it serves only clients with a certificate from that
+    CA, each of which has full access. It refuses to start with a certificate that the other
+    acceptors would reject. SIGHUP reloads these files.
     """
     logging.basicConfig(format="%(asctime)s %(levelname)s %(message)s", level=logging.INFO)
-    look_at_young_objects_only()
+    defer_full_collections()
     connections = raise_open_file_limit()
     check_rocksdb()
     with hold_directory(directory) as held, unwrapped():
         own = held.identity.address
-        proof = certificates(partial(Certificates, host=own.host), ca_file, cert_file, key_file)
-        if proof is None and (ignored := certificate_variables()):
+        tls = certificates(partial(Certificates, host=own.host), ca_file, cert_file, key_file)
+        if tls is None and (ignored := certificate_variables()):
             logger.warning(
-                "serves WITHOUT TLS, to anybody: only clients read %s; give --ca, --cert and --key",
+                "serves WITHOUT TLS: %s is read only by clients; pass --ca, --cert and --key",
                 ", ".join(ignored),
             )
-        trio.run(_serve, held, listen_on or own, metrics, memory, keep, connections, proof)
+        trio.run(_serve, held, listen_on or own, metrics, memory, keep, connections, tls)
 
 
 async def _serve(
@@ -116,39 +117,39 @@ async def _serve(
     memory: bool,
     keep: int,
     connections: int,
-    proof: Certificates | None,
+    tls: Certificates | None,
 ) -> None:
     manager = ServiceManager()
     with receive_signals() as signals, ExitStack() as ports:
         option = "--listen" if address == directory.identity.address else "another --listen"
         listeners = await _listen(address, option, ports)
         http_listeners = await _listen(metrics, "another --metrics", ports) if metrics else []
-        # Only now that it can listen: with --memory, this marks the directory for ever.
+        # Open the storage only after binding: --memory marks the directory permanently.
         with closing(_storage(directory, memory)) as storage:
             host = _open(directory.identity, storage, keep, memory)
             with os_errors_are_bugs():
                 async with trio.open_nursery() as nursery:
-                    server = Server(host, connections, proof.accept if proof else None)
+                    server = Server(host, connections, tls.accept if tls else None)
                     bound = await nursery.start(server.serve, listeners)
                     jobs = [*JOBS]
                     if http_listeners:
                         path = None if memory else directory.path
-                        jobs.append(_start_monitor(server, path, proof, http_listeners, nursery))
-                    background = Background(host, jobs, encrypt=proof.connect if proof else None)
+                        jobs.append(_start_monitor(server, path, tls, http_listeners, nursery))
+                    background = Background(host, jobs, encrypt=tls.connect if tls else None)
                     nursery.start_soon(background.run)
                     nursery.start_soon(report_epochs, host, background)
                     nursery.start_soon(collect_old_objects)
-                    if proof:
-                        nursery.start_soon(proof.watch_expiry)
+                    if tls:
+                        nursery.start_soon(tls.watch_expiry)
                     if not host.standing.is_removed:
                         click.echo(f"listening on {bound}", err=True)
                     nursery.start_soon(manager.report_ready)
                     async for number in signals:
                         if number != signal.SIGHUP:
                             break
-                        _read_again(proof)
+                        _reload_certificates(tls)
                     await manager.report_stopping()
-                    with suppress(StoreError):  # only hints are left (rule R8)
+                    with suppress(StoreError):  # only commit hints can be lost (rule R8)
                         await host.durable()
                     nursery.cancel_scope.cancel()
             stop_host(host, directory)
@@ -158,13 +159,13 @@ async def _listen(address: Address, option: str, ports: ExitStack) -> list[trio.
     """Listen on an address until ``ports`` is closed.
 
     Raises:
-        DirectoryError: that is not possible. The message suggests to give ``option``.
+        DirectoryError: that is not possible. The message suggests ``option``.
     """
     try:
         listeners = await listen(address)
     except OSError as error:
         reason = error.strerror or str(error)
-        what = "stop what has it, or give" if error.errno == errno.EADDRINUSE else "give"
+        what = "stop the process using it, or use" if error.errno == errno.EADDRINUSE else "use"
         raise DirectoryError(f"cannot listen on {address}: {reason}; {what} {option}") from None
     ports.enter_context(closed_at_the_end(listeners))
     return listeners
@@ -173,14 +174,14 @@ async def _listen(address: Address, option: str, ports: ExitStack) -> list[trio.
 def _start_monitor(
     server: Server,
     directory: Path | None,
-    proof: Certificates | None,
+    tls: Certificates | None,
     listeners: list[trio.SocketListener],
     nursery: trio.Nursery,
 ) -> Job:
     """Serve the endpoints of --metrics, and return the background job that they need."""
     from ..monitoring import Monitor  # no other command pays for importing prometheus_client
 
-    monitor = Monitor(server, directory, proof)
+    monitor = Monitor(server, directory, tls)
     nursery.start_soon(monitor.serve, listeners)
     host, port, *_ = listeners[0].socket.getsockname()
     click.echo(f"metrics at http://{Address(host, port)}/metrics", err=True)
@@ -188,10 +189,10 @@ def _start_monitor(
 
 
 def stop_host(host: Host, directory: Directory) -> None:
-    """Leave the directory so that a second pass of ``rsync`` misses no vote.
+    """Write a final checkpoint, so that a second ``rsync`` pass misses no vote.
 
     Raises:
-        StoreDamaged: what is on disk is not what was written there.
+        StoreDamaged: the store is corrupt.
     """
     try:
         host.stop()
@@ -204,56 +205,56 @@ def stop_host(host: Host, directory: Directory) -> None:
 
 @contextmanager
 def os_errors_are_bugs() -> Iterator[None]:
-    """Report an ``OSError`` of a running acceptor as a bug, and not like a damaged disk.
+    """Report an ``OSError`` from a running acceptor as a bug, not as a disk failure.
 
-    Its disk and its connections each handle their own errors, so none should get this far.
+    Storage and connections handle their own errors, so none should propagate this far.
     """
     try:
         yield
     except BaseExceptionGroup as group:
         if group.subgroup(OSError) is None:
             raise
-        raise AssertionError("an error of the system was not handled") from group
+        raise AssertionError("an OSError was not handled") from group
 
 
-def _read_again(proof: Certificates | None) -> None:
-    """Act on SIGHUP."""
-    if proof is None:
-        logger.info("ignores SIGHUP: without TLS, there is nothing to read again")
+def _reload_certificates(tls: Certificates | None) -> None:
+    """Handle SIGHUP."""
+    if tls is None:
+        logger.info("ignores SIGHUP: without TLS, there is nothing to reload")
         return
     try:
-        removed = proof.read()
+        removed = tls.read()
     except ValueError as error:
         logger.warning("the certificates are those from before: %s", error)
     else:
-        closed = "; a CA was removed, so all clients and members must connect again"
+        closed = "; a CA was removed, so all clients and members must reconnect"
         logger.info("read the certificates again%s", closed if removed else "")
-    proof.warn_of_expiry()
+    tls.warn_of_expiry()
 
 
 def _storage(directory: Directory, memory: bool) -> Disk | Memory:
-    """Return where the acceptor keeps what it remembers."""
+    """Return the acceptor's storage backend."""
     return directory.mark_memory() if memory else directory.disk()
 
 
 def _open(identity: Identity, storage: Disk | Memory, keep: int, memory: bool) -> Host:
-    """Open the acceptor, and print what it remembers."""
-    began = trio.current_time()
+    """Recover the acceptor's state, and print a summary of it."""
+    started = trio.current_time()
     host = Host(identity, storage, keep)
     standing = host.standing
-    who = "a former member" if standing.is_removed else "a newcomer, not yet a member"
+    role = "a former member" if standing.is_removed else "a newcomer, not yet a member"
     if standing.is_member:
         ids = [*standing.epoch.everybody]
-        who = f"acceptor {ids.index(identity.acceptor) + 1} of {len(ids)}"
-    found = "in memory only"
+        role = f"acceptor {ids.index(identity.acceptor) + 1} of {len(ids)}"
+    recovery = "in memory only"
     if not memory:
         keys, size = host.acceptor.keys.statistics()
-        took = trio.current_time() - began
-        found = f"recovered {count(keys, 'key')}, {count(size, 'byte')}, in {took:.2f} s"
+        elapsed = trio.current_time() - started
+        recovery = f"recovered {count(keys, 'key')}, {count(size, 'byte')}, in {elapsed:.2f} s"
     click.echo(
-        f"paxoskv {__version__}, process {os.getpid()}: {who} "
+        f"paxoskv {__version__}, process {os.getpid()}: {role} "
         f"of cluster {identity.cluster.hex()}{', ' if memory else ': '}"
-        f"{found}",
+        f"{recovery}",
         err=True,
     )
     return host

@@ -20,7 +20,7 @@ from ..backup.survivors import back_up_directories
 from ..identity import Address
 from ._client import Client, with_client
 from ._init import MEMBERS_ARGUMENT, check_directory_comes_first, show_directories
-from ._output import heard_or_not
+from ._output import ignoring_stderr_errors
 from ._process import check_rocksdb
 
 
@@ -38,8 +38,8 @@ from ._process import check_rocksdb
 def backup(file: Path, directories: tuple[Path, ...], client: Client) -> None:
     """Save the latest version of every key to FILE.
 
-    Clients may go on writing, and a minority of the members may be down. An earlier FILE is
-    replaced only by a complete backup. `paxoskv restore` makes a new cluster from it.
+    Clients may keep writing, and a minority of the members may be down. An earlier FILE is
+    replaced only by a complete backup. `paxoskv restore` creates a new cluster from it.
 
     If the majority of the members is lost for good, stop the others and give each of their data
     directories with --from. They are only read.
@@ -73,11 +73,11 @@ def _check_offline(file: Path, directories: tuple[Path, ...]) -> None:
 @click.argument("directory", type=click.Path(path_type=Path))
 @MEMBERS_ARGUMENT
 def restore_(file: Path, directory: Path, addresses: tuple[Address, ...]) -> None:
-    """Make a new cluster from the backup in FILE.
+    """Create a new cluster from the backup in FILE.
 
-    Like `init`, it makes DIRECTORY/1, DIRECTORY/2, and so on, one for each HOST:PORT: all of them
-    or none. Values, versions, deletions and TTLs come back. Fencing tokens go on above all earlier
-    ones, provided that this machine's clock is right.
+    Like `init`, it creates DIRECTORY/1, DIRECTORY/2, and so on, one for each HOST:PORT: all of them
+    or none. Values, versions, deletions and TTLs come back. Fencing tokens continue above all
+    earlier ones, provided that this machine's clock is right.
     """
     check_directory_comes_first(directory)
     check_rocksdb()
@@ -86,7 +86,7 @@ def restore_(file: Path, directory: Path, addresses: tuple[Address, ...]) -> Non
             restored = restore(reader, directory, addresses)
         except ValueError as error:
             raise click.UsageError(str(error)) from None
-    with heard_or_not():
+    with ignoring_stderr_errors():
         click.echo(
             f"Restored the backup of {as_text(reader.header.created)}. "
             f"{_guarantee(restored.summary)}\n"
@@ -124,7 +124,7 @@ def _guarantee(summary: Summary) -> str:
 
 
 class _Signalled(BaseException):
-    """A signal has arrived that is to end the process."""
+    """A terminating signal was received."""
 
 
 @contextmanager
@@ -140,13 +140,13 @@ def _as_long_job(*numbers: signal.Signals) -> Iterator[None]:
         if len(received) == 1:  # a second one must not interrupt the clean-up
             raise _Signalled
 
-    def goes_on(_: logging.LogRecord) -> bool:
+    def check_interrupted(_: logging.LogRecord) -> bool:
         if received:  # cbor2 discards what a signal handler raises
             raise _Signalled
         return True
 
     logger, handler = logging.getLogger("paxoskv.backup"), logging.StreamHandler()
-    handler.addFilter(goes_on)
+    handler.addFilter(check_interrupted)
     logger.addHandler(handler)
     logger.setLevel(logging.INFO)
     handlers = {}

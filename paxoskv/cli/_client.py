@@ -1,4 +1,4 @@
-"""The commands of a client. Each makes one call of the library."""
+"""The client commands that wrap one library call each, and the options that they share."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from ..kv import KV, open_kv
 from ..limits import DEFAULT_TIMEOUT
 from ..status import cluster_status
 from ..wire.tls import client_context
-from ._exits import EXIT_NOTHING, EXIT_UNAVAILABLE
+from ._exits import EXIT_NOT_FOUND, EXIT_UNAVAILABLE
 from ._output import show_entry, show_key, show_nothing, show_raw, show_status, warn
 from ._params import (
     ADDRESSES,
@@ -48,14 +48,14 @@ _TTL_OPTION: Final = click.option(
 
 
 class Client(NamedTuple):
-    """A client, as the options of the command describe it."""
+    """The client configuration given by the command's options."""
 
     cluster: list[str]
     timeout: float
     ssl_context: SSLContext | None
 
     def open(self) -> AbstractAsyncContextManager[KV]:
-        """Open the client for the time of a block."""
+        """Open the client for the duration of a block."""
         return open_kv(self.cluster, timeout=self.timeout, ssl_context=self.ssl_context)
 
     def call(self, operation: Callable[[KV], Awaitable[_ResultT]]) -> _ResultT:
@@ -68,15 +68,15 @@ class Client(NamedTuple):
         return trio.run(run)
 
 
-def _with_client(function: Callable[..., Any]) -> Callable[..., Any]:
-    """Give a command that prints something a client, and the options of all such commands."""
+def _with_client_and_json(function: Callable[..., Any]) -> Callable[..., Any]:
+    """Like :func:`with_client`, and add the --json option."""
     return with_client(JSON_OPTION(function))
 
 
 def with_client(function: Callable[..., Any], *, required: bool = True) -> Callable[..., Any]:
-    """Give a command a client, and the options that all commands of a client have.
+    """Add the connection options to a command, and pass them to it as ``client``.
 
-    Unless they are ``required``, the client may have no addresses.
+    If ``required`` is false, --cluster may be omitted.
     """
 
     @wraps(function)
@@ -99,7 +99,7 @@ def with_client(function: Callable[..., Any], *, required: bool = True) -> Calla
             default=DEFAULT_TIMEOUT,
             show_default=True,
             metavar="SECONDS",
-            help="How long to wait for the acceptors.",
+            help="Timeout for each request to the cluster.",
         ),
         click.option(
             "--cluster",
@@ -110,7 +110,7 @@ def with_client(function: Callable[..., Any], *, required: bool = True) -> Calla
             show_envvar=True,
             required=required,
             metavar="HOST:PORT,...",
-            help="Acceptors of the cluster; one is enough, the others are learned from it.",
+            help="Addresses of acceptors. One is enough: the others are discovered.",
         ),
     ):
         command = option(command)
@@ -122,8 +122,8 @@ def with_client(function: Callable[..., Any], *, required: bool = True) -> Calla
 @click.argument("ver", type=VERSION)
 @with_value
 @_TTL_OPTION
-@click.option("--exclusive", is_flag=True, help="Exit with 3 also if an equal value is there.")
-@_with_client
+@click.option("--exclusive", is_flag=True, help="Fail even if the version holds an equal value.")
+@_with_client_and_json
 def set_(
     key: str,
     ver: int,
@@ -133,10 +133,11 @@ def set_(
     client: Client,
     as_json: bool,
 ) -> None:
-    """Write version VER of KEY; exit with 3 if it holds another value.
+    """Write a specific version of a key.
 
-    VALUE is read as JSON if it is JSON, else as a string. Writing the same value again succeeds,
-    whoever wrote it first. With --exclusive, only one call succeeds: a compare-and-set.
+    VALUE is parsed as JSON if possible, and otherwise stored as a string. Exits with 3 if version
+    VER of KEY holds another value. Writing the same value again succeeds, whoever wrote it first.
+    With --exclusive, only one call succeeds, which makes it a compare-and-set.
     """
     entry = client.call(lambda kv: kv.set(key, ver, value, ttl=ttl, exclusive=exclusive))
     show_entry(entry, as_json)
@@ -147,34 +148,39 @@ def set_(
 @click.argument("ver", type=VERSION)
 @with_value
 @_TTL_OPTION
-@_with_client
+@_with_client_and_json
 def propose(
     key: str, ver: int, value: Any, ttl: float | None, client: Client, as_json: bool
 ) -> None:
-    """Propose VALUE for version VER of KEY, and print what that version holds in the end.
+    """Propose a value for a version, and print the chosen one.
 
-    VALUE is read as JSON if it is JSON, else as a string.
+    VALUE is parsed as JSON if possible, and otherwise stored as a string. Unlike `set`, this
+    succeeds even if another value is chosen for version VER of KEY.
     """
     show_entry(client.call(lambda kv: kv.propose(key, ver, value, ttl=ttl)), as_json)
 
 
 @click.command()
 @click.argument("key", type=KEY)
-@click.option("--ver", type=VERSION, metavar="VER", help="The version to read; else the latest.")
-@click.option("--raw", is_flag=True, help="Print the value alone: bytes and text to the letter.")
-@_with_client
+@click.option("--ver", type=VERSION, metavar="VER", help="Version to read.  [default: the latest]")
+@click.option("--raw", is_flag=True, help="Print only the value; text and bytes verbatim.")
+@_with_client_and_json
 def get(key: str, ver: int | None, raw: bool, client: Client, as_json: bool) -> int:
-    """Print the latest version of KEY, or version --ver; exit with 1 if there is nothing.
+    """Print the latest or a specific version of a key.
 
-    With --raw, a value that is neither text nor bytes is printed as JSON. No newline follows.
+    Exits with 1 if there is none. With --raw, a value that is neither text nor bytes is printed as
+    JSON, and no newline is appended.
     """
     if raw and as_json:
         raise click.UsageError("give --raw or --json, not both")
     entry: Entry | None = client.call(lambda kv: kv.get(key, ver))
     if entry is None or (raw and entry.deleted):
         show_nothing(key, ver if entry is None else None)
-        return EXIT_NOTHING
-    show_raw(entry.val) if raw else show_entry(entry, as_json)
+        return EXIT_NOT_FOUND
+    if raw:
+        show_raw(entry.val)
+    else:
+        show_entry(entry, as_json)
     return 0
 
 
@@ -182,34 +188,37 @@ def get(key: str, ver: int | None, raw: bool, client: Client, as_json: bool) -> 
 @click.argument("key", type=KEY)
 @with_value
 @_TTL_OPTION
-@_with_client
+@_with_client_and_json
 def put(key: str, value: Any, ttl: float | None, client: Client, as_json: bool) -> None:
-    """Write VALUE as the next version of KEY, after the latest.
+    """Write a value as the next version of a key.
 
-    VALUE is read as JSON if it is JSON, else as a string.
+    VALUE is parsed as JSON if possible, and otherwise stored as a string.
     """
     show_entry(client.call(lambda kv: kv.put(key, value, ttl=ttl)), as_json)
 
 
 @click.command()
 @click.argument("key", type=KEY)
-@_with_client
+@_with_client_and_json
 def history(key: str, client: Client, as_json: bool) -> int:
-    """Print the versions of KEY that are kept, oldest first; exit with 1 if there are none."""
+    """Print the retained versions of a key, oldest first.
+
+    Exits with 1 if there are none.
+    """
     entries = client.call(lambda kv: kv.history(key))
     for entry in entries:
         show_entry(entry, as_json)
     if not entries:
         show_nothing(key, None)
-    return 0 if entries else EXIT_NOTHING
+    return 0 if entries else EXIT_NOT_FOUND
 
 
 @click.command()
 @click.argument("prefix", type=PREFIX, default="")
-@click.option("--after", type=PREFIX, metavar="KEY", help="Begin after this key.")
-@click.option("--limit", type=LIMIT, metavar="N", help="Print at most so many.")
+@click.option("--after", type=PREFIX, metavar="KEY", help="Start after this key.")
+@click.option("--limit", type=LIMIT, metavar="N", help="Print at most N keys.")
 @click.option("--keys-only", is_flag=True, help="Print only the keys, as plain text unless --json.")
-@_with_client
+@_with_client_and_json
 def scan(
     prefix: str,
     after: str | None,
@@ -218,9 +227,10 @@ def scan(
     client: Client,
     as_json: bool,
 ) -> None:
-    """Print the latest entries of the keys that begin with PREFIX, in key order.
+    """Print the latest entries of all keys with a prefix.
 
-    The keys are read page by page, and each page may take as long as --timeout says.
+    Keys are printed in order; without PREFIX, all of them. They are read page by page, so the
+    result is not a snapshot. --timeout applies to each page.
     """
 
     async def show_all(kv: KV) -> None:
@@ -240,11 +250,11 @@ def scan(
     type=PREFIX,
     multiple=True,
     callback=last_only,
-    help="Watch all keys that begin with this, in place of KEY.",
+    help="Watch all keys with this prefix, instead of KEY.",
 )
-@click.option("--after", type=VERSION, metavar="VER", help="Leave out versions up to this one.")
-@click.option("--limit", type=LIMIT, metavar="N", help="End after so many.")
-@_with_client
+@click.option("--after", type=VERSION, metavar="VER", help="Skip versions up to and including VER.")
+@click.option("--limit", type=LIMIT, metavar="N", help="Exit after N entries.")
+@_with_client_and_json
 def watch(
     key: str | None,
     prefix: str | None,
@@ -253,15 +263,15 @@ def watch(
     client: Client,
     as_json: bool,
 ) -> None:
-    """Print the latest version of KEY, and then each newer one, until interrupted.
+    """Print each new version of a key, until interrupted.
 
-    If several are written at once, only the last of them may be printed. If no quorum answers for
-    as long as --timeout says, this exits with 4.
+    The current version is printed first. Of several versions written in quick succession, only the
+    last may be printed. Exits with 4 if no quorum responds within --timeout.
     """
     if (key is None) == (prefix is None):
         raise click.UsageError("give either KEY or --prefix")
     if prefix is not None and after is not None:
-        raise click.UsageError("--after is for a single KEY")
+        raise click.UsageError("--after cannot be used with --prefix")
 
     async def show_all(kv: KV) -> None:
         entries = kv.watch_prefix(prefix or "") if key is None else kv.watch(key, after)
@@ -272,10 +282,13 @@ def watch(
 
 
 @click.command()
-@click.option("--all", "needs_all", is_flag=True, help="Exit with 4 unless every member answers.")
-@_with_client
+@click.option("--all", "needs_all", is_flag=True, help="Exit with 4 unless every member responds.")
+@_with_client_and_json
 def status(needs_all: bool, client: Client, as_json: bool) -> int:
-    """Print the state of each acceptor, one per line; exit with 4 if fewer than a quorum answer."""
+    """Print the status of each acceptor.
+
+    Exits with 4 if fewer than a quorum respond.
+    """
     found = trio.run(cluster_status, *client)
     show_status(found, as_json)
     down = [each.address for each in found.acceptors if each.problem]

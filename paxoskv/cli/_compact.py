@@ -16,9 +16,9 @@ from ._params import PREFIX
 def compact(prefix: str, client: Client) -> None:
     """Drop old versions, and free their disk space.
 
-    Of each key that begins with PREFIX, only the latest version stays; of a deleted key, only its
-    tombstone. Clients go on meanwhile. Progress goes to standard error. Members that were away are
-    named there: run the command again when they are back.
+    Retains only the latest version of each key that begins with PREFIX, or its tombstone if it is
+    deleted. Clients keep working. Progress is printed on standard error, as are members that were
+    down: run the command again when they are back.
     """
     logging.basicConfig(format="%(message)s", level=logging.INFO)
     for address in client.call(lambda kv: kv.compact(prefix)):

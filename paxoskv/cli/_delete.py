@@ -20,7 +20,7 @@ _BATCH_KEYS: Final = 1000  # how many keys are deleted concurrently
 _PROGRESS_INTERVAL: Final = 2.0  # seconds between two progress reports
 
 
-@click.command(short_help="Delete a key, or all keys with a prefix.")
+@click.command()
 @click.argument("key", type=KEY, required=False)
 @click.option(
     "--prefix",
@@ -32,9 +32,11 @@ _PROGRESS_INTERVAL: Final = 2.0  # seconds between two progress reports
 @with_client
 @JSON_OPTION
 def delete(key: str | None, prefixes: tuple[str, ...], client: Client, as_json: bool) -> None:
-    """Delete KEY by writing a tombstone as its next version. If KEY has no value, do nothing.
+    """Delete a key, or all keys with a prefix.
 
-    With --prefix, delete the keys in batches, and print how many were deleted. Readers may see a
+    Writes a tombstone as the next version of KEY. If KEY has no value, does nothing.
+
+    With --prefix, deletes the keys in batches and prints how many were deleted. Readers may see a
     partial result, and keys written meanwhile may remain. If it is interrupted, run it again.
     """
     if len(prefixes) + (key is not None) != 1:

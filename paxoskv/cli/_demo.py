@@ -1,7 +1,7 @@
-"""``paxoskv demo``: Paxos at work, explained as it goes.
+"""``paxoskv demo``: a narrated run of Paxos.
 
-Nothing that it shows is made up: the acceptors listen on loopback TCP, and the printed replies are
-those that came back. Only the order of the phases is arranged: the demo runs them by hand.
+Nothing is simulated: the acceptors listen on loopback TCP, and the printed replies are the real
+ones. Only the interleaving is scripted, by running each phase manually.
 """
 
 from __future__ import annotations
@@ -25,9 +25,10 @@ _COLOURS: Final = {"X": "cyan", "Y": "magenta"}
 
 @click.command()
 def demo() -> None:
-    """Watch Paxos decide: three acceptors and two duelling proposers, explained.
+    """Show Paxos at work, with two duelling proposers.
 
-    It runs in one process, on loopback TCP, and leaves nothing behind.
+    Runs three acceptors in this process, on loopback TCP, and explains every message. Leaves
+    nothing behind.
     """
     trio.run(_demo)
 
@@ -36,7 +37,7 @@ async def _demo() -> None:
     async with open_local_cluster(3) as cluster:
         _say(
             "Three acceptors have started in this process. They listen on "
-            f"{', '.join(cluster.addresses)}, and know nothing yet. Any two of the three "
+            f"{', '.join(cluster.addresses)}, and have no data yet. Any two of the three "
             "are a quorum. Every version of every key is one instance of Paxos."
         )
         await _undisturbed(cluster)
@@ -67,37 +68,37 @@ async def _duel(cluster: LocalCluster) -> None:
         x, y = _Narrator("X", first, names), _Narrator("Y", second, names)
         _say("Now X wants version 1 of foo to be 6, and Y wants it to be 7. X is first.")
         await x.prepare(1, [0, 1])
-        _say("Before X goes on, Y comes with a higher ballot. Acceptor 1 promises that too.")
+        _say("Before X continues, Y prepares a higher ballot. Acceptor 1 promises that too.")
         await y.prepare(2, [1, 2])
         _say(
-            "X knows nothing of it. It has its quorum of promises, and asks for votes. "
-            "Acceptor 1 has promised Y meanwhile to refuse every ballot below 2."
+            "X is unaware of that. It has its quorum of promises, and asks for votes. "
+            "But acceptor 1 has since promised Y to refuse every ballot below 2."
         )
         await x.accept(6, [0, 1])
-        _say("One vote is no quorum: nothing is chosen yet. Y goes on, and meets nobody.")
+        _say("One vote is not a quorum, so nothing is chosen yet. Y proceeds unopposed.")
         await y.accept(7, [1, 2])
         _say(
-            "X does not know that it has lost. It was shown the higher ballot, so it tries "
-            "again above that one."
+            "X does not know that it has lost. The refusal named the higher ballot, so it "
+            "retries above that one."
         )
         await x.prepare(3, [0, 1])
         _say(
             "Every quorum shares an acceptor with the quorum that chose 7, so X cannot miss "
-            "it. Of the votes it was shown, the one at the highest ballot counts: X is bound "
-            "to propose 7, and finishes what Y began, instead of its own 6."
+            "it. Of the votes in the promises, the one with the highest ballot counts: X must "
+            "propose 7 instead of its own 6, and so completes Y's write."
         )
         await x.accept(6, [0, 1])
 
 
 async def _read_back(cluster: LocalCluster) -> None:
-    _title("3. Read back, by a client that knows nothing of this")
+    _title("3. Read back, by a new client")
     async with open_kv(cluster.addresses) as kv:
         for ver in (0, 1, 2):
             entry = await kv.get("foo", ver)
             shown = "None: nothing is chosen" if entry is None else _value(entry.val)
             click.echo(f"    await kv.get('foo', {ver})  ->  {click.style(shown, bold=True)}")
     click.echo()
-    _say("The three acceptors stop now. To keep some: paxoskv init, paxoskv serve.")
+    _say("The three acceptors stop now. For a cluster that keeps its data: paxoskv dev.")
 
 
 class _Narrator:
@@ -115,11 +116,11 @@ class _Narrator:
         self._names = names
 
     async def prepare(self, n: int, acceptors: Sequence[int]) -> None:
-        self._sends(acceptors, f"prepare, ballot {n}")
+        self._show_request(acceptors, f"prepare, ballot {n}")
         prepared: Prepared = await self._proposer.prepare(n, acceptors)
         for number, vote in prepared.promises.items():
-            self._hears(number, "green", f"promise, {self._vote(vote)}")
-        self._hears_refusals(prepared.refusals)
+            self._show_reply(number, "green", f"promise, {self._vote(vote)}")
+        self._show_refusals(prepared.refusals)
         click.echo()
 
     async def accept(self, val: object, acceptors: Sequence[int]) -> None:
@@ -127,11 +128,11 @@ class _Narrator:
         assert prepared is not None
         bound = prepared.bound
         shown = _value(val) if bound is None else self._proposal(bound)
-        self._sends(acceptors, f"accept {shown}, ballot {prepared.ballot.n}")
+        self._show_request(acceptors, f"accept {shown}, ballot {prepared.ballot.n}")
         accepted: Accepted = await self._proposer.accept(val, acceptors)
         for number in sorted(accepted.votes):
-            self._hears(number, "green", "vote")
-        self._hears_refusals(accepted.refusals)
+            self._show_reply(number, "green", "vote")
+        self._show_refusals(accepted.refusals)
         if accepted.chosen:
             votes = " and ".join(map(str, sorted(accepted.votes)))
             chosen = click.style(
@@ -141,18 +142,18 @@ class _Narrator:
             click.echo(f"    => {chosen}: a quorum, {votes}, voted for it at one ballot")
         click.echo()
 
-    def _sends(self, acceptors: Sequence[int], message: str) -> None:
+    def _show_request(self, acceptors: Sequence[int], message: str) -> None:
         to = ", ".join(map(str, acceptors))
         click.echo(f"    {self._styled(self._name)} -> acceptors {to}: {message}")
 
-    def _hears(self, number: int, colour: str, message: str) -> None:
+    def _show_reply(self, number: int, colour: str, message: str) -> None:
         text = click.style(message, fg=colour)
         click.echo(f"    {self._styled(self._name)} <- acceptor {number}: {text}")
 
-    def _hears_refusals(self, refusals: dict[int, Ballot]) -> None:
+    def _show_refusals(self, refusals: dict[int, Ballot]) -> None:
         for number, ballot in refusals.items():
             owner = self._names[ballot.proposer]
-            self._hears(number, "red", f"refused: ballot {ballot.n} of {owner} is promised")
+            self._show_reply(number, "red", f"refused: ballot {ballot.n} of {owner} is promised")
 
     def _vote(self, vote: Vote | None) -> str:
         if vote is None:

@@ -28,7 +28,7 @@ from ..limits import MIN_CONNECTIONS
 from ..storage.directory import IDENTITY_FILE, Directory, hold_directory, init_cluster
 from ..tasks import unwrapped
 from ._acceptor import os_errors_are_bugs, stop_host
-from ._garbage import collect_old_objects, look_at_young_objects_only
+from ._garbage import collect_old_objects, defer_full_collections
 from ._output import count, warn
 from ._params import certificate_variables
 from ._process import check_rocksdb, raise_open_file_limit, receive_signals
@@ -47,7 +47,7 @@ class _Endpoint(NamedTuple):
     listeners: list[trio.SocketListener]
 
 
-@click.command(short_help="Run a durable three-member cluster for development.")
+@click.command()
 @click.argument("directory", type=click.Path(path_type=Path), default="paxoskv-dev")
 @click.option(
     "--port",
@@ -56,17 +56,18 @@ class _Endpoint(NamedTuple):
     help="Listen on this port and the next two, or fail; 0: on any free ports.",
 )
 def dev(directory: Path, port: int | None) -> None:
-    """Run a durable three-member cluster on loopback, until Ctrl-C or SIGTERM.
+    """Run a durable three-member cluster for development.
 
-    The data is stored in DIRECTORY (default: ./paxoskv-dev), which is created on first use. When
-    the cluster is ready, an `export PAXOSKV_CLUSTER=...` line for its clients is printed.
+    It listens on loopback until Ctrl-C or SIGTERM, and stores its data in DIRECTORY (default:
+    ./paxoskv-dev), which is created on first use. When it is ready, it prints an
+    `export PAXOSKV_CLUSTER=...` line for its clients.
 
     A new cluster listens on ports 3331 to 3333, an existing one on the ports it was created with.
     If these are in use, it takes the next free ones. It does not use TLS, and all members run in
     one process: use `paxoskv init` and `paxoskv serve` in production.
     """
     logging.basicConfig(format="%(asctime)s %(levelname)s %(message)s")
-    look_at_young_objects_only()
+    defer_full_collections()
     connections = raise_open_file_limit()
     check_rocksdb()
     with unwrapped():

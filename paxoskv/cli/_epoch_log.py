@@ -1,4 +1,4 @@
-"""Logs the membership changes of a running acceptor, and ends an acceptor that was removed."""
+"""Logs the membership changes of a running acceptor, and stops an acceptor that was removed."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ logger: Final = logging.getLogger(f"{__package__}._acceptor")  # all of `serve` 
 async def report_epochs(host: Host, background: Background) -> None:
     """Log the epochs that the acceptor enters, until cancelled.
 
-    One that is removed in a change that it has seen stays, to show clients the way.
+    An acceptor that witnesses its own removal keeps running, to redirect clients.
 
     Raises:
-        DirectoryError: it was removed while it was away, and the others do not need it.
+        DirectoryError: it was removed while it was down, and the members no longer need it.
     """
     if old := host.standing.moved_from:
         logger.warning(
@@ -33,28 +33,28 @@ async def report_epochs(host: Host, background: Background) -> None:
             host.identity.address,
             old,
         )
-    was_there = bool(host.standing.epoch.coming)  # started again in the middle of a change
-    gone = trio.Event()
+    witnessed = bool(host.standing.epoch.coming)  # restarted during a reconfiguration
+    removed_while_down = trio.Event()
 
     def report() -> None:
-        nonlocal was_there
+        nonlocal witnessed
         standing = host.standing
         if not standing.is_removed:
-            was_there = True
+            witnessed = True
             logger.info("the members %s", _describe(standing.epoch))
-        elif was_there:
-            logger.warning("%s", _removed(standing.epoch))
+        elif witnessed:
+            logger.warning("%s", _removal_message(standing.epoch))
         else:
-            gone.set()
+            removed_while_down.set()
 
     host.on_enter[report] = None
     if not host.standing.is_removed:
-        await gone.wait()
-    logger.warning("this acceptor was removed, and ends once a quorum of the members knows that")
+        await removed_while_down.wait()
+    logger.warning("this acceptor was removed, and exits once a quorum of the members knows that")
     await background.dismissed.wait()
-    with suppress(StoreError):  # then it hears of it again
+    with suppress(StoreError):  # on failure, it learns of its removal again at the next start
         await host.durable()
-    raise DirectoryError(_removed(host.standing.epoch))
+    raise DirectoryError(_removal_message(host.standing.epoch))
 
 
 def _describe(epoch: Epoch) -> str:
@@ -65,8 +65,8 @@ def _describe(epoch: Epoch) -> str:
     )
 
 
-def _removed(epoch: Epoch) -> str:
+def _removal_message(epoch: Epoch) -> str:
     return (
         f"this acceptor was removed from its cluster, whose members {_describe(epoch)}; it serves "
-        "nobody, and its directory can be deleted once `paxoskv members` no longer lists it"
+        "no requests, and its directory can be deleted once `paxoskv members` no longer lists it"
     )

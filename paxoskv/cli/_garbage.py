@@ -1,8 +1,9 @@
-"""When the process of an acceptor looks for garbage. Calls wait meanwhile.
+"""Garbage collector tuning for acceptor processes, where a collection stalls all requests.
 
-An acceptor keeps very many small objects without cycles, and replaces them all the time. Python
-takes that for growth, and looks at all of them again and again: for up to 0.2 s, in vain, and in
-all members at the same moment. So here it does that only if there really are more of them.
+An acceptor holds many small, acyclic objects and replaces them constantly. Python mistakes that for
+heap growth and runs full collections again and again. Each pauses for up to 0.2 s, frees nothing,
+and hits all members at the same moment. So a full collection is run only when the number of objects
+has really grown.
 """
 
 from __future__ import annotations
@@ -15,21 +16,21 @@ import trio
 
 from ..limits import MAX_OBJECTS
 
-_YOUNG: Final = 2_000  # so many new objects are looked at together
-_HARDLY_EVER: Final = 100_000  # such looks; not never, for some Pythons cannot count their objects
-_PAUSE: Final = 1.0  # seconds between two counts
+_YOUNG_THRESHOLD: Final = 2_000  # allocations between young collections
+_FULL_THRESHOLD: Final = 100_000  # finite, because some builds cannot count their objects
+_CHECK_INTERVAL: Final = 1.0  # seconds between object counts
 
 
-def look_at_young_objects_only() -> None:
-    """Leave the old objects of this process to :func:`collect_old_objects`."""
-    gc.set_threshold(_YOUNG, 0, _HARDLY_EVER)
+def defer_full_collections() -> None:
+    """Leave full collections in this process to :func:`collect_old_objects`."""
+    gc.set_threshold(_YOUNG_THRESHOLD, 0, _FULL_THRESHOLD)
 
 
 async def collect_old_objects() -> NoReturn:
-    """Look at all objects whenever there are too many, until cancelled."""
-    most = MAX_OBJECTS
+    """Run a full collection whenever there are too many objects, until cancelled."""
+    limit = MAX_OBJECTS
     while True:
-        await trio.sleep(_PAUSE)
-        if sys.getallocatedblocks() > most:
+        await trio.sleep(_CHECK_INTERVAL)
+        if sys.getallocatedblocks() > limit:
             gc.collect()
-            most = max(MAX_OBJECTS, 2 * sys.getallocatedblocks())
+            limit = max(MAX_OBJECTS, 2 * sys.getallocatedblocks())

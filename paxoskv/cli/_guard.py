@@ -1,9 +1,9 @@
-"""The guard of a command that may run only while a lock is held.
+"""The guard process, which lets a command run only while a lock is held.
 
-A process of its own starts the command, and kills it with all that it has started before anybody
-else can have the lock: when it is not told in time that the lock was renewed, and when the process
-that holds the lock is gone. So the command ends in time even if that process is killed or stopped.
-If the guard itself is killed, the holder does the same.
+The guard starts the command, and kills it and all its descendants before any other client can
+acquire the lock: when no lease renewal is reported in time, or when the process that holds the lock
+is gone. So the command ends in time even if that process is killed or stopped. If the guard itself
+is killed, the holder kills the command.
 """
 
 from __future__ import annotations
@@ -24,213 +24,222 @@ from typing import Any, Final, NamedTuple, NoReturn
 
 from .. import leases
 
-EXIT_NOT_FOUND: Final = 127
-EXIT_NOT_RUN: Final = 126
+EXIT_COMMAND_NOT_FOUND: Final = 127
+EXIT_NOT_EXECUTABLE: Final = 126
 
-_SLICE: Final = 0.5  # for so many seconds it sleeps at most: a suspended machine stops that clock
-_KILL_PAUSE: Final = 0.005  # before it looks whether all are dead
+_MAX_SLEEP: Final = 0.5  # seconds; select's clock stops while the machine is suspended
+_KILL_POLL_INTERVAL: Final = 0.005  # seconds between checks for surviving processes
 
-# What only the command shall notice. The terminal sends some of these to all of its processes.
-_LEFT_ALONE: Final = (
+# Signals meant for the command only. A terminal sends some of them to the whole process group.
+_COMMAND_SIGNALS: Final = (
     signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM, signal.SIGTSTP, signal.SIGTTIN,
     signal.SIGTTOU,
 )  # fmt: skip
-_SET_DEATH_SIGNAL: Final = 1  # PR_SET_PDEATHSIG, of Linux
-_ADOPT_ORPHANS: Final = 36  # PR_SET_CHILD_SUBREAPER, of Linux
+_PR_SET_PDEATHSIG: Final = 1
+_PR_SET_CHILD_SUBREAPER: Final = 36
+_THREADS_FIELD: Final = 15  # num_threads in /proc/PID/stat, counted from the field after ppid
 
 
-class Order(NamedTuple):
-    """What the holder of the lock tells the guard. With the first one, the command begins.
+class Instruction(NamedTuple):
+    """A message from the lock holder to the guard. The first one starts the command.
 
     Attributes:
-        token: the token of the lock. The command finds it in ``PAXOSKV_TOKEN``.
-        end_at: when to ask the command to end, on the clock of :func:`.leases.now`.
-        kill_at: when to kill it.
-        signal: a signal to pass on to the command, or 0.
+        token: the fencing token, passed to the command in ``PAXOSKV_TOKEN``.
+        terminate_at: when to send SIGTERM, on the clock of :func:`.leases.now`.
+        kill_at: when to send SIGKILL.
+        signal: a signal to forward to the command, or 0.
     """
 
     token: int
-    end_at: float
+    terminate_at: float
     kill_at: float
     signal: int = 0
 
 
-_ORDER: Final = struct.Struct(">QddB")
+_INSTRUCTION: Final = struct.Struct(">QddB")
 
 
 class Guard:
-    """The guard, for the process that holds the lock. It must not have other threads yet.
+    """The lock holder's handle on the guard. It forks, so create it before any threads.
 
     Attributes:
-        socket: is readable when the command has ended: then it has two bytes, the exit code and
-            whether the guard has ended the command because the lock was not renewed.
-        order: the latest order; None: the command has not begun.
+        socket: becomes readable when the command has exited. It then yields two bytes: the exit
+            code, and whether the guard terminated the command because the lease was not renewed.
+        instruction: the latest instruction; None: the command has not started.
     """
 
     def __init__(self, command: tuple[str, ...]) -> None:
-        self.order: Order | None = None
-        self.socket, theirs = socket.socketpair()
-        _control(_ADOPT_ORPHANS, 1)
+        self.instruction: Instruction | None = None
+        self.socket, guard_end = socket.socketpair()
+        _prctl(_PR_SET_CHILD_SUBREAPER, 1)
         sys.stdout.flush()
         sys.stderr.flush()
         self._process = os.fork()
         if not self._process:
             self.socket.close()
-            _guard(theirs, command)
-        theirs.close()
+            _guard(guard_end, command)
+        guard_end.close()
 
-    def tell(self, order: Order) -> None:
-        """Give it an order. If it is gone, do nothing."""
-        self.order = order
+    def send(self, instruction: Instruction) -> None:
+        """Send an instruction to the guard. If the guard is gone, do nothing."""
+        self.instruction = instruction
         with suppress(OSError):
-            self.socket.send(_ORDER.pack(*order))
+            self.socket.send(_INSTRUCTION.pack(*instruction))
 
     @contextmanager
-    def killing(self) -> Iterator[None]:
-        """If the block fails, kill the command, with all that it has started, and the guard."""
+    def kill_on_error(self) -> Iterator[None]:
+        """If the block raises, kill the guard, the command and all its descendants."""
         try:
             yield
         except BaseException:
             _kill_all()
             raise
 
-    def end(self) -> None:
-        """Let the guard end, and wait for that."""
+    def close(self) -> None:
+        """Tell the guard to exit, and wait for it."""
         self.socket.close()
         with suppress(ChildProcessError):  # it was killed
             os.waitpid(self._process, 0)
 
 
 def _guard(holder: socket.socket, command: tuple[str, ...]) -> NoReturn:
-    """Be the guard."""
+    """The main function of the guard process."""
     status = 1
     try:
-        _serve(holder, command)
+        _supervise(holder, command)
         status = 0
     finally:
         os._exit(status)
 
 
-def _serve(holder: socket.socket, command: tuple[str, ...]) -> None:
-    """Run the command until it ends, and tell the holder its exit code."""
-    _control(_ADOPT_ORPHANS, 1)
-    # Whoever has started this process may have made it ignore some already, as nohup does.
-    ignored = [each for each in _LEFT_ALONE if signal.getsignal(each) is signal.SIG_IGN]
-    for number in _LEFT_ALONE:
+def _supervise(holder: socket.socket, command: tuple[str, ...]) -> None:
+    """Supervise the command until it exits, and send its exit code to the holder."""
+    _prctl(_PR_SET_CHILD_SUBREAPER, 1)
+    # Some may already be ignored, as under nohup. The command inherits that.
+    ignored = [each for each in _COMMAND_SIGNALS if signal.getsignal(each) is signal.SIG_IGN]
+    for number in _COMMAND_SIGNALS:
         signal.signal(number, signal.SIG_IGN)
     interrupts = _Interrupts()
     if signal.SIGINT not in ignored:
         signal.signal(signal.SIGINT, interrupts.note)
-    ended, wake = os.pipe()
-    os.set_blocking(wake, False)
+    wakeup_reader, wakeup_writer = os.pipe()
+    os.set_blocking(wakeup_writer, False)
     signal.signal(signal.SIGCHLD, lambda *_: None)
-    signal.set_wakeup_fd(wake, warn_on_full_buffer=False)
+    signal.set_wakeup_fd(wakeup_writer, warn_on_full_buffer=False)
     child = 0
-    order = Order(0, float("inf"), float("inf"))
-    asked = False  # whether the command was asked to end, and the lock was not renewed since
-    late = signalled = False  # whether it was ever asked to end; whether it was passed a signal
+    instruction = Instruction(0, float("inf"), float("inf"))
+    terminating = False  # whether SIGTERM was sent, and the lease was not renewed since
+    expired = False  # whether that ever happened
+    signalled = False  # whether a signal was forwarded
     while True:
-        due = (order.kill_at if asked else order.end_at) - leases.now()
-        sources: list[Any] = [holder, ended]
-        ready, _, _ = select.select(sources, [], [], min(max(due, 0), _SLICE))
-        if ended in ready:
-            os.read(ended, 4096)
+        due = (instruction.kill_at if terminating else instruction.terminate_at) - leases.now()
+        sources: list[Any] = [holder, wakeup_reader]
+        ready, _, _ = select.select(sources, [], [], min(max(due, 0), _MAX_SLEEP))
+        if wakeup_reader in ready:
+            os.read(wakeup_reader, 4096)
             if (code := _reap(child)) is not None:
-                if late or signalled or code < 0:  # a shell ends without those who do its work
+                if expired or signalled or code < 0:  # a shell may exit before its children
                     _kill_all()
-                holder.send(bytes([code if code >= 0 else 128 - code, late]))  # as a shell tells it
+                holder.send(bytes([code if code >= 0 else 128 - code, expired]))  # as in a shell
                 return
         if holder in ready:
-            data = holder.recv(_ORDER.size * 64)
+            data = holder.recv(_INSTRUCTION.size * 64)
             if not data:
                 break
-            for told in _ORDER.iter_unpack(data):
-                order = Order(*told)
-                child = child or _start(command, order.token, ignored)
-                asked = asked and leases.now() >= order.end_at
-                if order.signal:
+            for fields in _INSTRUCTION.iter_unpack(data):
+                instruction = Instruction(*fields)
+                child = child or _start(command, instruction.token, ignored)
+                terminating = terminating and leases.now() >= instruction.terminate_at
+                if instruction.signal:
                     signalled = True
-                    if order.signal != signal.SIGINT or not interrupts.came_from_terminal():
-                        _send(child, order.signal)
-        if not asked and leases.now() >= order.end_at:
-            asked = late = True
-            _send(child, signal.SIGTERM)
-        if leases.now() >= order.kill_at:
+                    if instruction.signal != signal.SIGINT or not interrupts.came_from_terminal():
+                        _send_signal(child, instruction.signal)
+        if not terminating and leases.now() >= instruction.terminate_at:
+            terminating = expired = True
+            _send_signal(child, signal.SIGTERM)
+        if leases.now() >= instruction.kill_at:
             break
     _kill_all()
     holder.send(bytes([128 + signal.SIGKILL, True]))
 
 
 class _Interrupts:
-    """Tells Ctrl-C, which a terminal sends to the guard and the command too, from ``kill -INT``."""
+    """Distinguishes ``kill -INT`` from Ctrl-C, which also reaches the guard and the command."""
 
     def __init__(self) -> None:
         self._unmatched = False
 
     def note(self, *_: object) -> None:
-        """Take note that the guard has got a SIGINT of its own."""
+        """Record that the guard itself received a SIGINT."""
         self._unmatched = True
 
     def came_from_terminal(self) -> bool:
-        """Return whether the SIGINT that the holder has just got has reached the command, too."""
+        """Return whether the SIGINT that the holder just received also reached the command."""
         got_one, self._unmatched = self._unmatched, False
         return got_one and _in_foreground()
 
 
 def _in_foreground() -> bool:
-    """Return whether Ctrl-C in a terminal reaches the command by itself."""
+    """Return whether Ctrl-C in a terminal reaches the command directly."""
     try:
         with Path(os.ctermid()).open("rb", buffering=0) as terminal:
             return os.tcgetpgrp(terminal.fileno()) == os.getpgrp()
-    except OSError:  # there is none
+    except OSError:  # no controlling terminal
         return False
 
 
 def _start(command: tuple[str, ...], token: int, ignored: list[signal.Signals]) -> int:
-    """Start the command, which ignores only these signals. Return the id of its process."""
+    """Start the command with only the given signals ignored, and return its process id."""
+    program, *_ = command
     guard = os.getpid()
     child = os.fork()
     if child:
         return child
     try:
-        _control(_SET_DEATH_SIGNAL, signal.SIGKILL)
+        _prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
         if os.getppid() != guard:
             os._exit(1)
         signal.set_wakeup_fd(-1)
-        for number in (*_LEFT_ALONE, signal.SIGPIPE, signal.SIGXFSZ):  # Python ignores the last two
+        # Python ignores SIGPIPE and SIGXFSZ, and the command would inherit that.
+        for number in (*_COMMAND_SIGNALS, signal.SIGPIPE, signal.SIGXFSZ):
             if number not in ignored:
                 signal.signal(number, signal.SIG_DFL)
         os.environ["PAXOSKV_TOKEN"] = str(token)
-        os.execvp(command[0], command)  # noqa: S606
+        os.execvp(program, command)  # noqa: S606
     except OSError as error:
-        sys.stderr.write(f"paxoskv: cannot run {command[0]}: {error.strerror}\n")
+        sys.stderr.write(f"paxoskv: cannot run {program}: {error.strerror}\n")
         sys.stderr.flush()
-        os._exit(EXIT_NOT_FOUND if isinstance(error, FileNotFoundError) else EXIT_NOT_RUN)
+        os._exit(
+            EXIT_COMMAND_NOT_FOUND if isinstance(error, FileNotFoundError) else EXIT_NOT_EXECUTABLE
+        )
     finally:
         os._exit(1)
 
 
 def _reap(child: int) -> int | None:
-    """Take note of processes that have ended. If the child has, return its code or -signal."""
+    """Reap all exited children. If ``child`` is one, return its exit code, or minus its signal."""
     found = None
     with suppress(ChildProcessError):
-        while (ended := os.waitpid(-1, os.WNOHANG))[0]:
-            if ended[0] == child:
-                found = os.waitstatus_to_exitcode(ended[1])
+        while True:
+            process, status = os.waitpid(-1, os.WNOHANG)
+            if not process:
+                break
+            if process == child:
+                found = os.waitstatus_to_exitcode(status)
     return found
 
 
 def _kill_all() -> None:
-    """Kill all processes below this one, and wait until they are dead."""
-    while below := _below(os.getpid()):
-        for process in below:
-            _send(process, signal.SIGKILL)
-        time.sleep(_KILL_PAUSE)
+    """Kill all descendants of this process, and wait until they are dead."""
+    while descendants := _descendants(os.getpid()):
+        for process in descendants:
+            _send_signal(process, signal.SIGKILL)
+        time.sleep(_KILL_POLL_INTERVAL)
         _reap(0)
 
 
-def _below(process: int) -> set[int]:
-    """Return the processes that this one, and those below it, have started and that are alive."""
+def _descendants(process: int) -> set[int]:
+    """Return the live descendants of a process."""
     parents = {each: parent for each, alive, parent in _processes() if alive}
     found = {process}
     while more := {each for each, parent in parents.items() if parent in found} - found:
@@ -239,29 +248,31 @@ def _below(process: int) -> set[int]:
 
 
 def _processes() -> Iterator[tuple[int, bool, int]]:
-    """Yield the ids of all processes, each with whether it is alive and the id of its parent."""
+    """Yield the id of every process, whether it is alive, and the id of its parent."""
     if sys.platform != "linux":
         command = ["/bin/ps", "-A", "-o", "pid=,state=,ppid="]
         ps = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)  # noqa: S603
-        for line in ps.communicate()[0].splitlines():
+        output, _ = ps.communicate()
+        for line in output.splitlines():
             process, state, parent = line.split()
             if int(process) != ps.pid:  # or there would always be one more to kill
-                yield int(process), state[0] not in "ZX", int(parent)
+                yield int(process), not state.startswith(("Z", "X")), int(parent)
         return
     for file in Path("/proc").glob("[0-9]*/stat"):
-        with suppress(OSError):  # it has just ended
-            fields = file.read_text(errors="replace").rpartition(")")[2].split()
-            state, parent, threads = fields[0], int(fields[1]), int(fields[17])
-            # The state is that of the first thread, which may have ended before the others.
-            yield int(file.parent.name), state not in "ZX" or threads > 1, parent
+        with suppress(OSError):  # the process has just exited
+            _, _, after_name = file.read_text(errors="replace").rpartition(")")
+            state, parent, *rest = after_name.split()
+            threads = int(rest[_THREADS_FIELD])
+            # The state is that of the main thread, which may have exited before the others.
+            yield int(file.parent.name), state not in "ZX" or threads > 1, int(parent)
 
 
-def _send(process: int, number: int) -> None:
+def _send_signal(process: int, number: int) -> None:
     with suppress(OSError):
         os.kill(process, number)
 
 
-def _control(option: int, value: int) -> None:
+def _prctl(option: int, value: int) -> None:
     """Call ``prctl``, which only Linux has."""
     if sys.platform == "linux":
         ctypes.CDLL(None).prctl(option, value, 0, 0, 0)

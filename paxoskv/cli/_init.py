@@ -27,12 +27,12 @@ MEMBERS_ARGUMENT: Final = click.argument(
 @click.argument("directory", type=click.Path(path_type=Path))
 @MEMBERS_ARGUMENT
 def init(directory: Path, addresses: tuple[Address, ...]) -> None:
-    """Make a new cluster with an acceptor at each HOST:PORT.
+    """Create the data directories of a new cluster.
 
-    It makes DIRECTORY/1, DIRECTORY/2, and so on, one data directory for each acceptor.
-    Copy each to the machine of its acceptor and run `paxoskv serve` on it there. Clients
-    will look for the acceptors at these addresses. `paxoskv join` makes further ones. Three
-    acceptors go on working when one fails, five when two fail.
+    Creates DIRECTORY/1, DIRECTORY/2, and so on, one for each HOST:PORT, which is the address that
+    the acceptor advertises to clients. Copy each directory to its machine and run `paxoskv serve`
+    on it there. Three acceptors tolerate one failure, five tolerate two. `paxoskv join` creates
+    additional ones later.
     """
     check_directory_comes_first(directory)
     check_rocksdb()
@@ -44,11 +44,11 @@ def init(directory: Path, addresses: tuple[Address, ...]) -> None:
 
 
 def check_directory_comes_first(directory: Path) -> None:
-    """Raise a usage error if an address stands in the place of the directory."""
+    """Raise a usage error if the DIRECTORY argument is an address."""
     try:
         parse_addresses(split_addresses(str(directory)))
     except ValueError:
-        pass  # as it should be
+        pass  # not an address, as expected
     else:
         raise click.UsageError(f"the directory comes first, and {directory} is an address")
 

@@ -1,4 +1,4 @@
-"""``paxoskv lock`` runs a command while it holds a lock; ``contenders`` shows who has one."""
+"""``paxoskv lock`` runs a command while it holds a lock; ``contenders`` lists the lock's queue."""
 
 from __future__ import annotations
 
@@ -17,14 +17,15 @@ from ..kv import KV
 from ..locks import Block, Held, check_owner
 from ..tasks import unwrapped
 from ._client import Client, with_client
-from ._exits import EXIT_NOTHING, EXIT_OURS
-from ._guard import Guard, Order
-from ._output import heard_or_not, warn
-from ._params import KEY, TTL, WAIT
+from ._exits import EXIT_ERROR, EXIT_NOT_FOUND
+from ._guard import Guard, Instruction
+from ._output import note, warn
+from ._params import JSON_OPTION, KEY, TTL, WAIT
 
-_END: Final = 0.2  # for this part of the ttl, a command that is asked to end may go on
-_KILL: Final = 0.05  # so much earlier than it must be dead it is killed
-_LOOK: Final = 0.05  # in such parts of the ttl, the guard is told of renewals
+# Fractions of the TTL.
+_TERM_MARGIN: Final = 0.2  # SIGTERM is sent this long before the lease expires
+_KILL_MARGIN: Final = 0.05  # SIGKILL is sent this long before the lease expires
+_UPDATE_INTERVAL: Final = 0.05  # the interval at which the guard is informed of renewals
 
 
 def _check_owner(_context: click.Context, _option: click.Parameter, owner: object) -> str | None:
@@ -42,7 +43,7 @@ def _check_owner(_context: click.Context, _option: click.Parameter, owner: objec
     type=WAIT,
     default=math.inf,
     metavar="SECONDS",
-    help="How long to wait for others; 0: not at all.  [default: for ever]",
+    help="How long to wait for the lock; 0: do not wait.  [default: no limit]",
 )
 @click.option(
     "--ttl",
@@ -50,23 +51,24 @@ def _check_owner(_context: click.Context, _option: click.Parameter, owner: objec
     default=10.0,
     show_default=True,
     metavar="SECONDS",
-    help="How long the lock stays with a holder that is dead or cut off.",
+    help="Lease duration: how long a dead or partitioned holder keeps the lock.",
 )
 @click.option(
     "--owner",
     callback=_check_owner,
     metavar="NAME",
-    help="What `paxoskv contenders` shows for this process.  [default: HOST:PID]",
+    help="Name of this process in `paxoskv contenders`.  [default: HOST:PID]",
 )
 @with_client
 def lock(
     name: str, command: tuple[str, ...], wait: float, ttl: float, owner: str | None, client: Client
 ) -> int:
-    """Run COMMAND while nobody else has the lock NAME; write -- before it.
+    """Run a command while holding a lock.
 
-    The exit code is that of COMMAND, or 3 if others have the lock for longer than --wait. If the
-    lock is lost, COMMAND is asked to end, and killed before anybody else can have the lock. It is
-    killed at once if this process dies. PAXOSKV_TOKEN is a number that grows from holder to holder.
+    Write -- before COMMAND. The exit code is that of COMMAND, or 3 if the lock NAME is not acquired
+    within --wait. If the lease cannot be renewed, COMMAND gets SIGTERM and then SIGKILL, before any
+    other client can acquire the lock. It is killed immediately if this process dies. COMMAND finds
+    the fencing token in PAXOSKV_TOKEN.
     """
 
     def locked(kv: KV) -> Block:
@@ -76,27 +78,27 @@ def lock(
     try:
         with unwrapped():
             code = trio.run(_run, guard, locked, ttl, client)
-    except _Ended as ended:
-        code = 128 + ended.signal
-    except TypeError as error:  # the key holds something else
+    except _Interrupted as interrupted:
+        code = 128 + interrupted.signal
+    except TypeError as error:  # the key holds data other than a lock
         raise PaxosKVError(str(error)) from None
     finally:
-        guard.end()
+        guard.close()
     return code
 
 
 @click.command()
 @click.argument("name", type=KEY)
-@click.option("--json", "as_json", is_flag=True, help="JSON objects, also in a terminal.")
+@JSON_OPTION
 @with_client
 def contenders(name: str, as_json: bool, client: Client) -> int:
-    """Print who holds the lock NAME, and who waits for it.
+    """Print the holder of a lock, and then its waiters.
 
-    The holder comes first. The exit code is 1 if the lock is free.
+    Exits with 1 if the lock NAME is free.
     """
     try:
         owners = client.call(lambda kv: kv.contenders(name))
-    except TypeError as error:  # the key holds something else
+    except TypeError as error:  # the key holds data other than a lock
         raise PaxosKVError(str(error)) from None
     for position, owner in enumerate(owners):
         if as_json or not sys.stdout.isatty():
@@ -105,13 +107,12 @@ def contenders(name: str, as_json: bool, client: Client) -> int:
             click.echo(f"{'waits' if position else 'holds'}  {owner}")
     if owners:
         return 0
-    with heard_or_not():
-        click.echo(f"the lock {name!r} is free", err=True)
-    return EXIT_NOTHING
+    note(f"the lock {name!r} is free")
+    return EXIT_NOT_FOUND
 
 
-class _Ended(Exception):  # noqa: N818 - no error
-    """A signal has ended the wait for the lock."""
+class _Interrupted(Exception):  # noqa: N818 - not an error
+    """A signal interrupted the wait for the lock."""
 
     def __init__(self, number: int) -> None:
         super().__init__(number)
@@ -119,43 +120,45 @@ class _Ended(Exception):  # noqa: N818 - no error
 
 
 async def _run(guard: Guard, locked: Callable[[KV], Block], ttl: float, client: Client) -> int:
-    """Run the command when it has the lock, and return its exit code."""
-    heard = [signal.SIGHUP, signal.SIGINT, signal.SIGTERM]
-    heard = [each for each in heard if signal.getsignal(each) is not signal.SIG_IGN]
-    with trio.open_signal_receiver(*heard) as signals:
+    """Acquire the lock, run the command, and return its exit code."""
+    handled = [signal.SIGHUP, signal.SIGINT, signal.SIGTERM]
+    handled = [each for each in handled if signal.getsignal(each) is not signal.SIG_IGN]
+    with trio.open_signal_receiver(*handled) as signals:
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(_pass_on, signals, guard)
+            nursery.start_soon(_forward_signals, signals, guard)
             async with client.open() as kv, locked(kv) as held:
-                with guard.killing():  # before the lock is free
+                with guard.kill_on_error():  # before the lock is released
                     code = await _wait(guard, held, ttl)
             nursery.cancel_scope.cancel()
     return code
 
 
-async def _pass_on(signals: AsyncIterator[int], guard: Guard) -> None:
-    """Pass signals on to the command. If it has not begun, end the wait."""
+async def _forward_signals(signals: AsyncIterator[int], guard: Guard) -> None:
+    """Forward signals to the command. If it has not started yet, stop waiting for the lock."""
     async for number in signals:
-        if not guard.order:
-            raise _Ended(number)
-        guard.tell(guard.order._replace(signal=number))
+        if not guard.instruction:
+            raise _Interrupted(number)
+        guard.send(guard.instruction._replace(signal=number))
 
 
 async def _wait(guard: Guard, held: Held, ttl: float) -> int:
-    """Wait for the end of the command, and return its exit code: never 0 if it was cut short.
+    """Wait for the command to exit, and return its exit code: never 0 if the lease ran out.
 
     Raises:
-        PaxosKVError: the guard was killed, and so is the command.
+        PaxosKVError: the guard process was killed. The caller must kill the command.
     """
     while True:
-        order = Order(held.token, held.until - _END * ttl, held.until - _KILL * ttl)
-        if order != guard.order:
-            guard.tell(order)
-        with trio.move_on_after(_LOOK * ttl):
+        instruction = Instruction(
+            held.token, held.until - _TERM_MARGIN * ttl, held.until - _KILL_MARGIN * ttl
+        )
+        if instruction != guard.instruction:
+            guard.send(instruction)
+        with trio.move_on_after(_UPDATE_INTERVAL * ttl):
             await trio.lowlevel.wait_readable(guard.socket)
-            told = guard.socket.recv(2)
-            if not told:
+            result = guard.socket.recv(2)
+            if not result:
                 raise PaxosKVError("the process that guards the command was killed")
-            code, late = told
-            if late:
-                warn(f"{held} was lost, for it was not renewed in time; the command was ended")
-            return code or (EXIT_OURS if late else 0)
+            code, expired = result
+            if expired:
+                warn(f"{held} was lost because it was not renewed in time; the command was ended")
+            return code or (EXIT_ERROR if expired else 0)

@@ -1,4 +1,4 @@
-"""``paxoskv join`` and ``paxoskv members``: make a newcomer, list and change the members."""
+"""``paxoskv join`` and ``paxoskv members``: create a new acceptor; list or change members."""
 
 from __future__ import annotations
 
@@ -22,18 +22,18 @@ from ._process import check_rocksdb
 @click.argument("address", type=ADDRESS, metavar="HOST:PORT")
 @with_client
 def join(directory: Path, address: Address, client: Client) -> None:
-    """Make the data directory of a newcomer to the cluster, which clients will find at HOST:PORT.
+    """Create the data directory of an additional acceptor.
 
-    This changes nothing in the cluster. Run `paxoskv serve` on DIRECTORY, and then make the
-    newcomer a member with `paxoskv members --add HOST:PORT`.
+    HOST:PORT is the address that it will advertise to clients. This does not change the cluster.
+    Run `paxoskv serve` on DIRECTORY, then add the acceptor with `paxoskv members --add HOST:PORT`.
     """
 
-    async def look(kv: KV) -> tuple[bytes, Epoch, int]:
+    async def describe_cluster(kv: KV) -> tuple[bytes, Epoch, int]:
         epoch = await current_epoch(kv._client)
         return kv._client.cluster.id, epoch, kv._client.cluster.token_base
 
     check_rocksdb()
-    cluster, epoch, token_base = client.call(look)
+    cluster, epoch, token_base = client.call(describe_cluster)
     try:
         init_newcomer(directory, address, cluster, epoch, token_base)
     except ValueError as error:
@@ -53,7 +53,7 @@ def join(directory: Path, address: Address, client: Client) -> None:
     callback=join_lists,
     multiple=True,
     metavar="HOST:PORT",
-    help="Add the newcomer that runs there.",
+    help="Add the running acceptor at this address, created by `paxoskv join`.",
 )
 @click.option(
     "--remove",
@@ -61,17 +61,18 @@ def join(directory: Path, address: Address, client: Client) -> None:
     callback=join_lists,
     multiple=True,
     metavar="HOST:PORT",
-    help="Remove this member.",
+    help="Remove the member at this address, running or not.",
 )
 @JSON_OPTION
 @with_client
 def members(
     add: tuple[Address, ...], remove: tuple[Address, ...], client: Client, as_json: bool
 ) -> None:
-    """Print the members of the cluster, one per line; with --add or --remove, change them first.
+    """List the members of the cluster, or add and remove some.
 
-    Both may be given several times, and make one change together. Clients go on meanwhile. If this
-    is interrupted, run it again: it does only what is left to do.
+    --add and --remove may be repeated, and form a single reconfiguration, during which clients keep
+    working. If it is interrupted, run the same command again: it resumes. The resulting members are
+    printed, one per line.
     """
     if add or remove:
         logging.basicConfig(format="%(message)s", level=logging.INFO)

@@ -1,7 +1,8 @@
-"""How entries are printed: for people in a terminal, else as one JSON object per line.
+"""Output formats: human-readable in a terminal, otherwise one JSON object per line.
 
-What JSON lacks is printed as an object with one key that begins with ``$``: ``{"$bytes":
-BASE64}``, ``{"$datetime": RFC 3339}``, ``{"$float": "NaN" | "Infinity" | "-Infinity"}``,
+A value that JSON cannot represent becomes an object with one key that begins with ``$``:
+``{"$bytes": BASE64}``, ``{"$datetime": RFC 3339}``,
+``{"$float": "NaN" | "Infinity" | "-Infinity"}``,
 ``{"$int": HEX}`` for integers of more than about 4200 digits, and ``{"$map": [[KEY, VALUE], …]}``
 for dicts with keys other than str.
 """
@@ -25,10 +26,10 @@ from ..entry import Entry
 from ..identity import Epoch
 from ..status import ClusterStatus
 
-SIGNS: Final = frozenset({"$bytes", "$datetime", "$float", "$int", "$map"})
-"""The keys of objects that stand for what JSON lacks."""
+TYPE_TAGS: Final = frozenset({"$bytes", "$datetime", "$float", "$int", "$map"})
+"""The keys that tag values which JSON cannot represent."""
 
-_CHANGING: Final = "the members are changing; if the command for that has ended, run it again"
+_CHANGING: Final = "the members are changing; if `paxoskv members` was interrupted, run it again"
 
 _LONG_INT_BITS: Final = 14_000  # about 4200 digits; Python refuses to print more than 4300
 
@@ -43,7 +44,7 @@ def show_entry(entry: Entry, as_json: bool) -> None:
             fields["ttl"] = entry.ttl
         click.echo(_dump(fields))
     else:
-        key = click.style(_dump(entry.key) if _strange(entry.key) else entry.key, bold=True)
+        key = click.style(_dump(entry.key) if _needs_quotes(entry.key) else entry.key, bold=True)
         shown = "is deleted" if entry.deleted else f"= {_dump(jsonable(entry.val))}"
         if entry.ttl is not None:
             shown += f", with a ttl of {entry.ttl:g} s"
@@ -55,7 +56,7 @@ def show_key(key: str, as_json: bool) -> None:
     if as_json:
         click.echo(_dump({"key": key}))
     else:
-        click.echo(_dump(key) if _strange(key) or key.startswith('"') else key)
+        click.echo(_dump(key) if _needs_quotes(key) or key.startswith('"') else key)
 
 
 def show_deleted(prefix: str, deleted: int, as_json: bool) -> None:
@@ -67,7 +68,7 @@ def show_deleted(prefix: str, deleted: int, as_json: bool) -> None:
 
 
 def show_raw(value: Any) -> None:
-    """Print a text or bytes alone, to the letter, and anything else as JSON. Add no newline."""
+    """Print text or bytes verbatim, and anything else as JSON, without a trailing newline."""
     if not isinstance(value, bytes):
         text = value if isinstance(value, str) else json.dumps(jsonable(value), ensure_ascii=False)
         value = text.encode()
@@ -75,10 +76,9 @@ def show_raw(value: Any) -> None:
 
 
 def show_nothing(key: str, ver: int | None) -> None:
-    """Say on standard error that there is nothing to print."""
+    """Report on standard error that there is nothing to print."""
     what = "value" if ver is None else f"version {ver}"
-    with heard_or_not():
-        click.echo(f"{_dump(key)} has no {what}", err=True)
+    note(f"{_dump(key)} has no {what}")
 
 
 def show_status(status: ClusterStatus, as_json: bool) -> None:
@@ -93,7 +93,7 @@ def show_status(status: ClusterStatus, as_json: bool) -> None:
             fields = asdict(each)
             if not each.unreachable:
                 del fields["unreachable"]
-            if each.problem:  # nothing else is known of it
+            if each.problem:  # its other fields are unknown
                 fields = {name: value or None for name, value in fields.items()}
             click.echo(_dump({"up": not each.problem, **fields}))
         return
@@ -109,14 +109,12 @@ def show_status(status: ClusterStatus, as_json: bool) -> None:
                 f"{count(each.keys, 'key')}  {where}  paxoskv {each.release}  id {each.acceptor}"
             )
     if status.cluster:
-        with heard_or_not():
-            click.echo(f"cluster {status.cluster}", err=True)
+        note(f"cluster {status.cluster}")
     if not status.available:
         answering = sum(not each.problem for each in status.acceptors)
         n, quorum = len(status.acceptors), status.quorum
         counted = f"{answering} of {n} acceptors answered, and {quorum} are needed"
-        with heard_or_not():
-            click.echo(counted if answering else "no acceptor answered", err=True)
+        note(counted if answering else "no acceptor answered")
 
 
 def show_members(epoch: Epoch, as_json: bool) -> None:
@@ -141,7 +139,7 @@ def count(number: int, what: str) -> str:
 
 
 def jsonable(value: Any) -> Any:
-    """Return a value as JSON can carry it. What JSON lacks becomes an object with a ``$`` key."""
+    """Convert a value to JSON types. Other types become objects with a ``$`` key."""
     match value:
         case bool() | None | str():
             return value
@@ -160,7 +158,7 @@ def jsonable(value: Any) -> Any:
         case dict():
             return {"$map": [[jsonable(key), jsonable(item)] for key, item in value.items()]}
         case _:
-            raise AssertionError(f"no value holds a {type(value).__name__}")
+            raise AssertionError(f"a value cannot contain a {type(value).__name__}")
 
 
 def _dump(item: Any) -> str:
@@ -171,8 +169,8 @@ def _dump(item: Any) -> str:
     return json.dumps(item, separators=(",", ":"))
 
 
-def _strange(key: str) -> bool:
-    """Return whether a key must be quoted: it may be misread, harm the terminal, or not print."""
+def _needs_quotes(key: str) -> bool:
+    """Return whether a key is ambiguous, has control characters, or cannot be encoded."""
     try:
         key.encode(sys.stdout.encoding)
     except UnicodeEncodeError:
@@ -182,25 +180,25 @@ def _strange(key: str) -> bool:
 
 def note(text: str) -> None:
     """Print a line on standard error, if that can be written."""
-    with heard_or_not():
+    with ignoring_stderr_errors():
         click.echo(text, err=True)
 
 
 def warn(what: str) -> None:
-    """Print a warning on standard error. It changes nothing about the result."""
+    """Print a warning on standard error. It does not affect the exit code."""
     note(f"paxoskv: warning: {what}")
 
 
 @contextmanager
-def heard_or_not() -> Iterator[None]:
-    """Suppress a failure to write to standard error in this block: the exit code tells enough."""
+def ignoring_stderr_errors() -> Iterator[None]:
+    """Ignore a failure to write to standard error, so that the exit code is preserved."""
     try:
         yield
     except OSError:
-        drop(sys.stderr)
+        discard_output(sys.stderr)
 
 
-def drop(output: TextIO) -> None:
-    """Discard what an output still buffers, so that it does not fail again when Python exits."""
-    with suppress(OSError):  # if no file can be opened, it may fail again
+def discard_output(output: TextIO) -> None:
+    """Redirect a failed stream to /dev/null, so that the flush at exit does not fail again."""
+    with suppress(OSError):  # out of file descriptors: the flush may fail after all
         os.dup2(os.open(os.devnull, os.O_WRONLY), output.fileno())

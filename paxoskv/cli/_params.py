@@ -1,4 +1,4 @@
-"""The types of the command line's parameters. Text that does not fit is a usage error."""
+"""Parameter types and shared options. An invalid argument is a usage error."""
 
 from __future__ import annotations
 
@@ -29,17 +29,17 @@ _CommandT = TypeVar("_CommandT", bound=Callable[..., Any])
 
 _CERTIFICATE_OPTIONS: Final = {
     "ca": "CA certificates used to verify peers (mutual TLS).",
-    "cert": "Certificate shown to peers, signed by that CA.",
+    "cert": "Certificate presented to peers, signed by that CA.",
     "key": "Private key of that certificate, without a password.",
 }
 
 
 class _Checked(click.ParamType[_T]):
-    """A type of parameter whose text is read and checked by a function.
+    """A parameter type whose text is parsed and validated by a function.
 
     Args:
         name: the name of the type.
-        read: reads the text, or raises a TypeError or a ValueError that says what is wrong.
+        read: parses the text, or raises a TypeError or ValueError that says what is wrong.
     """
 
     def __init__(self, name: str, read: Callable[[str], _T]) -> None:
@@ -47,7 +47,7 @@ class _Checked(click.ParamType[_T]):
         self._read = read
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> _T:
-        """Read the text, or fail with a usage error that says what is wrong."""
+        """Parse the text, or fail with a usage error that says what is wrong."""
         try:
             return self._read(value)
         except (TypeError, ValueError) as error:
@@ -55,10 +55,10 @@ class _Checked(click.ParamType[_T]):
 
 
 class _Key(_Checked[str]):
-    """A key. Where a VALUE may begin with a minus sign, click accepts unknown options as keys."""
+    """A key. In commands that take a VALUE, click passes unknown options on as arguments."""
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
-        """Read the key, or fail if it is probably a mistyped option."""
+        """Parse the key, or fail if it is probably a mistyped option."""
         if ctx and ctx.ignore_unknown_options and may_be_option(ctx, "key", value):
             self.fail(
                 f"no such option: {value}; if this is the key, write -- before it", param, ctx
@@ -70,7 +70,7 @@ def certificate_options(*, variables: bool) -> Callable[[_CommandT], _CommandT]:
     """Add the options --ca, --cert and --key.
 
     Args:
-        variables: whether there is a variable of the environment for each.
+        variables: whether each option can also be set by an environment variable.
     """
 
     def add(command: _CommandT) -> _CommandT:
@@ -90,7 +90,7 @@ def certificate_options(*, variables: bool) -> Callable[[_CommandT], _CommandT]:
 
 
 def certificate_variables() -> list[str]:
-    """Return the names of the variables for --ca, --cert and --key that are set."""
+    """Return the names of the environment variables for --ca, --cert and --key that are set."""
     return [each for each in map(_variable, _CERTIFICATE_OPTIONS) if os.environ.get(each)]
 
 
@@ -99,10 +99,10 @@ def _variable(option: str) -> str:
 
 
 def certificates(make: Callable[[Path, Path, Path], _T], *files: Path | None) -> _T | None:
-    """Return what ``make`` makes of the files in --ca, --cert and --key; None: there are none.
+    """Call ``make`` with the files from --ca, --cert and --key; return None if none was given.
 
     Raises:
-        click.UsageError: one of them is missing, or cannot be used.
+        click.UsageError: only some were given, or a file is unusable.
     """
     ca, cert, key = files
     if ca and cert and key:
@@ -115,30 +115,30 @@ def certificates(make: Callable[[Path, Path, Path], _T], *files: Path | None) ->
     return None
 
 
-def _read_version(text: str) -> int:
+def _parse_version(text: str) -> int:
     if not re.fullmatch("-?[0-9]{1,4000}", text):
-        raise ValueError(f"{text!r} is no version, which is a number from 0")
+        raise ValueError(f"found no version number in {text!r}; expected an integer from 0")
     return check_version(int(text))
 
 
 def _seconds(check: Callable[[float], _T]) -> Callable[[str], _T]:
-    """Return what reads a number of seconds that passes a check."""
+    """Return a parser for a number of seconds that must pass ``check``."""
 
     def read(text: str) -> _T:
         try:
             seconds = float(text)
         except ValueError:
-            raise ValueError(f"{text!r} is no number of seconds") from None
+            raise ValueError(f"{text!r} is not a number of seconds") from None
         return check(seconds)
 
     return read
 
 
-def _read_address_or_port_0(text: str) -> Address:
+def _parse_listen_address(text: str) -> Address:
     return parse_address(text, lowest_port=0)
 
 
-def _read_addresses(text: str) -> list[Address]:
+def _parse_address_list(text: str) -> list[Address]:
     return [parse_address(each) for each in split_addresses(text)]
 
 
@@ -162,13 +162,13 @@ def last_only(_ctx: click.Context, param: click.Parameter, values: Sequence[_T])
 KEY: Final = _Key("key", check_key)
 LIMIT: Final = click.IntRange(0, sys.maxsize)
 PREFIX: Final = _Checked("prefix", lambda text: check_prefix(text, "prefix"))
-VERSION: Final = _Checked("version", _read_version)
+VERSION: Final = _Checked("version", _parse_version)
 ADDRESS: Final = _Checked("host:port", parse_address)
 TIMEOUT: Final = _Checked("seconds", _seconds(check_timeout))
 TTL: Final = _Checked("seconds", _seconds(check_ttl))
 WAIT: Final = _Checked("seconds", _seconds(check_wait))
-LISTEN_ADDRESS: Final = _Checked("host:port", _read_address_or_port_0)
-ADDRESSES: Final = _Checked("host:port,...", _read_addresses)
+LISTEN_ADDRESS: Final = _Checked("host:port", _parse_listen_address)
+ADDRESSES: Final = _Checked("host:port,...", _parse_address_list)
 
 JSON_OPTION: Final = click.option(
     "--json", "as_json", is_flag=True, help="Print JSON objects, even in a terminal."

@@ -20,18 +20,18 @@ from ..limits import (
     MIN_CONNECTIONS,
 )
 
-_OTHER_FILES: Final = 64  # files that an acceptor has open besides connections and tables, roughly
+_OTHER_FILES: Final = 64  # allowance for open files other than connections and RocksDB tables
 
 _ADDRESS_SPACE: Final = 384 * MIB
-"""How much more address space RocksDB takes when it starts, mostly for its threads. It aborts the
-process if it does not get that."""
+"""The address space that RocksDB reserves at startup, mostly for thread stacks. It aborts the
+process if that fails."""
 
 
 def check_rocksdb() -> None:
     """Check that RocksDB is installed, and has enough address space to start.
 
     Raises:
-        StoreError: it cannot.
+        StoreError: either check fails.
     """
     try:
         import rocksdict  # noqa: F401
@@ -46,13 +46,13 @@ def check_rocksdb() -> None:
         mmap.mmap(-1, _ADDRESS_SPACE, flags=flags, prot=mmap.PROT_READ).close()
     except OSError:
         raise StoreError(
-            f"too little memory: this process may not take {_ADDRESS_SPACE // MIB} MiB more of "
+            f"too little memory: this process cannot reserve {_ADDRESS_SPACE // MIB} MiB more of "
             "address space; raise the limit (ulimit -v; for systemd, LimitAS=)"
         ) from None
 
 
 def raise_open_file_limit() -> int:
-    """Raise the limit of open files as far as needed, and return how many connections it allows."""
+    """Raise the open file limit as far as needed, and return how many connections it allows."""
     needed = MAX_CONNECTIONS + MAX_OPEN_TABLES + _OTHER_FILES
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft != resource.RLIM_INFINITY and soft < needed:
@@ -63,8 +63,8 @@ def raise_open_file_limit() -> int:
         if soft < needed:
             connections = max(MAX_CONNECTIONS - (needed - soft), MIN_CONNECTIONS)
             click.echo(
-                f"only {soft} files may be open at a time, which is too few for "
-                f"{MAX_CONNECTIONS} connections: it takes {connections}, and may run short; raise "
+                f"only {soft} files may be open at a time, too few for {MAX_CONNECTIONS} "
+                f"connections: it takes {connections}, and may run out of file descriptors; raise "
                 f"the limit to {needed} (ulimit -n)",
                 err=True,
             )

@@ -1,7 +1,8 @@
-"""The VALUE of a command: from the command line, from a file, or from standard input.
+"""The VALUE of a command: from an argument, a file, or standard input.
 
-It is read as JSON if it is JSON, else as text. Some text is rarely meant as it is read: the version
-number ``1.10`` is 1.1 in JSON. It is read so all the same, and the command warns.
+It is parsed as JSON if possible, and otherwise stored as text. Some input is probably not what the
+user meant: as JSON, the version number ``1.10`` is 1.1. The rule still applies, but the command
+prints a warning.
 """
 
 from __future__ import annotations
@@ -18,22 +19,23 @@ import click
 from ..errors import TooLarge
 from ..limits import MIB
 from ..values import encode_value
-from ._output import SIGNS, warn
+from ._output import TYPE_TAGS, warn
 
 CommandT = TypeVar("CommandT", bound=Callable[..., Any])
 
 _MAX_FILE_BYTES: Final = 16 * MIB
-"""The most that is read for one value. JSON may be longer than the value: it has spaces and
-escapes."""
+"""The largest file that is read. JSON can be longer than the encoded value, because of white space
+and escapes."""
 
 _MAX_DIGITS: Final = 200_000
-"""The longest integer that is read. Python takes a second for it, and four for twice as many."""
+"""The longest integer that is parsed. Parsing is quadratic, and takes about a second at this
+size."""
 
 _DIGEST: Final = re.compile(r"(?=\w{7})[0-9]+e[0-9]+")
-"""A number that may as well be a hash: git shortens those of commits to seven digits."""
+"""A number that is more likely a hash: git abbreviates commit hashes to seven digits."""
 
-_PYTHON: Final = {"True": "true", "False": "false", "None": "null"}
-"""What Python writes otherwise than JSON."""
+_PYTHON_LITERALS: Final = {"True": "true", "False": "false", "None": "null"}
+"""Python literals, with their JSON spellings."""
 
 _OPTION: Final = re.compile(r"(--?|[\u2013\u2014])[A-Za-z][\w-]*(=.*)?")
 """A word that looks like an option, also after a word processor has replaced its hyphens."""
@@ -47,22 +49,22 @@ _JSON_AFTER_PREAMBLE: Final = re.compile(
 )
 
 _AFTER_DASHES: Final = "paxoskv.after_dashes"
-"""The item of a context's ``meta`` that has the names of the arguments after ``--``."""
+"""The key in a context's ``meta`` for the names of the arguments that follow ``--``."""
 
-_DOUBTS: Final = "paxoskv.doubts"
-"""The item of a context's ``meta`` that has the warnings about the VALUE."""
+_WARNINGS: Final = "paxoskv.warnings"
+"""The key in a context's ``meta`` for the warnings about the VALUE."""
 
 
 class WithValue(click.Command):
-    """A command with a VALUE, which may begin with a minus sign. A KEY may only after ``--``."""
+    """A command whose VALUE may begin with a minus sign. A KEY may do so only after ``--``."""
 
     def __init__(self, name: str | None, **settings: Any) -> None:
-        # `-h` may be a VALUE as well. It asks for help where it can be none.
-        minus = {"ignore_unknown_options": True, "help_option_names": ["--help"]}
-        super().__init__(name, context_settings=minus, **settings)
+        # `-h` may be a VALUE too. It means --help only if the command line is otherwise invalid.
+        context = {"ignore_unknown_options": True, "help_option_names": ["--help"]}
+        super().__init__(name, context_settings=context, **settings)
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Note which arguments come after ``--``, because click does not tell."""
+        """Record which arguments follow ``--``, because click does not expose that."""
         before = args[: args.index("--")] if "--" in args else [*args]
         asks_for_help = "-h" in before
         try:
@@ -79,17 +81,17 @@ class WithValue(click.Command):
             raise click.exceptions.Exit from None
 
     def invoke(self, ctx: click.Context) -> Any:
-        """Read the file, if the value is in one. Say what is doubtful, and run the command."""
+        """Read the value from --file if given, print any warnings, and run the command."""
         path, is_text = ctx.params.pop("file"), ctx.params.pop("string")
-        doubts: list[str] = ctx.meta.get(_DOUBTS, [])
+        warnings: list[str] = ctx.meta.get(_WARNINGS, [])
         if path is not None:
             try:
-                ctx.params["value"] = _read_file(path, is_text, doubts)
+                ctx.params["value"] = _read_file(path, is_text, warnings)
             except ValueError as error:
                 hint = "'--file'"
                 raise click.BadParameter(f"{path}: {error}", ctx, param_hint=hint) from None
-        for doubt in doubts:
-            warn(doubt)
+        for warning in warnings:
+            warn(warning)
         return super().invoke(ctx)
 
 
@@ -103,16 +105,18 @@ def _follows_dashes(ctx: click.Context, name: str) -> bool:
 
 
 def with_value(command: CommandT) -> CommandT:
-    """Add the argument VALUE, and the options that say how to read it and where it is."""
+    """Add the argument VALUE, and the options --file and --string."""
     for parameter in (
         click.option(
-            "--string", is_flag=True, help="The value is text, to the letter: 1.10 is no number."
+            "--string",
+            is_flag=True,
+            help="Store the value as text, verbatim, instead of parsing it as JSON.",
         ),
         click.option(
             "--file",
             type=click.Path(allow_dash=True),
             metavar="PATH",
-            help="Read the value from this file, or from standard input if PATH is a minus sign.",
+            help="Read the value from this file; - means standard input.",
         ),
         click.argument("value", required=False, metavar="VALUE", callback=_from_argument),
     ):
@@ -121,7 +125,7 @@ def with_value(command: CommandT) -> CommandT:
 
 
 def _from_argument(ctx: click.Context, parameter: click.Parameter, text: str | None) -> Any:
-    """Return the value of the argument. click has processed the options by now that were given."""
+    """Parse the VALUE argument. By now, click has processed all options that were given."""
     file = ctx.params.get("file")
     if text is None:
         if file is None:
@@ -129,42 +133,42 @@ def _from_argument(ctx: click.Context, parameter: click.Parameter, text: str | N
         return None
     if file is not None:
         raise click.UsageError("give VALUE or --file, not both", ctx)
-    doubts = ctx.meta[_DOUBTS] = []
+    warnings = ctx.meta[_WARNINGS] = []
     if text == "-" and may_be_option(ctx, "value", text):
-        doubts.append("the value is a minus sign; for standard input, write --file - instead")
+        warnings.append("the value is a minus sign; for standard input, write --file - instead")
     is_text = bool(ctx.params.get("string"))
     if _OPTION.fullmatch(text) and not is_text and not _follows_dashes(ctx, "value"):
-        doubts.append(
+        warnings.append(
             f"{text} is not an option of this command, and is written as the value; see --help, "
             "or add --string if that is intended"
         )
     try:
-        return _read(text, is_text, doubts)
+        return _parse(text, is_text, warnings)
     except ValueError as error:
         raise click.BadParameter(str(error)) from None
 
 
-def _read_file(path: str, is_text: bool, doubts: list[str]) -> Any:
-    """Return the value in a file. The arguments and errors are those of :func:`_read`."""
+def _read_file(path: str, is_text: bool, warnings: list[str]) -> Any:
+    """Return the value in a file. The arguments and errors are those of :func:`_parse`."""
     try:
         with click.open_file(path, "rb") as file:
             data = file.read(_MAX_FILE_BYTES + 1)
     except OSError as error:
         raise ValueError(error.strerror or str(error)) from None
     if len(data) > _MAX_FILE_BYTES:
-        raise TooLarge(f"{path} has more than {_MAX_FILE_BYTES} bytes, which is no value")
+        raise TooLarge(f"{path} has more than {_MAX_FILE_BYTES} bytes; no value can be that large")
     if not is_text and (encoding := _foreign_encoding(data)):
-        doubts.append(
+        warnings.append(
             f"the file is in {encoding}, so it is not read as JSON or plain text; save it as UTF-8"
         )
     try:
         text = data.decode()
     except UnicodeDecodeError:
         if is_text:
-            raise ValueError("it is not UTF-8, and so no text; leave out --string") from None
+            raise ValueError("it is not UTF-8; omit --string to store it as bytes") from None
         encode_value(data)
         return data
-    return _read(text, is_text, doubts)
+    return _parse(text, is_text, warnings)
 
 
 def _foreign_encoding(data: bytes) -> str | None:
@@ -188,43 +192,43 @@ def _is_json(text: str) -> bool:
     return True
 
 
-def _read(text: str, is_text: bool, doubts: list[str]) -> Any:
-    """Read a value.
+def _parse(text: str, is_text: bool, warnings: list[str]) -> Any:
+    """Parse and validate a value.
 
     Args:
-        text: what to read.
-        is_text: whether it is text even if it is JSON.
-        doubts: gets a warning if the text is rarely meant as it is read.
+        text: the input.
+        is_text: whether to keep it as text even if it is valid JSON.
+        warnings: receives a warning if the result is probably not what the user meant.
 
     Raises:
-        ValueError: it is no value.
+        ValueError: it is not a valid value.
         TooLarge: it is too large.
     """
-    value = text if is_text else _read_json(text, doubts)
+    value = text if is_text else _parse_json(text, warnings)
     encode_value(value)
     return value
 
 
-def _read_json(text: str, doubts: list[str]) -> Any:
-    if _DIGEST.fullmatch(text.strip()) and isinf(float(text.strip())):  # no float holds it
+def _parse_json(text: str, warnings: list[str]) -> Any:
+    if _DIGEST.fullmatch(text.strip()) and isinf(float(text.strip())):  # overflows a float
         return text
-    inside: list[str] = []  # doubts about parts of it, of which one is enough to tell
+    nested: list[str] = []  # warnings about nested items; only the first is shown
 
     def to_float(digits: str) -> float:
         number = float(digits)
-        if isinf(number) and re.fullmatch("-?1e[0-9]+", text):  # JSON has no other way to say it
+        if isinf(number) and re.fullmatch("-?1e[0-9]+", text):  # the JSON idiom for infinity
             return number
         shown = json.dumps(number)
         if isinf(number) or digits == text.strip() != shown:
-            inside.append(f"{digits} is a number, and becomes {shown}; for the text, add --string")
+            nested.append(f"{digits} is a number, and becomes {shown}; for the text, add --string")
         return number
 
     def to_dict(items: list[tuple[str, Any]]) -> dict[str, Any]:
         found = dict(items)
         if len(found) < len(items):
-            inside.append("a key occurs twice in an object, and only the last one counts")
-        if len(found) == 1 and found.keys() <= SIGNS:
-            inside.append(f"{next(iter(found))} has a meaning in output only: this is an object")
+            nested.append("a key occurs twice in an object, and only the last one counts")
+        if len(found) == 1 and found.keys() <= TYPE_TAGS:
+            nested.append(f"{next(iter(found))} has a meaning in output only: stored as a dict")
         return found
 
     try:
@@ -238,26 +242,26 @@ def _read_json(text: str, doubts: list[str]) -> Any:
     except RecursionError:
         raise ValueError("the value is nested too deeply") from None
     except ValueError as error:
-        begun = text[: getattr(error, "pos", 0)].strip(" \t\r\n[{")
+        parsed = text[: getattr(error, "pos", 0)].strip(" \t\r\n[{")
         bare = text.strip(" \t\r\n\ufeff")
         if (
             bare[:1] + bare[-1:] in {"{}", "[]"}
-            or (begun and bare[0] in "{[")
+            or (parsed and bare[0] in "{[")
             or _JSON_AFTER_PREAMBLE.match(text)
             or (text.startswith("\ufeff") and _is_json(bare))
         ):
-            doubts.append(f"this is text, and no JSON ({error}); if you mean that, add --string")
-        elif bare in _PYTHON:
-            doubts.append(f"{bare} is text; JSON has {_PYTHON[bare]}")
+            warnings.append(f"this is text, and no JSON ({error}); if you mean that, add --string")
+        elif bare in _PYTHON_LITERALS:
+            warnings.append(f"{bare} is text; JSON has {_PYTHON_LITERALS[bare]}")
         return text
-    doubts += inside[:1]
+    warnings += nested[:1]
     return value
 
 
 def _to_int(digits: str) -> int:
-    """Read an integer. By itself, Python refuses those of more than 4300 digits."""
+    """Parse an integer. By default, Python refuses those of more than 4300 digits."""
     if len(digits) > _MAX_DIGITS:
-        raise TooLarge(f"a number of {len(digits)} digits; for the text, add --string")
+        raise TooLarge(f"a number of {len(digits)} digits is too long; for the text, add --string")
     limit = sys.get_int_max_str_digits()
     sys.set_int_max_str_digits(0)
     try:
@@ -267,4 +271,4 @@ def _to_int(digits: str) -> int:
 
 
 def _refuse_constant(name: str) -> Any:
-    raise ValueError(f"{name} is not JSON")  # Python's reader would accept it
+    raise ValueError(f"{name} is not JSON")  # Python's parser would accept it

@@ -61,7 +61,7 @@ def stop(running: Running, number: int) -> tuple[int, str]:
 @pytest.fixture
 def in_process(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     """Keep a `dev` that runs in the test process from changing that process."""
-    monkeypatch.setattr("paxoskv.cli._dev.look_at_young_objects_only", lambda: None)
+    monkeypatch.setattr("paxoskv.cli._dev.defer_full_collections", lambda: None)
     monkeypatch.setattr("logging.basicConfig", lambda **_: None)
     handlers = {n: signal.getsignal(n) for n in (signal.SIGTERM, signal.SIGHUP, signal.SIGINT)}
     yield

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import subprocess
 import sys
 from collections.abc import Sequence
@@ -93,6 +94,13 @@ def test_every_command_has_help(option: str) -> None:
         assert (done.code, done.error) == (0, "")
         assert done.output.startswith(f"Usage: paxoskv {name} ".encode())
     assert command("set", "foo", "0", option).code == 0
+
+
+def test_each_summary_is_one_whole_sentence_on_one_line() -> None:
+    _, _, listing = command("--help", COLUMNS="80").output.decode().partition("Commands:\n")
+    lines = listing.splitlines()
+    assert len(lines) > 10
+    assert [line for line in lines if not re.fullmatch(r"  \w+ +[A-Z].*\w\.", line)] == []
 
 
 def test_init_changes_nothing_that_exists(tmp_path: Path) -> None:
