@@ -167,8 +167,8 @@ def smoke(only: tuple[str, ...]) -> None:
     type=click.IntRange(10_000, MOST_KEYS),
     default=1_000_000,
     show_default=True,
-    help="The number of keys in `jobs`, `fill`, `restart` and `members`, and the highest in "
-    "`growth`. It is rounded down to a power of ten.",
+    help="The number of keys in `jobs`, `fill`, `restart`, `members` and `backup`, and the "
+    "highest in `growth`. It is rounded down to a power of ten.",
 )
 @click.option(
     "--most-keys",

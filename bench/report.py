@@ -126,10 +126,23 @@ COLUMNS: Final[dict[str, tuple[Column, ...]]] = {
         Column("gap", "longest gap during the copy, ms"),
         Column("later_gap", "longest gap from the reconfiguration on, ms"),
     ),
+    "backup": (
+        Column("backup", "backup, s", 1),
+        Column("restore", "restore, s", 1),
+        Column("rescue", "backup --from, s", 1),
+        Column("backup_peak", "backup: peak memory, MiB"),
+        Column("restore_peak", "restore: peak memory, MiB"),
+        Column("rescue_peak", "backup --from: peak memory, MiB"),
+        Column("backup_cpu", "backup: CPU time, s", 1),
+        Column("serving", "backup: members' CPU time, s", 1),
+        Column("restore_cpu", "restore: CPU time, s", 1),
+        Column("rescue_cpu", "backup --from: CPU time, s", 1),
+        Column("file", "file, MiB"),
+    ),
 }
 """The figures of each workload. The first two are shown as progress."""
 
-TRANSPOSED: Final = "fill", "restart", "growth", "members"
+TRANSPOSED: Final = "fill", "restart", "growth", "members", "backup"
 """The workloads whose table has a column for each record: they run once, with many figures."""
 
 _STORED_AS: Final = {"wrappers": "doors"}
@@ -216,7 +229,7 @@ def by_workload(records: Iterable[Record]) -> dict[str, list[Record]]:
 def label(record: Record) -> str:
     """Return what a record has measured, without the system."""
     match record["workload"]:
-        case "growth" | "members" | "restart":
+        case "backup" | "growth" | "members" | "restart":
             return f"{record['keys']:,} keys"
         case "fill":
             return f"{record['keys']:,} {record['order']} keys"

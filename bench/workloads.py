@@ -19,6 +19,7 @@ from typing import Any, Final, Protocol, TypeAlias
 import trio
 
 from . import certificates, restart, wrappers
+from .backup import measure_backup
 from .cluster import acceptor_processes
 from .growth import measure_growth
 from .jobs import EtcdQueue, PaxosKVQueue, Queue, measure_jobs
@@ -346,6 +347,22 @@ class Replacement:
 
 
 @dataclass(frozen=True)
+class Backup:
+    """A cluster of paxoskv is backed up and restored."""
+
+    keys: int
+
+    @property
+    def seconds(self) -> float:
+        """About how long it takes."""
+        return 10 + self.keys / 4_000
+
+    async def measure(self, emit: Emit) -> None:
+        """Measure the commands."""
+        emit({"workload": "backup", "system": "paxoskv", **await measure_backup(self.keys)})
+
+
+@dataclass(frozen=True)
 class JobQueue:
     """A few live keys among many deleted ones are listed."""
 
@@ -581,5 +598,6 @@ WORKLOADS: Final[dict[str, Callable[[Scale, Sequence[System]], Sequence[Part]]]]
     "restart": _restart,
     "growth": _growth,
     "members": lambda scale, _: [Replacement(max(scale.keys))],
+    "backup": lambda scale, _: [Backup(max(scale.keys))],
 }
 """Returns the parts of each workload."""

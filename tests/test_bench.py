@@ -323,7 +323,7 @@ def recorded() -> list[dict[str, Any]]:
             {"workload": "jobs", "phase": phase, **listed, **base}
             for phase in ("fresh", "recent", "settled", "busy")
         ]
-    for workload in ("wrappers", "members", "fill", "restart"):
+    for workload in ("wrappers", "members", "backup", "fill", "restart"):
         values = {column.field: 3.0 for column in report.COLUMNS[workload]}
         varied = {"operation": "get, threads", "callers": 1, "order": "ascending", "seconds": 1.0}
         records.append({"workload": workload, "system": "paxoskv", "keys": 10, **varied, **values})
