@@ -464,7 +464,8 @@ class KV:
             prefix: what the keys begin with; "": all keys.
 
         Returns:
-            An iterator, like that of :meth:`watch`. It remembers the version of each key.
+            An iterator, like that of :meth:`watch`. It remembers the version of each key that has
+            a value.
         """
         return PrefixWatch(self._client, check_prefix(prefix, "prefix"))
 
@@ -624,7 +625,9 @@ class _Scan:
         if not self._page:
             async with self._reading:
                 while not self._page and self._after is not None and self._left != 0:
-                    page, self._after = await self._client.page(self._prefix, self._after)
+                    page, self._after = await self._client.page(
+                        self._prefix, self._after, live=True
+                    )
                     self._page = [item for item in page.items() if not _is_deleted(item[1])][::-1]
         # Other tasks ran while the page was read. So this only checks for cancellation.
         await trio.lowlevel.checkpoint_if_cancelled()

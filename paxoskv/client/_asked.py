@@ -21,6 +21,7 @@ from ..paxos.requests import (
     TURN,
     WATCH,
     Array,
+    in_protocol_6,
     usual,
 )
 from ..wire.frames import encode_requests
@@ -46,7 +47,7 @@ class Frame:
         unusual: the indexes of the requests that have no usual answer.
     """
 
-    __slots__ = ("data", "epoch", "number", "requests", "unusual")
+    __slots__ = ("_chosen", "data", "epoch", "number", "requests", "unusual")
 
     def __init__(
         self,
@@ -58,8 +59,16 @@ class Frame:
         self.number = number
         self.requests = requests
         self.epoch = epoch
+        self._chosen = chosen
         self.data = encode_requests(number, requests, chosen, epoch)
         self.unusual = {index for index, request in enumerate(requests) if request[0] in _UNUSUAL}
+
+    def data_for(self, protocol: int) -> bytes:
+        """Return the frame as it travels on a connection with this version of the protocol."""
+        if protocol > 6:
+            return self.data
+        requests = [*map(in_protocol_6, self.requests)]
+        return encode_requests(self.number, requests, self._chosen, self.epoch)
 
 
 class Asked:

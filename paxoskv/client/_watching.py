@@ -157,6 +157,11 @@ class Watching:
             self._rounds.check_open()
             raise self._rounds.too_late(what, "a quorum")
 
+    def start(self, work: Callable[[], Awaitable[None]]) -> None:
+        """Run work for a watch in a task of the client, where no caller can cancel it."""
+        self._rounds.check_open()
+        self._nursery.start_soon(work)
+
     def links_changed(self) -> None:
         """Ask new members, too. The others may still answer: what is chosen is so in any epoch."""
         if self._links is not self._cluster.links:

@@ -590,9 +590,11 @@ class Client:
     # --- many keys -----------------------------------------------------------------------
 
     async def page(
-        self, prefix: str, after: str
+        self, prefix: str, after: str, *, live: bool = False
     ) -> tuple[dict[str, Latest | ProtocolError], str | None]:
         """Read one page of the keys that begin with ``prefix`` and come after ``after``.
+
+        If ``live``, keys that are deleted may be left out, and then cost no time.
 
         Returns:
             The latest version of each key, in key order, or the error if it cannot be found: one
@@ -600,7 +602,7 @@ class Client:
             if this was the last page.
         """
         deadline = self.begin()
-        begin = partial(Scanner, prefix, after)
+        begin = partial(Scanner, prefix, after, live=live)
         call = Call("scan of", (SCAN, prefix, after), None, deadline, begin=begin)
         done = await self.rounds.perform(call)
         assert isinstance(done, Done), "a scan has no usual answer"

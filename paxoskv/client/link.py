@@ -271,7 +271,7 @@ class Link:
         return self._owed >= MAX_UNANSWERED_FRAMES or self._owed_bytes >= MAX_UNANSWERED_BYTES
 
     def _send(self, asked: Asked) -> None:
-        data = asked.frame.data
+        data = asked.frame.data_for(self.protocol)
         asked.again = asked.sent > -math.inf
         asked.replies.clear()  # a part of the answer may have come on the last connection
         asked.sent = trio.current_time()
@@ -279,7 +279,7 @@ class Link:
         self._sent[asked.frame.number] = asked
         if not asked.waits:
             self._owed += 1
-            self._owed_bytes += len(data)
+            self._owed_bytes += len(asked.frame.data)
         self._transmit(data)
 
     def _transmit(self, data: bytes) -> None:

@@ -67,6 +67,9 @@ from .messages import (
     Watch,
 )
 
+MAX_SKIPPED_KEYS: Final = 2048
+"""The most dead keys that an acceptor steps over for one page of a live scan."""
+
 
 class Register(NamedTuple):
     """What an acceptor remembers of one instance.
@@ -443,8 +446,8 @@ class Acceptor:
                     self.miss(name)
                 self.keys.note(name, key)
                 return Noted()
-            case Scan(prefix, after):
-                return self._scan(prefix, after, zero)
+            case Scan():
+                return self._scan(request, zero)
             case Turn(name):
                 return self.keys.get(name).told()
             case Watch(name, known):
@@ -487,14 +490,19 @@ class Acceptor:
         else:
             self.missed_unnamed = True
 
-    def _scan(self, prefix: str, after: str, zero: int) -> Page:
+    def _scan(self, scan: Scan, zero: int) -> Page:
         """Return one page of keys: as many as its limits allow."""
         items: list[tuple[str, int, Sight]] = []
-        size = 0
-        for count, (name, key) in enumerate(self.keys.after(prefix, after)):
-            if count == MAX_PAGE_KEYS or size >= MAX_PAGE_BYTES:
+        prefix, after, live = scan
+        looked = skipped = size = 0
+        for name, key in self.keys.live(prefix, after) if live else self.keys.after(prefix, after):
+            if looked == MAX_PAGE_KEYS or skipped == MAX_SKIPPED_KEYS or size >= MAX_PAGE_BYTES:
                 return Page(tuple(items), after)
             after = name
+            if key is None:
+                skipped += 1
+                continue
+            looked += 1
             top = key.top_from(zero)
             if top == NO_TOP:
                 continue  # it has only promises

@@ -126,10 +126,14 @@ class Find(NamedTuple):
 
 
 class Scan(NamedTuple):
-    """Ask for a page of the keys that begin with ``prefix`` and come after ``after``."""
+    """Ask for a page of the keys that begin with ``prefix`` and come after ``after``.
+
+    ``live``: the acceptor may leave out keys whose top is a tombstone that it knows to be chosen.
+    """
 
     prefix: str
     after: str
+    live: bool = False
 
 
 class Turn(NamedTuple):
@@ -363,7 +367,7 @@ class Page(NamedTuple):
     """The answer to a :class:`Scan`: keys in order, each with its top version and its sight.
 
     ``after``: the key after which others may follow, or None. It may be above the last of these:
-    the acceptor looks at a bounded number of keys, and some may have only promises.
+    the acceptor looks at a bounded number of keys, and some may be left out.
     """
 
     items: tuple[tuple[str, int, Sight], ...]

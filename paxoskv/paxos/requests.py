@@ -57,7 +57,7 @@ PREPARE: Final = 1  # key, version, number of the ballot
 ACCEPT: Final = 2  # key, version, number of the ballot, owner or None, serial, value, append
 COMMIT: Final = 3  # key, version, owner or None, serial; and the value, if it is told as well
 FIND: Final = 4  # key, below, the version that the sender knows to be chosen or -1
-SCAN: Final = 5  # prefix, after
+SCAN: Final = 5  # prefix, after; and True, if only live keys are wanted
 STATUS: Final = 6
 TURN: Final = 7  # key
 PASS: Final = 8  # key
@@ -89,8 +89,8 @@ def to_array(request: Request, sender: bytes) -> Array:
         case Commit((key, ver), (owner, serial), proposal):
             commit = COMMIT, key, ver, None if owner == sender else owner, serial
             return commit if proposal is None else (*commit, proposal.value)
-        case Scan(prefix, after):
-            return SCAN, prefix, after
+        case Scan(prefix, after, live):
+            return (SCAN, prefix, after, True) if live else (SCAN, prefix, after)
         case Status():
             return (STATUS,)
         case Turn(key):
@@ -134,8 +134,8 @@ def to_request(array: Array, sender: bytes) -> Request:
         case 3, key, ver, owner, serial, *rest:
             id_ = ProposalId(owner or sender, serial)
             return Commit(Instance(key, ver), id_, Proposal(id_, rest[0]) if rest else None)
-        case 5, prefix, after:
-            return Scan(prefix, after)
+        case 5, prefix, after, *live:
+            return Scan(prefix, after, *live)
         case (6,):
             return Status()
         case 7, key:
@@ -161,6 +161,14 @@ def to_request(array: Array, sender: bytes) -> Request:
         case (17,):
             return Reclaim()
     raise AssertionError(f"{array!r:.100} is no request")
+
+
+def in_protocol_6(array: Array) -> Array:
+    """Return what to ask an acceptor of protocol 6 instead. Its reply also fits the request."""
+    match array:
+        case 5, prefix, after, _:
+            return SCAN, prefix, after
+    return array
 
 
 def usual(array: Array) -> Reply | None:

@@ -3,6 +3,11 @@
 Rule R6 for many keys at once. The pages of the acceptors may end at different keys. What an
 acceptor has beyond the end of its page is unknown, unless that page was its last. So the merged
 page ends at the first of these ends.
+
+In a *live* scan, acceptors may leave out a key that they know to be deleted. Then a page no longer
+shows that its acceptor has nothing, and the value in another page may be older than a tombstone.
+So a key that only some pages list is looked up. One that no page lists has no value: the latest
+version has left its mark on one of these acceptors, which knows a tombstone there or above.
 """
 
 from __future__ import annotations
@@ -12,7 +17,7 @@ from typing import NamedTuple
 
 from ..errors import ProtocolError
 from .ballots import Ballots
-from .messages import NO_TOP, AcceptorId, Commit, Found, Page, Reply, Request, Scan
+from .messages import NO_TOP, AcceptorId, Commit, Found, Page, Proposal, Reply, Request, Scan
 from .operation import Done, Latest
 from .quorums import Quorums
 from .reader import Finder
@@ -33,12 +38,17 @@ class Merged(NamedTuple):
 
 
 class Scanner:
-    """Reads one page of the keys that begin with ``prefix`` and come after ``after``."""
+    """Reads one page of the keys that begin with ``prefix`` and come after ``after``.
+
+    If ``live``, the page may lack keys that are deleted.
+    """
 
     commit: Commit | None = None
 
-    def __init__(self, prefix: str, after: str, quorums: Quorums, ballots: Ballots) -> None:
-        self._scan = Scan(prefix, after)
+    def __init__(
+        self, prefix: str, after: str, quorums: Quorums, ballots: Ballots, *, live: bool = False
+    ) -> None:
+        self._scan = Scan(prefix, after, live)
         self.quorums = quorums
         self._ballots = ballots
         self._pages: dict[AcceptorId, Page] = {}
@@ -76,12 +86,18 @@ class Scanner:
         settled: dict[str, Latest] = {}
         unsettled: list[str] = []
         for key in sorted(shown):
-            outcome = self._judge(key, shown[key])
+            if self._scan.live and all(map(_is_deleted, shown[key].values())):
+                continue  # listed by an acceptor that does not leave out deleted keys
+            outcome = self._judge(key, shown[key]) if self._is_complete(shown[key]) else None
             if outcome is None:
                 unsettled.append(key)
             else:
                 settled[key] = outcome
         return Merged(settled, unsettled, after)
+
+    def _is_complete(self, shown: dict[AcceptorId, Found]) -> bool:
+        """Return whether no acceptor can have left out a tombstone of a key."""
+        return not self._scan.live or len(shown) == len(self._pages)
 
     def _judge(self, key: str, shown: dict[AcceptorId, Found]) -> Latest | None:
         """Return the latest version of a key, if a Finder sees it from these replies alone."""
@@ -97,3 +113,8 @@ class Scanner:
                 case Done(Latest() as latest):
                     return latest
         return None
+
+
+def _is_deleted(found: Found) -> bool:
+    """Return whether an acceptor shows a tombstone that it knows to be chosen."""
+    return isinstance(found.sight, Proposal) and found.sight.value is None

@@ -137,8 +137,8 @@ def _find(_: bytes, key: Any, below: Any, known: Any) -> Find:
     return Find(_name(key), integer(below, 1, END))
 
 
-def _scan(_: bytes, prefix: Any, after: Any) -> Scan:
-    return Scan(_name(prefix), _name(after))
+def _scan(_: bytes, prefix: Any, after: Any, *live: Any) -> Scan:
+    return Scan(_name(prefix), _name(after), *map(_bool, live))
 
 
 def _status(_: bytes) -> Status:

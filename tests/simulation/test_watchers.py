@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import pytest
 
 from paxoskv.acceptor import settling
@@ -20,21 +18,16 @@ async def _find_nothing(*_: object) -> None:
     """Settle no version."""
 
 
-def _forget_tombstones(self: Following, key: str, latest: Any) -> bool:
-    is_new = _is_new(self, key, latest)
-    if latest.proposal.value is None:
-        self._heard.pop(key, None)
-    return is_new
-
-
-_is_new = Following._is_new
+def _trust_feeds(*_: object) -> bool:
+    """Look up no key, although an acceptor may tell a value that is deleted by now."""
+    return False
 
 
 @pytest.mark.parametrize(
     ("owner", "name", "broken"),
     [
         (settling, "_look", _find_nothing),
-        (Following, "_is_new", _forget_tombstones),
+        (Following, "_needs_look_up", _trust_feeds),
     ],
 )
 def test_what_is_broken_is_found(
