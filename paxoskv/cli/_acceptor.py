@@ -104,7 +104,7 @@ def serve(
         tls = certificates(partial(Certificates, host=own.host), ca_file, cert_file, key_file)
         if tls is None and (ignored := certificate_variables()):
             logger.warning(
-                "serves WITHOUT TLS: %s is read only by clients; pass --ca, --cert and --key",
+                "serves WITHOUT TLS, to anybody: only clients read %s; pass --ca, --cert and --key",
                 ", ".join(ignored),
             )
         trio.run(_serve, held, listen_on or own, metrics, memory, keep, connections, tls)
@@ -165,7 +165,7 @@ async def _listen(address: Address, option: str, ports: ExitStack) -> list[trio.
         listeners = await listen(address)
     except OSError as error:
         reason = error.strerror or str(error)
-        what = "stop the process using it, or use" if error.errno == errno.EADDRINUSE else "use"
+        what = "stop what has it, or use" if error.errno == errno.EADDRINUSE else "use"
         raise DirectoryError(f"cannot listen on {address}: {reason}; {what} {option}") from None
     ports.enter_context(closed_at_the_end(listeners))
     return listeners
