@@ -29,7 +29,7 @@ IDLE_SECONDS: Final = 2.0
 SAMPLES: Final = 20
 """How often the CPU time is read in ``IDLE_SECONDS``."""
 
-MAX_BUSY: Final = 600.0
+MAX_BUSY: Final = 300.0
 """Seconds after which a cluster that is still busy is no longer waited for."""
 
 MISSED: Final = 10_000

@@ -90,7 +90,8 @@ class Scale:
         stall_seconds: how long `stalls` writes.
         processes: the number of client processes, in `processes`.
         delays_ms: the one-way delays, in `distance`.
-        window: the seconds of each rate in `restart`; `jobs` waits twice as long after deleting.
+        window: the seconds of each rate in `restart`. Twice as many are the wait in `jobs`, and the
+            baseline in `members`.
         workloads: all workloads of this run, so that they can share a cluster.
     """
 
@@ -333,7 +334,7 @@ class Replacement:
     """A member of paxoskv is replaced, after writers were measured for ``before`` seconds."""
 
     keys: int
-    before: float = 20.0
+    before: float
 
     @property
     def seconds(self) -> float:
@@ -597,7 +598,7 @@ WORKLOADS: Final[dict[str, Callable[[Scale, Sequence[System]], Sequence[Part]]]]
     "fill": _fill,
     "restart": _restart,
     "growth": _growth,
-    "members": lambda scale, _: [Replacement(max(scale.keys))],
+    "members": lambda scale, _: [Replacement(max(scale.keys), 2 * scale.window)],
     "backup": lambda scale, _: [Backup(max(scale.keys))],
 }
 """Returns the parts of each workload."""
