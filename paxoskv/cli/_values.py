@@ -157,6 +157,8 @@ def _read_file(path: str, is_text: bool, warnings: list[str]) -> Any:
         raise ValueError(error.strerror or str(error)) from None
     if len(data) > _MAX_FILE_BYTES:
         raise TooLarge(f"{path} has more than {_MAX_FILE_BYTES} bytes; no value can be that large")
+    if not data and not is_text and path != "-":
+        warnings.append(f"{path} is empty, and so is the value; if you mean that, add --string")
     if not is_text and (encoding := _foreign_encoding(data)):
         warnings.append(
             f"the file is in {encoding}, so it is not read as JSON or plain text; save it as UTF-8"

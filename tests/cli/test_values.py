@@ -118,6 +118,14 @@ def test_a_warning_for_json_in_another_encoding(
     assert latest(paxoskv_cluster) == (0, data)
 
 
+def test_a_warning_for_an_empty_file(paxoskv_cluster: LocalCluster, tmp_path: Path) -> None:
+    (tmp_path / "empty").touch()
+    put = "put", "foo", "--file", str(tmp_path / "empty")
+    assert "is empty" in command(*put, cluster=paxoskv_cluster.addresses).error
+    assert latest(paxoskv_cluster) == (0, "")
+    assert command(*put, "--string", cluster=paxoskv_cluster.addresses).error == ""
+
+
 def test_the_largest_value_goes_in_and_out(paxoskv_cluster: LocalCluster, tmp_path: Path) -> None:
     cluster = paxoskv_cluster.addresses
     data = b"\xff\x00\r\n" * (MAX_VALUE_BYTES // 4)
