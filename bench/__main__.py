@@ -16,6 +16,7 @@ import paxoskv
 from . import pages, pictures, report
 from .duel.command import duel
 from .machine import describe, sentence
+from .metrics import metrics
 from .progress import say
 from .systems import System
 from .systems.echo import Echo
@@ -140,6 +141,7 @@ def main() -> None:
 
 
 main.add_command(duel)
+main.add_command(metrics)
 
 
 @main.command()

@@ -23,7 +23,7 @@ from ..limits import MAX_VERSION, MIB
 from ..paxos.messages import AcceptorId
 from ..paxos.requests import READ
 
-PROBE_INTERVAL: Final = 0.5
+PROBE_INTERVAL: Final = 1.0
 """Seconds between two probes of each member, and of the acceptor's own disk."""
 
 PROBE_TIMEOUT: Final = 3.0

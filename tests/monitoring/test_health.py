@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import shutil
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -39,8 +40,19 @@ async def probing(host: Host, directory: Path | None = None) -> AsyncIterator[He
         nursery.cancel_scope.cancel()
 
 
+def only_greet(member: Member) -> None:
+    member.uplink = 0
+    member.cut()
+
+
+def answer_again(member: Member) -> None:
+    member.uplink = math.inf
+    member.cut()
+
+
 @pytest.mark.parametrize(
-    ("fail", "recover"), [(Member.stop, Member.start), (Member.freeze, Member.thaw)]
+    ("fail", "recover"),
+    [(Member.stop, Member.start), (Member.freeze, Member.thaw), (only_greet, answer_again)],
 )
 async def test_ready_while_a_quorum_answers(fail, recover, autojump_clock: MockClock) -> None:
     async with network() as (me, second, third), probing(me.host) as health:
