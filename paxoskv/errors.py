@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, cast
 
 if TYPE_CHECKING:
+    from ._proposal import Proposal
     from .entry import Entry
-    from .paxos.messages import Proposal
 
 
 class PaxosKVError(Exception):

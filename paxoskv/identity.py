@@ -12,10 +12,8 @@ from collections.abc import Iterable, Sequence
 from ipaddress import IPv6Address
 from typing import Final, NamedTuple
 
+from .limits import ID_BYTES as ID_BYTES
 from .limits import MAX_ACCEPTORS
-
-ID_BYTES: Final = 16
-"""The length of the random ids of clusters, acceptors and proposers."""
 
 _WILDCARDS: Final = "0.0.0.0", "::"  # noqa: S104 - rejected: clients cannot connect to these
 

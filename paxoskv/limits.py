@@ -43,6 +43,9 @@ MAX_VERSION: Final = 2**53 - 1
 
 # --- The algorithm ---------------------------------------------------------------
 
+ID_BYTES: Final = 16
+"""The length of the random ids of clusters, acceptors and proposers."""
+
 MAX_BALLOT: Final = 2**63 - 1
 """The highest ballot number, and the highest serial of a proposal id."""
 

@@ -1,4 +1,4 @@
-"""What the documents say about the code: the floors of the package, and examples that run."""
+"""What the documents say about the code: private modules, links, and examples that run."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ import re
 import subprocess
 import sys
 from collections.abc import Callable, Iterator, Sequence
+from importlib.util import resolve_name
 from pathlib import Path
 from typing import Any
 
@@ -17,85 +18,42 @@ import trio
 
 import paxoskv
 
+from . import examples as runner
+
 ROOT = Path(__file__).parents[1]
 PACKAGE = Path(paxoskv.__file__).parent
 
-FLOORS = (
-    {"_version", "entry", "errors", "limits", "tasks"},
-    {"arguments", "identity", "leases", "strictcbor"},
-    {"values"},
-    {"paxos"},
-    {"wire"},
-    {"storage"},
-    {"client"},
-    {"acceptor", "members"},
-    {"_watch", "backup", "locks", "monitoring"},
-    {"byhand", "kv", "local", "status"},
-    {"_forks", "_green"},
-    {"_portal"},
-    {"_proxies"},
-    {"_blocks"},
-    {"aio", "sync"},
-    {"pytest_plugin", "tooz"},
-    {"cli"},
-    {"__init__", "_start"},
-    {"__main__"},
-)
-"""The rooms, from the ground floor up. A room is a folder, or a module beside the folders.
 
-It imports only from the floors below it. Imports that only type checkers make do not count."""
-
-
-class Imports(ast.NodeVisitor):
-    """Finds what a module imports from this package when it runs."""
-
-    def __init__(self, module: tuple[str, ...]) -> None:
-        self.found: set[tuple[str, ...]] = set()
-        self._module = module
-
-    def visit_If(self, node: ast.If) -> None:
-        if ast.unparse(node.test) != "TYPE_CHECKING":
-            self.generic_visit(node)
-
-    def visit_ImportFrom(self, node: ast.ImportFrom) -> None:
-        if node.level:
-            folder = self._module[: len(self._module) - node.level]
-            names = [node.module] if node.module else [alias.name for alias in node.names]
-            self.found |= {(*folder, *name.split(".")) for name in names}
-
-
-def imports() -> dict[tuple[str, ...], set[tuple[str, ...]]]:
-    """Return for each module of the package which others it imports."""
-    found = {}
-    for file in PACKAGE.rglob("*.py"):
-        module = file.relative_to(PACKAGE).with_suffix("").parts
-        visitor = Imports(module)
-        visitor.visit(ast.parse(file.read_text(encoding="utf-8")))
-        found[module] = visitor.found
-    return found
-
-
-def test_a_room_imports_only_from_the_floors_below() -> None:
-    floor = {room: number for number, rooms in enumerate(FLOORS) for room in rooms}
-    found = {(each[0], other[0]) for each, others in imports().items() for other in others}
-    assert ("kv", "client") in found
-    assert not [
-        (room, other) for room, other in found if room != other and floor[room] <= floor[other]
-    ]
-
-
-def test_imports_make_no_circle() -> None:
-    left = imports()
-    while ready := [each for each, others in left.items() if not others & left.keys()]:
-        for each in ready:
-            del left[each]
-    assert not left
+def imported_modules(file: Path) -> Iterator[str]:
+    """Yield the full names of the modules that a file of the package imports."""
+    package = ".".join(file.parent.relative_to(PACKAGE.parent).parts)
+    for node in ast.walk(ast.parse(file.read_text(encoding="utf-8"))):
+        if isinstance(node, ast.Import):
+            yield from (alias.name for alias in node.names)
+        elif isinstance(node, ast.ImportFrom):
+            module = resolve_name("." * node.level + (node.module or ""), package)
+            yield from (f"{module}.{alias.name}" for alias in node.names)
 
 
 def test_a_private_module_is_used_by_its_folder_alone() -> None:
-    for module, others in imports().items():
-        for other in others:
-            assert not other[-1].startswith("_") or other[:-1] == module[: len(other) - 1]
+    """The other rules for imports are in pyproject.toml; import-linter has no pattern for `_*`."""
+    for file in PACKAGE.rglob("*.py"):
+        for name in imported_modules(file):
+            folder, is_private, _ = name.partition("._")
+            if is_private and name.startswith("paxoskv."):
+                assert file.is_relative_to(PACKAGE.parent.joinpath(*folder.split("."))), (
+                    file,
+                    name,
+                )
+
+
+def test_no_module_imports_the_init_of_its_folder() -> None:
+    """That would be a cycle, but import-linter looks only for those among siblings."""
+    for file in PACKAGE.glob("*/*.py"):
+        for name in imported_modules(file):
+            folder, _, last = name.rpartition(".")
+            if folder == f"paxoskv.{file.parent.name}":
+                assert file.with_name(f"{last}.py").exists(), (file, name)
 
 
 def examples() -> Iterator[tuple[str, str]]:
@@ -130,9 +88,21 @@ def test_an_example_runs(name: str) -> None:
         code = re.sub(r"open_kv\(\[.*?\]", "open_kv(addresses", code)
         code = AROUND.format(code.replace("\n", "\n        "))
     done = subprocess.run(
-        [sys.executable, "-c", code], capture_output=True, text=True, timeout=60, check=False
+        [sys.executable, "-P", runner.__file__, code],
+        capture_output=True,
+        text=True,
+        timeout=60,
+        check=False,
     )
     assert done.returncode == 0, done.stderr
+
+
+@pytest.mark.parametrize(
+    "code", ["1 + 1  # 3", "x = [1, 2]  # [2, ...]", "print('a')  # 'b'", "if False:\n  1  # 1"]
+)
+def test_a_wrong_result_in_a_comment_is_noticed(code: str) -> None:
+    with pytest.raises(AssertionError):
+        runner.run(code)
 
 
 def test_one_import_is_enough() -> None:
@@ -157,6 +127,7 @@ def test_links_lead_somewhere() -> None:
 
 def test_there_are_examples() -> None:
     assert {"README.md-0", "library.md-0"} <= EXAMPLES.keys()
+    assert any(map(runner.shown_results, EXAMPLES.values()))
 
 
 def example(begin: str) -> Any:

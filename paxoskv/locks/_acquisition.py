@@ -6,17 +6,15 @@ import math
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Hashable
 from enum import Enum, auto
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final, Protocol
 
 import trio
 
 from .. import leases
+from ..client.client import Client
 from ..errors import LeaseLost, Unavailable
 from ..leases import Lease
 from ._held import Held
-
-if TYPE_CHECKING:
-    from ._agent import Agent, LeaseManager
 
 RENEW_AFTER: Final = 1 / 3
 """The fraction of its ttl after which a lease is renewed."""
@@ -47,6 +45,29 @@ class State(Enum):
     ENDED = auto()
 
 
+class Worker(Protocol):
+    """What an acquisition needs of the :class:`.Agent` that does its I/O."""
+
+    def add(self, acquisition: Any) -> None:
+        """Start serving an acquisition."""
+
+    def withdraw(self, acquisition: Any) -> None:
+        """Clean up after an acquisition that has ended."""
+
+    def wake(self) -> None:
+        """Check for work."""
+
+
+class Manager(Protocol):
+    """What an acquisition needs of its client's :class:`.LeaseManager`."""
+
+    client: Client
+    nursery: trio.Nursery
+
+    def agent(self, subject: Hashable, new: Callable[[], Any]) -> Worker:
+        """Return the agent for a subject, starting one if necessary."""
+
+
 class Acquisition(ABC):
     """One use of a lock or of a kept value.
 
@@ -68,7 +89,7 @@ class Acquisition(ABC):
     """
 
     def __init__(
-        self, manager: LeaseManager, subject: Hashable, description: str, *, restore: bool = False
+        self, manager: Manager, subject: Hashable, description: str, *, restore: bool = False
     ) -> None:
         self.on_interrupt: Callable[[], object] = lambda: None
         self.scope = trio.CancelScope()
@@ -78,7 +99,7 @@ class Acquisition(ABC):
         self.restore = restore
         self._manager = manager
         self._description = description
-        self._agent: Agent[Any] | None = None
+        self._agent: Worker | None = None
         self._held: Held | None = None
         self._error: Exception | None = None
         self._decided = trio.Event()  # set together with `_held` or `_error`
@@ -161,7 +182,7 @@ class Acquisition(ABC):
         return False
 
     @abstractmethod
-    def _new_agent(self) -> Agent[Any]:
+    def _new_agent(self) -> Worker:
         """Create the agent for this subject."""
 
     async def _wait(self) -> None:

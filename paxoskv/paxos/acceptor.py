@@ -13,8 +13,7 @@ from itertools import chain
 from typing import Final, NamedTuple, Protocol, TypeAlias, assert_never
 
 from ..errors import ProtocolError
-from ..identity import ID_BYTES
-from ..limits import DEFAULT_KEEP, MAX_MISSED_KEYS, MAX_PAGE_BYTES, MAX_PAGE_KEYS
+from ..limits import DEFAULT_KEEP, ID_BYTES, MAX_MISSED_KEYS, MAX_PAGE_BYTES, MAX_PAGE_KEYS
 from .eras import ballots_of, is_change, zero_of
 from .messages import (
     FAST,

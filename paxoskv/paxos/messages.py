@@ -11,6 +11,8 @@ from enum import IntEnum
 from itertools import pairwise
 from typing import Final, NamedTuple, TypeAlias
 
+from .._proposal import Proposal as Proposal
+from .._proposal import ProposalId as ProposalId
 from ..limits import MAX_VERSION
 
 AcceptorId: TypeAlias = bytes
@@ -45,20 +47,6 @@ class Ballot(NamedTuple):
 
 FAST: Final = Ballot(0, b"")
 """Ballot 0, the shared *fast* ballot, promised by every acceptor from the start."""
-
-
-class ProposalId(NamedTuple):
-    """The id of a proposal. No other proposal has it, not even one of the same value."""
-
-    proposer: bytes
-    serial: int
-
-
-class Proposal(NamedTuple):
-    """What an instance decides on: an id and a value in bytes, or None for "deleted"."""
-
-    id: ProposalId
-    value: bytes | None
 
 
 class Vote(NamedTuple):
