@@ -10,7 +10,7 @@ writer does, so the last acknowledged writes are only votes there.
 from __future__ import annotations
 
 import logging
-import marshal
+import pickle
 import shutil
 import tempfile
 from collections.abc import Generator, Iterator, Sequence
@@ -105,7 +105,7 @@ def _extract(directory: Directory, scratch: Path) -> Generator[_Top, None, None]
             host = Host(directory.identity, disk)
             _warn_unless_member(host, directory.path)
             for batch in _batches(host):
-                marshal.dump(batch, file)
+                pickle.dump(batch, file)
                 progress.advance(len(batch))
         shutil.rmtree(copy)
     except (DirectoryError, StoreDamaged) as error:
@@ -152,4 +152,4 @@ def _batches(host: Host) -> Iterator[list[tuple[Any, ...]]]:
 def _load(path: Path) -> Generator[_Top, None, None]:
     with path.open("rb") as file:
         while file.peek(1):
-            yield from map(_Top._make, marshal.load(file))  # noqa: S302 - this process wrote it
+            yield from map(_Top._make, pickle.load(file))  # noqa: S301 - this process wrote it

@@ -17,6 +17,7 @@ from ..backup.file import Guarantee, Summary, reading, writing
 from ..backup.online import back_up
 from ..backup.restore import as_text, restore
 from ..backup.survivors import back_up_directories
+from ..errors import Unavailable
 from ..identity import Address
 from ._client import Client, with_client
 from ._init import MEMBERS_ARGUMENT, check_directory_comes_first, show_directories
@@ -53,10 +54,20 @@ def backup(file: Path, directories: tuple[Path, ...], client: Client) -> None:
     elif not client.cluster:
         raise click.UsageError("give --cluster (or set PAXOSKV_CLUSTER), or --from DIRECTORY")
     else:
-        with _as_long_job(), writing(file) as writer:  # trio handles SIGINT
-            summary = client.call(lambda kv: back_up(kv._client, writer))
+        summary = _back_up_cluster(file, client)
     entries = "1 entry" if summary.entries == 1 else f"{summary.entries} entries"
     click.echo(f"{click.format_filename(file)}: {entries}. {_guarantee(summary)}")
+
+
+def _back_up_cluster(file: Path, client: Client) -> Summary:
+    try:
+        with _as_long_job(), writing(file) as writer:  # trio handles SIGINT
+            return client.call(lambda kv: back_up(kv._client, writer))
+    except Unavailable as error:
+        raise Unavailable(
+            f"no backup was made: {error.args[0]}; if a majority is lost for good, stop the other "
+            "members and use --from"
+        ) from None
 
 
 def _check_offline(file: Path, directories: tuple[Path, ...]) -> None:

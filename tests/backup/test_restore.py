@@ -142,9 +142,11 @@ def test_a_restore_that_is_interrupted_makes_nothing(tmp_path, ctrl_c, number):
 
 
 def test_a_backup_needs_a_source_and_a_place(tmp_path):
+    (nobody,) = free_addresses(1)
     for args, code, said in [
         ([f"{tmp_path}/file"], 2, "give --cluster"),
         ([f"{tmp_path}/file", "--cluster", ADDRESSES[0], "--from", "old"], 2, "not both"),
+        ([f"{tmp_path}/file", f"--cluster={nobody}", "--timeout=0.01"], 4, "no backup was made"),
         ([str(tmp_path), "--from", "old"], 6, "not a regular file"),
         ([f"{tmp_path}/missing/file", "--from", "old"], 6, "cannot write"),
     ]:
