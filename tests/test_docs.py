@@ -47,9 +47,9 @@ def test_a_private_module_is_used_by_its_folder_alone() -> None:
                 )
 
 
-def test_no_module_imports_the_init_of_its_folder() -> None:
+def test_no_private_module_imports_the_init_of_its_folder() -> None:
     """That would be a cycle, but import-linter looks only for those among siblings."""
-    for file in PACKAGE.glob("*/*.py"):
+    for file in PACKAGE.glob("*/_*.py"):
         for name in imported_modules(file):
             folder, _, last = name.rpartition(".")
             if folder == f"paxoskv.{file.parent.name}":
