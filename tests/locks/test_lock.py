@@ -16,7 +16,7 @@ from trio.testing import MockClock
 from paxoskv import KV, LeaseLost, LockTimeout, Unavailable, open_kv
 from paxoskv.limits import EXPIRY_PAUSE, LEASE_BYTES
 from paxoskv.locks import Held, _lock
-from paxoskv.paxos.requests import WATCH
+from paxoskv.paxos.requests import ACCEPT, WATCH
 
 from ..client.network import ROUND_TRIP, Member
 from ..expiring import expiring
@@ -414,4 +414,7 @@ async def test_waiters_far_behind_sleep_through_handoffs(autojump_clock: MockClo
         for kv in others:
             nursery.start_soon(work, kv)
     watches = [each for each in members[0].requests if each[0] == WATCH]
-    assert len(watches) / 40 < 10  # waking for each version takes 18 for a handoff
+    assert len(watches) / 40 < 6  # waking for each version takes about 12 for a handoff
+    accepts = [(kind, *rest) for kind, *rest in members[0].requests if kind == ACCEPT]
+    versions = {ver for _, _, ver, *_ in accepts}
+    assert len(versions) <= 2 * 40  # one write to join the queue, and one to leave it
