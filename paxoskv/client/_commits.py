@@ -23,7 +23,7 @@ from ..limits import (
     QUEUED_COMMIT_DELAY,
 )
 from ..paxos.requests import Array
-from ._asked import Frame
+from ._pending import Frame
 from .cluster import Cluster
 
 LAST_CHANCE: Final = 0.04
@@ -113,7 +113,7 @@ class CommitNotices:
                 frame = self.frame_with([])
                 sent = [(link, link.ask(frame)) for link in self._cluster.links.values()]
                 soon = trio.current_time() + LAST_CHANCE
-                for link, asked in sent:
+                for link, pending in sent:
                     if link.up:  # an acceptor that was slow may have recovered
-                        with trio.move_on_at(math.inf if link.prompt else soon):
-                            await asked.answered.wait()
+                        with trio.move_on_at(math.inf if link.responsive else soon):
+                            await pending.answered.wait()

@@ -34,9 +34,9 @@ from ..paxos.operation import Done, Pause
 from ..paxos.requests import ACCEPT, KIND, PREPARE, to_array
 from ..paxos.round import Round, Steps, operation_of
 from ..tasks import take_arrivals
-from ._asked import Asked
 from ._call import CONFIRMED, UNFINISHED, Call, Outcome
 from ._commits import LAST_CHANCE, CommitNotices
+from ._pending import Pending
 from .cluster import Cluster
 from .fanout import FanOut
 
@@ -323,7 +323,7 @@ class Rounds:
             calls.append(call)
         return calls
 
-    def _on_response(self, round_: _OpenRound, acceptor: AcceptorId, response: Asked) -> bool:
+    def _on_response(self, round_: _OpenRound, acceptor: AcceptorId, response: Pending) -> bool:
         """Process the response of an acceptor. Return whether no call needs another one."""
         if not response.turned_away:
             self._count(round_, acceptor, response)
@@ -337,7 +337,7 @@ class Rounds:
             self._set_timer()
         return False
 
-    def _count(self, round_: _OpenRound, acceptor: AcceptorId, response: Asked) -> None:
+    def _count(self, round_: _OpenRound, acceptor: AcceptorId, response: Pending) -> None:
         """Count the replies of an acceptor. Each call continues once it has its own quorum."""
         size = len(round_.requests)  # the requests after these are commit notices
         replies = {index: reply for index, reply in response.replies.items() if index < size}
@@ -347,7 +347,7 @@ class Rounds:
             call.top = max(call.top, getattr(reply, "top", NO_TOP))
         quorums = round_.quorums
         had_quorum = quorums.reached(round_.heard)
-        self._advance(round_.hear(acceptor, replies, response.again))
+        self._advance(round_.hear(acceptor, replies, response.resent))
         if len(round_.heard) == quorums.fast_quorum and round_.writes:
             self.notices.add_frame(round_.only_key, response.frame.number, round_.parted)
         if not had_quorum and quorums.reached(round_.heard):
@@ -381,7 +381,7 @@ class Rounds:
             self._refuse(refusal)
         links = self._cluster.links
         if links:
-            responsive = sum([link.prompt for link in links.values()])
+            responsive = sum([link.responsive for link in links.values()])
             self._fast_path = self._fast_allowed and responsive >= self._cluster.quorums.fast_quorum
             for round_ in self._open:
                 if not self._fast_path:
@@ -406,12 +406,12 @@ class Rounds:
         acceptor has voted for its proposal (rules R7 and R13).
         """
         links, outstanding = round_.fan_out.links, round_.fan_out.outstanding
-        if any(links[acceptor].prompt for acceptor in outstanding):
+        if any(links[acceptor].responsive for acceptor in outstanding):
             round_.due = min(round_.due, trio.current_time() + LAST_CHANCE + self.grace_period())
             return
-        for acceptor, asked in outstanding.items():
-            links[acceptor].forget(asked.frame)
-        missed = [acceptor for acceptor, asked in outstanding.items() if asked.missed]
+        for acceptor, pending in outstanding.items():
+            links[acceptor].forget(pending.frame)
+        missed = [acceptor for acceptor, pending in outstanding.items() if pending.missed]
         self._advance(round_.leave(self._cluster.quorums, round_.missed + missed))
 
     # --- the timer -----------------------------------------------------------------------
@@ -457,7 +457,7 @@ class Rounds:
         """Stop relying on the acceptors that have not responded within the grace period."""
         round_.due = math.inf
         for acceptor in round_.fan_out.outstanding:
-            round_.fan_out.links[acceptor].expect_no_more(self.grace_period)  # see `links_changed`
+            round_.fan_out.links[acceptor].mark_slow(self.grace_period)  # see `links_changed`
         if round_.waiting and not round_.overdue:  # it may wait for long: do not block other rounds
             round_.overdue = True
             self._nursery.start_soon(self._run_rounds)

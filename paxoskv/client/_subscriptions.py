@@ -16,13 +16,13 @@ from typing import Final
 import trio
 
 from ..paxos.requests import FORGET
-from ._asked import Asked, Frame
+from ._pending import Frame, Pending
 
 GRACE: Final = 0.1
 """A Forget is held back for once to twice so many seconds if the answer is expected anyway."""
 
 
-class Subscription(Asked):
+class Subscription(Pending):
     """A frame with a Watch or a Follow for one acceptor, and the answer.
 
     Args:
@@ -58,8 +58,8 @@ class Subscriptions:
     def __init__(
         self,
         window: int,
-        sent: Mapping[int, Asked],
-        send: Callable[[Asked], None],
+        sent: Mapping[int, Pending],
+        send: Callable[[Pending], None],
         own_frame: Callable[..., Frame],
     ) -> None:
         self._window = window
@@ -74,7 +74,7 @@ class Subscriptions:
         self._to_forget_later: list[int] = []
         self._forgetter = trio.lowlevel.ParkingLot()  # the task for those, while there are none
         self.paced = self._acknowledged = 0
-        self._probe: Asked | None = None  # until it is answered
+        self._probe: Pending | None = None  # until it is answered
 
     def __len__(self) -> int:
         return len(self._subscribed)
@@ -94,16 +94,16 @@ class Subscriptions:
         self.paced = self._acknowledged = 0
         self._probe = None
 
-    def answered(self, asked: Asked) -> bool:
+    def answered(self, pending: Pending) -> bool:
         """Take the answer to any frame as an acknowledgement. Return whether it was the probe."""
-        was_probe = asked is self._probe
+        was_probe = pending is self._probe
         if was_probe:
             self._probe = None
-        self._acknowledged = max(self._acknowledged, asked.position)
+        self._acknowledged = max(self._acknowledged, pending.position)
         self._send_paced()
-        if isinstance(asked, Subscription):
-            self._subscribed.pop(asked.frame.number, None)
-            asked.on_answer(asked)
+        if isinstance(pending, Subscription):
+            self._subscribed.pop(pending.frame.number, None)
+            pending.on_answer(pending)
         return was_probe
 
     def subscribe(self, subscription: Subscription) -> None:
@@ -154,7 +154,7 @@ class Subscriptions:
         while self._to_forget or self._to_subscribe:
             if self.paced - self._acknowledged >= self._window:
                 if self._probe is None:
-                    self._probe = Asked(self._own_frame(), waits=False)
+                    self._probe = Pending(self._own_frame(), waits=False)
                     self._send(self._probe)
                 return
             if self._to_forget:
@@ -174,7 +174,7 @@ class Subscriptions:
             subscription.forgotten = True
             self.paced += 1
             # It counts as a wait, so that many Forgets do not put the link behind.
-            self._send(Asked(self._own_frame((FORGET, number)), waits=True))
+            self._send(Pending(self._own_frame((FORGET, number)), waits=True))
 
     def forget_again(self, number: int) -> None:
         """Repeat a Forget that was turned away: the subscription has outlived its epoch."""

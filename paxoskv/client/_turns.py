@@ -18,8 +18,8 @@ from ..paxos.messages import Told
 from ..paxos.operation import Known, in_short
 from ..paxos.requests import COMMIT, PASS, TURN, Array
 from ..tasks import take_arrivals
-from ._asked import Asked
 from ._commits import CommitNotices
+from ._pending import Pending
 from ._remembered import Remembered
 from .cluster import Cluster
 from .link import Link
@@ -37,7 +37,7 @@ class _Pass(NamedTuple):
     """A Pass that was handed to the link of a coordinator, and what its frame commits."""
 
     coordinator: Link
-    request: Asked
+    request: Pending
     written: Known | None
 
 
@@ -216,15 +216,15 @@ class Turns:
             await self._expect(self._cluster.ask_once(coordinator), coordinator, timeout)
             interval = max(interval * _PROBE_BACKOFF, normal_wait)
 
-    async def _expect(self, request: Asked, coordinator: Link, timeout: float) -> None:
+    async def _expect(self, request: Pending, coordinator: Link, timeout: float) -> None:
         """Wait for a response. Without one, mark the coordinator as slow, which ends the wait."""
         if not await _is_set_within(request.answered, timeout):
-            coordinator.expect_no_more(self._grace_period)  # see `links_changed`
+            coordinator.mark_slow(self._grace_period)  # see `links_changed`
 
     def links_changed(self) -> None:
         """Stop waiting for coordinators that are down or slow."""
         for scope, coordinator in self._waiting.items():
-            if not coordinator.prompt:
+            if not coordinator.responsive:
                 scope.cancel()
                 self._notices.flush()  # the next coordinator must know the latest version
 
@@ -289,7 +289,7 @@ class Turns:
         links = [link for _, link in sorted(self._cluster.links.items())]
         first = crc32(key.encode()) % len(links)
         for link in links[first:] + links[:first]:
-            if link.prompt:
+            if link.responsive:
                 return link
         return None
 

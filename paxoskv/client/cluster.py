@@ -30,7 +30,7 @@ from ..paxos.quorums import Joint, Quorums
 from ..paxos.requests import Array
 from ..wire.greeting import Greeting
 from ..wire.tls import Connect
-from ._asked import Asked, Frame
+from ._pending import Frame, Pending
 from .link import Link, Welcome
 
 
@@ -102,7 +102,7 @@ class Cluster:
         return Frame(next(self._numbers), requests, chosen, self.quorums.epoch)
 
     @contextmanager
-    def asking(self, link: Link, requests: Sequence[Array], epoch: int) -> Iterator[Asked]:
+    def asking(self, link: Link, requests: Sequence[Array], epoch: int) -> Iterator[Pending]:
         """Ask one acceptor in an epoch. During the block, a lost connection loses no question."""
         if self._ours is not None:
             link.tell(self.id, self.epoch)
@@ -112,17 +112,17 @@ class Cluster:
         finally:
             link.forget(frame)
 
-    def ask_once(self, link: Link, *requests: Array) -> Asked:
+    def ask_once(self, link: Link, *requests: Array) -> Pending:
         """Send a frame to one acceptor if that is possible now, and never again."""
-        asked = link.ask(self.frame(requests))
-        link.forget(asked.frame)
-        return asked
+        pending = link.ask(self.frame(requests))
+        link.forget(pending.frame)
+        return pending
 
     async def ask(self, link: Link, request: Array, epoch: int) -> Reply | None:
         """Ask one acceptor, and wait for its reply, however long. None: the epoch is over there."""
-        with self.asking(link, [request], epoch) as asked:
-            await asked.answered.wait()
-        return asked.last_reply
+        with self.asking(link, [request], epoch) as pending:
+            await pending.answered.wait()
+        return pending.last_reply
 
     @contextmanager
     def visit(self, address: Address, acceptor: AcceptorId | None = None) -> Iterator[Link]:
@@ -333,7 +333,7 @@ class Cluster:
         return self._reasons(
             link
             for acceptor, link in self._links.items()
-            if acceptor not in answered and not link.prompt
+            if acceptor not in answered and not link.responsive
         )
 
     def _reasons(self, links: Iterable[Link]) -> str:

@@ -16,10 +16,10 @@ from typing import TypeAlias
 import trio
 
 from ..paxos.messages import AcceptorId
-from ._asked import Asked, Frame
+from ._pending import Frame, Pending
 from .link import Link
 
-Count: TypeAlias = Callable[[AcceptorId, Asked], bool]
+Count: TypeAlias = Callable[[AcceptorId, Pending], bool]
 """Counts the response of an acceptor, and returns whether the round needs no further one."""
 
 

@@ -51,9 +51,9 @@ from ..wire.frames import FrameBuffer, open_replies
 from ..wire.greeting import LOWEST, UPGRADE_NOTICE, Greeting, decode_greeting, encode_hello
 from ..wire.stream import Stream
 from ..wire.tls import Connect, refusal
-from ._asked import Asked, Frame
 from ._dial import Dialer
 from ._names import why
+from ._pending import Frame, Pending
 from ._subscriptions import Subscription, Subscriptions
 
 logger: Final = logging.getLogger(__name__)
@@ -86,7 +86,7 @@ class Link:
         welcome: checks the acceptor that answers, on each new connection.
         moved: called with the id of its cluster and an epoch, when the acceptor tells of one.
         changed: called when the link has come up, gone down, failed to connect or ended, and when
-            it turns out whether the acceptor is :attr:`prompt`.
+            it turns out whether the acceptor is :attr:`responsive`.
         rng: draws the lengths of the pauses before it connects again.
         encrypt: encrypts each new connection; None: they are not encrypted.
 
@@ -138,11 +138,11 @@ class Link:
         self._lost = ""  # why the last connection was lost
         self._last_heard = 0.0
         self._silence = ""  # what the acceptor did not do in time, if that ended the connection
-        self._asked: dict[int, Asked] = {}  # what somebody waits for, by number
-        self._sent: dict[int, Asked] = {}  # what this connection has carried, and not answered
+        self._pending: dict[int, Pending] = {}  # what somebody waits for, by number
+        self._sent: dict[int, Pending] = {}  # what this connection has carried, and not answered
         self._owed = 0  # how many of these are no waits
         self._owed_bytes = 0  # and their size
-        self._patience: Callable[[], float] | None = None  # see `expect_no_more`
+        self._grace_period: Callable[[], float] | None = None  # see `mark_slow`
         self._stream: Stream | None = None  # while it is up
         self._rest: deque[memoryview] = deque()  # what the system did not take at once
         self._writer = trio.lowlevel.ParkingLot()  # the task that sends this, while there is none
@@ -163,21 +163,21 @@ class Link:
         return LOWEST if self.greeting is None else self.greeting.protocol
 
     @property
-    def prompt(self) -> bool:
+    def responsive(self) -> bool:
         """Whether the acceptor can be counted on to answer as quickly as the others.
 
         After its connection was lost, it must answer something first: it may greet and then hang.
         """
-        return self._down is None and self._patience is None and not self._failures
+        return self._down is None and self._grace_period is None and not self._failures
 
-    def expect_no_more(self, patience: Callable[[], float]) -> None:
-        """Count on the acceptor no more, until it answers in time again.
+    def mark_slow(self, grace_period: Callable[[], float]) -> None:
+        """Stop relying on the acceptor, until it responds in time again.
 
         Args:
-            patience: returns how many seconds an answer may take.
+            grace_period: returns how many seconds an answer may take.
         """
-        if self._patience is None:
-            self._patience = patience
+        if self._grace_period is None:
+            self._grace_period = grace_period
             self._changed()
 
     @property
@@ -214,20 +214,20 @@ class Link:
 
     # --- for callers -----------------------------------------------------------------
 
-    def ask(self, frame: Frame, *, waits: bool = False) -> Asked:
+    def ask(self, frame: Frame, *, waits: bool = False) -> Pending:
         """Send a frame, or keep it until the acceptor takes it. The caller may await the answer.
 
         Args:
             frame: the frame.
             waits: whether the answer may take as long as it likes.
         """
-        asked = Asked(frame, waits=waits)
+        pending = Pending(frame, waits=waits)
         if self._is_too_late(frame):
-            return asked
-        self._asked[frame.number] = asked
+            return pending
+        self._pending[frame.number] = pending
         if self._stream is not None and not self._behind:
-            self._send(asked)
-        return asked
+            self._send(pending)
+        return pending
 
     @property
     def takes_one_way(self) -> bool:
@@ -236,7 +236,7 @@ class Link:
         A slow acceptor must get frames that it responds to, or it could never prove that it has
         recovered. So must one with a backlog, because responses are the link's flow control.
         """
-        return self.prompt and not self._rest and not self._behind
+        return self.responsive and not self._rest and not self._behind
 
     def send_once(self, frame: Frame) -> None:
         """Send a frame if that is possible now. It is never resent, and no response is awaited."""
@@ -263,23 +263,23 @@ class Link:
 
     def forget(self, frame: Frame) -> None:
         """Take note that nobody waits for the answer to a frame. It is never sent again."""
-        self._asked.pop(frame.number, None)
+        self._pending.pop(frame.number, None)
 
     @property
     def _behind(self) -> bool:
         """Whether the acceptor owes so much that it is sent nothing more for now."""
         return self._owed >= MAX_UNANSWERED_FRAMES or self._owed_bytes >= MAX_UNANSWERED_BYTES
 
-    def _send(self, asked: Asked) -> None:
-        data = asked.frame.data_for(self.protocol)
-        asked.again = asked.sent > -math.inf
-        asked.replies.clear()  # a part of the answer may have come on the last connection
-        asked.sent = trio.current_time()
-        asked.position = self._subscriptions.paced
-        self._sent[asked.frame.number] = asked
-        if not asked.waits:
+    def _send(self, pending: Pending) -> None:
+        data = pending.frame.data_for(self.protocol)
+        pending.resent = pending.sent > -math.inf
+        pending.replies.clear()  # a part of the answer may have come on the last connection
+        pending.sent = trio.current_time()
+        pending.position = self._subscriptions.paced
+        self._sent[pending.frame.number] = pending
+        if not pending.waits:
             self._owed += 1
-            self._owed_bytes += len(asked.frame.data)
+            self._owed_bytes += len(pending.frame.data)
         self._transmit(data)
 
     def _transmit(self, data: bytes) -> None:
@@ -298,11 +298,11 @@ class Link:
 
     def _send_more(self) -> None:
         """Send what was kept while the acceptor was behind."""
-        for number, asked in [*self._asked.items()]:
+        for number, pending in [*self._pending.items()]:
             if self._behind:
                 break
             if number not in self._sent:
-                self._send(asked)
+                self._send(pending)
 
     # --- subscriptions ---------------------------------------------------------------
 
@@ -378,7 +378,7 @@ class Link:
                 self._dead_ends.add(self.reached)
             self._changed()
             pause = min(RECONNECT_FIRST * 2.0 ** min(self._failures - 1, 16), RECONNECT_MAX)
-            awaited = self._subscriptions or any(each.waits for each in self._asked.values())
+            awaited = self._subscriptions or any(each.waits for each in self._pending.values())
             if absent and awaited and self.alone():
                 pause = min(pause, RECONNECT_URGENT)
             await self._pause(pause)
@@ -462,7 +462,7 @@ class Link:
         self._dead_ends.clear()
         self._last_heard = trio.current_time()
         self._silence = ""
-        self._patience = None
+        self._grace_period = None
         self._stream = stream
         reason = "the connection broke"
         try:
@@ -535,18 +535,18 @@ class Link:
         self._moved(self.greeting.cluster, epoch)
         if number is None or number >= FIRST_ONE_WAY:
             return
-        asked = self._sent.get(number)
+        pending = self._sent.get(number)
         is_member = self.greeting.acceptor in epoch.everybody
-        if asked is None or (is_member and epoch.number <= asked.frame.epoch):
+        if pending is None or (is_member and epoch.number <= pending.frame.epoch):
             raise ProtocolError("it turned away what was not asked, or belongs to its epoch")
-        asked.again |= bool(asked.replies)  # it had begun to answer
-        asked.replies.clear()
-        asked.turned_away = True
-        match asked.frame.requests:
+        pending.resent |= bool(pending.replies)  # it had begun to answer
+        pending.replies.clear()
+        pending.turned_away = True
+        match pending.frame.requests:
             # A former member turns everything away. Its link is about to be closed.
             case [(kind, forgotten)] if kind == FORGET and is_member:
                 self._subscriptions.forget_again(forgotten)
-        self._answered(asked)
+        self._answered(pending)
 
     def _take(self, number: int, replies: dict[int, Reply], more: bool) -> None:
         """Take a part of an answer.
@@ -554,43 +554,46 @@ class Link:
         Raises:
             ProtocolError: it is no answer to what was asked.
         """
-        asked = self._sent.get(number)
-        if asked is None:
+        pending = self._sent.get(number)
+        if pending is None:
             if number >= FIRST_ONE_WAY:
                 return  # older acceptors respond to every frame
             raise ProtocolError("an answer to what was not asked, or was answered")
-        requests = asked.frame.requests
+        requests = pending.frame.requests
         for index, reply in replies.items():
             if index >= len(requests) or not answers(
                 reply, to_request(requests[index], self._client)
             ):
                 raise ProtocolError("a reply that does not fit its request")
-        asked.replies.update(replies)
+        pending.replies.update(replies)
         if more:
             return
-        if not asked.replies.keys() >= asked.frame.unusual:
+        if not pending.replies.keys() >= pending.frame.explicit:
             raise ProtocolError("it left out a reply that nobody can guess")
-        self._answered(asked)
+        self._answered(pending)
 
-    def _answered(self, asked: Asked) -> None:
+    def _answered(self, pending: Pending) -> None:
         """Take note that the acceptor owes nothing more to a frame."""
-        number, behind = asked.frame.number, self._behind
+        number, behind = pending.frame.number, self._behind
         del self._sent[number]
-        if not asked.waits:
+        if not pending.waits:
             self._owed -= 1
-            self._owed_bytes -= len(asked.frame.data)
-        self._asked.pop(number, None)
-        asked.answered.set()
+            self._owed_bytes -= len(pending.frame.data)
+        self._pending.pop(number, None)
+        pending.answered.set()
         if behind and not self._behind:
             self._send_more()
-        was_probe = self._subscriptions.answered(asked)
-        if not (was_probe or asked.waits or asked.turned_away):
+        was_probe = self._subscriptions.answered(pending)
+        if not (was_probe or pending.waits or pending.turned_away):
             self.served = self._last_heard
         if self._failures:
             self._failures = 0
             self._changed()
-        if self._patience is not None and self._last_heard - asked.sent < self._patience():
-            self._patience = None
+        if (
+            self._grace_period is not None
+            and self._last_heard - pending.sent < self._grace_period()
+        ):
+            self._grace_period = None
             self._changed()
 
     @trio.lowlevel.enable_ki_protection
@@ -602,7 +605,7 @@ class Link:
             owed = next((each for each in self._sent.values() if not each.waits), None)
             if owed is not None:
                 patience = SILENCE_TIMEOUT
-                if owed.again:  # the first connection may have been slow, and not dead
+                if owed.resent:  # the first connection may have been slow, and not dead
                     patience += self._owed_bytes / SLOWEST_LINK
                 due = max(self._last_heard, owed.sent) + patience
                 if due <= now:

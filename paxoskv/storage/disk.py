@@ -1,6 +1,6 @@
-"""What an acceptor has on disk: its keys in a store of rows, and before them a journal.
+"""The durable state of an acceptor: a RocksDB store of keys, and a journal (write-ahead log).
 
-``docs/storage.md`` describes the files. The row with the identity says whose they are.
+``docs/storage.md`` describes the files. An identity row ties the store to its acceptor.
 """
 
 from __future__ import annotations
@@ -32,12 +32,13 @@ STORE: Final = "store"
 """The name of the store in a data directory."""
 
 _IDENTITY: Final = b"identity"
-_SEED: Final = b"journal seed"  # of the checksums in the journal; no client may know it
-_TOKEN_BASE: Final = b"identity: token base"  # rows that begin with t are those of timers
+_FORMAT_BYTES: Final = 2  # the identity row begins with the head of its array, and the format
+_SEED: Final = b"journal seed"  # seeds the journal's checksums; kept secret from clients
+_TOKEN_BASE: Final = b"identity: token base"  # the prefix t is taken by the timers
 
 
 class Disk:
-    """What an acceptor has on disk. The caller must close it.
+    """The store and the journal in one data directory. The caller must close it.
 
     Args:
         directory: the data directory. No other process may use it.
@@ -52,13 +53,13 @@ class Disk:
 
     @classmethod
     def create(cls, directory: Path, identity: Identity, joins: Epoch | None = None) -> None:
-        """Make the store of a new acceptor, durably, in an empty data directory.
+        """Durably create the store of a new acceptor in an empty data directory.
 
-        The journal takes more room, so it is made on the first start. A newcomer ``joins`` a
-        cluster that is in this epoch.
+        The journal is larger, so it is created at the first start. For an acceptor that is added to
+        an existing cluster, ``joins`` is that cluster's epoch.
 
         Raises:
-            StoreError: it cannot be made. The caller may remove what there is of it.
+            StoreError: the store cannot be created. The caller may remove the partial store.
         """
         from ._rocks import Database
 
@@ -78,7 +79,7 @@ class Disk:
             load: saves the keys, durably. It is called once; the other stores are copies.
 
         Raises:
-            StoreError, OSError: the disk fails. The caller may remove what there is.
+            StoreError, OSError: the disk fails. The caller may remove the partial stores.
         """
         from ._rocks import Database
 
@@ -99,13 +100,13 @@ class Disk:
             sync_all(directory / STORE)
 
     def open(self) -> tuple[Keys, Journal]:
-        """Open the keys, and the journal with what they lack. What was open before is closed.
+        """Open the keys, and the journal of changes since their checkpoint. Reopen them if open.
 
         Raises:
-            DirectoryError: they are gone, in use, or another acceptor's, or another release of
-                paxoskv made them.
-            StoreDamaged: what is on disk is not what was written there.
-            StoreError: they cannot be opened at the moment.
+            DirectoryError: the files are missing, in use, owned by another acceptor, or in the
+                format of another release.
+            StoreDamaged: the data on disk is corrupt.
+            StoreError: the files cannot be opened at the moment.
         """
         from ._rocks import Database
         from ._upgrade import upgrade
@@ -114,7 +115,7 @@ class Disk:
         upgrade(self._directory, self._identity)
         self._database = database = Database.open(self._directory / STORE)
         owner, seed, token_base = database.get([_IDENTITY, _SEED, _TOKEN_BASE])
-        self._check(owner)
+        self._check_owner(owner)
         self._check_token_base(0 if token_base is None else cbor2.loads(token_base))
         if seed is None:
             Journal.create(self._directory)
@@ -124,14 +125,14 @@ class Disk:
         self._journal = Journal.open(self._directory, seed)
         return Keys(database), self._journal
 
-    def _check(self, owner: bytes | None) -> None:
+    def _check_owner(self, owner: bytes | None) -> None:
         """Check that the store belongs to this acceptor."""
         path = self._directory / STORE
         if owner is None:
             raise StoreDamaged(f"{path} does not say whose it is")
         if owner == owner_row(self._identity):
             return
-        if owner[:2] == owner_row(self._identity)[:2]:
+        if owner.startswith(owner_row(self._identity)[:_FORMAT_BYTES]):
             raise DirectoryError(
                 f"{path} is the store of another acceptor, or of other members; put back the one "
                 "that was here, or its acceptor.toml"
@@ -139,32 +140,32 @@ class Disk:
         raise DirectoryError(f"{path} was made by another release of paxoskv; run that one")
 
     def _check_token_base(self, stored: int) -> None:
-        """Check that nobody has edited the token base: fencing tokens would go back."""
+        """Check that nobody has edited the token base: fencing tokens could decrease."""
         if stored != self._identity.token_base:
             raise DirectoryError(
                 f"the acceptor.toml in {self._directory} must have the line token_base = {stored}"
             )
 
     def close(self) -> None:
-        """Close the files. What no answer rested on may be lost."""
+        """Close the files. Changes on which no reply depended may be lost."""
         if self._journal is not None:
             self._journal.close()
         if self._database is not None:
-            with suppress(StoreError):  # to close a store that failed may fail as well
+            with suppress(StoreError):  # closing a failed store may fail too
                 self._database.close()
         self._database = self._journal = None
 
     @property
     def empty(self) -> bool:
-        """Whether the acceptor has never saved anything, not even a promise."""
+        """Whether the acceptor has never stored anything, not even a promise."""
         keys, journal = self.open()
         assert self._database is not None
-        rows = self._database.rows(REGISTER)  # the names of summaries sort above these
+        rows = self._database.rows(REGISTER)  # summary rows sort after these
         return next(rows, None) is None and next(journal.replay(keys.recorded), None) is None
 
 
 def copy_store(source: Path, target: Path) -> None:
-    """Copy the closed store of one data directory into another, for its owner alone.
+    """Copy the closed store of one data directory into another, accessible to its owner only.
 
     Raises:
         OSError: it cannot be copied.
@@ -176,6 +177,6 @@ def copy_store(source: Path, target: Path) -> None:
 
 
 def owner_row(identity: Identity, version: int = FORMAT) -> bytes:
-    """Return the row that says whose a store is, and in which version of the format."""
+    """Return the identity row: the store's format version, cluster, acceptor and members."""
     members = sorted(member.id for member in identity.members)  # no addresses: they may change
     return cbor2.dumps([version, identity.cluster, identity.acceptor, members])

@@ -1,4 +1,4 @@
-"""A frame of a client, and what one acceptor answers to it."""
+"""A frame of requests, and the pending response of one acceptor to it."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from ..paxos.messages import Reply
 from ..paxos.requests import (
     FETCH,
     FOLLOW,
+    KIND,
     READ_LOG,
     RECLAIM,
     SCAN,
@@ -26,28 +27,28 @@ from ..paxos.requests import (
 )
 from ..wire.frames import encode_requests
 
-_UNUSUAL: Final = frozenset(
+_EXPLICIT: Final = frozenset(
     {FETCH, FOLLOW, READ_LOG, RECLAIM, SCAN, STATUS, SURVEY, TRACE, TURN, WATCH}
 )
-"""The kinds of requests that have no usual answer. Each must be replied to."""
+"""The kinds of requests that have no implicit reply: the response must contain one."""
 
 
 class Frame:
-    """A frame for any number of acceptors.
+    """An encoded frame, which can be sent to any number of acceptors.
 
     Args:
-        number: its number. No other frame of the client has it.
-        requests: what it asks.
-        chosen: what it tells; see :func:`.encode_requests`.
+        number: its number, unique among the frames of the client.
+        requests: its requests.
+        chosen: its commit notices; see :func:`.encode_requests`.
         epoch: the number of its epoch.
 
     Attributes:
         number, requests, epoch: the arguments.
-        data: the frame as it travels.
-        unusual: the indexes of the requests that have no usual answer.
+        data: its bytes on the wire.
+        explicit: the indexes of the requests that have no implicit reply.
     """
 
-    __slots__ = ("_chosen", "data", "epoch", "number", "requests", "unusual")
+    __slots__ = ("_chosen", "data", "epoch", "explicit", "number", "requests")
 
     def __init__(
         self,
@@ -61,7 +62,9 @@ class Frame:
         self.epoch = epoch
         self._chosen = chosen
         self.data = encode_requests(number, requests, chosen, epoch)
-        self.unusual = {index for index, request in enumerate(requests) if request[0] in _UNUSUAL}
+        self.explicit = {
+            index for index, request in enumerate(requests) if request[KIND] in _EXPLICIT
+        }
 
     def data_for(self, protocol: int) -> bytes:
         """Return the frame as it travels on a connection with this version of the protocol."""
@@ -71,28 +74,27 @@ class Frame:
         return encode_requests(self.number, requests, self._chosen, self.epoch)
 
 
-class Asked:
-    """A frame for one acceptor, and the answer.
+class Pending:
+    """A frame that was handed to the link of one acceptor, and the response once it arrives.
 
     Attributes:
         frame: the frame.
-        position: how many paced frames the connection had carried when it was sent, with itself.
-        again: whether it was sent more than once, so that the acceptor may have had it before.
-        sent: when it was sent last, on trio's clock; ``-inf``: it was not sent yet.
-        waits: whether the answer may take as long as it likes: it comes with a turn or a new
-            version.
-        replies: the answer: the replies that are not the usual ones, by index.
-        answered: set when the whole answer is there, or the frame was turned away.
-        turned_away: whether its epoch is over at the acceptor. Then there are no replies, not even
-            the usual ones.
+        position: how many paced frames the connection had carried up to and including this one.
+        resent: whether it was sent more than once, so that the acceptor may have seen it before.
+        sent: when it was last sent, on trio's clock; ``-inf`` if it was not sent yet.
+        waits: whether it is a long poll, which is answered only with a turn or a new version.
+        replies: the explicit replies, by the index of their request.
+        answered: set when the response is complete, or the frame was turned away.
+        turned_away: whether the acceptor rejected the frame because its epoch is over. Then there
+            are no replies, not even implicit ones.
     """
 
     __slots__ = (
-        "again",
         "answered",
         "frame",
         "position",
         "replies",
+        "resent",
         "sent",
         "turned_away",
         "waits",
@@ -101,7 +103,7 @@ class Asked:
     def __init__(self, frame: Frame, *, waits: bool) -> None:
         self.frame = frame
         self.position = 0
-        self.again = False
+        self.resent = False
         self.sent = -math.inf
         self.waits = waits
         self.replies: dict[int, Reply] = {}
@@ -110,7 +112,7 @@ class Asked:
 
     @property
     def last_reply(self) -> Reply | None:
-        """The reply to the last request, usual or not; None: there is no answer, or not yet."""
+        """The reply to the last request, implicit or explicit; None if there is no response."""
         if self.turned_away or not self.answered.is_set():
             return None
         requests = self.frame.requests
@@ -118,5 +120,5 @@ class Asked:
 
     @property
     def missed(self) -> bool:
-        """Whether it is certain that the acceptor has not taken the frame so far."""
-        return self.sent == -math.inf or (self.turned_away and not self.again)
+        """Whether the acceptor has certainly not processed the frame so far."""
+        return self.sent == -math.inf or (self.turned_away and not self.resent)
