@@ -1,12 +1,13 @@
-"""Changing the members of a cluster while its clients go on (rule R13).
+"""Online reconfiguration: changing the members of a cluster by joint consensus (rule R13).
 
-1. The newcomers must answer, and a majority of the old and of the new members.
-2. They learn all that they can beforehand, so that the change is short.
-3. An ordinary instance chooses the new list, and the *change* begins: an epoch with both lists.
-4. The new members learn the rest, and the next stable epoch begins.
+1. Check that all new acceptors respond, and a majority of both the old and the new members.
+2. Pre-copy the data to the new members, so that the joint epoch is short.
+3. Choose the new membership in an ordinary Paxos instance. That starts the *change*: a joint epoch,
+   in which a quorum needs a majority of both lists.
+4. Copy the remaining data, and start the next stable epoch.
 
-Any client can do this, and keeps nothing that matters. If it dies, the cluster goes on in the epoch
-that it is in, and the next one finishes the change.
+Any client can coordinate this, and it holds no essential state. If it dies, the cluster keeps
+working in its current epoch, and the next coordinator completes the change.
 """
 
 from __future__ import annotations
@@ -25,40 +26,40 @@ from ..tasks import each_at_once
 from ..values import decode_value, encode_value
 from ..wire.epochs import epoch_array, read_epoch
 from ._copier import Copier
-from ._party import EpochOver, Party, ask
+from ._participants import EpochOver, Participants, ask
 
 logger: Final = logging.getLogger(__name__)
 
 
 async def current_epoch(client: Client) -> Epoch:
-    """Return the epoch of the cluster: one in which a quorum has answered, or a later one."""
-    await client.read(MEMBERS, MAX_EPOCH)  # nobody writes that version
+    """Return the cluster's epoch: one in which a quorum has just responded, or a later one."""
+    await client.read(MEMBERS, MAX_EPOCH)  # a quorum read of a version that is never written
     return client.cluster.epoch
 
 
 async def change_members(
     client: Client, add: Sequence[Address], remove: Sequence[Address]
 ) -> Epoch:
-    """Finish a change that has begun, and then add and remove members, unless that is done by then.
+    """Complete any reconfiguration in progress, then add and remove members. Idempotent.
 
     Returns:
-        The stable epoch with these members.
+        The stable epoch with the requested members.
 
     Raises:
-        ChangeRefused: the change cannot be made, and has not begun.
-        Unavailable: too few acceptors answer. It may have begun.
+        ChangeRefused: the change is not possible, and has not started.
+        Unavailable: too few acceptors respond. The change may have started.
     """
     first = await current_epoch(client)
-    while True:  # each time in a later epoch, or with a change that another client has chosen
+    while True:  # repeats in a later epoch, or with a change that another client got chosen
         epoch = client.cluster.epoch
         with suppress(EpochOver), ExitStack() as visits:
             change = epoch if epoch.coming else await _chosen_after(client, epoch)
             is_chosen = change is not None
             if change is None:
-                change = _plan(epoch, await _meet(client, epoch, add, remove), remove)
+                change = _plan(epoch, await _identify(client, epoch, add, remove), remove)
             if change is None:
                 if epoch == first:
-                    for address in remove:  # typed wrong, or removed before: nobody can tell
+                    for address in remove:  # a typo, or already removed
                         if address not in epoch.everybody.values():
                             logger.info("%s is no member", address)
                     logger.info(
@@ -70,8 +71,8 @@ async def change_members(
                 or visits.enter_context(client.cluster.visit(address, id_))
                 for id_, address in change.everybody.items()
             }
-            await _carry_out(
-                client, Party(client, change, links, epoch.number), is_chosen=is_chosen
+            await _execute(
+                client, Participants(client, change, links, epoch.number), is_chosen=is_chosen
             )
             if not is_chosen and client.cluster.epoch.members == change.coming:
                 return Epoch(change.number + 1, change.coming)
@@ -80,41 +81,41 @@ async def change_members(
 # --- Before a change -------------------------------------------------------------------
 
 
-async def _meet(
+async def _identify(
     client: Client, epoch: Epoch, add: Sequence[Address], remove: Sequence[Address]
 ) -> list[Member]:
-    """Find out which acceptors are at the addresses that are to be added."""
+    """Return the acceptor at each address that is to be added."""
     members = {address: id_ for id_, address in epoch.members if address not in remove}
 
-    async def meet(address: Address) -> Member:
+    async def identify(address: Address) -> Member:
         with client.cluster.visit(address) as link:
 
-            def in_vain() -> bool:
+            def should_give_up() -> bool:
                 return link.refused is not None or (link.failed and address in members)
 
             try:
-                state = await ask(client, link, [Status()], epoch.number, in_vain)
+                state = await ask(client, link, [Status()], epoch.number, should_give_up)
             except EpochOver:
                 if client.cluster.epoch.number > epoch.number:
                     raise
                 raise ChangeRefused(
                     f"the acceptor at {address} was removed, and cannot come back; "
-                    "`paxoskv join` makes a new one"
+                    "`paxoskv join` creates a new one"
                 ) from None
             id_ = members.get(address) if state is None else link.acceptor
             if id_ is None:
                 raise ChangeRefused(
                     f"a newcomer must answer before it is added: {address}: "
                     f"{link.refused or link.explain()}; "
-                    "`paxoskv join` makes its directory, and `paxoskv serve` runs it"
+                    "`paxoskv join` creates its directory, and `paxoskv serve` runs it"
                 )
             return Member(id_, address)
 
-    return await each_at_once(meet, add)
+    return await each_at_once(identify, add)
 
 
 def _plan(epoch: Epoch, added: Sequence[Member], remove: Sequence[Address]) -> Epoch | None:
-    """Return the change that adds and removes these members, or None if there is nothing to do."""
+    """Return the joint epoch that adds and removes these members; None: there is nothing to do."""
     before = epoch.everybody
     after = {id_: at for id_, at in before.items() if at not in remove or (id_, at) in added}
     for id_, address in added:
@@ -140,21 +141,21 @@ def _plan(epoch: Epoch, added: Sequence[Member], remove: Sequence[Address]) -> E
 
 
 async def _chosen_after(client: Client, epoch: Epoch) -> Epoch | None:
-    """Return the change that is chosen to follow a stable epoch, or None."""
+    """Return the joint epoch that was chosen to follow a stable epoch, or None."""
     decision = await client.read(MEMBERS, epoch.number)
-    return None if decision is None else _change_in(decision, epoch.number)
+    return None if decision is None else _decode_change(decision, epoch.number)
 
 
 async def _choose(client: Client, change: Epoch) -> Epoch:
-    """Propose a change, and return the one that is chosen. So an epoch has just one after it."""
+    """Propose a change, and return the chosen one. Paxos gives each epoch a single successor."""
     stable = change.number - 1
     proposal = client.proposal(encode_value(epoch_array(change)))
-    return _change_in(await client.settle(MEMBERS, stable, proposal), stable)
+    return _decode_change(await client.settle(MEMBERS, stable, proposal), stable)
 
 
-def _change_in(decision: object, stable: int) -> Epoch:
+def _decode_change(decision: object, stable: int) -> Epoch:
     if not isinstance(decision, Proposal):
-        raise EpochOver  # so long ago that the version was dropped
+        raise EpochOver  # so long ago that the version was compacted
     change = read_epoch(decision.value and decode_value(decision.value))
     if change.number != stable + 1:
         raise ProtocolError(f"epoch {change.number} is said to follow epoch {stable}")
@@ -164,33 +165,33 @@ def _change_in(decision: object, stable: int) -> Epoch:
 # --- The change ------------------------------------------------------------------------
 
 
-async def _carry_out(client: Client, party: Party, *, is_chosen: bool) -> None:
-    """Carry out a change, unless another one is chosen first. This may be cancelled at any time."""
-    cluster, change = client.cluster, party.change
+async def _execute(client: Client, participants: Participants, *, is_chosen: bool) -> None:
+    """Execute a change, unless another one is chosen first. Safe to cancel at any point."""
+    cluster, change = client.cluster, participants.change
     what = f"the change from {addresses_of(change.members)} to {addresses_of(change.coming)}"
     if not is_chosen:
-        party.needed = dict(change.coming).keys() - dict(change.members)
-    copier = Copier(client, party)
+        participants.required = dict(change.coming).keys() - dict(change.members)
+    copier = Copier(client, participants)
     try:
-        await copier.count()
+        await copier.check_participants()
         logger.info("%s %s", "going on with" if is_chosen else "preparing", what)
-        if party.epoch < change.number:
-            await copier.copy_ahead()
-            await copier.count()  # are all still there?
-            is_chosen = True  # perhaps, from here on
+        if participants.epoch < change.number:
+            await copier.precopy()
+            await copier.check_participants()  # check again that enough participants respond
+            is_chosen = True  # from here on, it may be
             if await _choose(client, change) != change:
                 return
-            party.enter(change)
+            participants.enter(change)
             logger.info("the change has begun")
         await copier.finish()
-        party.enter(Epoch(change.number + 1, change.coming))
-        await party.dismiss()
+        participants.enter(Epoch(change.number + 1, change.coming))
+        await participants.confirm_epoch()
     except Unavailable as error:
-        if cluster.epoch.number > party.epoch:
+        if cluster.epoch.number > participants.epoch:
             raise EpochOver from None
         if not is_chosen:
-            raise ChangeRefused(f"{what} has not begun: {error.args[0]}") from None
+            raise ChangeRefused(f"{what} has not begun: {error.reason}") from None
         raise Unavailable(
-            f"{what} is not finished: {error.args[0]}; start them, and repeat this"
+            f"{what} is not finished: {error.reason}; start them, and repeat this"
         ) from None
     logger.info("the change is over")

@@ -1,8 +1,9 @@
-"""Copies to the new members of a cluster all that the old ones have.
+"""Copies all data from the old members of a cluster to the new ones.
 
-Rule R13 wants every instance read from a majority of the old members *in the change*. That would
-make a change last for minutes. So all are read before it, while these members keep a *trail* of
-those that they vote on. What is on no trail when the change has begun is as it was read.
+Rule R13 requires every instance to be read from a majority of the old members *during the joint
+epoch*. Done literally, that epoch would last minutes. So everything is pre-copied, while the old
+members record the instances that they vote on in a vote log (the *trail*). An instance that is in
+no log when the joint epoch starts has not changed since it was copied.
 """
 
 from __future__ import annotations
@@ -43,108 +44,109 @@ from ..paxos.messages import (
     Trace,
 )
 from ..tasks import each_at_once
-from ._party import Party
+from ._participants import Participants
 
 logger: Final = logging.getLogger(__name__)
 
 _FIRST: Final = Instance("", 0)
-_DURABLY: Final = Read(Instance(MEMBERS, MAX_VERSION))  # its answer waits for the disk; no Commit's
-_SETTLED: Final = 32  # instances that are settled at a time; their values may be large
-_LEEWAY: Final = 32_768  # so many keys may be written at the start, and then just be written again
-_MOMENT: Final = 1.0  # seconds: if a pass takes no longer, the next one can be in the change
-_REPORT: Final = 2.0  # seconds between two lines of progress
+# The reply to a Read waits for the fsync of all earlier requests. A Commit's reply does not.
+_DURABLY: Final = Read(Instance(MEMBERS, MAX_VERSION))
+_SETTLE_BATCH: Final = 32  # instances settled concurrently; their values may be large
+_LEEWAY: Final = 32_768  # dirty keys tolerated at the start: writers may only be rewriting these
+_MOMENT: Final = 1.0  # seconds; after so short a pass, the next one can run in the joint epoch
+_PROGRESS_INTERVAL: Final = 2.0  # seconds between progress reports
 
 
 class Copier:
-    """Lets the new members of a party learn all that is chosen. It may be cancelled at any time.
+    """Makes the new members learn every chosen value. Safe to cancel at any point.
 
-    All methods raise what :meth:`.Party.ask` does.
+    All methods raise the errors of :meth:`.Participants.ask`.
     """
 
-    def __init__(self, client: Client, party: Party) -> None:
+    def __init__(self, client: Client, participants: Participants) -> None:
         self._client = client
-        self._party = party
-        self._next: Instance | None = _FIRST  # where the pass through all keys goes on
-        self._written: OrderedDict[str, int] = OrderedDict()  # keys to read again from a version
-        self._trails: dict[AcceptorId, Trace] = {}  # up to where each was followed
-        self._votes = 0  # how many were on them
-        self._keys = 0  # how many the cluster has
-        self._done = 0  # how many were compared
+        self._participants = participants
+        self._next: Instance | None = _FIRST  # the position of the full pass; None: complete
+        self._dirty: OrderedDict[str, int] = OrderedDict()  # keys to copy again, from a version
+        self._log_positions: dict[AcceptorId, Trace] = {}  # the position reached in each vote log
+        self._votes = 0  # votes read from those logs
+        self._keys = 0  # keys in the cluster
+        self._done = 0  # keys compared so far
         self._reported = trio.current_time()
 
-    async def count(self) -> None:
-        """Find out who answers, and how many keys there are."""
-        states = await self._party.ask_all(Status())
+    async def check_participants(self) -> None:
+        """Check which participants respond, and find out how many keys there are."""
+        states = await self._participants.ask_all(Status())
         self._keys = max(state.keys for state in states.values())
 
-    async def copy_ahead(self) -> None:
-        """Copy before the change, until little is left, or writers turn out to be faster."""
-        await self._follow_trails()
-        took, may_rest = math.inf, True
-        while (self._next is not None or took > _MOMENT) and not self._is_outrun(1.0):
+    async def precopy(self) -> None:
+        """Copy before the joint epoch, until little is left or the writers outpace the copy."""
+        await self._read_vote_logs()
+        duration, may_pause = math.inf, True
+        while (self._next is not None or duration > _MOMENT) and not self._is_falling_behind(1.0):
             if self._next is not None:
-                await self._step_ahead(may_rest=not self._is_outrun(0.5))
+                await self._precopy_step(may_pause=not self._is_falling_behind(0.5))
                 continue
             # Each pass copies what was written during the one before, so they must get shorter.
-            began, before = trio.current_time(), took
-            for _ in range(0, len(self._written), MAX_PAGE_KEYS):
-                await self._step_ahead(may_rest=may_rest)
-            took = trio.current_time() - began
-            if took > before * 3 / 4:
-                if not may_rest:
+            started, before = trio.current_time(), duration
+            for _ in range(0, len(self._dirty), MAX_PAGE_KEYS):
+                await self._precopy_step(may_pause=may_pause)
+            duration = trio.current_time() - started
+            if duration > before * 3 / 4:
+                if not may_pause:
                     return
-                may_rest = False
+                may_pause = False
 
-    def _is_outrun(self, share: float) -> bool:
-        """Return whether more keys wait to be read again than this share of those read so far."""
-        return len(self._written) > share * min(self._done + _LEEWAY, MAX_WRITTEN_KEYS)
+    def _is_falling_behind(self, fraction: float) -> bool:
+        """Return whether the dirty keys exceed this fraction of the keys copied so far."""
+        return len(self._dirty) > fraction * min(self._done + _LEEWAY, MAX_WRITTEN_KEYS)
 
-    async def _step_ahead(self, *, may_rest: bool) -> None:
-        """Copy a page. If clients have written meanwhile, leave them the acceptors for a while."""
-        began, votes = trio.current_time(), self._votes
+    async def _precopy_step(self, *, may_pause: bool) -> None:
+        """Copy a page. If clients wrote in the meantime, pause to limit the impact on them."""
+        started, votes = trio.current_time(), self._votes
         await self._step()
-        await self._follow_trails()
-        if may_rest and self._votes > votes:
-            await trio.sleep(min(COPY_REST * (trio.current_time() - began), _REPORT))
+        await self._read_vote_logs()
+        if may_pause and self._votes > votes:
+            await trio.sleep(min(COPY_REST * (trio.current_time() - started), _PROGRESS_INTERVAL))
 
     async def finish(self) -> None:
-        """Copy what is left, in the change. The trails end where it began."""
-        await self._follow_trails()
-        while self._next is not None or self._written:
+        """Copy the remainder, in the joint epoch. The vote logs end where that epoch started."""
+        await self._read_vote_logs()
+        while self._next is not None or self._dirty:
             await self._step()
 
-    async def _follow_trails(self) -> None:
-        await each_at_once(self._follow_trail, self._party.old)
+    async def _read_vote_logs(self) -> None:
+        await each_at_once(self._read_vote_log, self._participants.old)
 
-    async def _follow_trail(self, acceptor: AcceptorId) -> None:
-        """Follow a trail to its end. If it has a gap, all keys must be read anew."""
-        trace = self._trails.get(acceptor, Trace(b"", 0))
-        while traced := await self._party.ask(acceptor, trace):
+    async def _read_vote_log(self, acceptor: AcceptorId) -> None:
+        """Read a vote log to its end. If it has a gap, the full pass must start over."""
+        trace = self._log_positions.get(acceptor, Trace(b"", 0))
+        while traced := await self._participants.ask(acceptor, trace):
             votes = traced.place - trace.place
-            trace = self._trails[acceptor] = Trace(traced.life, traced.place)
+            trace = self._log_positions[acceptor] = Trace(traced.life, traced.place)
             if traced.keys is None:
                 self._next, self._done = _FIRST, 0
-                self._written.clear()
+                self._dirty.clear()
                 return
             for key, ver in traced.keys:
-                self._written[key] = min(ver, self._written.get(key, ver))
+                self._dirty[key] = min(ver, self._dirty.get(key, ver))
             self._votes += votes
             if votes < MAX_TRAIL_PAGE:
                 return
 
     async def _step(self) -> None:
-        """Copy the next page of all keys, or else some of those that were written since."""
+        """Copy the next page of the full pass or, once that is complete, a page of dirty keys."""
         if self._next is not None:
             self._next = await self._copy(Survey(self._next, ()))
-            left = max(self._keys - self._done, 0) + len(self._written)
+            left = max(self._keys - self._done, 0) + len(self._dirty)
         else:
-            count = min(len(self._written), MAX_PAGE_KEYS)
-            keys = (*sorted(Instance(*self._written.popitem(last=False)) for _ in range(count)),)
+            count = min(len(self._dirty), MAX_PAGE_KEYS)
+            keys = (*sorted(Instance(*self._dirty.popitem(last=False)) for _ in range(count)),)
             start = _FIRST if keys else None
             while start is not None:
                 start = await self._copy(Survey(start, keys))
-            left = len(self._written)
-        if trio.current_time() >= self._reported + _REPORT:
+            left = len(self._dirty)
+        if trio.current_time() >= self._reported + _PROGRESS_INTERVAL:
             self._reported = trio.current_time()
             done = self._done
             logger.info(
@@ -152,55 +154,58 @@ class Copier:
             )
 
     async def _copy(self, survey: Survey) -> Instance | None:
-        """Let the new members learn what they lack of a page. Return where the next one starts."""
-        stocks = await self._party.ask_all(survey)
-        lacks, end = compare(stocks, self._party.new, stocks.keys() - self._party.old)
+        """Copy what the new members are missing of one page. Return where the next starts."""
+        inventories = await self._participants.ask_all(survey)
+        lacks, end = compare(
+            inventories, self._participants.new, inventories.keys() - self._participants.old
+        )
         undecided = [lack for lack in lacks if lack.source is None]
-        for at in range(0, len(undecided), _SETTLED):
-            some = undecided[at : at + _SETTLED]
-            await self._teach(some, await each_at_once(self._settle, some))
-        for source in stocks:
+        for at in range(0, len(undecided), _SETTLE_BATCH):
+            some = undecided[at : at + _SETTLE_BATCH]
+            await self._commit(some, await each_at_once(self._settle, some))
+        for source in inventories:
             left = [lack for lack in lacks if lack.source == source]
             while left:
                 fetch = Fetch(tuple(lack.instance for lack in left[:MAX_PAGE_KEYS]))
-                fetched = await self._party.ask(source, fetch)
+                fetched = await self._participants.ask(source, fetch)
                 if fetched is None or None in fetched.items:
-                    return survey.start  # the others have it, too
-                await self._teach(left, fetched.items)
+                    return survey.start  # retry the page: other participants have it too
+                await self._commit(left, fetched.items)
                 del left[: len(fetched.items)]
-        keys = {key for stock in stocks.values() for key, _, _ in stock.items}
+        keys = {key for inventory in inventories.values() for key, _, _ in inventory.items}
         self._done += sum(end is None or key < end.key for key in keys)
         return end
 
     async def _settle(self, lack: Lack) -> Copy | None:
-        """Return what is chosen for an instance with votes. None: they never choose anything."""
+        """Resolve an instance that has only votes. None: those votes can never choose a value."""
         key, ver = lack.instance
         decision = await self._client.settle(key, ver, None)
         if not isinstance(decision, Compacted):
             return None if decision is None else Copy(ver, decision, is_floor=False)
-        for acceptor in [*self._party.links]:
-            fetched = await self._party.ask(acceptor, Fetch((lack.instance,)))
-            if fetched is not None and isinstance(copy := fetched.items[0], Copy):
+        for acceptor in [*self._participants.links]:
+            fetched = await self._participants.ask(acceptor, Fetch((lack.instance,)))
+            copy = None if fetched is None else next(iter(fetched.items))
+            if isinstance(copy, Copy):
                 return copy
-        raise Unavailable(f"only acceptors that were away know version {ver} of {key!r}")
+        raise Unavailable(f"only acceptors that were unreachable know version {ver} of {key!r}")
 
-    async def _teach(self, lacks: Sequence[Lack], copies: Sequence[Copy | None]) -> None:
-        """Tell the pupils of the first of these lacks what is chosen, and wait for their disks."""
+    async def _commit(self, lacks: Sequence[Lack], copies: Sequence[Copy | None]) -> None:
+        """Durably commit each copy on the members that lack it. Extra ``lacks`` are ignored."""
 
-        async def teach(pupil: AcceptorId) -> None:
+        async def commit_on(member: AcceptorId) -> None:
             missing = [
                 (lack.instance.key, copy)
                 for lack, copy in zip(lacks, copies, strict=False)
-                if copy is not None and pupil in lack.pupils
+                if copy is not None and member in lack.pupils
             ]
             for requests in commit_frames(missing):
-                await self._party.ask(pupil, *requests)
+                await self._participants.ask(member, *requests)
 
-        await each_at_once(teach, self._party.new)
+        await each_at_once(commit_on, self._participants.new)
 
 
 def commit_frames(copies: Iterable[tuple[str, Copy]]) -> Iterator[list[Request]]:
-    """Yield the requests of frames that teach an acceptor these versions and floors, durably."""
+    """Yield batches of requests that durably commit these versions and floors on an acceptor."""
     requests: list[Request] = []
     size = 0
     for key, (ver, proposal, is_floor) in copies:

@@ -1,7 +1,7 @@
 """Compaction on request: each member drops all but the latest version of each key (rule R9).
 
-A member is told the latest version with its value, because a Drop does nothing where that version
-is not known to be chosen. A tombstone stays, so versions and fencing tokens go on from it.
+A member is sent the latest version with its value, because a Drop does nothing where that version
+is not known to be chosen. A tombstone stays, so versions and fencing tokens continue from it.
 """
 
 from __future__ import annotations
@@ -20,12 +20,12 @@ from ..paxos.messages import AcceptorId, Copy, Reclaim, Reclaimed, Reply, Reques
 from ..tasks import each_at_once
 from . import current_epoch
 from ._copier import commit_frames
-from ._party import EpochOver, ask
+from ._participants import EpochOver, ask
 
 logger: Final = logging.getLogger(__name__)
 
-_REPORT: Final = 2.0  # seconds between two lines of progress
-_POLL: Final = 0.1  # seconds between two questions whether a member has freed its space
+_PROGRESS_INTERVAL: Final = 2.0  # seconds between progress reports
+_POLL_INTERVAL: Final = 0.1  # seconds between checks of whether a member has freed its space
 _WITH_RECLAIM: Final = 7  # the first version of the protocol that has this request
 
 
@@ -33,10 +33,10 @@ async def compact(client: Client, prefix: str) -> list[Address]:
     """Compact the keys with a prefix, and wait until the members have freed the space.
 
     Returns:
-        The members that were away, and may still have old versions.
+        The members that were unreachable, and may still have old versions.
 
     Raises:
-        Unavailable: no quorum answers.
+        Unavailable: no quorum responds.
     """
     await current_epoch(client)
     while True:
@@ -51,10 +51,10 @@ class _Compaction:
     def __init__(self, client: Client) -> None:
         self._client = client
         self._epoch = client.cluster.epoch
-        self._links = dict(client.cluster.links)  # to those that have answered everything so far
+        self._links = dict(client.cluster.links)  # only members that have replied so far
 
     async def run(self, prefix: str) -> list[Address]:
-        """Compact the keys with a prefix, and return the members that were away."""
+        """Compact the keys with a prefix, and return the members that were unreachable."""
         after: str | None = ""
         count, reported = 0, trio.current_time()
         while after is not None:
@@ -67,7 +67,7 @@ class _Compaction:
                     floors.append((key, Copy(latest.ver, latest.proposal, is_floor=True)))
             await each_at_once(partial(self._drop, floors), [*self._links])
             count += len(page)
-            if after is not None and trio.current_time() >= reported + _REPORT:
+            if after is not None and trio.current_time() >= reported + _PROGRESS_INTERVAL:
                 reported = trio.current_time()
                 logger.info("compacted %d keys so far, up to %r", count, after)
         logger.info("compacted %d keys; the members free their disk space", count)
@@ -80,23 +80,23 @@ class _Compaction:
                 return
 
     async def _reclaim(self, member: AcceptorId) -> None:
-        """Wait until a member has freed its space. One of protocol 6 does so in its own time."""
+        """Wait until a member has freed its space. One of protocol 6 does so later."""
         link = self._links[member]
         if link.protocol < _WITH_RECLAIM:
             await self._ask(member, Status())  # it may not have greeted yet
         while member in self._links and link.protocol >= _WITH_RECLAIM:
             if await self._ask(member, Reclaim()) != Reclaimed(done=False):
                 return
-            await trio.sleep(_POLL)
+            await trio.sleep(_POLL_INTERVAL)
 
     async def _ask(self, member: AcceptorId, *requests: Request) -> Reply | None:
-        """Return the reply of a member to the last request; None: it is away, and is left out."""
+        """Return the reply of a member to the last request; None: it is down, and is skipped."""
         link, cluster = self._links[member], self._client.cluster
 
-        def in_vain() -> bool:
+        def should_give_up() -> bool:
             return (link.failed and not link.up) or cluster.epoch.number > self._epoch.number
 
-        reply = await ask(self._client, link, requests, self._epoch.number, in_vain)
+        reply = await ask(self._client, link, requests, self._epoch.number, should_give_up)
         if cluster.epoch.number > self._epoch.number:
             raise EpochOver
         if reply is None:

@@ -1,4 +1,4 @@
-"""The acceptors that take part in a change of the members, and how they are asked one by one."""
+"""The acceptors that take part in a reconfiguration, and requests to individual acceptors."""
 
 from __future__ import annotations
 
@@ -21,23 +21,27 @@ from ..tasks import each_at_once
 
 logger: Final = logging.getLogger(__name__)
 
-_GLANCE: Final = 0.05  # seconds between two looks whether it still makes sense to wait
+_POLL_INTERVAL: Final = 0.05  # seconds between checks of whether to give up waiting
 
 
-class EpochOver(Exception):  # noqa: N818 - no error
-    """Another client has brought the cluster into a later epoch."""
+class EpochOver(Exception):  # noqa: N818 - not an error
+    """Another client has moved the cluster to a later epoch."""
 
 
 async def ask(
-    client: Client, link: Link, requests: Sequence[Request], epoch: int, in_vain: Callable[[], bool]
+    client: Client,
+    link: Link,
+    requests: Sequence[Request],
+    epoch: int,
+    should_give_up: Callable[[], bool],
 ) -> Reply | None:
-    """Ask one acceptor, and return its reply to the last request.
+    """Send requests to one acceptor, and return its reply to the last one.
 
     Returns:
-        None if there is none within the timeout of the client, or once ``in_vain`` says so.
+        None if the client's timeout passes, or ``should_give_up`` returns true, before a reply.
 
     Raises:
-        EpochOver: the acceptor has turned the requests away.
+        EpochOver: the acceptor rejected the requests because it is in a later epoch.
         trio.ClosedResourceError: the client is closed.
     """
     client.begin()
@@ -46,8 +50,8 @@ async def ask(
         client.cluster.asking(link, arrays, epoch) as asked,
         trio.move_on_after(min(client.timeout, MAX_COPY_PATIENCE)),
     ):
-        while not asked.answered.is_set() and not in_vain():
-            with trio.move_on_after(_GLANCE):
+        while not asked.answered.is_set() and not should_give_up():
+            with trio.move_on_after(_POLL_INTERVAL):
                 await asked.answered.wait()
             client.begin()
     if asked.turned_away:
@@ -55,18 +59,19 @@ async def ask(
     return asked.last_reply
 
 
-class Party:
-    """Those who have answered everything so far. They are a majority of each list.
+class Participants:
+    """The acceptors that have replied to every request so far: a majority of both member lists.
 
     Args:
-        client: asks them.
-        change: the change.
+        client: sends the requests.
+        change: the joint epoch.
         links: the links to all its members.
-        epoch: the number of the epoch in which they are asked.
+        epoch: the number of the epoch in which requests are sent.
 
     Attributes:
-        change, links, epoch: the arguments. Who has missed something is gone from ``links``.
-        needed: those without whom nothing goes on, even if the others are a quorum.
+        change, links, epoch: the arguments. An acceptor that misses a request is removed from
+            ``links``.
+        required: the acceptors that must respond even if the others are a quorum.
     """
 
     def __init__(
@@ -75,69 +80,69 @@ class Party:
         self.change = change
         self.links = links
         self.epoch = epoch
-        self.needed: Collection[AcceptorId] = ()
+        self.required: Collection[AcceptorId] = ()
         self._client = client
         self._quorums = Joint(dict(change.members), dict(change.coming), change.number)
-        self._gone: list[str] = []  # who has not answered, and why
+        self._failures: list[str] = []  # the acceptors that did not respond, and why
 
     @property
     def old(self) -> list[AcceptorId]:
-        """Those of them that are members before the change."""
+        """The participants that are members before the change."""
         return [id_ for id_, _ in self.change.members if id_ in self.links]
 
     @property
     def new(self) -> list[AcceptorId]:
-        """Those of them that are members after the change."""
+        """The participants that are members after the change."""
         return [id_ for id_, _ in self.change.coming if id_ in self.links]
 
     def enter(self, epoch: Epoch) -> None:
-        """Let the cluster enter the next epoch. There is no way back, so any quorum will do."""
-        self.epoch, self.needed = epoch.number, ()
+        """Move the cluster to the next epoch. That is irreversible, so any quorum now suffices."""
+        self.epoch, self.required = epoch.number, ()
         self._client.cluster.enter(self._client.cluster.id, epoch)
 
     async def ask(self, acceptor: AcceptorId, *requests: Request) -> Any:
-        """Return the reply of an acceptor to the last request; None: it takes part no longer.
+        """Return an acceptor's reply to the last request; None: it no longer participates.
 
         Raises:
-            Unavailable: it does not answer, and the others are not enough.
+            Unavailable: it does not respond, and the change cannot proceed without it.
             EpochOver: it is in a later epoch.
         """
         link = self.links.get(acceptor)
         if link is None:
             return None
 
-        def in_vain() -> bool:
+        def should_give_up() -> bool:
             return link.failed and not link.up and self._can_spare(acceptor)
 
-        reply = await ask(self._client, link, requests, self.epoch, in_vain)
+        reply = await ask(self._client, link, requests, self.epoch, should_give_up)
         if reply is None and acceptor in self.links:
-            self._gone.append(f"{link.reached}: {link.explain()}")
-            if acceptor in self.needed:
-                raise Unavailable(f"a newcomer does not answer: {self._gone[-1]}")
+            self._failures.append(f"{link.reached}: {link.explain()}")
+            if acceptor in self.required:
+                raise Unavailable(f"a newcomer does not answer: {self._failures[-1]}")
             if not self._can_spare(acceptor):
                 raise Unavailable(
                     "a quorum of the old members and one of the new must answer: "
-                    + "; ".join(self._gone)
+                    + "; ".join(self._failures)
                 )
             del self.links[acceptor]
-            logger.info("going on without %s", self._gone[-1])
+            logger.info("going on without %s", self._failures[-1])
         return reply
 
     def _can_spare(self, acceptor: AcceptorId) -> bool:
         others = self.links.keys() - {acceptor}
-        return acceptor not in self.needed and self._quorums.reached(others)
+        return acceptor not in self.required and self._quorums.reached(others)
 
     async def ask_all(self, request: Request) -> dict[AcceptorId, Any]:
-        """Ask all at once as :meth:`ask` does, and return the replies of those that remain."""
+        """Call :meth:`ask` for all participants concurrently, and return the replies received."""
         asked = [*self.links]
         replies = await each_at_once(lambda acceptor: self.ask(acceptor, request), asked)
-        return {who: each for who, each in zip(asked, replies, strict=True) if each is not None}
+        return {id_: each for id_, each in zip(asked, replies, strict=True) if each is not None}
 
-    async def dismiss(self) -> None:
-        """Wait until all have the epoch on disk. Those who were removed say so by turning away."""
+    async def confirm_epoch(self) -> None:
+        """Wait until all have the epoch on disk. Removed members confirm with a rejection."""
 
-        async def dismiss(acceptor: AcceptorId) -> None:
+        async def confirm(acceptor: AcceptorId) -> None:
             with suppress(EpochOver):
                 await self.ask(acceptor, Status())
 
-        await each_at_once(dismiss, [*self.links])
+        await each_at_once(confirm, [*self.links])
