@@ -27,13 +27,13 @@ from ..identity import Identity
 from ..limits import MAX_OPEN_TABLES
 from ..paxos.messages import NO_TOP
 from ._rocks import Database
-from .disk import owner_row
 from .files import is_there, read_error
 from .journal import Journal
 from .records import (
     dump_register,
     dump_summary,
     load_summary,
+    owner_row,
     register_name,
     register_of_only,
     registers_prefix,
@@ -43,6 +43,7 @@ from .records import (
 logger: Final = logging.getLogger(__name__)
 
 _RELEASES: Final = {4: "0.1.0", 5: "0.2.0"}  # that wrote each of the earlier formats
+_CURRENT: Final = max(_RELEASES) + 1
 _WITHOUT_JOURNAL: Final = 4
 _IDENTITY: Final = b"identity"
 _COUNT: Final = b"keys"
@@ -82,7 +83,7 @@ def upgrade(directory: Path, identity: Identity) -> None:
                 )
             if earlier == _WITHOUT_JOURNAL:
                 _add_journal(directory, database)
-            database.write([(_IDENTITY, owner_row(identity))])
+            database.write([(_IDENTITY, owner_row(identity, _CURRENT))])
             database.flush()
             logger.info("upgraded %s: release %s refuses it from now on", directory, release)
 

@@ -19,7 +19,7 @@ from .changelog import NEW_LOG
 from .files import sync_all
 from .journal import Journal
 from .keys import COUNT, JOURNAL, STANDING, Keys
-from .records import REGISTER
+from .records import REGISTER, owner_row
 from .standing import standing_row
 
 if TYPE_CHECKING:  # imported where it is used: RocksDB may not be installed
@@ -63,7 +63,7 @@ class Disk:
         """
         from ._rocks import Database
 
-        rows = [(_IDENTITY, owner_row(identity)), (COUNT, cbor2.dumps(0)), NEW_LOG]
+        rows = [(_IDENTITY, owner_row(identity, FORMAT)), (COUNT, cbor2.dumps(0)), NEW_LOG]
         if identity.token_base:
             rows.append((_TOKEN_BASE, cbor2.dumps(identity.token_base)))
         if joins is not None:
@@ -94,7 +94,7 @@ class Disk:
             shutil.rmtree(directory / STORE)
             copy_store(first, directory)
             with closing(Database.open(directory / STORE)) as database:
-                database.write([(_IDENTITY, owner_row(directories[directory]))])
+                database.write([(_IDENTITY, owner_row(directories[directory], FORMAT))])
                 database.flush()
         for directory in directories:
             sync_all(directory / STORE)
@@ -130,9 +130,9 @@ class Disk:
         path = self._directory / STORE
         if owner is None:
             raise StoreDamaged(f"{path} does not say whose it is")
-        if owner == owner_row(self._identity):
+        if owner == owner_row(self._identity, FORMAT):
             return
-        if owner.startswith(owner_row(self._identity)[:_FORMAT_BYTES]):
+        if owner.startswith(owner_row(self._identity, FORMAT)[:_FORMAT_BYTES]):
             raise DirectoryError(
                 f"{path} is the store of another acceptor, or of other members; put back the one "
                 "that was here, or its acceptor.toml"
@@ -174,9 +174,3 @@ def copy_store(source: Path, target: Path) -> None:
     for file in (source / STORE).iterdir():
         if file.is_file():
             shutil.copyfile(file, target / STORE / file.name)
-
-
-def owner_row(identity: Identity, version: int = FORMAT) -> bytes:
-    """Return the identity row: the store's format version, cluster, acceptor and members."""
-    members = sorted(member.id for member in identity.members)  # no addresses: they may change
-    return cbor2.dumps([version, identity.cluster, identity.acceptor, members])

@@ -10,7 +10,9 @@ import struct
 from collections.abc import Sequence
 from typing import Final
 
-from ..identity import ID_BYTES
+import cbor2
+
+from ..identity import ID_BYTES, Identity
 from ..limits import MAX_KEEP
 from ..paxos.acceptor import First, Register
 from ..paxos.messages import FAST, Ballot, Proposal, ProposalId, Vote
@@ -177,3 +179,9 @@ def _ballot(n: int, proposer: bytes) -> Ballot:
 
 def _proposal(proposer: bytes, serial: int, there: bool, value: bytes) -> Proposal:
     return Proposal(ProposalId(proposer, serial), value if there else None)
+
+
+def owner_row(identity: Identity, version: int) -> bytes:
+    """Return the identity row: the store's format version, cluster, acceptor and members."""
+    members = sorted(member.id for member in identity.members)  # no addresses: they may change
+    return cbor2.dumps([version, identity.cluster, identity.acceptor, members])
