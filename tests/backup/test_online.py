@@ -13,7 +13,7 @@ from paxoskv.paxos.requests import SCAN
 from paxoskv.tasks import each_at_once
 from paxoskv.values import encode_value
 
-from ..client.network import STRANGER
+from ..client.network import ROUND_TRIP, STRANGER
 from ..members.world import at, world_of
 from .files import Recording
 
@@ -81,7 +81,7 @@ async def test_a_key_that_is_written_after_it_was_read_is_read_again(autojump_cl
 async def test_a_vote_that_was_passed_over_cannot_choose_anything_later(autojump_clock):
     async with world_of("abcde") as world, open_kv(at("abcde")) as kv:
         await kv.put("foo", 0)
-        world.stop("de")
+        world["d"].delay = world["e"].delay = 1.2 * ROUND_TRIP  # too slow to be witnesses
         await world["a"].ask(vote_for("foo", 3, "low"))
         await world["a"].ask(vote_for("foo", 5, "high"))
         latest, _ = await Recording().back_up(kv)
