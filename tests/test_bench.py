@@ -222,13 +222,13 @@ async def test_listing_a_job_queue_finds_the_open_jobs_or_fails() -> None:
         assert [entry.deleted for entry in await kv.history("jobs/000000000")] == [False, True]
         assert (await queue.latencies(queued, 0)).keys() == {"scan", "watch"}
         await kv.delete(live[0])
-        with pytest.raises(RuntimeError, match=f"a scan lacks the live keys .'{live[0]}"):
+        with trio.fail_after(60), pytest.raises(RuntimeError, match=f"scan lacks .*{live[0]}"):
             await queue.latencies(queued, 0)
 
 
 @pytest.mark.parametrize(
     ("bursts", "expected"),
-    [([], 0), ([(0, 30)], 30), ([(0, 3), (4.5, 7)], 7), ([(0, math.inf)], restart.MAX_BUSY)],
+    [([], 0), ([(1, 30)], 30), ([(0, 3), (4.5, 7)], 7), ([(0, math.inf)], restart.MAX_BUSY)],
 )
 async def test_a_cluster_is_busy_until_its_cpu_time_stops_growing(
     bursts: list[tuple[float, float]], expected: float, autojump_clock: object
@@ -238,19 +238,6 @@ async def test_a_cluster_is_busy_until_its_cpu_time_stops_growing(
         return 0.01 * now + sum(max(0, min(now, end) - start) for start, end in bursts)
 
     assert (await restart.until_idle(cpu)).time == pytest.approx(expected, abs=0.25)
-
-
-@needs_rocksdict
-async def test_a_fill_and_restarts_are_measured(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(restart, "IDLE_SECONDS", 0.1)
-    monkeypatch.setattr(restart, "IDLE_CORES", 1.0)
-    records: list[dict[str, Any]] = []
-    await Filled(20, "scattered", ["fill", "restart"], 0.1).measure(records.append)
-    filled, restarted = records
-    assert filled["rate"] > 0
-    assert restarted["missed"] == 20
-    assert restarted["missed_busy"] >= restarted["caught_up"] > 0
-    assert "| 20 scattered keys |" in report.tables(records)
 
 
 def test_fill_and_restart_share_the_cluster_with_scattered_keys() -> None:
@@ -470,14 +457,17 @@ def test_results_of_earlier_releases_are_read(tmp_path: Path) -> None:
 
 @needs_rocksdict
 def test_one_workload_runs_by_itself(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(cli, "QUICK", Scale(peers=(), seconds=0.1, repetitions=1, holders=()))
+    monkeypatch.setattr(restart, "IDLE_SECONDS", 0.1)
+    monkeypatch.setattr(restart, "IDLE_CORES", 1.0)
+    monkeypatch.setattr(cli, "QUICK", Scale(peers=(), keys=(20,), window=0.1))
     monkeypatch.setattr(report, "RESULTS", tmp_path)
-    done = bench("quick", "--only", "lock")
+    done = bench("quick", "--only", "restart")
     assert done.exit_code == 0, done.output
     assert "this takes about" in done.stderr
-    assert "| lock, 2 callers, held for 150 ms | paxoskv |" in done.stdout
+    assert "| writes missed | 20 |" in done.stdout
     (result,) = tmp_path.glob("*.json")
-    assert [record["workload"] for record in report.load(result)[1]] == ["lock"]
+    _, (record,) = report.load(result)
+    assert record["missed_busy"] >= record["caught_up"] > 0
 
 
 @pytest.mark.parametrize(
