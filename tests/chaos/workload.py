@@ -27,12 +27,15 @@ SAME = ["same", 1, True, None]
 
 CALLS = {
     "put": 5, "update": 5, "set": 4, "propose": 2, "delete": 1,
-    "get": 3, "get_ver": 3, "latest": 3, "history": 1, "scan": 1,
+    "get": 3, "get_ver": 3, "latest": 3, "history": 1, "scan": 2, "compact": 0.25,
 }  # fmt: skip
 """How often each is called, in proportion."""
 
 CANCELLED = 0.03
 """How many of the calls are cancelled early."""
+
+COMPACT_PATIENCE = 2.0
+"""After so many seconds, a compaction is cancelled."""
 
 SETTLE_TRIES = 5
 """How often a client asks what became of a write before it leaves that open."""
@@ -68,7 +71,7 @@ class Workload:
         name: str,
         rng: Random,
         key: Callable[[], str],
-        calls: Mapping[str, int] = CALLS,
+        calls: Mapping[str, float] = CALLS,
         cancelled: float = CANCELLED,
     ) -> None:
         self.open: list[tuple[int, Unavailable]] = []
@@ -110,6 +113,8 @@ class Workload:
                 await self._call("history", key, lambda: self.kv.history(key))
             case "scan":
                 await self._scan()
+            case "compact":
+                await self._compact(key)
 
     async def put(self, key: str) -> bool:
         """Put a new value. Return whether it was certainly written."""
@@ -152,6 +157,11 @@ class Workload:
             return [entry async for entry in entries if not entry.key.startswith(UNRECORDED)]
 
         await self._call("scan", prefix, scan, limit=limit)
+
+    async def _compact(self, key: str) -> None:
+        """Compact a key or all keys. This writes no version, so it is in no history."""
+        with trio.move_on_after(COMPACT_PATIENCE), suppress(Unavailable, *self.tolerated):
+            await self.kv.compact(self._rng.choice([key, ""]))
 
     async def _call(
         self,

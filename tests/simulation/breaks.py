@@ -382,6 +382,11 @@ def r13_1_the_epoch_is_not_in_the_rows(right: Any) -> object:
     return broken
 
 
+@_breaks(Keys, "_bring_stored", "kill")
+def r9_dead_keys_are_forgotten(right: Any) -> object:
+    return lambda self, names, dead: names if dead else right(self, names, dead=dead)
+
+
 @_breaks(members, "_choose")
 def r13_2_a_change_begins_without_being_chosen(right: Any) -> object:
     async def broken(client: Client, change: object) -> object:

@@ -23,7 +23,7 @@ import trio
 
 import paxoskv.identity
 from paxoskv import leases
-from paxoskv.acceptor import _answers, _trail, _watches, host
+from paxoskv.acceptor import _answers, _trail, _upkeep, _watches, host
 from paxoskv.backup import online
 from paxoskv.client import _dial, _names, _watching, link
 from paxoskv.client._names import Endpoint
@@ -80,6 +80,8 @@ def simulated(network: Network, processes: Processes, seed: str, keep: int) -> I
             # Simulated time does not pass while the event loop is held up.
             (host, "QUICK_FLUSH", rng.choice((0.0, 0.0, host.QUICK_FLUSH))),
             (host, "SAVED_VERSIONS", 1),
+            (_upkeep, "MAX_OBSOLETE_ROWS", 1),
+            (acceptor, "MAX_SKIPPED_KEYS", 1 if few > 1 else acceptor.MAX_SKIPPED_KEYS),
             (host, "MAX_GATHERED_BYTES", MAX_RECORD_BYTES // 2 // few),
             (_answers, "MAX_GATHERED_BYTES", MAX_RECORD_BYTES // 2 // few),
             (_answers, "MAX_HEARD_BYTES", _answers.MAX_HEARD_BYTES if few == 1 else 4000),

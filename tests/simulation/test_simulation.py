@@ -32,6 +32,7 @@ FIRST_SEEDS = {
     "r8_a_commit_goes_by_the_version_alone": 8,
     "r8_the_proposal_of_a_cancelled_call_counts_as_chosen": 21,
     "r8_what_is_chosen_is_not_heard": 1,
+    "r9_dead_keys_are_forgotten": 1,
     "r9_the_floor_is_not_saved": 2,
     "r9_a_dropped_version_counts_as_new": 1,
     "r9_a_replay_keeps_as_many_versions_as_today": 12,
