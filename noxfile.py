@@ -7,6 +7,7 @@ import re
 import shutil
 import subprocess
 import sys
+from pathlib import Path
 
 import nox
 
@@ -15,6 +16,8 @@ nox.options.default_venv_backend = "virtualenv"
 nox.options.reuse_existing_virtualenvs = True
 
 OLDEST, NEWEST = 11, 15  # Python 3.x; 3.15 has no rocksdict, and skips the tests that need it
+
+PREVIOUS_RELEASE = "8b7f8bb"  # the commit of release 0.2.0
 
 # Many tests wait for processes and timers, so there are more workers than cores.
 PARALLEL = "-n", str(min(2 * (os.cpu_count() or 1), 16)), "--dist", "worksteal"
@@ -122,6 +125,26 @@ def chaos(session: nox.Session) -> None:
     """Test processes that are killed, stopped and cut off; after ``--``: ``--seconds 60``."""
     session.install(".[test]")
     session.run("python", "-m", "tests.chaos", *session.posargs)
+
+
+@nox.session
+def upgrade(session: nox.Session) -> None:
+    """Upgrade a running cluster from the previous release, which comes from git's history."""
+    session.install(".")
+    scratch = Path(session.create_tmp()).resolve()
+    archive, previous = scratch / "previous.tar.gz", scratch / "previous"
+    session.run(
+        "git",
+        "archive",
+        "--prefix=paxoskv/",
+        f"--output={archive}",
+        PREVIOUS_RELEASE,
+        external=True,
+    )
+    session.run("python", "-m", "venv", "--clear", previous)
+    python = previous / "bin" / "python"
+    session.run(python, "-m", "pip", "install", "--quiet", archive, external=True)
+    session.run("python", "-m", "tests.upgrade", python)
 
 
 @nox.session

@@ -1,0 +1,1 @@
+"""A rolling upgrade from the previous release, with real processes: ``nox -s upgrade``."""

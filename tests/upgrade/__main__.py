@@ -1,0 +1,149 @@
+"""Upgrades a cluster one member at a time, under a client of each release.
+
+Usage: ``python -m tests.upgrade PYTHON``, where that Python has the previous release installed.
+In the end, every member must hold every acknowledged write on its own disk.
+"""
+
+from __future__ import annotations
+
+import json
+import signal
+import sys
+import tempfile
+from collections.abc import Callable
+from contextlib import closing
+from pathlib import Path
+from subprocess import STDOUT
+
+import trio
+
+from bench.cluster import LISTENING, free_addresses
+from paxoskv.acceptor.host import Host
+from paxoskv.storage.directory import hold_directory
+from paxoskv.values import to_entry
+
+from .client import COUNTER
+
+ROUNDS = 20
+"""How many rounds each client completes in each state of the cluster."""
+
+TIMEOUT = 120.0
+"""Seconds that each step may take."""
+
+UP_TO_DATE = "is up to date"
+
+
+class Upgrade:
+    """Runs the processes. Each writes its output to a file, and all are killed at the end."""
+
+    def __init__(self, scratch: Path, old_python: str) -> None:
+        self.running: dict[str, trio.Process] = {}
+        self._scratch = scratch
+        self._pythons = {"old": old_python, "new": sys.executable}
+
+    def output(self, name: str) -> str:
+        """Return what a process has printed since its last start."""
+        return (self._scratch / f"{name}.log").read_text()
+
+    async def start(self, name: str, release: str, *arguments: str | Path) -> None:
+        """Start the Python of a release, isolated from the source in the working directory."""
+        with (self._scratch / f"{name}.log").open("wb") as log:
+            command = [self._pythons[release], "-I", *arguments]
+            self.running[name] = await trio.lowlevel.open_process(
+                command, stdout=log, stderr=STDOUT
+            )
+
+    async def finish(self, name: str, send: signal.Signals | None = signal.SIGTERM) -> None:
+        """End a process. Unless it is killed, it must succeed."""
+        process = self.running[name]
+        if send is not None:
+            process.send_signal(send)
+        with trio.fail_after(TIMEOUT):
+            code = await process.wait()
+        del self.running[name]
+        assert code == 0 or send == signal.SIGKILL, f"{name} failed:\n{self.output(name)}"
+
+    async def until(self, condition: Callable[[], bool]) -> None:
+        """Wait for a condition. No process may end meanwhile."""
+        with trio.fail_after(TIMEOUT):
+            while not condition():
+                for name, process in self.running.items():
+                    assert process.poll() is None, f"{name} has ended:\n{self.output(name)}"
+                await trio.sleep(0.05)
+
+    async def serve(self, member: str, release: str, line: str = LISTENING) -> None:
+        """Start a member, and wait for a line in its log."""
+        await self.start(member, release, "-m", "paxoskv", "serve", self._scratch / "data" / member)
+        await self.until(lambda: line in self.output(member))
+
+    async def work(self, state: str) -> None:
+        """Wait until both clients have completed further rounds."""
+        goals = {name: self.output(name).count("\n") + ROUNDS for name in self._pythons}
+        await self.until(lambda: all(self.output(n).count("\n") >= at for n, at in goals.items()))
+        print(f"both clients work while {state}", flush=True)
+
+    async def run(self) -> None:
+        """Upgrade the cluster, and check what its members hold."""
+        addresses, members = [*map(str, free_addresses(3))], ["1", "2", "3"]
+        await self.start("init", "old", "-m", "paxoskv", "init", self._scratch / "data", *addresses)
+        await self.finish("init", None)
+        for member in members:
+            await self.serve(member, "old")
+        for release in self._pythons:
+            await self.start(
+                release, release, Path(__file__).with_name("client.py"), release, *addresses
+            )
+        await self.work("all members run the previous release")
+        for member in members:
+            # One is killed, so that its upgrade begins with a journal to replay.
+            await self.finish(member, signal.SIGKILL if member == "2" else signal.SIGTERM)
+            await self.work(f"member {member} is down")
+            await self.serve(member, "new", UP_TO_DATE)
+            await self.work(f"member {member} runs this release")
+        expected: dict[str, object] = {}
+        increments = 0
+        for release in self._pythons:
+            await self.finish(release)
+            result = json.loads(self.output(release).splitlines()[-1])
+            expected |= result["keys"]
+            increments += result["increments"]
+        expected[COUNTER] = increments
+        for member in members:
+            assert "Traceback" not in self.output(member), self.output(member)
+            await self.finish(member)
+            await self.serve(member, "new", UP_TO_DATE)  # it may have missed the last commits
+        for member in members:
+            await self.finish(member)
+            held = _values(self._scratch / "data" / member)
+            wrong = [key for key, value in expected.items() if held.get(key, "lost") != value]
+            assert not wrong, f"member {member} lacks acknowledged writes to {wrong}"
+        print(f"each member holds all {len(expected)} keys; no increment of {increments} was lost")
+
+
+def _values(path: Path) -> dict[str, object]:
+    """Return the latest values that a stopped member knows to be chosen; None: deleted."""
+    with hold_directory(path) as directory, closing(directory.disk()) as disk:
+        keys = Host(directory.identity, disk).acceptor.keys
+        latest = {name: key.told() for name, key in keys.after("", "")}
+    return {
+        name: to_entry(name, ver, proposal.value).val
+        for name, (ver, proposal) in latest.items()
+        if proposal is not None
+    }
+
+
+async def main(old_python: str) -> None:
+    """Run the upgrade in a temporary directory."""
+    with tempfile.TemporaryDirectory() as scratch:
+        upgrade = Upgrade(Path(scratch), old_python)
+        try:
+            await upgrade.run()
+        finally:
+            with trio.CancelScope(shield=True):
+                for process in upgrade.running.values():
+                    process.kill()
+                    await process.wait()
+
+
+if __name__ == "__main__":
+    trio.run(main, *sys.argv[1:])
