@@ -329,7 +329,12 @@ class Keys:
     def tops(self, after: str) -> Iterator[tuple[str, int]]:
         """Iterate in order over a snapshot of the saved keys after ``after``, with their tops."""
         stored = [self._stored("", after, dead=dead) for dead in (False, True)]
-        return ((name, key.top) for name, key in self._merged(*stored))
+        for name, (data, dead) in merge(*stored, key=itemgetter(0)):
+            try:
+                top, *_ = load_summary(data)
+            except ValueError as error:
+                raise _damaged(summary_name(name, dead=dead)) from error
+            yield name, top
 
     def read_rows(self, start: bytes, most: int, most_bytes: int) -> bytes:
         """Read some rows, which verifies their checksums. Return the next name, or b"" if none."""

@@ -1,6 +1,7 @@
-"""``python -m tests.chaos.acceptor serve ...``: the real command, with one addition.
+"""``python -m tests.chaos.acceptor serve ...``: the real command, with two changes.
 
 On SIGUSR1 it prints how many watches the acceptor holds, which the protocol does not reveal.
+And passes of catch-up are frequent, so that a short run has some.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ import signal
 from typing import Any
 
 from paxoskv._start import main
+from paxoskv.acceptor import catchup
 from paxoskv.acceptor.host import Host
 
 
@@ -25,5 +27,6 @@ def report_watches() -> None:
 
 
 if __name__ == "__main__":
+    catchup.PASS_INTERVAL = 3.0
     report_watches()
     main()

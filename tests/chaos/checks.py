@@ -12,6 +12,10 @@ from pathlib import Path
 import trio
 
 from paxoskv import KV
+from paxoskv.client.link import Link
+from paxoskv.paxos.messages import Chosen, Compacted, Instance, Read
+from paxoskv.paxos.operation import Latest
+from paxoskv.paxos.requests import to_array
 from tests.linearizability.history import Event, Operation
 
 from .keys import FOREIGN, UNRECORDED
@@ -64,6 +68,28 @@ async def unexpired(kv: KV, patience: float = PATIENCE) -> list[str]:
         return [f"it never expires: {entry}" for entry in left[:MAX_EXAMPLES]]
 
     return await _eventually_none(look, patience)
+
+
+async def unlearned(kv: KV, patience: float = PATIENCE) -> list[str]:
+    """Every member learns the latest version of every key, without the help of a client."""
+    client, cluster = kv._client, kv._client.cluster
+    latest: list[Instance] = []
+    after: str | None = ""
+    while after is not None:
+        page, after = await client.page("", after)
+        latest += [
+            Instance(key, each.ver) for key, each in page.items() if isinstance(each, Latest)
+        ]
+    left = [(link, instance) for link in cluster.members() for instance in latest]
+
+    async def knows(link: Link, instance: Instance) -> bool:
+        reply = await cluster.ask(link, to_array(Read(instance), cluster.me), cluster.epoch.number)
+        return isinstance(reply, Chosen | Compacted)
+
+    with trio.move_on_after(patience):
+        while left := [each for each in left if not await knows(*each)]:  # noqa: ASYNC110
+            await trio.sleep(0.2)
+    return [f"{link.reached} does not learn {instance}" for link, instance in left[:MAX_EXAMPLES]]
 
 
 async def lost_values(kv: KV, written: Iterable[Event]) -> list[str]:

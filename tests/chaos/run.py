@@ -188,6 +188,7 @@ async def _last_reader(scratch: Path, cluster: Cluster) -> list[str]:
         recorder = Recorder("reader", time.monotonic, write)
         try:
             async with cluster.open_kv() as kv:
+                problems += await checks.unlearned(kv)
                 await read_all(kv, recorder, history)
                 problems += await checks.unexpired(kv)
                 problems += await checks.lost_values(kv, read_events(scratch.glob("*.permanent")))

@@ -21,6 +21,7 @@ from tests.linearizability.holds import holds
 from tests.linearizability.versions import check
 
 from . import backups
+from .absences import PASS_INTERVAL, WRITER, Absences
 from .checks import check_calls
 from .clients import CONTENDED, PATIENCE, Clients
 from .clock import Clock
@@ -46,10 +47,19 @@ CALM = 2.0
 UNFAIR = 10
 """How many times as often one client may write a key as another one that writes it as well."""
 
-WORKS = "calls", "locks", "calls+changes", "locks+changes", "calls+backups", "calls+changes+backups"
-"""What the clients of a run do: they call; or they hold locks and keep values. And whether the
-members change, or backups are made, meanwhile. Others always watch a key, and all
-keys."""
+WORKS = (
+    "calls",
+    "locks",
+    "calls+changes",
+    "locks+changes",
+    "calls+backups",
+    "calls+changes+backups",
+    "absences",
+    "absences+changes",
+)
+"""What the clients of a run do: they call; or they hold locks and keep values; or they write keys
+that members miss. And whether the members change, or backups are made, meanwhile. With calls and
+locks, others watch a key, and all keys."""
 
 
 @dataclass
@@ -191,7 +201,8 @@ class _World:
             nursery.start_soon(self.processes.run)
             for machine in self._machines.values():
                 await machine.start(nursery)
-            await {"calls": self._call, "locks": self._lock}[self._work[0]](nursery)
+            works = {"calls": self._call, "locks": self._lock, "absences": self._miss}
+            await works[self._work[0]](nursery)
             nursery.cancel_scope.cancel()
         if self._observer.violations:
             return
@@ -283,6 +294,24 @@ class _World:
         await self._check_watchers(watchers)
         self._counts["held"] = len(holds(holders.events))
         self._counts["handed off"] = holders.count_handoffs(self._observer)
+
+    async def _miss(self, nursery: trio.Nursery) -> None:
+        """Let members miss writes. Then they must learn everything unaided, and become idle."""
+        absences = Absences(Random(f"{self.seed} absences"), self.cluster, self.network)
+        with absences.watching():
+            async with trio.open_nursery() as writing:
+                writing.start_soon(absences.run, self._seconds, nursery)
+                await self._fail([WRITER], nursery)
+            with trio.move_on_after(5 * PATIENCE) as catching_up:
+                reads = None
+                while reads != absences.reads:
+                    reads = absences.reads
+                    await trio.sleep(3 * PASS_INTERVAL)
+        if catching_up.cancelled_caught:
+            self.violations.append("the members of an idle cluster go on reading keys")
+        for machine in self.cluster.members:
+            self._observer.check_spread(machine)
+        self._counts += absences.seen
 
     async def _end_early(self, run: trio.CancelScope) -> None:
         """End the run at the first violation: the next ones would only be its effects."""
