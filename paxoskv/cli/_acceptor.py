@@ -22,10 +22,7 @@ from ..acceptor.listening import closed_at_the_end, listen
 from ..acceptor.server import Server
 from ..errors import DirectoryError, StoreDamaged, StoreError
 from ..identity import Address, Identity
-from ..limits import (
-    DEFAULT_KEEP,
-    MAX_KEEP,
-)
+from ..limits import DEFAULT_KEEP, MAX_KEEP
 from ..storage.directory import Directory, hold_directory
 from ..storage.disk import Disk
 from ..storage.keys import Memory

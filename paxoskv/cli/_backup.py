@@ -65,7 +65,7 @@ def _back_up_cluster(file: Path, client: Client) -> Summary:
             return client.call(lambda kv: back_up(kv._client, writer))
     except Unavailable as error:
         raise Unavailable(
-            f"no backup was made: {error.args[0]}; if a majority is lost for good, stop the other "
+            f"no backup was made: {error.reason}; if a majority is lost for good, stop the other "
             "members and use --from"
         ) from None
 

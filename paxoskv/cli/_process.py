@@ -13,12 +13,7 @@ import click
 import trio
 
 from ..errors import StoreError
-from ..limits import (
-    MAX_CONNECTIONS,
-    MAX_OPEN_TABLES,
-    MIB,
-    MIN_CONNECTIONS,
-)
+from ..limits import MAX_CONNECTIONS, MAX_OPEN_TABLES, MIB, MIN_CONNECTIONS
 
 _OTHER_FILES: Final = 64  # allowance for open files other than connections and RocksDB tables
 

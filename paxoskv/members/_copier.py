@@ -50,10 +50,10 @@ logger: Final = logging.getLogger(__name__)
 
 _FIRST: Final = Instance("", 0)
 # The reply to a Read waits for the fsync of all earlier requests. A Commit's reply does not.
-_DURABLY: Final = Read(Instance(MEMBERS, MAX_VERSION))
+_SYNC_BARRIER: Final = Read(Instance(MEMBERS, MAX_VERSION))
 _SETTLE_BATCH: Final = 32  # instances settled concurrently; their values may be large
-_LEEWAY: Final = 32_768  # dirty keys tolerated at the start: writers may only be rewriting these
-_MOMENT: Final = 1.0  # seconds; after so short a pass, the next one can run in the joint epoch
+_DIRTY_ALLOWANCE: Final = 32_768  # dirty keys tolerated at the start, when few were copied
+_SHORT_PASS: Final = 1.0  # seconds; after such a pass, the next can run in the joint epoch
 _PROGRESS_INTERVAL: Final = 2.0  # seconds between progress reports
 
 
@@ -83,7 +83,9 @@ class Copier:
         """Copy before the joint epoch, until little is left or the writers outpace the copy."""
         await self._read_vote_logs()
         duration, may_pause = math.inf, True
-        while (self._next is not None or duration > _MOMENT) and not self._is_falling_behind(1.0):
+        while (self._next is not None or duration > _SHORT_PASS) and not self._is_falling_behind(
+            1.0
+        ):
             if self._next is not None:
                 await self._precopy_step(may_pause=not self._is_falling_behind(0.5))
                 continue
@@ -99,7 +101,7 @@ class Copier:
 
     def _is_falling_behind(self, fraction: float) -> bool:
         """Return whether the dirty keys exceed this fraction of the keys copied so far."""
-        return len(self._dirty) > fraction * min(self._done + _LEEWAY, MAX_WRITTEN_KEYS)
+        return len(self._dirty) > fraction * min(self._done + _DIRTY_ALLOWANCE, MAX_WRITTEN_KEYS)
 
     async def _precopy_step(self, *, may_pause: bool) -> None:
         """Copy a page. If clients wrote in the meantime, pause to limit the impact on them."""
@@ -215,7 +217,7 @@ def commit_frames(copies: Iterable[tuple[str, Copy]]) -> Iterator[list[Request]]
             requests.append(Drop(instance))
         size += len(proposal.value or b"")
         if size >= MAX_BATCH_BYTES or len(requests) >= MAX_FRAME_REQUESTS // 2:
-            yield [*requests, _DURABLY]
+            yield [*requests, _SYNC_BARRIER]
             requests, size = [], 0
     if requests:
-        yield [*requests, _DURABLY]
+        yield [*requests, _SYNC_BARRIER]

@@ -429,7 +429,7 @@ def r13_4_floors_are_not_copied(right: Any) -> object:
     return lambda self, ver: None
 
 
-@_breaks(_copier, "_DURABLY")
+@_breaks(_copier, "_SYNC_BARRIER")
 def r13_4_what_newcomers_learn_is_not_durable(right: Any) -> object:
     return Pass("nothing")
 

@@ -91,8 +91,8 @@ def simulated(network: Network, processes: Processes, seed: str, keep: int) -> I
             *[(each, "MAX_TRAIL_PAGE", trail_page) for each in (messages, _trail, _copier, online)],
             (acceptor, "MAX_PAGE_BYTES", rng.choice((20, acceptor.MAX_PAGE_BYTES))),
             (_trail, "MAX_TRAIL", rng.choice((64, _trail.MAX_TRAIL))),
-            (_copier, "_LEEWAY", rng.choice((0, _copier._LEEWAY))),
-            (_copier, "_MOMENT", rng.choice((0.01, _copier._MOMENT))),
+            (_copier, "_DIRTY_ALLOWANCE", rng.choice((0, _copier._DIRTY_ALLOWANCE))),
+            (_copier, "_SHORT_PASS", rng.choice((0.01, _copier._SHORT_PASS))),
             (link, "WINDOW", rng.choice((1, 2, link.WINDOW))),
             (_watching, "MAX_READS", rng.choice((1, 2, _watching.MAX_READS))),
         ):
