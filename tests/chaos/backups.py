@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+import tomllib
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
 from itertools import count
@@ -37,6 +38,8 @@ class Backups:
         self.made: dict[Path, float] = {}
         self._scratch = scratch
         self._cluster = cluster
+        settings = cluster.acceptors[0].directory / "acceptor.toml"  # its disk may get lost later
+        self._id = tomllib.loads(settings.read_text())["cluster"]
         self._healed = trio.Event()
         self._has_failed = False
 
@@ -56,8 +59,9 @@ class Backups:
         for number in count():
             file, began = self._scratch / f"{number}.backup", time.monotonic()
             options = ["--cluster", ",".join(cluster.addresses), *cluster.tls.options("client")]
+            is_made = await self.command.run("backup", str(file), *options)
             # A new client rightly takes the other cluster if that answers at most addresses.
-            if await self.command.run("backup", str(file), *options) and _is_of(cluster, file):
+            if is_made and _cluster_of(file) == self._id:
                 self.made[file] = began
             with trio.move_on_after(PAUSE * cluster.slowness):
                 await self._healed.wait()
@@ -75,10 +79,9 @@ class Backups:
         ]
 
 
-def _is_of(cluster: Cluster, file: Path) -> bool:
-    settings = (cluster.acceptors[0].directory / "acceptor.toml").read_text()
+def _cluster_of(file: Path) -> str:
     with reading(file) as reader:
-        return reader.header.cluster.hex() in settings
+        return reader.header.cluster.hex()
 
 
 def missing(backup: Contents, began: float, history: list[Operation]) -> Iterator[str]:
