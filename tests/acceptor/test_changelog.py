@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, closing
 from pathlib import Path
 from random import Random
+from unittest.mock import patch
 
 import pytest
 import trio
@@ -97,11 +98,13 @@ class Cluster:
                 nursery.start_soon(Background(host, [catch_up], Random(1)).run)
 
     async def crash(self, number: int) -> None:
-        """Cut the power of a member."""
+        """Cut the power of a member. It loses all rows that were not flushed."""
         self.members[number].stop()
         self._scopes[number].cancel()
         await trio.sleep(0.1)
         self._disks[number].crash(power=True)
+        with patch.object(self._disks[number].rng, "randint", min):
+            self._disks[number].open_rows()
 
     def take_requests(self, *kinds: int) -> list[list[object]]:
         """Return the requests of these kinds that the first member got since the last call."""
@@ -123,7 +126,6 @@ async def running(disks: list[SlowDisk]) -> AsyncIterator[tuple[Cluster, KV]]:
         async with open_kv([each.address for each in cluster.members.values()]) as kv:
             await kv.get("connected")
             await trio.sleep(0.1)
-            cluster.take_requests()
             yield cluster, kv
         nursery.cancel_scope.cancel()
 
@@ -160,6 +162,7 @@ async def test_three_healthy_members_log_nothing_and_read_no_keys(
 ) -> None:
     async with running([new_disk() for _ in range(3)]) as (cluster, kv):
         await trio.sleep(2)
+        cluster.take_requests()
         for number in range(20):
             await kv.set(f"key {number}", 0, 1)
         await trio.sleep(7)
@@ -170,18 +173,19 @@ async def test_three_healthy_members_log_nothing_and_read_no_keys(
 
 @small_disks
 async def test_a_routine_pass_finds_what_was_missed_silently_and_settles_a_lone_vote_once(
-    autojump_clock: MockClock,
+    autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
 ) -> None:
     async with running([new_disk() for _ in range(3)]) as (cluster, _):
         await trio.sleep(2)
         for member in cluster.members.values():  # chosen, but the writer has died
             await member.ask(Accept(Instance("chosen", 0), FAST, PROPOSAL))
-        await cluster.members[0].ask(Accept(Instance("lone", 0), FAST, PROPOSAL))
+        await cluster.members[0].ask(Accept(Instance("lone", 0), FAST, PROPOSAL, append=True))
         await trio.sleep(15)
         assert [each.host.known("chosen") for each in cluster.members.values()] == [0, 0, 0]
         assert {key for _, key, *_ in cluster.take_requests(PREPARE)} >= {"lone"}
         await trio.sleep(12)
         assert not cluster.take_requests(FIND, PREPARE)
+        assert "cannot catch up" not in caplog.text
 
 
 @small_disks
@@ -195,8 +199,8 @@ async def test_a_cursor_moves_only_after_its_entries_are_learned(
         await cluster.crash(2)
         await kv.set("a", 0, 1)
         await trio.sleep(1)
-        with monkeypatch.context() as patch:
-            patch.setattr("paxoskv.client.client.Client.find", fail)
+        with monkeypatch.context() as failing:
+            failing.setattr("paxoskv.client.client.Client.find", fail)
             host = cluster.start(2)
             await trio.sleep(6)
         assert host.known("a") < 0
@@ -219,9 +223,9 @@ async def test_stores_of_an_earlier_format_are_compared_once(autojump_clock: Moc
     async with running(await unlogged_disks(["a", "b"])) as (cluster, _):
         await trio.sleep(3)
         assert cluster.members[2].host.known("b") == 0
-        cluster.take_requests()
-        await cluster.crash(2)
-        cluster.start(2)
+        assert cluster.listed()
+        await cluster.crash(1)  # it has learned nothing, so only its cursors needed a checkpoint
+        cluster.start(1)
         await trio.sleep(3)
         assert not cluster.listed()
 
