@@ -16,6 +16,7 @@ Promises are not logged. Catch-up causes them when it settles a vote, and would 
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final
 
 import cbor2
@@ -23,7 +24,7 @@ import cbor2
 from ..errors import StoreDamaged
 from ..limits import KIB, MIB
 from ..paxos.acceptor import Key
-from ..paxos.messages import AcceptorId, Cursor
+from ..paxos.messages import NO_TOP, AcceptorId, Cursor
 from ..wire.changelog import encode_entries
 
 if TYPE_CHECKING:
@@ -35,6 +36,10 @@ MAX_LOG_BYTES: Final = 64 * MIB
 LOG_PAGE_BYTES: Final = 16 * KIB
 """A page of a change log ends with the block that reaches this size."""
 
+MAX_RECENT_BYTES: Final = 12 * MIB
+"""About the memory for the keys that were logged lately. There are two such generations."""
+
+_RECENT_ENTRY_BYTES: Final = 96  # in memory, besides the characters of the key
 _BLOCK_ENTRIES: Final = 256
 _BLOCK: Final = b"c"  # followed by the offset of the block
 _BOUNDS: Final = b"log"
@@ -70,6 +75,9 @@ class ChangeLog:
         self._rows = rows
         self.is_unanimous = False
         self.slow_votes: set[str] = set()
+        self._recent: dict[str, int] = {}  # the latest versions of keys when they were logged
+        self._older: dict[str, int] = {}
+        self._recent_bytes = 0
         bounds, cursors = rows.get([_BOUNDS, _CURSORS])
         start, end = _TRIMMED if bounds is None else cbor2.loads(bounds)
         self._start: int = start
@@ -88,12 +96,13 @@ class ChangeLog:
             keys: the name of each, its state, and its top when it was last saved.
         """
         slow_votes, is_unanimous = self.slow_votes, self.is_unanimous
-        entries = [
-            (name, key.top)
+        logged = [
+            (name, key)
             for name, key, saved_top in keys
             if name in slow_votes
             or (key.top > saved_top and not (is_unanimous and key.top in key.chosen))
         ]
+        entries = [(name, key.top) for name, key in logged]
         start, end = self._start, self._next
         while end - start > MAX_LOG_BYTES:
             rows.append((_block_name(start), None))
@@ -104,7 +113,27 @@ class ChangeLog:
             end += len(block)
         self._rows.write([*rows, (_BOUNDS, cbor2.dumps([start, end]))])
         self._start, self._next = start, end
-        slow_votes.difference_update([name for name, _ in entries])
+        latest = {name: key.latest for name, key in logged}
+        slow_votes.difference_update(latest)
+        self._remember(latest)
+
+    def _remember(self, latest: dict[str, int]) -> None:
+        if self._recent_bytes > MAX_RECENT_BYTES:
+            self._older, self._recent, self._recent_bytes = self._recent, {}, 0
+        self._recent |= latest
+        self._recent_bytes += _RECENT_ENTRY_BYTES * len(latest) + sum(map(len, latest))
+
+    def without_recent(self, tops: Mapping[str, int]) -> dict[str, int]:
+        """Return these entries, without those that this acceptor has lately logged as known.
+
+        The members log the same writes at about the same time, so this saves most reads of rows.
+        """
+        recent, older = self._recent, self._older
+        return {
+            name: top
+            for name, top in tops.items()
+            if recent.get(name, NO_TOP) < top and older.get(name, NO_TOP) < top
+        }
 
     def saved(self) -> None:
         """Take note that all that was written is durable."""

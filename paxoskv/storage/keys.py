@@ -321,6 +321,7 @@ class Keys:
 
     def missing(self, tops: Mapping[str, int]) -> dict[str, int]:
         """Return those of these keys and versions that are above the latest version known here."""
+        tops = tops if self.log is None else self.log.without_recent(tops)
         near, far, changed = self.near, self._far, self.changed
         found = {name: near.get(name) or far.get(name) or changed.get(name) for name in tops}
         self.bring([name for name, key in found.items() if key is None])
