@@ -127,7 +127,7 @@ class Epoch(NamedTuple):
     coming: tuple[Member, ...] = ()
 
     @property
-    def everybody(self) -> dict[bytes, Address]:
+    def all_members(self) -> dict[bytes, Address]:
         """The addresses of all old and new members, by id."""
         return dict(self.members + self.coming)
 

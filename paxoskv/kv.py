@@ -33,7 +33,7 @@ from .locks import Block, LeaseManager, check_owner, contenders, keep, lock, ope
 from .members import change_members, current_epoch
 from .members.compaction import compact
 from .paxos import messages
-from .paxos.operation import Known, Latest, in_short
+from .paxos.operation import Known, Latest, to_known
 from .tasks import Protected
 from .values import PLAIN, decode_value, encode_value, to_entry
 from .wire.tls import Connect, connecting
@@ -55,7 +55,7 @@ def open_kv(
     This does not wait for the network. Each call waits, up to its timeout, until a quorum of
     acceptors answers. At the end of the block, calls that still wait raise
     ``trio.ClosedResourceError``. Then the client tells the acceptors which of the last writes are
-    chosen, which takes ``COMMIT_PATIENCE`` at most.
+    chosen, which takes ``COMMIT_TIMEOUT`` at most.
 
     Before that, its waiters leave the queues of locks, and blocks of :meth:`KV.lock` and
     :meth:`KV.keep` get 2 s at most to end. What one still holds then is not freed, but expires.
@@ -181,7 +181,7 @@ class KV:
         if exclusive:
             own = self._client.proposal(value)
             chosen = _kept(key, await self._client.decide_exclusively(key, ver, own))
-            held, won = in_short(ver, chosen), chosen.id == own.id
+            held, won = to_known(ver, chosen), chosen.id == own.id
         else:
             held = _kept(key, await self._client.decide("set", key, ver, value))
             won = alike(held[3], value)
@@ -476,7 +476,7 @@ class KV:
         """Return the versions of a key that are still kept, tombstones included, oldest first."""
         key = check_key(key)
         versions = await self._client.history(key)
-        return [_entry(key, in_short(*version)) for version in versions]
+        return [_entry(key, to_known(*version)) for version in versions]
 
     def scan(
         self, prefix: str = "", *, limit: int | None = None, after: str | None = None
@@ -530,7 +530,7 @@ class KV:
     async def members(self) -> list[str]:
         """Return ``HOST:PORT`` of each member. During a change, these are the old and new ones."""
         epoch = await current_epoch(self._client)
-        return [*map(str, epoch.everybody.values())]
+        return [*map(str, epoch.all_members.values())]
 
     @trio.lowlevel.enable_ki_protection
     async def change_members(
@@ -558,7 +558,7 @@ class KV:
         """
         lists = [parse_addresses(each, may_be_none=True) for each in (add, remove)]
         epoch = await change_members(self._client, *lists)
-        return [*map(str, epoch.everybody.values())]
+        return [*map(str, epoch.all_members.values())]
 
 
 def computing(
@@ -638,7 +638,7 @@ class _Scan:
         key, latest = self._page.pop()
         if isinstance(latest, ProtocolError):
             raise latest
-        return _entry(key, in_short(*latest))
+        return _entry(key, to_known(*latest))
 
 
 def _is_deleted(latest: Latest | ProtocolError) -> bool:

@@ -77,10 +77,10 @@ MAX_PAGE_KEYS: Final = 256
 MAX_PAGE_BYTES: Final = 256 * KIB
 """A page of a scan ends with the entry that reaches this size."""
 
-MAX_PAUSE_ROUND_TRIPS: Final = 32.0
+MAX_BACKOFF_ROUND_TRIPS: Final = 32.0
 """The longest pause of a proposer that lost a duel, in round trips."""
 
-MAX_PAUSE: Final = 1.0
+MAX_BACKOFF: Final = 1.0
 """The longest pause of an operation between two steps, however long a round trip takes."""
 
 # --- The wire --------------------------------------------------------------------
@@ -142,20 +142,20 @@ QUEUED_COMMIT_DELAY: Final = 0.25
 """The same while the client waits for its next turn to write the key, once the key's coordinator
 has acknowledged the commit. Watchers and the next writer learn of it from there."""
 
-COMMIT_PATIENCE: Final = 0.25
+COMMIT_TIMEOUT: Final = 0.25
 """How long a client that closes waits until the acceptors know what is chosen."""
 
-CONTENDED: Final = 1.0
+CONTENTION_MEMORY: Final = 1.0
 """For this long after meeting another writer of a key, a client waits for turns to write it."""
 
-MAX_NOTED_KEYS: Final = 1024
+MAX_CONTENDED_KEYS: Final = 1024
 """The most keys for which a client remembers that it met another writer, and the most for which it
 remembers that it has the turn."""
 
-LINE_PATIENCE: Final = 0.5
+TURN_TIMEOUT: Final = 0.5
 """How long a client waits for its turn to write a key before it writes without one."""
 
-MAX_REMEMBERED_BYTES: Final = 16 * MIB
+MAX_VERSION_CACHE_BYTES: Final = 16 * MIB
 """The most memory for the latest versions that a client has seen and remembers."""
 
 LATE: Final = 0.003
@@ -173,7 +173,7 @@ MAX_UNANSWERED_BYTES: Final = 4 * MIB
 """If an acceptor owes answers to so many bytes of requests, its link is *behind*, and nothing more
 is sent."""
 
-WATCH_PAUSE: Final = 10.0
+WATCH_POLL_INTERVAL: Final = 10.0
 """How often a client that watches a key looks for itself whether a quorum knows anything newer. It
 does so three times in its timeout if that is more often."""
 
@@ -206,15 +206,15 @@ RECONNECT_MAX: Final = 1.0
 
 # --- An acceptor -----------------------------------------------------------------
 
-MAX_HEARD_BYTES: Final = 32 * MIB
+MAX_UNCOMMITTED_BYTES: Final = 32 * MIB
 """About the most memory for requests that an acceptor remembers, without their values, until it is
 told which of them are chosen."""
 
 MAX_CONNECTIONS: Final = 4096
 """The most connections that an acceptor serves at a time, if it may open so many files. For one
-more, it closes the one that has been idle for the longest, if that was ``LEAST_IDLE``."""
+more, it closes the one that has been idle for the longest, if that was ``MIN_IDLE_TIME``."""
 
-LEAST_IDLE: Final = 0.2
+MIN_IDLE_TIME: Final = 0.2
 """How long a connection may be idle before it must make room for another one. So clients that are
 busy do not push each other out."""
 
@@ -225,13 +225,13 @@ they take more, a connection that has held much for long is closed."""
 GREETING_TIMEOUT: Final = 10.0
 """How long a client may take to greet."""
 
-FAREWELL_PATIENCE: Final = 1.0
+FAREWELL_TIMEOUT: Final = 1.0
 """How long an acceptor that cannot serve tries to tell a client why before it disconnects."""
 
 MIN_CONNECTIONS: Final = 16
 """The fewest connections that an acceptor serves at a time, however few files it may open."""
 
-COMPLAINT_PAUSE: Final = 1.0
+COMPLAINT_INTERVAL: Final = 1.0
 """The shortest time between two log lines about what clients do wrong. The next line says how many
 were left out."""
 
@@ -248,7 +248,7 @@ QUICK_FLUSH: Final = 0.005
 """A flush that is expected to take less than this runs without a thread: it holds up others no
 longer than a full frame does."""
 
-MAX_GATHERED_BYTES: Final = 2 * MIB
+MAX_GROUP_COMMIT_BYTES: Final = 2 * MIB
 """If the frames for the next record of the journal take more, no other is answered before it is
 written."""
 
@@ -267,21 +267,21 @@ fewer. If it needs more than half of these, it waits for twice as many as it nee
 HINT_FLUSH_INTERVAL: Final = 0.5
 """How often commits that nobody waits for go to disk, if no other flush takes them along."""
 
-MEND_PAUSE: Final = 0.5
+REPAIR_INTERVAL: Final = 0.5
 """The pause before an acceptor whose disk failed reads its store again."""
 
 MAX_MISSED_KEYS: Final = 1024
 """The most keys for which an acceptor notes that it missed a commit. If there are more, it finds
 them in the change logs."""
 
-SETTLE_PAUSE: Final = 1.0
+SETTLE_INTERVAL: Final = 1.0
 """An acceptor looks at least so often for versions on which it has voted, and of which nobody has
 told what is chosen. It waits for two looks before it settles them itself."""
 
-MAX_NOTED_VOTES: Final = 64 * KIB
+MAX_TRACKED_VOTES: Final = 64 * KIB
 """The most frames with votes, and votes, that an acceptor notes between two such looks."""
 
-EXPIRY_PAUSE: Final = 0.2
+EXPIRY_INTERVAL: Final = 0.2
 """An acceptor looks at least so often for values that have expired."""
 
 EXPIRY_BATCH: Final = 512
@@ -312,7 +312,7 @@ TURN_SLICE: Final = 0.0025
 """For this long after its turn began, a client may begin to write further versions of the key."""
 assert TURN_SLICE < TURN_TIME / 2
 
-MAX_IN_LINE: Final = 256
+MAX_QUEUED_WRITERS: Final = 256
 """The most clients that wait for the turn to write one key. For more it makes no sense to wait."""
 
 MAX_TURNS_AWAITED: Final = MAX_UNANSWERED_FRAMES // 2
@@ -320,7 +320,7 @@ MAX_TURNS_AWAITED: Final = MAX_UNANSWERED_FRAMES // 2
 more answers at once. So turns alone never put a link *behind*. It would stay so: nothing else would
 be sent on it, and an acceptor that owes nothing but turns is never given up."""
 
-MAX_LINES: Final = 1024
+MAX_WRITER_QUEUES: Final = 1024
 """The most keys for which clients can wait for their turn at one acceptor."""
 
 MAX_FEED_KEYS: Final = 16 * KIB
@@ -341,9 +341,9 @@ JOURNAL_FILE_BYTES: Final = 32 * MIB
 MAX_RECORD_BYTES: Final = 8 * MIB
 """The largest record of a journal. A file is full when another one might not fit."""
 assert MAX_RECORD_BYTES <= JOURNAL_FILE_BYTES // 4
-assert MAX_GATHERED_BYTES + MAX_FRAME_BYTES + MIB < MAX_RECORD_BYTES
+assert MAX_GROUP_COMMIT_BYTES + MAX_FRAME_BYTES + MIB < MAX_RECORD_BYTES
 
-LEAST_FILL: Final = 0.6
+MIN_JOURNAL_FILL: Final = 0.6
 """The files of a journal turn at a random share of their room, or of ``MAX_UNSAVED``, from this to
 1. All acceptors get the same requests, and would otherwise save at the same moment."""
 
@@ -351,7 +351,7 @@ MAX_CACHE_BYTES: Final = 64 * MIB
 """The size of RocksDB's cache of its tables, with their indexes and filters. The filters of 40
 million rows fit. With more, new keys get much slower."""
 
-MAX_NEAR_BYTES: Final = 32 * MIB
+MAX_HOT_BYTES: Final = 32 * MIB
 """About how much memory an acceptor uses for the keys that were used lately, before it forgets
 those that were used before them. So there may be twice as much."""
 
@@ -365,7 +365,7 @@ TABLE_BYTES: Final = 8 * MIB
 """The size of the tables that RocksDB makes when it merges others. The disk is busy while one is
 synced or deleted: with 64 MiB, writes wait for a tenth of a second."""
 
-MERGED_TABLES: Final = 8
+COMPACTION_TRIGGER: Final = 8
 """How many new tables RocksDB collects before it merges them with the older ones."""
 
 TABLE_SYNC_BYTES: Final = 1 * MIB
@@ -401,15 +401,15 @@ CATCH_UP_BYTES: Final = 8 * MIB
 CATCH_UP_KEYS: Final = 8
 """Of how many keys an acceptor that catches up reads at a time what it missed."""
 
-CATCH_UP_PAUSE: Final = 1.0
+CATCH_UP_CHECK_INTERVAL: Final = 1.0
 """How often an acceptor checks whether it has missed something."""
 
-CATCH_UP_LEAST: Final = 10.0
+MIN_CATCH_UP_INTERVAL: Final = 10.0
 """The shortest time between two passes of catch-up that an acceptor begins because it seems to
 have missed something. If all acceptors are merely slow, or a client sends commits for what nobody
 has voted for, it would otherwise begin again and again."""
 
-AWAY: Final = 3.0
+ABSENCE_THRESHOLD: Final = 3.0
 """An acceptor was away if it was stopped, or got no answer from others, for longer than this."""
 
 CATCH_UP_INTERVAL: Final = 600.0
@@ -424,12 +424,12 @@ keys rests this many times as long as it has worked, for each member: all may do
 LINGER: Final = 10.0
 """How long a client keeps its link to a member that was removed, for the answers on their way."""
 
-MAX_TRAIL: Final = 256 * KIB
+MAX_VOTE_LOG: Final = 256 * KIB
 """The most votes whose keys an acceptor remembers while its keys are copied to new members."""
 
-MAX_TRAIL_PAGE: Final = 2 * KIB
+MAX_VOTE_LOG_PAGE: Final = 2 * KIB
 """The most keys of these that it tells at a time."""
-assert MAX_TRAIL_PAGE * MAX_KEY_BYTES < MAX_FRAME_BYTES
+assert MAX_VOTE_LOG_PAGE * MAX_KEY_BYTES < MAX_FRAME_BYTES
 
 MAX_WRITTEN_KEYS: Final = 512 * KIB
 """If so many keys are written while all are copied to new members, the change begins at once."""
@@ -437,5 +437,5 @@ MAX_WRITTEN_KEYS: Final = 512 * KIB
 COPY_REST: Final = 2.0
 """While clients write, who copies keys to new members rests so many times as long as it works."""
 
-MAX_COPY_PATIENCE: Final = 60.0
+MAX_COPY_TIMEOUT: Final = 60.0
 """The longest that an acceptor may take to answer whoever copies keys, whatever the timeout."""

@@ -104,7 +104,7 @@ class Protected(AbstractAsyncContextManager[_ResultT]):
         return await self._manager.__aexit__(kind, error, traceback)
 
 
-async def each_at_once(
+async def map_concurrently(
     function: Callable[[_ItemT], Awaitable[_ResultT]], items: Iterable[_ItemT]
 ) -> list[_ResultT]:
     """Call a function concurrently for all items, and return the results in order.
@@ -131,7 +131,7 @@ async def each_at_once(
     return [results[index] for index in range(len(results))]
 
 
-async def take_arrivals(tasks: int = 1) -> None:
+async def process_ready_io(tasks: int = 1) -> None:
     """Let other tasks process data that has already arrived. Call this before blaming a peer.
 
     If this process was stalled, a timeout can fire although the reply is waiting in the socket.

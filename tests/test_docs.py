@@ -161,7 +161,7 @@ async def test_a_counter_counts_once_per_call_though_acceptors_stop() -> None:
 async def test_a_counter_counts_again_only_if_it_has_not_counted(written: bool) -> None:
     count = example("async def count")
 
-    class Doubtful:
+    class Indeterminate:
         """Does not tell the first time whether it has written."""
 
         val: object = None
@@ -176,7 +176,7 @@ async def test_a_counter_counts_again_only_if_it_has_not_counted(written: bool) 
                 raise paxoskv.Unavailable("others overtook it", entry)
             return entry
 
-    kv = Doubtful()
+    kv = Indeterminate()
     assert await count(kv, "visits", "a") == 1
     assert await count(kv, "visits", "b") == 2
 

@@ -200,7 +200,7 @@ class _Diagram:
                 )
             case _, messages.Chosen(proposal):
                 return f"Chosen: {self._value(proposal)}"
-            case _, messages.Told(ver):
+            case _, messages.LatestChosen(ver):
                 return f"your turn, after v{ver}"
             case _, None | messages.Noted():
                 return ""

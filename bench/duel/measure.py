@@ -16,7 +16,7 @@ from typing import Final
 import trio
 
 from paxoskv import open_kv
-from paxoskv.tasks import each_at_once
+from paxoskv.tasks import map_concurrently
 
 from ..cluster import Address, acceptor_processes
 from ..progress import say, shown
@@ -244,7 +244,7 @@ async def _ask_all(
         raise DuelError(f"proposer {number} ended with code {await processes[number].wait()}")
 
     with trio.move_on_after(wait):
-        return await each_at_once(ask, range(len(processes)))
+        return await map_concurrently(ask, range(len(processes)))
     raise DuelError(f"a proposer did not reply within {wait:.0f} s; is its cluster running?")
 
 

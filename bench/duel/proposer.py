@@ -21,7 +21,7 @@ from typing import Final, NamedTuple
 import trio
 
 from paxoskv import KV, Compacted, Unavailable, VersionTaken, open_kv
-from paxoskv.tasks import each_at_once
+from paxoskv.tasks import map_concurrently
 
 from ..load import wait_for_go
 
@@ -139,7 +139,7 @@ STRATEGIES: Final = {
 async def create(addresses: Sequence[str], keys: Iterable[str]) -> None:
     """Write version 0 of keys. Without one, ``update`` would begin with a read."""
     async with open_kv(addresses) as kv:
-        await each_at_once(lambda key: kv.set(key, 0, None), keys)
+        await map_concurrently(lambda key: kv.set(key, 0, None), keys)
 
 
 @dataclass(frozen=True)

@@ -19,8 +19,8 @@ import trio
 
 from paxoskv import KV
 from paxoskv.paxos.messages import Accept, Find, Prepare, Read, Reply, Request
-from paxoskv.paxos.requests import COMMIT, to_request, usual
-from paxoskv.tasks import each_at_once
+from paxoskv.paxos.requests import COMMIT, implicit_reply, to_request
+from paxoskv.tasks import map_concurrently
 from paxoskv.wire.frames import FrameBuffer, open_replies, open_requests
 from paxoskv.wire.greeting import decode_hello
 
@@ -212,7 +212,7 @@ class _Tap(Link):
             )
             trace.exchanges.append(exchange)
             if arrays:
-                self._waiting[number] = exchange, usual(tuple(arrays[0]))
+                self._waiting[number] = exchange, implicit_reply(tuple(arrays[0]))
 
     def _reply(self, payload: bytes) -> None:
         number, replies, _ = open_replies(payload)
@@ -280,7 +280,7 @@ async def record(strategy: str, proposers: int, members: int) -> Trace:
         ]
         rivals = [Proposer(kv, KEY, number) for number, kv in enumerate(clients)]
         with trio.move_on_after(REPLY_TIMEOUT) as waiting:
-            await each_at_once(Proposer.warm_up, rivals)
+            await map_concurrently(Proposer.warm_up, rivals)
             await trio.sleep(3 * longest)  # until the links are empty
             recorder.begin(clients)
             stack.callback(trio.lowlevel.remove_instrument, recorder)

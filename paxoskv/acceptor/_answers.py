@@ -25,11 +25,11 @@ from ..limits import (
     MAX_BALLOT,
     MAX_BATCH_BYTES,
     MAX_ENCODED_VALUE_BYTES,
-    MAX_GATHERED_BYTES,
-    MAX_HEARD_BYTES,
+    MAX_GROUP_COMMIT_BYTES,
     MAX_KEY_BYTES,
-    MAX_NOTED_VOTES,
     MAX_SEARCHES,
+    MAX_TRACKED_VOTES,
+    MAX_UNCOMMITTED_BYTES,
     MAX_VERSION,
 )
 from ..paxos.acceptor import Acceptor, Register
@@ -61,17 +61,17 @@ from ..paxos.messages import (
     Watch,
 )
 from ..paxos.quorums import Quorums
-from ..paxos.requests import ACCEPT, COMMIT, FIND, usual
+from ..paxos.requests import ACCEPT, COMMIT, FIND, implicit_reply
 from ..storage.keys import Keys
-from ..storage.standing import Standing
+from ..storage.membership import MembershipState
 from ..strictcbor import encode_one
 from ..wire.epochs import NOTICE, encode_notice, open_notice
 from ..wire.frames import encode_replies, encode_requests, open_requests
 from ..wire.messages import read_request, size_of
 from ._expiring import Expiring
 from ._log_server import LogServer
-from ._trail import Trail
 from ._upkeep import Upkeep
+from ._vote_log import VoteLog
 from ._watches import Watches
 from ._writer_queues import WriterQueues
 
@@ -96,7 +96,7 @@ class Answer(NamedTuple):
             change is done. They take a search, or would take too much memory together.
         size: about how many bytes the replies take.
         asked: how many requests there were.
-        rests: whether a reply may rest on what is not on disk yet. That a commit has arrived, and
+        needs_sync: whether a reply may depend on unsynced state. That a commit has arrived, and
             what a client is told with its turn, rest on nothing here (R8).
         epoch: the number of the epoch in which it was answered; None: it was turned away.
     """
@@ -106,7 +106,7 @@ class Answer(NamedTuple):
     later: list[tuple[int, Request]]
     size: int
     asked: int
-    rests: bool
+    needs_sync: bool
     epoch: int | None
 
 
@@ -119,7 +119,7 @@ class Answers:
         queues: the clients that wait for their turn to write a key.
         watches: the clients that wait for newer versions.
         expiring: the values that expire.
-        standing: the epoch of the acceptor.
+        membership: the epoch of the acceptor.
 
     Attributes:
         log_server: serves the change log.
@@ -137,7 +137,7 @@ class Answers:
         queues: WriterQueues,
         watches: Watches,
         expiring: Expiring,
-        standing: Standing,
+        membership: MembershipState,
     ) -> None:
         self.record: list[tuple[bytes, bytes]] = []
         self.size = 0
@@ -148,8 +148,8 @@ class Answers:
         self._queues = queues
         self._watches = watches
         self._expiring = expiring
-        self._standing = standing
-        self._trail: Trail | None = None  # while somebody follows it
+        self._standing = membership
+        self._vote_log: VoteLog | None = None  # while somebody follows it
         self.log_server = LogServer(keys)
         self._adopt_epoch()
         self._turn = 0  # counts how often the files of the journal turned
@@ -159,7 +159,7 @@ class Answers:
         self._heard_size = 0
         # The latest of them, by sender and number, and their exceptions, by key and version; and
         # those from before the last call of `old_votes`.
-        self._lately: deque[tuple[bytes | str, int]] = deque(maxlen=MAX_NOTED_VOTES)
+        self._lately: deque[tuple[bytes | str, int]] = deque(maxlen=MAX_TRACKED_VOTES)
         self._before: deque[tuple[bytes | str, int]] = deque()
 
     def enter(self, epoch: Epoch) -> bool:
@@ -199,7 +199,7 @@ class Answers:
         if self._standing.is_member:
             payload = encode_requests(number, commits, chosen, epoch)[4:]
             self._answer(sender, payload, number, commits, chosen)
-        return Answer(number, [], [], 0, len(requests), rests=True, epoch=None)
+        return Answer(number, [], [], 0, len(requests), needs_sync=True, epoch=None)
 
     def _answer(
         self,
@@ -216,17 +216,17 @@ class Answers:
         keys.make_room(len(payload))
         replies: list[tuple[int, Reply]] = []
         later: list[tuple[int, Request]] = []
-        rests = votes = False  # whether there were Accepts, of which some may be chosen
+        needs_sync = votes = False  # whether there were Accepts, of which some may be chosen
         changes = bool(chosen)
         size = index = 0
         try:
             if chosen:
                 self._learn(sender, chosen)
-            near, changed = self._bring(requests), keys.changed
+            hot, changed = self._bring(requests), keys.changed
             for index, request in enumerate(requests):
                 types = [*map(type, request)] if type(request) is list else []
                 if types == _ACCEPT_TYPES:
-                    rests = votes = True
+                    needs_sync = votes = True
                     kind, name, ver, n, _, serial, value, append = request
                     if (
                         kind == ACCEPT
@@ -237,27 +237,27 @@ class Answers:
                         and 0 < serial <= MAX_BALLOT
                         and len(value) <= MAX_ENCODED_VALUE_BYTES
                         and not queues.is_contended(name, sender)
-                        and (key := near[name]).vote(ver, (sender, serial, value, append, zero))
+                        and (key := hot[name]).vote(ver, (sender, serial, value, append, zero))
                     ):
                         changed[name] = key
                         continue
                 elif types == _FIND_TYPES and request[0] == FIND:
-                    rests = True
+                    needs_sync = True
                     _, name, below, known = request
-                    key = near[name]
+                    key = hot[name]
                     if below == END and (key.top <= known or key.top_from(zero) <= known):
                         continue
                 message = read_request(request, sender)
                 votes = votes or isinstance(message, Accept)
                 changes = changes or isinstance(message, _CHANGES)
-                rests = rests or not isinstance(message, _REST_ON_NOTHING)
+                needs_sync = needs_sync or not isinstance(message, _REST_ON_NOTHING)
                 if _may_wait(message) or (
                     size >= MAX_BATCH_BYTES and isinstance(message, Read | Find)
                 ):
                     later.append((index, message))
                     continue
                 reply = self.reply(message, sender)
-                if reply == usual(request):
+                if reply == implicit_reply(request):
                     continue
                 if size >= MAX_BATCH_BYTES:  # to ask the same again has the same reply
                     later.append((index, message))
@@ -272,9 +272,11 @@ class Answers:
                 self._note(sender, payload, len(requests))
             if votes:
                 self._hear(sender, number, requests)
-                if self._trail is not None and is_stable:  # in a change, newcomers vote themselves
-                    self._trail.note(_instances_in(requests))
-        return Answer(number, replies, later, size, len(requests), rests, epoch)
+                if (
+                    self._vote_log is not None and is_stable
+                ):  # in a change, newcomers vote themselves
+                    self._vote_log.note(_instances_in(requests))
+        return Answer(number, replies, later, size, len(requests), needs_sync, epoch)
 
     def pieces(self, answer: Answer, sender: bytes) -> Iterator[bytes]:
         """Yield the frames of an answer. Others may be served in between.
@@ -314,8 +316,8 @@ class Answers:
         """End the trail if nobody follows it any more, and forget keys if there are too many."""
         self._keys.make_room(0)  # catching up reads keys even if no frame comes
         self.log_server.sweep()
-        if self._trail is not None and self._trail.over:
-            self._trail = None
+        if self._vote_log is not None and self._vote_log.over:
+            self._vote_log = None
 
     # --- the journal -------------------------------------------------------------------
 
@@ -365,26 +367,26 @@ class Answers:
 
     def _bring(self, requests: list[Any]) -> dict[str, Any]:
         """Bring all keys near that are asked for, with one look-up."""
-        near = self._keys.near
+        hot = self._keys.hot
         absent = [
             request[1]
             for request in requests
             if type(request) is list
             and len(request) > 2
             and type(request[1]) is str
-            and request[1] not in near
+            and request[1] not in hot
         ]
         if absent:
-            self._keys.bring(absent)
-        return near
+            self._keys.prefetch(absent)
+        return hot
 
     def reply(self, message: Request, sender: bytes) -> Reply:
         """Answer a request by the pure algorithm."""
         if isinstance(message, Follow):
             return self._watches.changes(message, self._keys)
         if isinstance(message, Trace):
-            self._trail = self._trail or Trail()
-            return self._trail.since(message)
+            self._vote_log = self._vote_log or VoteLog()
+            return self._vote_log.since(message)
         if isinstance(message, ReadLog):
             return self.log_server.read(message, sender, self._acceptor.epoch)
         if isinstance(message, Reclaim):
@@ -392,8 +394,8 @@ class Answers:
         if isinstance(message, Drop):
             self.upkeep.has_garbage = True
         if isinstance(message, Fetch):
-            self._keys.bring(
-                {name: None for name, _ in message.instances if name not in self._keys.near}
+            self._keys.prefetch(
+                {name: None for name, _ in message.instances if name not in self._keys.hot}
             )
         reply = self._acceptor.handle(message)
         if isinstance(message, Accept) and isinstance(reply, Voted) and self._keys.log is not None:
@@ -408,8 +410,8 @@ class Answers:
             if isinstance(message, Pass):
                 self._queues.pass_turn(message.key, sender)
             elif isinstance(reply, Voted) and isinstance(message, Accept):
-                crowded = self._queues.is_contended(message.instance.key, sender)
-                return Voted(reply.top, crowded)
+                contended = self._queues.is_contended(message.instance.key, sender)
+                return Voted(reply.top, contended)
         return reply
 
     # --- what is chosen ----------------------------------------------------------------
@@ -423,7 +425,7 @@ class Answers:
         self._heard[sender, number] = self._turn, requests
         self._heard_size += _REQUEST_BYTES * len(requests)
         self._lately.append((sender, number))
-        while self._heard_size > MAX_HEARD_BYTES:
+        while self._heard_size > MAX_UNCOMMITTED_BYTES:
             _, oldest = self._forget(*next(iter(self._heard)))
             # Its votes may still have to be settled.
             self._lately += _instances_in(oldest)
@@ -442,10 +444,10 @@ class Answers:
         append below that, for which the acceptor has voted (R7).
         """
         acceptor, keys = self._acceptor, self._keys
-        near, changed = keys.near, keys.changed
-        for number, *parted in chosen:
+        hot, changed = keys.hot, keys.changed
+        for number, *slow_path in chosen:
             turn, requests = self._forget(sender, number)
-            if turn < self._turn and self.size >= MAX_GATHERED_BYTES:
+            if turn < self._turn and self.size >= MAX_GROUP_COMMIT_BYTES:
                 turn = _UNKNOWN  # there is no room to name what is chosen
             if turn == _UNKNOWN:
                 acceptor.missed_unnamed = True
@@ -455,12 +457,12 @@ class Answers:
                 if request[0] != ACCEPT:
                     continue
                 _, name, ver, _, owner, serial, _, _ = request
-                if index in parted:
+                if index in slow_path:
                     self._lately.append((name, ver))
                     continue
-                if name not in near:
-                    keys.bring([name])
-                key = changed[name] = near[name]
+                if name not in hot:
+                    keys.prefetch([name])
+                key = changed[name] = hot[name]
                 proposer = owner or sender
                 vote = key.registers.get(ver)
                 expires = True  # perhaps
@@ -487,7 +489,7 @@ class Answers:
         Most are left out, for it is known what became of them. Others may be served in between.
         """
         old, self._before = self._before, self._lately
-        self._lately = deque(maxlen=MAX_NOTED_VOTES)
+        self._lately = deque(maxlen=MAX_TRACKED_VOTES)
         for who, number in old:
             if isinstance(who, str):
                 versions = [(who, number)]
@@ -495,7 +497,7 @@ class Answers:
                 _, requests = self._heard.get((who, number), (0, ()))
                 versions = _instances_in(requests)
             for name, ver in versions:
-                key = self._keys.near.get(name)
+                key = self._keys.hot.get(name)
                 if key is None or key.latest < ver:
                     yield name, ver
 

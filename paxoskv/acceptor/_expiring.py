@@ -106,10 +106,10 @@ class Expiring:
         keys = self._keys
         names = keys.may_expire(after, _LOOKED_AT)
         keys.make_room(0)
-        keys.bring([name for name in names if name not in keys.near])
+        keys.prefetch([name for name in names if name not in keys.hot])
         for name in names:
             # It may be long until the next turn. A row that is left over only costs a look.
-            if not self._count_time(name, keys.near[name]) and len(keys.expiring) < MAX_EXPIRING:
+            if not self._count_time(name, keys.hot[name]) and len(keys.expiring) < MAX_EXPIRING:
                 keys.expiring[name] = False
         if self._incarnation is not None:
             self._merge_saved_timers(names, self._incarnation)
@@ -120,7 +120,7 @@ class Expiring:
         now = leases.now()
         new = {}
         for name, saved in zip(names, self._keys.timers(names), strict=True):
-            lease = _lease_of(self._keys.near[name])
+            lease = _lease_of(self._keys.hot[name])
             if lease is None:
                 continue
             head = incarnation + lease.bytes

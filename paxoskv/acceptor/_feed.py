@@ -19,15 +19,15 @@ class Feed:
     """The keys that have changed since this feed began.
 
     Attributes:
-        life: the id of the feed.
-        place: the place of the latest change.
+        incarnation: the id of the feed.
+        offset: the place of the latest change.
     """
 
-    __slots__ = ("_dropped", "_keys", "_until", "life", "place")
+    __slots__ = ("_dropped", "_keys", "_until", "incarnation", "offset")
 
     def __init__(self) -> None:
-        self.place = 0
-        self.life = new_id()
+        self.offset = 0
+        self.incarnation = new_id()
         self._dropped = 0  # the place of the latest change that is forgotten
         # By key: the place of its latest change, and its latest version. In the order of places.
         self._keys: OrderedDict[str, tuple[int, int]] = OrderedDict()
@@ -42,8 +42,8 @@ class Feed:
         """Take note of the latest version of a key, and return whether it is a new one."""
         if key in self._keys and self._keys[key][1] == latest:
             return False
-        self.place += 1
-        self._keys[key] = self.place, latest
+        self.offset += 1
+        self._keys[key] = self.offset, latest
         self._keys.move_to_end(key)
         if len(self._keys) > MAX_FEED_KEYS:
             _, (self._dropped, _) = self._keys.popitem(last=False)
@@ -55,12 +55,12 @@ class Feed:
         This is None if nobody knows any more, for it was long ago, or in another feed.
         """
         self._until = trio.current_time() + FEED_TIME
-        if follow.life != self.life or follow.place < self._dropped:
+        if follow.incarnation != self.incarnation or follow.offset < self._dropped:
             return None
         found = []
-        for key, (place, _) in reversed(self._keys.items()):
-            if place <= follow.place:
+        for key, (offset, _) in reversed(self._keys.items()):
+            if offset <= follow.offset:
                 break
             if key.startswith(follow.prefix):
-                found.append((place, key))
+                found.append((offset, key))
         return found[::-1]

@@ -19,7 +19,7 @@ from ..errors import ProtocolError
 from ..limits import CATCH_UP_BATCH, CATCH_UP_BYTES, CATCH_UP_KEYS, CATCH_UP_SPEED, MAX_BATCH_BYTES
 from ..paxos.messages import Commit, Instance
 from ..paxos.operation import Latest
-from ..tasks import each_at_once
+from ..tasks import map_concurrently
 from .host import Host
 
 logger: Final = logging.getLogger("paxoskv.acceptor.catchup")
@@ -53,7 +53,7 @@ class Learner:
         remaining, width = iter(keys), CATCH_UP_KEYS
         while batch := [*islice(remaining, width)]:
             began = trio.current_time()
-            found = zip(batch, await each_at_once(self._find, batch), strict=True)
+            found = zip(batch, await map_concurrently(self._find, batch), strict=True)
             page = {key: latest for key, latest in found if latest is not None}
             size = await self.learn_page(page, width)
             await self.pace(size, since=began)
@@ -86,7 +86,7 @@ class Learner:
                 await trio.lowlevel.checkpoint()  # clients are served between reads of the disk
                 await self._learn(key, latest)
 
-        await each_at_once(work, range(width))
+        await map_concurrently(work, range(width))
         await self._commit()
         return size
 

@@ -40,7 +40,7 @@ async def yield_to_clients(host: Host, reading: float, learning: float) -> None:
         reading: how many seconds it took to compare the keys. All members may do that at once.
         learning: how many seconds it took to learn what was missing.
     """
-    rest = CATCH_UP_REST * len(host.standing.epoch.members) * reading + _LEARNING_REST * learning
+    rest = CATCH_UP_REST * len(host.membership.epoch.members) * reading + _LEARNING_REST * learning
     await trio.sleep(min(rest, _MAX_REST) if host.is_busy else 0)
 
 
@@ -79,7 +79,7 @@ class LogReader:
         self._host = host
         self._client = client
         self._learner = learner
-        self._epoch = host.standing.epoch.number
+        self._epoch = host.membership.epoch.number
         self._progress: dict[AcceptorId, _Progress] = {}
 
     @property
@@ -108,7 +108,7 @@ class LogReader:
 
     async def read(self) -> bool:
         """Learn from the next page of each member that answers. Return whether more are waiting."""
-        epoch = self._host.standing.epoch
+        epoch = self._host.membership.epoch
         if epoch.number != self._epoch:
             self._epoch = epoch.number
             self.begin_pass()
@@ -168,9 +168,9 @@ class LogReader:
     async def _ask(self, member: AcceptorId, request: ReadLog) -> LogPage | None:
         """Return a member's reply, or None if it has no log or does not answer in this epoch."""
         host, cluster = self._host, self._client.cluster
-        cluster.enter(cluster.id, host.standing.epoch)
+        cluster.enter(cluster.id, host.membership.epoch)
         await trio.lowlevel.checkpoint()
-        if not self._epoch == cluster.epoch.number == host.standing.epoch.number:
+        if not self._epoch == cluster.epoch.number == host.membership.epoch.number:
             return None
         if member == host.identity.acceptor:
             reply = host.tell(request)

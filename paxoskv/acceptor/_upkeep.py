@@ -31,7 +31,7 @@ MIGRATED_KEYS: Final = 64
 MIGRATION_REST: Final = 9.0
 """While clients are active, the migration rests so many times as long as it works."""
 
-RECLAIM_PATIENCE: Final = 60.0
+RECLAIM_TIMEOUT: Final = 60.0
 """How many seconds the freeing of space waits for a checkpoint before it goes on without one."""
 
 _POLL: Final = 0.1  # seconds between two looks at whether a checkpoint or a compaction has ended
@@ -110,7 +110,7 @@ class Upkeep:
 
     async def _wait_for_checkpoint(self) -> None:
         number = self._keys.next_checkpoint
-        with trio.move_on_after(RECLAIM_PATIENCE):
+        with trio.move_on_after(RECLAIM_TIMEOUT):
             while not self._keys.request_checkpoint(number):  # noqa: ASYNC110 - it has no event
                 await trio.sleep(_POLL)
 

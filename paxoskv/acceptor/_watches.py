@@ -37,21 +37,21 @@ class Watches(dict[str, dict[_Place, int]]):
         self.feed: Feed | None = None
         self._followers: dict[str, dict[_Place, None]] = {}  # by prefix
 
-    def add(self, place: _Place, request: Watch | Follow) -> None:
+    def add(self, offset: _Place, request: Watch | Follow) -> None:
         """Add a watch."""
         if isinstance(request, Watch):
-            self.setdefault(request.key, {})[place] = request.known
+            self.setdefault(request.key, {})[offset] = request.known
         else:
-            self._followers.setdefault(request.prefix, {})[place] = None
+            self._followers.setdefault(request.prefix, {})[offset] = None
 
-    def remove(self, place: _Place, request: Watch | Follow) -> None:
+    def remove(self, offset: _Place, request: Watch | Follow) -> None:
         """Remove a watch."""
         if isinstance(request, Watch):
-            del self[request.key][place]
+            del self[request.key][offset]
             if not self[request.key]:
                 del self[request.key]
         else:
-            del self._followers[request.prefix][place]
+            del self._followers[request.prefix][offset]
             if not self._followers[request.prefix]:
                 del self._followers[request.prefix]
 
@@ -70,20 +70,20 @@ class Watches(dict[str, dict[_Place, int]]):
         feed = self.feed = self.feed or Feed()
         changed = feed.since(follow)
         if changed is None:
-            return Changes(feed.life, feed.place, None)
+            return Changes(feed.incarnation, feed.offset, None)
         items: list[tuple[str, int, Proposal]] = []
-        size, told = 0, follow.place
-        for place, name in changed:
+        size, told = 0, follow.offset
+        for offset, name in changed:
             if len(items) == MAX_PAGE_KEYS or size >= MAX_PAGE_BYTES:
                 break
-            told = place
+            told = offset
             ver, proposal = keys.get(name).told()
             if proposal is not None:  # or a disk that failed has made it forget
                 items.append((name, ver, proposal))
                 size += len(proposal.value or b"")
         else:
-            told = feed.place
-        return Changes(feed.life, told, tuple(items))
+            told = feed.offset
+        return Changes(feed.incarnation, told, tuple(items))
 
     def sweep(self) -> None:
         """End the feed if nobody follows it any more."""
@@ -134,7 +134,7 @@ class News:
         self._all.remove((self, number), request)
         if isinstance(request, Follow) and self._all.feed is not None:
             # No earlier change concerns it, or it would have ended then.
-            request = request._replace(place=self._all.feed.place - unseen)
+            request = request._replace(offset=self._all.feed.offset - unseen)
         self._due.append((number, request))
         self._idle.unpark()
 

@@ -11,7 +11,7 @@ from collections import OrderedDict
 
 import trio
 
-from ..limits import MAX_IN_LINE, MAX_LINES, TURN_TIME
+from ..limits import MAX_QUEUED_WRITERS, MAX_WRITER_QUEUES, TURN_TIME
 
 
 class WriterQueue:
@@ -123,9 +123,9 @@ class WriterQueues:
         """
         queue = self._queues.get(key)
         if queue is None:
-            if len(self._queues) >= MAX_LINES:
+            if len(self._queues) >= MAX_WRITER_QUEUES:
                 self.sweep()
-            if len(self._queues) >= MAX_LINES:
+            if len(self._queues) >= MAX_WRITER_QUEUES:
                 return None
             queue = self._queues[key] = WriterQueue()
         # A client that asks again no longer needs its earlier place or turn.
@@ -135,7 +135,7 @@ class WriterQueues:
         if not queue.waiters and not queue.is_held_by_another(client):
             queue.grant(client)
             return None
-        if len(queue.waiters) >= MAX_IN_LINE:
+        if len(queue.waiters) >= MAX_QUEUED_WRITERS:
             return None
         return queue.join(client)
 

@@ -18,7 +18,7 @@ from typing import Final, NoReturn, TypeAlias
 import trio
 
 from ..client.client import Client, open_client
-from ..limits import CATCH_UP_PAUSE, DEFAULT_TIMEOUT
+from ..limits import CATCH_UP_CHECK_INTERVAL, DEFAULT_TIMEOUT
 from ..wire.tls import Connect
 from ._retry import FAILURES, repeat
 from .catchup import catch_up, probe
@@ -46,7 +46,7 @@ class Background:
         encrypt: encrypts connections to the members; None: they are not encrypted.
 
     Attributes:
-        dismissed: is set when the acceptor was removed, and a quorum of the members knows that.
+        removed: is set when the acceptor was removed, and a quorum of the members knows that.
             Until then it must stay: perhaps only removed acceptors have heard that the change is
             over, and the others would wait for them for ever.
     """
@@ -59,7 +59,7 @@ class Background:
         *,
         encrypt: Connect | None = None,
     ) -> None:
-        self.dismissed = trio.Event()
+        self.removed = trio.Event()
         self._host = host
         self._jobs = jobs
         self._rng = rng or Random()  # noqa: S311 - jitter
@@ -73,30 +73,34 @@ class Background:
                 group.
         """
         FAILURES.set(self._host.counters.failures)
-        await repeat(self._run_jobs, CATCH_UP_PAUSE, "work with the members", logger, self._rng)
+        await repeat(
+            self._run_jobs, CATCH_UP_CHECK_INTERVAL, "work with the members", logger, self._rng
+        )
 
     async def _run_jobs(self) -> None:
         host, rng = self._host, self._rng
-        pinned = host.identity.cluster, host.standing.epoch
+        pinned = host.identity.cluster, host.membership.epoch
         async with (
             open_client(
                 host.addresses, DEFAULT_TIMEOUT, rng, encrypt=self._encrypt, pinned=pinned
             ) as client,
             trio.open_nursery() as nursery,
         ):
-            client.cluster.leisure = CATCH_UP_PAUSE  # in a change, users are to connect first
+            client.cluster.connect_delay = (
+                CATCH_UP_CHECK_INTERVAL  # in a change, users are to connect first
+            )
             for job in self._jobs:
                 nursery.start_soon(job, host, client, rng)
             step = partial(self._share_epochs, client)
-            await repeat(step, CATCH_UP_PAUSE, "follow the change of members", logger, rng)
+            await repeat(step, CATCH_UP_CHECK_INTERVAL, "follow the change of members", logger, rng)
 
     async def _share_epochs(self, client: Client) -> None:
         """Tell the acceptor of the epochs that its client hears of, and the other way round."""
         host, cluster = self._host, client.cluster
-        cluster.enter(cluster.id, host.standing.epoch)
-        if cluster.epoch.number > host.standing.epoch.number:
+        cluster.enter(cluster.id, host.membership.epoch)
+        if cluster.epoch.number > host.membership.epoch.number:
             await host.room()
             host.enter(cluster.epoch)
-        if host.standing.is_removed and not self.dismissed.is_set():
+        if host.membership.is_removed and not self.removed.is_set():
             await probe(client)
-            self.dismissed.set()
+            self.removed.set()

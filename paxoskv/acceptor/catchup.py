@@ -23,12 +23,12 @@ import trio
 from ..client.client import Client
 from ..errors import PaxosKVError, StoreDamaged
 from ..limits import (
-    AWAY,
+    ABSENCE_THRESHOLD,
+    CATCH_UP_CHECK_INTERVAL,
     CATCH_UP_INTERVAL,
-    CATCH_UP_LEAST,
-    CATCH_UP_PAUSE,
     CATCH_UP_REST,
     MAX_VERSION,
+    MIN_CATCH_UP_INTERVAL,
 )
 from ._learner import Learner
 from ._log_reader import LogReader, yield_to_clients
@@ -58,7 +58,7 @@ async def catch_up(host: Host, client: Client, rng: Random) -> None:
     job = CatchUp(host, client)
     async with trio.open_nursery() as nursery:
         for step, what in (job.detect_absence, "probe the members"), (job.learn, "catch up"):
-            nursery.start_soon(repeat, step, CATCH_UP_PAUSE, what, logger, rng)
+            nursery.start_soon(repeat, step, CATCH_UP_CHECK_INTERVAL, what, logger, rng)
 
 
 async def probe(client: Client) -> None:
@@ -96,28 +96,28 @@ class CatchUp:
     @property
     def is_needed(self) -> bool:
         """Whether the acceptor is a member of a stable epoch. A reconfiguration copies the keys."""
-        standing = self._host.standing
-        return standing.is_member and not standing.epoch.coming
+        membership = self._host.membership
+        return membership.is_member and not membership.epoch.coming
 
     async def detect_absence(self) -> None:
         """Make a pass due whenever the acceptor was suspended or cut off, until cancelled.
 
-        A connection may be lost silently, so this probes the members every ``CATCH_UP_PAUSE``.
+        Connections may fail silently: this probes the members every ``CATCH_UP_CHECK_INTERVAL``.
         """
         while True:
             began, wall_time = trio.current_time(), time()
-            await trio.sleep(CATCH_UP_PAUSE)
+            await trio.sleep(CATCH_UP_CHECK_INTERVAL)
             asked = trio.current_time()
             # While the machine is suspended, only the wall clock advances.
-            if max(asked - began, time() - wall_time) > AWAY:
+            if max(asked - began, time() - wall_time) > ABSENCE_THRESHOLD:
                 self.due = asked
             try:
                 await probe(self._client)
-                cut_off = trio.current_time() - asked > AWAY
+                cut_off = trio.current_time() - asked > ABSENCE_THRESHOLD
             except PaxosKVError:
                 cut_off = True
             if cut_off:  # or all others are slow, which may last: so limit the rate of passes
-                self.due = max(trio.current_time(), self._began + CATCH_UP_LEAST)
+                self.due = max(trio.current_time(), self._began + MIN_CATCH_UP_INTERVAL)
 
     async def learn(self) -> None:
         """Learn what is due. A key that cannot be looked up does not hold up the others."""
@@ -158,7 +158,7 @@ class CatchUp:
                 self._end_pass()
             if has_more:
                 await self.learn_missed()
-            elif self._in_pass and trio.current_time() < self._began + AWAY:
+            elif self._in_pass and trio.current_time() < self._began + ABSENCE_THRESHOLD:
                 await trio.sleep(_CHECKPOINT_POLL)
             else:
                 return
@@ -190,7 +190,7 @@ class CatchUp:
     def _is_due(self) -> bool:
         """Whether there is a reason to begin a pass now."""
         now = trio.current_time()
-        is_allowed = self._is_routine or now >= self._began + CATCH_UP_LEAST
+        is_allowed = self._is_routine or now >= self._began + MIN_CATCH_UP_INTERVAL
         return now >= self.due or (self._host.acceptor.missed_unnamed and is_allowed)
 
     def _begin_pass(self, *, is_routine: bool) -> None:

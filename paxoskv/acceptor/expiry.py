@@ -16,7 +16,7 @@ from typing import Final
 import trio
 
 from ..client.client import Client
-from ..limits import EXPIRY_BATCH, EXPIRY_PAUSE, EXPIRY_SCAN_REST
+from ..limits import EXPIRY_BATCH, EXPIRY_INTERVAL, EXPIRY_SCAN_REST
 from ..paxos.messages import Commit, Compacted, Instance
 from ..paxos.operation import to_latest
 from ._retry import repeat, try_each
@@ -38,13 +38,13 @@ async def expire(host: Host, client: Client, rng: Random) -> None:
             (partial(_scan, host), "find the values that expire"),
             (partial(_delete_expired, host, client, rng), "delete expired values"),
         ):
-            nursery.start_soon(repeat, step, EXPIRY_PAUSE, what, logger, rng)
+            nursery.start_soon(repeat, step, EXPIRY_INTERVAL, what, logger, rng)
 
 
 async def _scan(host: Host) -> None:
     """Look on the disk for values that expire, if some may be there that have no timer."""
     expiring = host.expiring
-    if expiring.complete or not host.standing.is_member:
+    if expiring.complete or not host.membership.is_member:
         return
     began = trio.current_time()
     expiring.complete = True  # unless there are too many again
@@ -62,7 +62,7 @@ async def _scan(host: Host) -> None:
 
 async def _delete_expired(host: Host, client: Client, rng: Random) -> None:
     """Delete expired values, batch by batch, until none is left."""
-    while host.standing.is_member and (batch := _next_batch(host, rng)):
+    while host.membership.is_member and (batch := _next_batch(host, rng)):
         await try_each(partial(_delete, host, client), batch)
 
 

@@ -27,10 +27,10 @@ from ..leases import lease_of
 from ..limits import (
     DEFAULT_KEEP,
     HINT_FLUSH_INTERVAL,
-    MAX_GATHERED_BYTES,
+    MAX_GROUP_COMMIT_BYTES,
     MAX_UNSAVED,
-    MEND_PAUSE,
     QUICK_FLUSH,
+    REPAIR_INTERVAL,
     SAVED_VERSIONS,
 )
 from ..paxos.acceptor import Acceptor
@@ -39,7 +39,7 @@ from ..paxos.requests import to_array
 from ..storage.changelog import ChangeLog
 from ..storage.journal import Journal
 from ..storage.keys import Keys
-from ..storage.standing import Standing
+from ..storage.membership import MembershipState
 from ..tasks import leaves
 from ..wire.frames import encode_requests
 from ._answers import Answer, Answers
@@ -146,7 +146,7 @@ class Host:
         writer_queues: the clients that wait for their turn to write a key.
         watches: the clients that wait for newer versions.
         expiring: the values that expire.
-        standing: its epoch.
+        membership: its epoch.
         counters: what has happened, for monitoring.
         on_enter: what to call when it has entered an epoch.
         unreachable: returns the ids of the members that it cannot reach, for its greeting.
@@ -185,8 +185,8 @@ class Host:
         keys, journal = self._storage.open()
         acceptor = Acceptor(keys, self._keep, __version__)
         expiring = Expiring(keys)
-        standing = Standing(self.identity, keys)
-        answers = Answers(acceptor, keys, self.writer_queues, self.watches, expiring, standing)
+        membership = MembershipState(self.identity, keys)
+        answers = Answers(acceptor, keys, self.writer_queues, self.watches, expiring, membership)
         self._durable = 0  # the number of the last record on disk
         if journal is not None:
             for body in journal.replay(keys.recorded):
@@ -198,7 +198,7 @@ class Host:
             self._durable = journal.number
         self.acceptor = acceptor
         self.expiring = expiring
-        self.standing = standing
+        self.membership = membership
         self._keys, self._journal, self._answers = keys, journal, answers
         self._saving = trio.Event()  # set while keys are to be saved
         self._refuse_at = math.inf  # when clients have waited for that long enough
@@ -228,7 +228,9 @@ class Host:
     @property
     def addresses(self) -> tuple[Address, ...]:
         """Where to look for its cluster: the addresses of the members, and its own."""
-        return (*dict.fromkeys([*self.standing.epoch.everybody.values(), self.identity.address]),)
+        return (
+            *dict.fromkeys([*self.membership.epoch.all_members.values(), self.identity.address]),
+        )
 
     def enter(self, epoch: Epoch) -> None:
         """Enter an epoch if it is a later one, unless the host is full.
@@ -312,7 +314,7 @@ class Host:
             StoreError: the disk has failed.
         """
         assert self.log is not None
-        members = self.standing.epoch.everybody
+        members = self.membership.epoch.all_members
         cursors = {id_: each for id_, each in self.log.cursors.items() if id_ in members}
         self._life.check()
         self.log.save_cursors(cursors | {member: cursor})
@@ -341,7 +343,7 @@ class Host:
         return self.watches.feed is None or self.watches.feed.since(request) != []
 
     def tell(self, request: Watch | Follow | ReadLog) -> Reply:
-        """Answer a request that had to wait. This answer rests on nothing: see :class:`.Told`.
+        """Answer a request that had to wait. It needs no sync: see :class:`.LatestChosen`.
 
         Raises:
             StoreError: the disk has failed.
@@ -386,7 +388,7 @@ class Host:
     @property
     def full(self) -> bool:
         """Whether no frame can be answered at the moment. Then await :meth:`room` first."""
-        return self._answers.size >= MAX_GATHERED_BYTES or self._must_turn
+        return self._answers.size >= MAX_GROUP_COMMIT_BYTES or self._must_turn
 
     async def room(self) -> None:
         """Wait until a frame can be answered.
@@ -521,7 +523,7 @@ class Host:
             self._last = self._journal.number
             self._saving.set()
 
-    async def tend(self) -> NoReturn:
+    async def run_maintenance(self) -> NoReturn:
         """Save keys, and open the storage again after each failure, until cancelled.
 
         Raises:
@@ -541,7 +543,7 @@ class Host:
             while self._writing:
                 await self._written.park()
             while self._life.ended.is_set():
-                await trio.sleep(MEND_PAUSE)
+                await trio.sleep(REPAIR_INTERVAL)
                 try:
                     await self._in_thread(self._open)  # meanwhile, clients hear why they must wait
                 except StoreDamaged:
@@ -574,7 +576,7 @@ class Host:
                     return
                 self._trouble.note(_NOT_SAVING, str(error))
                 self._keys.save_again()
-                await trio.sleep(MEND_PAUSE)
+                await trio.sleep(REPAIR_INTERVAL)
                 continue
             if self._trouble.reason(_NOT_SERVING):  # it has refused commits, too
                 self.acceptor.missed_unnamed = True
@@ -607,7 +609,7 @@ class Host:
                 assert isinstance(damage, StoreDamaged)
                 raise self._fail(damage) from None
             except* StoreError:
-                await trio.sleep(MEND_PAUSE)
+                await trio.sleep(REPAIR_INTERVAL)
 
     async def _write_hints(self) -> None:
         """Write regularly what no client waits for, and forget unused queues and feeds."""

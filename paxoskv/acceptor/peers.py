@@ -29,7 +29,7 @@ async def report_peers(host: Host, client: Client, _: Random) -> NoReturn:
     host.unreachable = lambda: [link.acceptor for link in reported if link.acceptor and not link.up]
     while True:
         await trio.sleep(PEER_CHECK_INTERVAL)
-        links = [] if host.standing.is_removed else client.cluster.members()
+        links = [] if host.membership.is_removed else client.cluster.members()
         checks = {link: checks.get(link, 0) + 1 for link in links if link.failed}
         for link in [link for link in reported if link not in checks]:
             del reported[link]

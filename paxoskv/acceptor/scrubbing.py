@@ -22,7 +22,7 @@ logger: Final = logging.getLogger(__name__)
 SCRUB_INTERVAL: Final = 600.0
 """The longest pause between two reads of all rows, in seconds."""
 
-SCRUB_PAUSE: Final = 0.25
+SCRUB_PAGE_INTERVAL: Final = 0.25
 """The pause between two steps, in seconds."""
 
 SCRUB_ROWS: Final = 512
@@ -48,4 +48,4 @@ async def scrub(host: Host, _: Client, rng: Random) -> NoReturn:
         if not start:
             due = trio.current_time() + SCRUB_INTERVAL
 
-    await repeat(step, SCRUB_PAUSE, "check the store", logger, rng)
+    await repeat(step, SCRUB_PAGE_INTERVAL, "check the store", logger, rng)

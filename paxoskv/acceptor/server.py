@@ -25,12 +25,11 @@ import trio
 from ..errors import ProtocolError, StoreError
 from ..identity import Address, Identity
 from ..limits import (
-    COMPLAINT_PAUSE,
+    COMPLAINT_INTERVAL,
     DEFAULT_KEEP,
-    FAREWELL_PATIENCE,
+    FAREWELL_TIMEOUT,
     FIRST_ONE_WAY,
     GREETING_TIMEOUT,
-    LEAST_IDLE,
     MAX_BATCH_BYTES,
     MAX_CONNECTIONS,
     MAX_FRAME_BYTES,
@@ -38,6 +37,7 @@ from ..limits import (
     MAX_GREETING_BYTES,
     MAX_HELD_BYTES,
     MAX_TURNS_AWAITED,
+    MIN_IDLE_TIME,
     PROGRESS_BYTES,
     PROGRESS_INTERVAL,
     STALLED_FRAME_TIMEOUT,
@@ -134,7 +134,7 @@ class Server:
     ) -> NoReturn:
         """Serve until cancelled. The arguments and errors are those of :func:`serve`."""
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self.host.tend)
+            nursery.start_soon(self.host.run_maintenance)
             retrying = [_RetryingListener(each, self.complain) for each in listeners]
             await nursery.start(trio.serve_listeners, self.handle, retrying)
             host, port = listeners[0].socket.getsockname()[:2]
@@ -171,7 +171,7 @@ class Server:
             f"(ulimit -n) allows more, up to {MAX_CONNECTIONS}"
         )
         longest = min(self._connections, key=lambda each: each.idle_since)
-        if trio.current_time() - longest.idle_since < LEAST_IDLE:
+        if trio.current_time() - longest.idle_since < MIN_IDLE_TIME:
             return False
         self._give_up(longest)  # its client will connect again
         return True
@@ -215,7 +215,7 @@ class Server:
 
 
 class _ThrottledLog:
-    """Logs at most one message per ``COMPLAINT_PAUSE``, which says how many were left out."""
+    """Logs at most one message per ``COMPLAINT_INTERVAL``, which says how many were left out."""
 
     def __init__(self, level: int) -> None:
         self._level = level
@@ -225,7 +225,7 @@ class _ThrottledLog:
     def log(self, what: str, error: BaseException | None = None) -> None:
         """Log a message, with the traceback of the error if there is one."""
         now = trio.current_time()
-        if now - self._last < COMPLAINT_PAUSE:
+        if now - self._last < COMPLAINT_INTERVAL:
             self._skipped += 1
             return
         skipped = f", and {self._skipped} more of such" if self._skipped else ""
@@ -287,7 +287,7 @@ class Connection:
         self._sender = _Sender(stream)
         self._buffer = FrameBuffer(MAX_GREETING_BYTES)
         self._client = b""  # the id of the client, once it has greeted
-        self._epoch = self._host.standing.epoch  # the last that the client was told of
+        self._epoch = self._host.membership.epoch  # the last that the client was told of
         self._news: News | None = None  # of what it watches, once it does
         self._began = trio.current_time()  # of an unfinished frame; its progress moves this on
         self._reporting = False  # whether `_report_progress` runs
@@ -318,7 +318,7 @@ class Connection:
         except* trio.TooSlowError:
             self._closed(Reason.STALLED, "it stalled")
         if farewell:
-            with trio.move_on_after(FAREWELL_PATIENCE) as self.scope, suppress(trio.TooSlowError):
+            with trio.move_on_after(FAREWELL_TIMEOUT) as self.scope, suppress(trio.TooSlowError):
                 await self._sender.send(encode_farewell(farewell))
 
     def _closed(self, reason: Reason, why: str) -> None:
@@ -350,7 +350,7 @@ class Connection:
 
     def _notify(self, nursery: trio.Nursery) -> None:
         """Tell the client of a new epoch. So one that is idle follows all changes, too."""
-        epoch = self._host.standing.epoch
+        epoch = self._host.membership.epoch
         if self._client and epoch.number > self._epoch.number:
             self._epoch = epoch
             nursery.start_soon(self._sender.send, encode_notice(epoch))
@@ -412,7 +412,7 @@ class Connection:
             raise ProtocolError("it speaks TLS, and this acceptor was started without certificates")
         host = self._host
         answers = bytearray()
-        rests = False  # whether any of them rests on what may not be on disk yet
+        needs_sync = False  # whether any of them rests on what may not be on disk yet
         asked = 0  # requests and frames since others were served
         complete = False  # whether any frame was
         frames = self._feed(data)
@@ -426,8 +426,8 @@ class Connection:
                 continue
             if host.full:
                 if answers:  # they must leave first, or they would miss a failure of the disk
-                    await self._send(answers, rests)
-                answers, rests = bytearray(), False
+                    await self._send(answers, needs_sync)
+                answers, needs_sync = bytearray(), False
                 await host.room()
             if payload.startswith(NOTICE):
                 host.enter(open_notice(payload)[0])
@@ -436,7 +436,7 @@ class Connection:
                 host.enter(self._epoch)
             answer = host.answer(self._client, payload)
             host.counters.add_answer(answer)
-            rests = rests or answer.rests
+            needs_sync = needs_sync or answer.needs_sync
             asked += 1 + answer.asked
             size = len(answers) + answer.size
             is_ready = answer.epoch is not None and not answer.later
@@ -451,17 +451,17 @@ class Connection:
             self._server.hold(self, size)
             for piece in host.pieces(answer, self._client):
                 answers += piece
-                await self._send(answers, rests)
+                await self._send(answers, needs_sync)
                 answers, asked = bytearray(), 0
                 await trio.lowlevel.checkpoint()  # others are served in between
             self._server.hold(self, -size)
         if answers:
-            if not rests and host.writer_queues:
+            if not needs_sync and host.writer_queues:
                 # A Pass wakes the task that grants the next turn. Let that send first: it is on the
                 # critical path, and the client takes the acknowledgement as proof that it was sent.
                 for _ in range(2):  # trio runs the tasks of one pass in any order
                     await trio.lowlevel.checkpoint()
-            await self._send(answers, rests)
+            await self._send(answers, needs_sync)
         if complete:  # that may have taken long, which is no fault of the next frame
             self._began = trio.current_time()
         return True
@@ -500,22 +500,22 @@ class Connection:
         if before != len(self._buffer):
             self._server.hold(self, len(self._buffer) - before)
 
-    async def _send(self, answers: bytearray, rests: bool) -> None:
+    async def _send(self, answers: bytearray, needs_sync: bool) -> None:
         """Send answers, once what they rest on is on disk.
 
         Args:
             answers: the answers, in frames.
-            rests: whether they rest on anything there.
+            needs_sync: whether they rest on anything there.
         """
         size = len(answers)
         self._server.hold(self, size)
-        if rests:
+        if needs_sync:
             await self._host.durable(self._client)
         await self._sender.send(answers)
         self._server.hold(self, -size)
 
     async def _give_turn(self, answer: Answer, waiter: Waiter) -> None:
-        """Tell a client when it has its turn. This need not wait for the disk: see `Told`."""
+        """Tell a client when it has its turn. This needs no sync: see `LatestChosen`."""
         await waiter.wait()
         await self._sender.send_made(lambda: b"".join(self._host.pieces(answer, self._client)))
 

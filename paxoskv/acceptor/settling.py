@@ -20,7 +20,7 @@ from typing import Final, NoReturn
 import trio
 
 from ..client.client import Client
-from ..limits import MAX_MISSED_KEYS, SETTLE_PAUSE
+from ..limits import MAX_MISSED_KEYS, SETTLE_INTERVAL
 from ..paxos.messages import Commit, Compacted, Instance
 from ._retry import repeat, try_each
 from .host import Host
@@ -41,11 +41,11 @@ async def settle(host: Host, client: Client, rng: Random) -> NoReturn:
     unsettled: dict[Instance, None] = {}  # a key may have several
 
     async def step() -> None:
-        if host.standing.is_member:
+        if host.membership.is_member:
             await _look(host, unsettled)
             await try_each(partial(_settle, host, client, unsettled), [*unsettled])
 
-    await repeat(step, SETTLE_PAUSE, "settle unfinished writes", logger, rng)
+    await repeat(step, SETTLE_INTERVAL, "settle unfinished writes", logger, rng)
 
 
 async def _look(host: Host, unsettled: dict[Instance, None]) -> None:

@@ -21,7 +21,7 @@ import trio
 
 from ..client.client import Client
 from ..errors import ProtocolError
-from ..limits import MAX_COPY_PATIENCE, MAX_TRAIL_PAGE, MIB
+from ..limits import MAX_COPY_TIMEOUT, MAX_VOTE_LOG_PAGE, MIB
 from ..members import current_epoch
 from ..paxos.messages import (
     END,
@@ -30,18 +30,18 @@ from ..paxos.messages import (
     Compacted,
     Find,
     Found,
+    Observation,
     Page,
     Proposal,
     Request,
     Scan,
-    Sight,
     Status,
     Trace,
     Traced,
 )
 from ..paxos.operation import Latest
-from ..paxos.requests import to_array, usual
-from ..tasks import each_at_once
+from ..paxos.requests import implicit_reply, to_array
+from ..tasks import map_concurrently
 from ._progress import Progress
 from .file import Guarantee, Summary, Writer
 
@@ -154,7 +154,7 @@ class _Snapshot:
                 failures.append(str(error))
                 return
             if not self._quorums.reached(self._witnesses):
-                self._witnesses[acceptor] = Trace(traced.life, traced.place)
+                self._witnesses[acceptor] = Trace(traced.incarnation, traced.offset)
                 keys = max(keys, state.keys)
             if self._quorums.reached(self._witnesses):
                 nursery.cancel_scope.cancel()
@@ -172,18 +172,20 @@ class _Snapshot:
         arrays = [to_array(request, cluster.me) for request in requests]
         with (
             cluster.asking(link, arrays, self._quorums.epoch) as asked,
-            trio.move_on_after(min(self._client.timeout, MAX_COPY_PATIENCE)),
+            trio.move_on_after(min(self._client.timeout, MAX_COPY_TIMEOUT)),
         ):
             await asked.answered.wait()
         if asked.turned_away:
             raise _WitnessLostError("the members have changed")
         if not asked.answered.is_set():
             raise _WitnessLostError(f"{link.reached}: {link.explain()}")
-        return [asked.replies.get(index, usual(array)) for index, array in enumerate(arrays)]
+        return [
+            asked.replies.get(index, implicit_reply(array)) for index, array in enumerate(arrays)
+        ]
 
     async def _ask_all(self, requests: Sequence[Request]) -> list[dict[AcceptorId, Any]]:
         """Return for each request the replies of all witnesses."""
-        answers = await each_at_once(lambda each: self._ask(each, requests), self._witnesses)
+        answers = await map_concurrently(lambda each: self._ask(each, requests), self._witnesses)
         return [
             dict(zip(self._witnesses, each, strict=True)) for each in zip(*answers, strict=True)
         ]
@@ -195,7 +197,7 @@ class _Snapshot:
     async def _read_trails(self, every: float = 0.0) -> None:
         """Read all trails to their ends, unless that was done within so many seconds."""
         if trio.current_time() >= self._trails_read + every:
-            await each_at_once(self._read_trail, [*self._witnesses])
+            await map_concurrently(self._read_trail, [*self._witnesses])
             self._trails_read = trio.current_time()
 
     async def _read_trail(self, acceptor: AcceptorId) -> None:
@@ -206,13 +208,13 @@ class _Snapshot:
             if traced.keys is None:
                 address = self._links[acceptor].reached
                 raise _WitnessLostError(f"{address} has restarted, or could not keep up")
-            self._witnesses[acceptor] = Trace(traced.life, traced.place)
+            self._witnesses[acceptor] = Trace(traced.incarnation, traced.offset)
             for key, _ in traced.keys:
                 # Later pages show the votes for keys that are still ahead. "" is not a user's key.
                 if key and key not in self._changed and (self.after is None or key <= self.after):
                     self._changed.add(key)
                     self._changed_bytes += _NAME_BYTES + len(key)
-            if traced.place - trace.place < MAX_TRAIL_PAGE:
+            if traced.offset - trace.offset < MAX_VOTE_LOG_PAGE:
                 return
 
     # --- copying -----------------------------------------------------------------------
@@ -222,19 +224,19 @@ class _Snapshot:
         pages: dict[AcceptorId, Page]
         (pages,) = await self._ask_all([Scan("", after)])
         end = min((page.after for page in pages.values() if page.after is not None), default=None)
-        tops: dict[str, tuple[int, dict[AcceptorId, Sight]]] = {}
+        tops: dict[str, tuple[int, dict[AcceptorId, Observation]]] = {}
         for acceptor, page in pages.items():
-            for key, ver, sight in page.items:
+            for key, ver, observation in page.items:
                 if end is not None and key > end:
                     break
-                top, sights = tops.get(key, (NO_TOP, {}))
+                top, observations = tops.get(key, (NO_TOP, {}))
                 if ver > top:
-                    tops[key] = ver, {acceptor: sight}
+                    tops[key] = ver, {acceptor: observation}
                 elif ver == top:
-                    sights[acceptor] = sight
+                    observations[acceptor] = observation
         undecided = []
-        for key, (ver, sights) in tops.items():
-            chosen = self._quorums.chosen(sights)
+        for key, (ver, observations) in tops.items():
+            chosen = self._quorums.chosen(observations)
             if chosen is None:
                 undecided.append(key)
             else:
@@ -261,7 +263,7 @@ class _Snapshot:
     async def _copy_keys(self, keys: list[str]) -> None:
         replies = await self._ask_all([Find(key, END) for key in keys])
         found = dict(zip(keys, replies, strict=True))
-        results = await each_at_once(lambda key: self._latest(key, found[key]), keys)
+        results = await map_concurrently(lambda key: self._latest(key, found[key]), keys)
         for key, latest in zip(keys, results, strict=True):
             if latest is not None:
                 self._writer.add(key, latest.ver, latest.proposal.value)
@@ -282,8 +284,14 @@ class _Snapshot:
             top = max(each.ver for each in found.values())
             if top == NO_TOP:
                 return None
-            sights = {who: sight for who, (ver, sight, _) in found.items() if ver == top and sight}
-            decision = self._quorums.chosen(sights) or await self._client.settle(key, top, None)
+            observations = {
+                who: observation
+                for who, (ver, observation, _) in found.items()
+                if ver == top and observation
+            }
+            decision = self._quorums.chosen(observations) or await self._client.settle(
+                key, top, None
+            )
             if isinstance(decision, Proposal):
                 return Latest(top, decision)
             if isinstance(decision, Compacted):

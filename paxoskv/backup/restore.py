@@ -94,7 +94,7 @@ def _load(reader: Reader, keys: Keys) -> None:
 
 def _learn(keys: Keys, batch: list[Item], proposer: bytes) -> int:
     """Make entries chosen, unless their keys have later ones. Return how much memory they take."""
-    keys.bring({name: None for name, _, _ in batch if name not in keys.near})
+    keys.prefetch({name: None for name, _, _ in batch if name not in keys.hot})
     size = 0
     for name, ver, value in batch:
         key = keys.get(name)
@@ -114,7 +114,7 @@ def _checkpoint(keys: Keys) -> None:
         pass
     keys.finish(0)  # there is no journal yet
     keys.saved()
-    keys.near.clear()  # few keys come twice
+    keys.hot.clear()  # few keys come twice
     deadline = time.monotonic() + COMPACTION_TIMEOUT
     while reason := keys.backlog():
         if time.monotonic() > deadline:

@@ -120,15 +120,15 @@ def _extract(directory: Directory, scratch: Path) -> Generator[_Top, None, None]
 
 
 def _warn_unless_member(host: Host, path: Path) -> None:
-    if host.standing.is_removed:
+    if host.membership.is_removed:
         logger.warning("%s was removed from the cluster, and lacks what was written since", path)
-    elif host.identity.acceptor not in dict(host.standing.epoch.members):
+    elif host.identity.acceptor not in dict(host.membership.epoch.members):
         logger.warning("%s had not finished joining the cluster, and may lack any key", path)
 
 
 def _batches(host: Host) -> Iterator[list[tuple[Any, ...]]]:
     """Yield the fields of the tops of an acceptor, in the order of the keys."""
-    zero = zero_of(host.standing.epoch.number)
+    zero = zero_of(host.membership.epoch.number)
     batch: list[tuple[Any, ...]] = []
     size = 0
     for name, key in host.acceptor.keys.after("", ""):

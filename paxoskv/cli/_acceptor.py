@@ -138,7 +138,7 @@ async def _serve(
                     nursery.start_soon(collect_old_objects)
                     if tls:
                         nursery.start_soon(tls.watch_expiry)
-                    if not host.standing.is_removed:
+                    if not host.membership.is_removed:
                         click.echo(f"listening on {bound}", err=True)
                     nursery.start_soon(manager.report_ready)
                     async for number in signals:
@@ -238,10 +238,10 @@ def _open(identity: Identity, storage: Disk | Memory, keep: int, memory: bool) -
     """Recover the acceptor's state, and print a summary of it."""
     started = trio.current_time()
     host = Host(identity, storage, keep)
-    standing = host.standing
-    role = "a former member" if standing.is_removed else "a newcomer, not yet a member"
-    if standing.is_member:
-        ids = [*standing.epoch.everybody]
+    membership = host.membership
+    role = "a former member" if membership.is_removed else "a newcomer, not yet a member"
+    if membership.is_member:
+        ids = [*membership.epoch.all_members]
         role = f"acceptor {ids.index(identity.acceptor) + 1} of {len(ids)}"
     recovery = "in memory only"
     if not memory:

@@ -11,7 +11,7 @@ import trio
 from ..errors import Compacted, Unavailable, VersionTaken
 from ..kv import KV
 from ..limits import MAX_VERSION
-from ..tasks import each_at_once
+from ..tasks import map_concurrently
 from ._client import Client, with_client
 from ._output import count, note, show_deleted, show_entry, show_nothing
 from ._params import JSON_OPTION, KEY, PREFIX
@@ -68,12 +68,12 @@ async def delete_prefix(kv: KV, prefix: str) -> int:
             batch.append((entry.key, entry.ver))
             if len(batch) < _BATCH_KEYS:
                 continue
-            await each_at_once(delete_one, batch)
+            await map_concurrently(delete_one, batch)
             batch.clear()
             if trio.current_time() >= next_report:
                 note(f"deleted {count(deleted, 'key')} so far, up to {entry.key!r}")
                 next_report = trio.current_time() + _PROGRESS_INTERVAL
-        await each_at_once(delete_one, batch)
+        await map_concurrently(delete_one, batch)
     except BaseException as error:
         note(f"stopped after deleting at least {count(deleted, 'key')}; run it again to finish")
         if isinstance(error, Unavailable):  # the outcome for one key of many is of no interest

@@ -226,9 +226,9 @@ def _consecutive(first: int, size: int) -> list[Address]:
 def _announce(base: Path, hosts: Sequence[Host]) -> None:
     """Print the state of the cluster, and on standard output the shell lines for its clients."""
     members = hosts[0].identity.members
-    epoch = max((host.standing.epoch for host in hosts), key=lambda each: each.number)
-    if others := epoch.everybody.keys() - {each.id for each in members}:
-        addresses = ", ".join(sorted(str(epoch.everybody[each]) for each in others))
+    epoch = max((host.membership.epoch for host in hosts), key=lambda each: each.number)
+    if others := epoch.all_members.keys() - {each.id for each in members}:
+        addresses = ", ".join(sorted(str(epoch.all_members[each]) for each in others))
         warn(f"members were added to this cluster; run those at {addresses} with `paxoskv serve`")
     variables = certificate_variables()
     if variables:

@@ -24,7 +24,7 @@ async def report_epochs(host: Host, background: Background) -> None:
     Raises:
         DirectoryError: it was removed while it was down, and the members no longer need it.
     """
-    if old := host.standing.moved_from:
+    if old := host.membership.moved_from:
         logger.warning(
             "the cluster has this acceptor at %s, but its acceptor.toml says %s. Once members have "
             "joined, editing that file does not move an acceptor: restore the address, or replace "
@@ -33,28 +33,28 @@ async def report_epochs(host: Host, background: Background) -> None:
             host.identity.address,
             old,
         )
-    witnessed = bool(host.standing.epoch.coming)  # restarted during a reconfiguration
+    witnessed = bool(host.membership.epoch.coming)  # restarted during a reconfiguration
     removed_while_down = trio.Event()
 
     def report() -> None:
         nonlocal witnessed
-        standing = host.standing
-        if not standing.is_removed:
+        membership = host.membership
+        if not membership.is_removed:
             witnessed = True
-            logger.info("the members %s", _describe(standing.epoch))
+            logger.info("the members %s", _describe(membership.epoch))
         elif witnessed:
-            logger.warning("%s", _removal_message(standing.epoch))
+            logger.warning("%s", _removal_message(membership.epoch))
         else:
             removed_while_down.set()
 
     host.on_enter[report] = None
-    if not host.standing.is_removed:
+    if not host.membership.is_removed:
         await removed_while_down.wait()
     logger.warning("this acceptor was removed, and exits once a quorum of the members knows that")
-    await background.dismissed.wait()
+    await background.removed.wait()
     with suppress(StoreError):  # on failure, it learns of its removal again at the next start
         await host.durable()
-    raise DirectoryError(_removal_message(host.standing.epoch))
+    raise DirectoryError(_removal_message(host.membership.epoch))
 
 
 def _describe(epoch: Epoch) -> str:

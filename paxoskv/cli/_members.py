@@ -39,7 +39,7 @@ def join(directory: Path, address: Address, client: Client) -> None:
     except ValueError as error:
         raise click.UsageError(str(error)) from None
     click.echo(f"{directory.absolute()}  for the acceptor at {address}")
-    remove = f" --remove {address}" if address in epoch.everybody.values() else ""
+    remove = f" --remove {address}" if address in epoch.all_members.values() else ""
     click.echo(
         f"Next: run `paxoskv serve {directory}`, and `paxoskv members --add {address}{remove}`.",
         err=True,

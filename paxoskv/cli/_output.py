@@ -120,8 +120,8 @@ def show_status(status: ClusterStatus, as_json: bool) -> None:
 def show_members(epoch: Epoch, as_json: bool) -> None:
     """Print the members of an epoch, one per line."""
     old, new = dict(epoch.members), dict(epoch.coming or epoch.members)
-    width = max(len(str(address)) for address in epoch.everybody.values())
-    for id_, address in epoch.everybody.items():
+    width = max(len(str(address)) for address in epoch.all_members.values())
+    for id_, address in epoch.all_members.items():
         state = "joining" if id_ not in old else "leaving" if id_ not in new else "member"
         if as_json or not sys.stdout.isatty():
             click.echo(_dump({"address": str(address), "acceptor": id_.hex(), "state": state}))

@@ -16,7 +16,7 @@ import trio
 
 from ..limits import (
     COMMIT_DELAY,
-    COMMIT_PATIENCE,
+    COMMIT_TIMEOUT,
     FIRST_ONE_WAY,
     MAX_FRAME_REQUESTS,
     MAX_PENDING_COMMITS,
@@ -107,8 +107,8 @@ class CommitNotices:
             self._due_changed()
 
     async def drain(self) -> None:
-        """Send all notices, and wait up to ``COMMIT_PATIENCE`` for the acknowledgements."""
-        with trio.move_on_after(COMMIT_PATIENCE):
+        """Send all notices, and wait up to ``COMMIT_TIMEOUT`` for the acknowledgements."""
+        with trio.move_on_after(COMMIT_TIMEOUT):
             while self._frames or self._commits:
                 frame = self.frame_with([])
                 sent = [(link, link.ask(frame)) for link in self._cluster.links.values()]

@@ -22,8 +22,8 @@ from ..paxos.requests import (
     TURN,
     WATCH,
     Array,
+    implicit_reply,
     in_protocol_6,
-    usual,
 )
 from ..wire.frames import encode_requests
 
@@ -116,7 +116,7 @@ class Pending:
         if self.turned_away or not self.answered.is_set():
             return None
         requests = self.frame.requests
-        return self.replies.get(len(requests) - 1, usual(requests[-1]))
+        return self.replies.get(len(requests) - 1, implicit_reply(requests[-1]))
 
     @property
     def missed(self) -> bool:

@@ -23,17 +23,17 @@ from ..errors import ProtocolError, Unavailable
 from ..limits import (
     LATE,
     LATE_ROUND_TRIPS,
+    MAX_BACKOFF,
     MAX_BATCH_BYTES,
     MAX_OPEN_ROUNDS,
-    MAX_PAUSE,
     MAX_ROUND_CALLS,
 )
 from ..paxos.ballots import Ballots
 from ..paxos.messages import NO_TOP, AcceptorId
-from ..paxos.operation import Done, Pause
+from ..paxos.operation import Backoff, Done
 from ..paxos.requests import ACCEPT, KIND, PREPARE, to_array
 from ..paxos.round import Round, Steps, operation_of
-from ..tasks import take_arrivals
+from ..tasks import process_ready_io
 from ._call import CONFIRMED, UNFINISHED, Call, Outcome
 from ._commits import LAST_CHANCE, CommitNotices
 from ._pending import Pending
@@ -208,9 +208,9 @@ class Rounds:
                     self._end(call, Value(step))
                 case ProtocolError():
                     self._end(call, Error(step))
-                case Pause(low, high):
+                case Backoff(low, high):
                     draw = low if low == high else self._rng.uniform(low, high)
-                    wait = min(draw * self._round_trip, MAX_PAUSE)
+                    wait = min(draw * self._round_trip, MAX_BACKOFF)
                     self._backoffs[call] = trio.current_time() + wait
                     if not wait:
                         self._retry(call)
@@ -346,11 +346,11 @@ class Rounds:
             assert isinstance(call, Call)
             call.top = max(call.top, getattr(reply, "top", NO_TOP))
         quorums = round_.quorums
-        had_quorum = quorums.reached(round_.heard)
-        self._advance(round_.hear(acceptor, replies, response.resent))
-        if len(round_.heard) == quorums.fast_quorum and round_.writes:
-            self.notices.add_frame(round_.only_key, response.frame.number, round_.parted)
-        if not had_quorum and quorums.reached(round_.heard):
+        had_quorum = quorums.reached(round_.responded)
+        self._advance(round_.on_response(acceptor, replies, response.resent))
+        if len(round_.responded) == quorums.fast_quorum and round_.writes:
+            self.notices.add_frame(round_.only_key, response.frame.number, round_.slow_path)
+        if not had_quorum and quorums.reached(round_.responded):
             now = trio.current_time()
             took = min(now - round_.began, 8 * self._round_trip)  # limit the weight of an outlier
             self._round_trip += (took - self._round_trip) / 8
@@ -423,7 +423,7 @@ class Rounds:
             with self._timer:
                 await trio.sleep_forever()
             now = trio.current_time()
-            await take_arrivals(tasks=2)  # a response passes the link's task, then the round's
+            await process_ready_io(tasks=2)  # a response passes the link's task, then the round's
             for call in [call for call in self._calls if call.deadline <= now]:
                 self._time_out(call)
             for call in [call for call, end in self._backoffs.items() if end <= now]:

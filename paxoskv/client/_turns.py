@@ -13,14 +13,14 @@ from zlib import crc32
 
 import trio
 
-from ..limits import CONTENDED, LINE_PATIENCE, MAX_NOTED_KEYS, TURN_SLICE, TURN_TIME
-from ..paxos.messages import Told
-from ..paxos.operation import Known, in_short
+from ..limits import CONTENTION_MEMORY, MAX_CONTENDED_KEYS, TURN_SLICE, TURN_TIME, TURN_TIMEOUT
+from ..paxos.messages import LatestChosen
+from ..paxos.operation import Known, to_known
 from ..paxos.requests import COMMIT, PASS, TURN, Array
-from ..tasks import take_arrivals
+from ..tasks import process_ready_io
 from ._commits import CommitNotices
 from ._pending import Pending
-from ._remembered import Remembered
+from ._version_cache import VersionCache
 from .cluster import Cluster
 from .link import Link
 
@@ -112,7 +112,7 @@ class Turns:
     def __init__(
         self,
         cluster: Cluster,
-        cache: Remembered,
+        cache: VersionCache,
         locks: KeyLocks,
         nursery: trio.Nursery,
         grace_period: Callable[[], float],
@@ -139,10 +139,10 @@ class Turns:
     def mark_contended(self, key: str) -> None:
         """Record that other clients write a key."""
         if self._enabled:
-            _put_last(self.contended, key, trio.current_time() + CONTENDED)
+            _put_last(self.contended, key, trio.current_time() + CONTENTION_MEMORY)
 
     async def take(self, key: str, deadline: float) -> float | None:
-        """Wait for the turn to write a :attr:`contended` key, for ``LINE_PATIENCE`` at most.
+        """Wait for the turn to write a :attr:`contended` key, for ``TURN_TIMEOUT`` at most.
 
         Returns:
             When the turn began or the client gave up waiting, on trio's clock. None if the key is
@@ -156,7 +156,7 @@ class Turns:
         if since is not None and now < since + TURN_TIME:
             return since
         before = self._cache.known(key)
-        with trio.move_on_at(min(deadline, now + LINE_PATIENCE)):
+        with trio.move_on_at(min(deadline, now + TURN_TIMEOUT)):
             while self._enabled and (coordinator := self._coordinator(key)):
                 if await self._wait_in_queue(key, coordinator):
                     break
@@ -183,8 +183,8 @@ class Turns:
             with scope:
                 await self._monitor_until(request.answered, key, coordinator)
                 latest = request.last_reply
-                if isinstance(latest, Told) and latest.proposal is not None:
-                    self._cache.keep(key, in_short(latest.ver, latest.proposal))
+                if isinstance(latest, LatestChosen) and latest.proposal is not None:
+                    self._cache.keep(key, to_known(latest.ver, latest.proposal))
                 _put_last(self._granted_by, key, coordinator)
                 return not request.turned_away
             return False
@@ -204,7 +204,7 @@ class Turns:
         turns the previous holder awaits the acknowledgement of its Pass.
         """
         timeout = self._grace_period()
-        normal_wait = min(_WAIT_MARGIN * self._last_wait, LINE_PATIENCE / _PROBE_BACKOFF)
+        normal_wait = min(_WAIT_MARGIN * self._last_wait, TURN_TIMEOUT / _PROBE_BACKOFF)
         interval = timeout
         link, passed, written = self._passes.get(key, (None, None, None))
         if passed and link is coordinator and trio.current_time() < passed.sent + timeout:
@@ -270,7 +270,7 @@ class Turns:
 
     def _send_pass(self, key: str, coordinator: Link, written: Known | None) -> None:
         """Send a Pass. A link that is congested or reconnecting keeps it until it can send it."""
-        if key in self._passes or len(self._passes) >= MAX_NOTED_KEYS:
+        if key in self._passes or len(self._passes) >= MAX_CONTENDED_KEYS:
             stale = self._passes.pop(key if key in self._passes else next(iter(self._passes)))
             stale.coordinator.forget(stale.request.frame)
         requests: list[Array] = [(PASS, key)]
@@ -299,7 +299,7 @@ async def _is_set_within(event: trio.Event, seconds: float) -> bool:
     with trio.move_on_after(seconds):
         await event.wait()
         return True
-    await take_arrivals()
+    await process_ready_io()
     return event.is_set()
 
 
@@ -307,5 +307,5 @@ def _put_last(items: OrderedDict[str, _T], key: str, value: _T) -> None:
     """Insert an item as the newest, and evict the oldest if there are too many."""
     items[key] = value
     items.move_to_end(key)
-    if len(items) > MAX_NOTED_KEYS:
+    if len(items) > MAX_CONTENDED_KEYS:
         items.popitem(last=False)

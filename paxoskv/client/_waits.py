@@ -8,8 +8,8 @@ from functools import partial
 import trio
 
 from ..limits import MAX_VERSION
-from ..paxos.messages import AcceptorId, Changes, Reply, Told
-from ..paxos.operation import VERSION, Known, in_short
+from ..paxos.messages import AcceptorId, Changes, LatestChosen, Reply
+from ..paxos.operation import VERSION, Known, to_known
 from ..paxos.requests import FOLLOW, WATCH, Array
 from ._subscriptions import Subscription
 from .cluster import Cluster
@@ -128,10 +128,10 @@ class KeyWait(_Subscribing):
         return WATCH, self.key, self.ver
 
     def _take(self, acceptor: AcceptorId, reply: Reply) -> bool:
-        assert isinstance(reply, Told)
+        assert isinstance(reply, LatestChosen)
         if reply.proposal is None or reply.ver <= self.ver:
             return False
-        self.find(in_short(reply.ver, reply.proposal))
+        self.find(to_known(reply.ver, reply.proposal))
         return True
 
 
@@ -147,16 +147,16 @@ class FeedWait(_Subscribing):
 
     Attributes:
         prefix: the argument.
-        places: up to where the feeds were read: see :class:`.Follow`.
+        offsets: up to where the feeds were read: see :class:`.Follow`.
         changes: what acceptors have told since :meth:`take`.
     """
 
-    __slots__ = ("changes", "places", "prefix")
+    __slots__ = ("changes", "offsets", "prefix")
 
     def __init__(self, cluster: Cluster, prefix: str) -> None:
         super().__init__(cluster, prefix or "any")
         self.prefix = prefix
-        self.places: dict[AcceptorId, tuple[bytes, int]] = {}
+        self.offsets: dict[AcceptorId, tuple[bytes, int]] = {}
         self.changes: dict[AcceptorId, Changes] = {}
 
     def reset(self) -> None:
@@ -167,17 +167,17 @@ class FeedWait(_Subscribing):
     def take(self) -> dict[AcceptorId, Changes]:
         """Return the changes, and go on behind them."""
         changes, self.changes = self.changes, {}
-        for acceptor, (life, place, _) in changes.items():
-            self.places[acceptor] = life, place
+        for acceptor, (incarnation, offset, _) in changes.items():
+            self.offsets[acceptor] = incarnation, offset
         return changes
 
     def _question(self, acceptor: AcceptorId) -> Array:
-        return FOLLOW, self.prefix, *self.places.get(acceptor, (b"", 0))
+        return FOLLOW, self.prefix, *self.offsets.get(acceptor, (b"", 0))
 
     def _take(self, acceptor: AcceptorId, reply: Reply) -> bool:
         assert isinstance(reply, Changes)
         if reply.items == ():
-            self.places[acceptor] = reply.life, reply.place
+            self.offsets[acceptor] = reply.incarnation, reply.offset
             return False
         self.changes[acceptor] = reply
         return True

@@ -21,9 +21,9 @@ from typing import Final, TypeVar
 import trio
 
 from ..errors import PaxosKVError, Unavailable
-from ..limits import MAX_ROUND_CALLS, WATCH_PAUSE
+from ..limits import MAX_ROUND_CALLS, WATCH_POLL_INTERVAL
 from ..paxos.messages import END, AcceptorId, Changes
-from ..paxos.operation import Done, Known, in_short
+from ..paxos.operation import Done, Known, to_known
 from ..paxos.requests import FIND
 from ._call import UNFINISHED, Call
 from ._rounds import Rounds
@@ -58,7 +58,7 @@ class Watching:
         self._cluster = cluster
         self._rounds = rounds
         self._timeout = timeout
-        self._pause = min(timeout / 3, WATCH_PAUSE)  # between two looks
+        self._pause = min(timeout / 3, WATCH_POLL_INTERVAL)  # between two looks
         self._nursery = nursery
         self._waits: dict[Wait, None] = {}  # the one that was looked after last comes last
         self._links = cluster.links  # to those that were asked
@@ -232,4 +232,4 @@ class Watching:
         done = await self._rounds.perform(call)
         wait.unfinished = done is UNFINISHED
         if isinstance(done, Done) and done.result is not None and done.result.ver > wait.ver:
-            wait.find(in_short(*done.result))
+            wait.find(to_known(*done.result))

@@ -35,23 +35,23 @@ from ..paxos.operation import (
     VALUE,
     VERSION,
     Done,
-    Doubtful,
+    Indeterminate,
     Known,
     Latest,
-    in_short,
     same_proposal,
+    to_known,
     to_latest,
 )
 from ..paxos.proposer import Proposer
 from ..paxos.requests import ACCEPT, FIND, READ, SCAN, Array
 from ..paxos.scanner import Merged, Scanner
-from ..tasks import background_nursery, each_at_once
+from ..tasks import background_nursery, map_concurrently
 from ..values import to_entry
 from ..wire.tls import Connect
 from ._call import CONFIRMED, UNFINISHED, Call, Outcome
-from ._remembered import Remembered
 from ._rounds import Rounds
 from ._turns import KeyLocks, Turns
+from ._version_cache import VersionCache
 from ._watching import Watching
 from .cluster import Cluster
 
@@ -150,11 +150,11 @@ class Client:
         self.timeout = timeout
         self._thread = get_ident()  # a thread has one `trio.run`, and closes the client in it
         self._clock = trio.lowlevel.current_clock()  # kept, for each call asks it
-        self._remembered = Remembered()
+        self._version_cache = VersionCache()
         self._key_locks = KeyLocks()
         self._turns = Turns(
             self.cluster,
-            self._remembered,
+            self._version_cache,
             self._key_locks,
             nursery,
             self.rounds.grace_period,
@@ -245,7 +245,7 @@ class Client:
         if isinstance(operation, Proposer | Appender):
             others = chosen is None or chosen[PROPOSER] != self.cluster.me
             duelled = operation.lost > 0 and (won or others)
-            if operation.crowded or duelled or (beaten and others):
+            if operation.contended or duelled or (beaten and others):
                 self._turns.mark_contended(key)
         self._turns.end(key, turn, chosen if won else None)
 
@@ -270,7 +270,7 @@ class Client:
             turn = None
             if key in self._turns.contended:
                 turn = await self._wait_for_turn(name, key, deadline)
-            known = self._remembered.known(key)
+            known = self._version_cache.known(key)
             if known is not None and known[VERSION] == ver:
                 self._turns.end(key, turn, None)
                 await trio.lowlevel.checkpoint()  # a caller that repeats this must let others run
@@ -286,10 +286,10 @@ class Client:
                 self._end_turn(call, None, turn, beaten=is_new)
                 return await self._up_to_date(key, done.result, deadline)
             else:
-                chosen = in_short(ver, done.result)
+                chosen = to_known(ver, done.result)
             if done is not CONFIRMED or turn is not None:
                 self._end_turn(call, chosen, turn, beaten=is_new)
-            self._remembered.keep(key, chosen)
+            self._version_cache.keep(key, chosen)
             return chosen
         finally:
             self._key_locks.release(key)
@@ -320,7 +320,7 @@ class Client:
         assert isinstance(call.operation, Proposer)
         assert decision is not None, "there was something to propose"
         if isinstance(decision, Proposal):
-            self._remembered.keep(key, in_short(ver, decision))
+            self._version_cache.keep(key, to_known(ver, decision))
         elif call.operation.maybe is not None:
             raise Unavailable(
                 f"{call.what}: the version was dropped while it was being written",
@@ -422,7 +422,7 @@ class Client:
     async def _look_up(
         self, name: str, key: str, deadline: float, *, writes: bool = False
     ) -> Known | None:
-        known = self._remembered.known(key)
+        known = self._version_cache.known(key)
         request = FIND, key, END, NO_TOP if known is None else known[VERSION]
         call = Call(name, request, known, deadline, writes=writes)
         done = await self.rounds.perform(call)
@@ -432,8 +432,8 @@ class Client:
             return known
         if done.result is None:
             return None
-        found = in_short(*done.result)
-        self._remembered.keep(key, found)
+        found = to_known(*done.result)
+        self._version_cache.keep(key, found)
         return found
 
     async def newer(self, key: str, ver: int) -> Known:
@@ -446,12 +446,12 @@ class Client:
             Unavailable: there was no quorum for as long as a call may take.
         """
         self.begin()
-        known = self._remembered.known(key)
+        known = self._version_cache.known(key)
         if known is not None and known[VERSION] > ver:
             await trio.lowlevel.checkpoint()
             return known
         news = await self.watching.newer(key, ver)
-        self._remembered.keep(key, news)
+        self._version_cache.keep(key, news)
         return news
 
     async def find(self, key: str, below: int = END, name: str = "get") -> Latest | None:
@@ -524,7 +524,7 @@ class Client:
             turn = None
             if key in self._turns.contended:
                 turn = await self._wait_for_turn(name, key, deadline)
-            cached = self._remembered.known(key)
+            cached = self._version_cache.known(key)
             if known is None or (cached is not None and cached[VERSION] > known[VERSION]):
                 known = cached
             if known is None and not sure and not (blind and self._creating):
@@ -553,7 +553,7 @@ class Client:
             chosen = self._latest_of(call, done.result) if isinstance(done, Done) else own
             sure = False  # what another proposal has won may be an old version
             if chosen is not None:
-                self._remembered.keep(key, chosen)
+                self._version_cache.keep(key, chosen)
             # To be beaten once may only mean that the client knew an old version.
             if done is not CONFIRMED or turn is not None:
                 self._end_turn(call, chosen, turn, beaten=beaten)
@@ -567,18 +567,18 @@ class Client:
             beaten = True
             self._creating = self._creating and ver > 0  # otherwise it was a bet, and lost
 
-    def _latest_of(self, call: Call, found: Latest | Doubtful | None) -> Known | None:
+    def _latest_of(self, call: Call, found: Latest | Indeterminate | None) -> Known | None:
         """Return the latest version that an append has found.
 
         Raises:
             Unavailable: it cannot tell whether its own proposal is, or will be, chosen.
         """
-        if not isinstance(found, Doubtful):
-            return None if found is None else in_short(*found)
+        if not isinstance(found, Indeterminate):
+            return None if found is None else to_known(*found)
         key, own = call.key, call.known
         assert own is not None
         if found.latest is not None:
-            self._remembered.keep(key, in_short(*found.latest))  # the next call begins behind it
+            self._version_cache.keep(key, to_known(*found.latest))  # the next call begins behind it
         absent = self.cluster.absent(())
         raise Unavailable(
             f"{call.what}: later versions came about while version {own[VERSION]} was being "
@@ -616,6 +616,6 @@ class Client:
             except ProtocolError as error:
                 found[key] = error
 
-        await each_at_once(find, merged.open)
+        await map_concurrently(find, merged.open)
         page = {key: latest for key, latest in sorted(found.items()) if latest is not None}
         return page, merged.after

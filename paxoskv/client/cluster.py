@@ -46,7 +46,7 @@ class _Candidate:
 
     def enter(self, epoch: Epoch) -> None:
         self.epoch = epoch
-        self.members = epoch.everybody
+        self.members = epoch.all_members
         self.greeted &= self.members.keys()
         self.quorums = Quorums(len(self.members), epoch.number)
         if epoch.coming:
@@ -67,7 +67,7 @@ class Cluster:
 
     Attributes:
         me: the id of the client.
-        leisure: about how many seconds it waits before it connects to a new member.
+        connect_delay: about how many seconds it waits before it connects to a new member.
     """
 
     def __init__(
@@ -80,7 +80,7 @@ class Cluster:
         pinned: tuple[bytes, Epoch] | None = None,
     ) -> None:
         self.me = new_id()
-        self.leisure = 0.0
+        self.connect_delay = 0.0
         self._numbers = count()  # of its frames
         self._nursery = nursery
         self._rng = rng
@@ -355,7 +355,7 @@ class Cluster:
         )
         link.acceptor = acceptor
         link.alone = lambda: not any(each.up for each in self._links.values())
-        self._nursery.start_soon(link.run, 0.0 if self._ours is None else self.leisure)
+        self._nursery.start_soon(link.run, 0.0 if self._ours is None else self.connect_delay)
         return link
 
     def _changed(self) -> None:
@@ -384,7 +384,7 @@ class Cluster:
             candidate = _Candidate(cluster, epoch)
         candidate.token_base = max(candidate.token_base, greeting.token_base)
         is_current = epoch.number == candidate.epoch.number
-        if is_current and epoch.everybody.keys() != candidate.members.keys():
+        if is_current and epoch.all_members.keys() != candidate.members.keys():
             raise WrongCluster("it has other members for the same cluster")
         if link in self._given and self._given[link] != candidate.id:
             self._leads_to(link, candidate)
@@ -397,7 +397,7 @@ class Cluster:
             if own is link and member != acceptor:  # a newcomer, at the address of a lost member
                 raise _another(member, acceptor)
             if is_current:  # one of them may have moved since another has greeted
-                own.may_be_at(epoch.everybody[member])
+                own.may_be_at(epoch.all_members[member])
         self._adopt()
         return user
 

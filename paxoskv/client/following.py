@@ -29,7 +29,7 @@ from ..errors import PaxosKVError, ProtocolError
 from ..limits import MAX_PAGE_KEYS
 from ..paxos.messages import NO_TOP, AcceptorId
 from ..paxos.operation import Latest
-from ..tasks import each_at_once
+from ..tasks import map_concurrently
 from ._waits import FeedWait
 from .client import Client
 
@@ -132,12 +132,12 @@ class Following:
             for key, ver, proposal in items or ():
                 self._add_pending(key, Latest(ver, proposal))
         self._unsure = OrderedDict.fromkeys(filter(self._needs_look_up, self._pending))
-        cluster, places = self._client.cluster, self._feeds.places
-        for former in places.keys() - cluster.links:
-            del places[former]
+        cluster, offsets = self._client.cluster, self._feeds.offsets
+        for former in offsets.keys() - cluster.links:
+            del offsets[former]
             self._complete.discard(former)
-        if cluster.quorums.reached(places) and not cluster.quorums.reached(self._complete):
-            self._complete = {*places}
+        if cluster.quorums.reached(offsets) and not cluster.quorums.reached(self._complete):
+            self._complete = {*offsets}
             self._after = ""
             self._expected = sorted(self._live, reverse=True)
 
@@ -175,7 +175,7 @@ class Following:
     async def _look_up_some(self) -> None:
         assert self._looked_up is not None
         try:
-            await each_at_once(self._look_up, [*islice(self._unsure, MAX_PAGE_KEYS)])
+            await map_concurrently(self._look_up, [*islice(self._unsure, MAX_PAGE_KEYS)])
         except (PaxosKVError, trio.ClosedResourceError) as error:
             self._failure = error
         finally:

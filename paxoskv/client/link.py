@@ -45,7 +45,7 @@ from ..limits import (
 )
 from ..paxos.messages import AcceptorId, Reply, answers
 from ..paxos.requests import FORGET, Array, to_request
-from ..tasks import leaves, take_arrivals
+from ..tasks import leaves, process_ready_io
 from ..wire.epochs import NOTICE, encode_notice, open_notice
 from ..wire.frames import FrameBuffer, open_replies
 from ..wire.greeting import LOWEST, UPGRADE_NOTICE, Greeting, decode_greeting, encode_hello
@@ -536,7 +536,7 @@ class Link:
         if number is None or number >= FIRST_ONE_WAY:
             return
         pending = self._sent.get(number)
-        is_member = self.greeting.acceptor in epoch.everybody
+        is_member = self.greeting.acceptor in epoch.all_members
         if pending is None or (is_member and epoch.number <= pending.frame.epoch):
             raise ProtocolError("it turned away what was not asked, or belongs to its epoch")
         pending.resent |= bool(pending.replies)  # it had begun to answer
@@ -613,7 +613,7 @@ class Link:
                     connection.cancel()
                     return
             await trio.sleep_until(min(due, now + SILENCE_TIMEOUT))  # the next may be due sooner
-            await take_arrivals()
+            await process_ready_io()
 
 
 async def _receive_greeting(stream: Stream) -> Greeting:

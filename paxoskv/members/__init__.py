@@ -22,7 +22,7 @@ from ..errors import ChangeRefused, ProtocolError, Unavailable
 from ..identity import Address, Epoch, Member, addresses_of
 from ..limits import MAX_ACCEPTORS, MAX_EPOCH
 from ..paxos.messages import MEMBERS, Proposal, Status
-from ..tasks import each_at_once
+from ..tasks import map_concurrently
 from ..values import decode_value, encode_value
 from ..wire.epochs import epoch_array, read_epoch
 from ._copier import Copier
@@ -60,7 +60,7 @@ async def change_members(
             if change is None:
                 if epoch == first:
                     for address in remove:  # a typo, or already removed
-                        if address not in epoch.everybody.values():
+                        if address not in epoch.all_members.values():
                             logger.info("%s is no member", address)
                     logger.info(
                         "nothing to change: the members are %s", addresses_of(epoch.members)
@@ -69,7 +69,7 @@ async def change_members(
             links = {
                 id_: client.cluster.links.get(id_)
                 or visits.enter_context(client.cluster.visit(address, id_))
-                for id_, address in change.everybody.items()
+                for id_, address in change.all_members.items()
             }
             await _execute(
                 client, Participants(client, change, links, epoch.number), is_chosen=is_chosen
@@ -111,12 +111,12 @@ async def _identify(
                 )
             return Member(id_, address)
 
-    return await each_at_once(identify, add)
+    return await map_concurrently(identify, add)
 
 
 def _plan(epoch: Epoch, added: Sequence[Member], remove: Sequence[Address]) -> Epoch | None:
     """Return the joint epoch that adds and removes these members; None: there is nothing to do."""
-    before = epoch.everybody
+    before = epoch.all_members
     after = {id_: at for id_, at in before.items() if at not in remove or (id_, at) in added}
     for id_, address in added:
         if id_ not in after and address in after.values():

@@ -23,11 +23,11 @@ from ..limits import (
     MAX_BATCH_BYTES,
     MAX_FRAME_REQUESTS,
     MAX_PAGE_KEYS,
-    MAX_TRAIL_PAGE,
     MAX_VERSION,
+    MAX_VOTE_LOG_PAGE,
     MAX_WRITTEN_KEYS,
 )
-from ..paxos.handover import Lack, compare
+from ..paxos.handover import Gap, compare
 from ..paxos.messages import (
     MEMBERS,
     AcceptorId,
@@ -43,7 +43,7 @@ from ..paxos.messages import (
     Survey,
     Trace,
 )
-from ..tasks import each_at_once
+from ..tasks import map_concurrently
 from ._participants import Participants
 
 logger: Final = logging.getLogger(__name__)
@@ -118,14 +118,14 @@ class Copier:
             await self._step()
 
     async def _read_vote_logs(self) -> None:
-        await each_at_once(self._read_vote_log, self._participants.old)
+        await map_concurrently(self._read_vote_log, self._participants.old)
 
     async def _read_vote_log(self, acceptor: AcceptorId) -> None:
         """Read a vote log to its end. If it has a gap, the full pass must start over."""
         trace = self._log_positions.get(acceptor, Trace(b"", 0))
         while traced := await self._participants.ask(acceptor, trace):
-            votes = traced.place - trace.place
-            trace = self._log_positions[acceptor] = Trace(traced.life, traced.place)
+            votes = traced.offset - trace.offset
+            trace = self._log_positions[acceptor] = Trace(traced.incarnation, traced.offset)
             if traced.keys is None:
                 self._next, self._done = _FIRST, 0
                 self._dirty.clear()
@@ -133,7 +133,7 @@ class Copier:
             for key, ver in traced.keys:
                 self._dirty[key] = min(ver, self._dirty.get(key, ver))
             self._votes += votes
-            if votes < MAX_TRAIL_PAGE:
+            if votes < MAX_VOTE_LOG_PAGE:
                 return
 
     async def _step(self) -> None:
@@ -158,17 +158,17 @@ class Copier:
     async def _copy(self, survey: Survey) -> Instance | None:
         """Copy what the new members are missing of one page. Return where the next starts."""
         inventories = await self._participants.ask_all(survey)
-        lacks, end = compare(
+        gaps, end = compare(
             inventories, self._participants.new, inventories.keys() - self._participants.old
         )
-        undecided = [lack for lack in lacks if lack.source is None]
+        undecided = [gap for gap in gaps if gap.source is None]
         for at in range(0, len(undecided), _SETTLE_BATCH):
             some = undecided[at : at + _SETTLE_BATCH]
-            await self._commit(some, await each_at_once(self._settle, some))
+            await self._commit(some, await map_concurrently(self._settle, some))
         for source in inventories:
-            left = [lack for lack in lacks if lack.source == source]
+            left = [gap for gap in gaps if gap.source == source]
             while left:
-                fetch = Fetch(tuple(lack.instance for lack in left[:MAX_PAGE_KEYS]))
+                fetch = Fetch(tuple(gap.instance for gap in left[:MAX_PAGE_KEYS]))
                 fetched = await self._participants.ask(source, fetch)
                 if fetched is None or None in fetched.items:
                     return survey.start  # retry the page: other participants have it too
@@ -178,32 +178,32 @@ class Copier:
         self._done += sum(end is None or key < end.key for key in keys)
         return end
 
-    async def _settle(self, lack: Lack) -> Copy | None:
+    async def _settle(self, gap: Gap) -> Copy | None:
         """Resolve an instance that has only votes. None: those votes can never choose a value."""
-        key, ver = lack.instance
+        key, ver = gap.instance
         decision = await self._client.settle(key, ver, None)
         if not isinstance(decision, Compacted):
             return None if decision is None else Copy(ver, decision, is_floor=False)
         for acceptor in [*self._participants.links]:
-            fetched = await self._participants.ask(acceptor, Fetch((lack.instance,)))
+            fetched = await self._participants.ask(acceptor, Fetch((gap.instance,)))
             copy = None if fetched is None else next(iter(fetched.items))
             if isinstance(copy, Copy):
                 return copy
         raise Unavailable(f"only acceptors that were unreachable know version {ver} of {key!r}")
 
-    async def _commit(self, lacks: Sequence[Lack], copies: Sequence[Copy | None]) -> None:
-        """Durably commit each copy on the members that lack it. Extra ``lacks`` are ignored."""
+    async def _commit(self, gaps: Sequence[Gap], copies: Sequence[Copy | None]) -> None:
+        """Durably commit each copy on the members that lack it. Extra ``gaps`` are ignored."""
 
         async def commit_on(member: AcceptorId) -> None:
             missing = [
-                (lack.instance.key, copy)
-                for lack, copy in zip(lacks, copies, strict=False)
-                if copy is not None and member in lack.pupils
+                (gap.instance.key, copy)
+                for gap, copy in zip(gaps, copies, strict=False)
+                if copy is not None and member in gap.learners
             ]
             for requests in commit_frames(missing):
                 await self._participants.ask(member, *requests)
 
-        await each_at_once(commit_on, self._participants.new)
+        await map_concurrently(commit_on, self._participants.new)
 
 
 def commit_frames(copies: Iterable[tuple[str, Copy]]) -> Iterator[list[Request]]:

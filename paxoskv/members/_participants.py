@@ -13,11 +13,11 @@ from ..client.client import Client
 from ..client.link import Link
 from ..errors import Unavailable
 from ..identity import Epoch
-from ..limits import MAX_COPY_PATIENCE
+from ..limits import MAX_COPY_TIMEOUT
 from ..paxos.messages import AcceptorId, Reply, Request, Status
 from ..paxos.quorums import Joint
 from ..paxos.requests import to_array
-from ..tasks import each_at_once
+from ..tasks import map_concurrently
 
 logger: Final = logging.getLogger(__name__)
 
@@ -48,7 +48,7 @@ async def ask(
     arrays = [to_array(request, client.cluster.me) for request in requests]
     with (
         client.cluster.asking(link, arrays, epoch) as asked,
-        trio.move_on_after(min(client.timeout, MAX_COPY_PATIENCE)),
+        trio.move_on_after(min(client.timeout, MAX_COPY_TIMEOUT)),
     ):
         while not asked.answered.is_set() and not should_give_up():
             with trio.move_on_after(_POLL_INTERVAL):
@@ -135,7 +135,7 @@ class Participants:
     async def ask_all(self, request: Request) -> dict[AcceptorId, Any]:
         """Call :meth:`ask` for all participants concurrently, and return the replies received."""
         asked = [*self.links]
-        replies = await each_at_once(lambda acceptor: self.ask(acceptor, request), asked)
+        replies = await map_concurrently(lambda acceptor: self.ask(acceptor, request), asked)
         return {id_: each for id_, each in zip(asked, replies, strict=True) if each is not None}
 
     async def confirm_epoch(self) -> None:
@@ -145,4 +145,4 @@ class Participants:
             with suppress(EpochOver):
                 await self.ask(acceptor, Status())
 
-        await each_at_once(confirm, [*self.links])
+        await map_concurrently(confirm, [*self.links])

@@ -17,7 +17,7 @@ from ..client.client import Client
 from ..errors import ProtocolError
 from ..identity import Address
 from ..paxos.messages import AcceptorId, Copy, Reclaim, Reclaimed, Reply, Request, Status
-from ..tasks import each_at_once
+from ..tasks import map_concurrently
 from . import current_epoch
 from ._copier import commit_frames
 from ._participants import EpochOver, ask
@@ -65,14 +65,14 @@ class _Compaction:
                     raise latest
                 if latest.ver > 0:
                     floors.append((key, Copy(latest.ver, latest.proposal, is_floor=True)))
-            await each_at_once(partial(self._drop, floors), [*self._links])
+            await map_concurrently(partial(self._drop, floors), [*self._links])
             count += len(page)
             if after is not None and trio.current_time() >= reported + _PROGRESS_INTERVAL:
                 reported = trio.current_time()
                 logger.info("compacted %d keys so far, up to %r", count, after)
         logger.info("compacted %d keys; the members free their disk space", count)
-        await each_at_once(self._reclaim, [*self._links])
-        return [at for member, at in self._epoch.everybody.items() if member not in self._links]
+        await map_concurrently(self._reclaim, [*self._links])
+        return [at for member, at in self._epoch.all_members.items() if member not in self._links]
 
     async def _drop(self, floors: list[tuple[str, Copy]], member: AcceptorId) -> None:
         for requests in commit_frames(floors):

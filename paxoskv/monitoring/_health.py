@@ -81,9 +81,9 @@ class Health:
 
     def problem(self) -> str | None:
         """Return why the acceptor is not ready, or None if it is."""
-        standing, space = self._host.standing, self.space()
-        if not standing.is_member:
-            return "it was removed" if standing.is_removed else "it is not a member yet"
+        membership, space = self._host.membership, self.space()
+        if not membership.is_member:
+            return "it was removed" if membership.is_removed else "it is not a member yet"
         if space is not None and space.free < MIN_FREE_BYTES:
             return "its disk is full"
         if self._host.is_refusing:

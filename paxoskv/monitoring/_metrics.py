@@ -82,7 +82,7 @@ class Metrics(Collector):
             yield expiry
 
     def _membership(self) -> Iterator[Metric]:
-        identity, epoch, health = self._host.identity, self._host.standing.epoch, self._health
+        identity, epoch, health = self._host.identity, self._host.membership.epoch, self._health
         info = GaugeMetricFamily(
             "paxoskv_info",
             "The release and the identity of this acceptor.",
@@ -92,7 +92,7 @@ class Metrics(Collector):
         yield info
         yield _gauge("ready", "1 if /readyz succeeds.", health.problem() is None)
         yield _gauge("serving", "0 while the disk makes it refuse requests.", health.serves())
-        yield _gauge("members", "Members of the cluster.", len(epoch.everybody))
+        yield _gauge("members", "Members of the cluster.", len(epoch.all_members))
         yield _gauge(
             "members_reachable",
             "Members that answer this acceptor, counting itself.",

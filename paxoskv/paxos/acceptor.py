@@ -33,10 +33,13 @@ from .messages import (
     Follow,
     Forget,
     Found,
-    Has,
     Instance,
+    Inventory,
+    Knowledge,
+    LatestChosen,
     LogPage,
     Noted,
+    Observation,
     Page,
     Pass,
     Prepare,
@@ -52,12 +55,9 @@ from .messages import (
     Report,
     Request,
     Scan,
-    Sight,
     State,
     Status,
-    Stock,
     Survey,
-    Told,
     Trace,
     Traced,
     Turn,
@@ -84,7 +84,7 @@ class Register(NamedTuple):
     chosen: Proposal | None = None
 
     @property
-    def sight(self) -> Sight | None:
+    def observation(self) -> Observation | None:
         """What the acceptor shows of the instance in reply to a Find or a Scan."""
         return self.chosen or self.voted
 
@@ -204,14 +204,14 @@ class Key:
     def top_from(self, zero: int) -> int:
         """Return the top, without the votes that are void."""
         top = self.top
-        if not zero or top == self.latest or self.register(top, zero).sight:
+        if not zero or top == self.latest or self.register(top, zero).observation:
             return top
         return self._highest(top, zero)
 
     def _highest(self, below: int, zero: int) -> int:
         """Return the highest version below ``below`` that has something to show, or ``NO_TOP``."""
         versions = (each for each in self.registers.below(below) if each >= self.floor)
-        return next((each for each in versions if self.register(each, zero).sight), NO_TOP)
+        return next((each for each in versions if self.register(each, zero).observation), NO_TOP)
 
     def register(self, ver: int, zero: int = 0) -> Register:
         """Return what is remembered of a version."""
@@ -332,9 +332,9 @@ class Key:
             if below <= self.floor:
                 return self._compacted(zero)
             ver = self._highest(below, zero)
-        return Found(ver, None if ver == NO_TOP else self.register(ver, zero).sight, top)
+        return Found(ver, None if ver == NO_TOP else self.register(ver, zero).observation, top)
 
-    def stock(self, start: int, zero: int) -> Iterator[tuple[int, Has | None]]:
+    def inventory(self, start: int, zero: int) -> Iterator[tuple[int, Knowledge | None]]:
         """Yield the versions from ``start`` on that have a register, each with what is in it."""
         versions = chosen = {*self.chosen}
         if len(chosen) <= self.top - self.floor:  # there may be others between them
@@ -343,9 +343,9 @@ class Key:
             if ver < start or ver < self.floor:
                 continue
             if ver in chosen:
-                yield ver, Has.FLOOR if 0 < ver == self.floor else Has.CHOSEN
+                yield ver, Knowledge.FLOOR if 0 < ver == self.floor else Knowledge.CHOSEN
             else:
-                yield ver, Has.VOTE if self.register(ver, zero).voted else None
+                yield ver, Knowledge.VOTE if self.register(ver, zero).voted else None
 
     def copy(self, ver: int) -> Copy | None:
         """Return what is known to be chosen for a version; if it was dropped, for the floor."""
@@ -353,10 +353,10 @@ class Key:
         chosen = self.register(ver).chosen
         return None if chosen is None else Copy(ver, chosen, 0 < ver == self.floor)
 
-    def told(self) -> Told:
+    def told(self) -> LatestChosen:
         """Return the latest version that is known to be chosen, and what is chosen there."""
         latest = self.latest
-        return Told(latest, None if latest == NO_TOP else self.register(latest).chosen)
+        return LatestChosen(latest, None if latest == NO_TOP else self.register(latest).chosen)
 
     def _compacted(self, zero: int) -> Compacted:
         latest, proposal = self.told()
@@ -451,7 +451,7 @@ class Acceptor:
                 return self.keys.get(name).told()
             case Watch(name, known):
                 told = self.keys.get(name).told()
-                return told if told.ver > known else Told(NO_TOP, None)
+                return told if told.ver > known else LatestChosen(NO_TOP, None)
             case Follow():
                 return Changes(b"", 0, None)  # whoever keeps a feed answers otherwise
             case Pass() | Forget():
@@ -491,7 +491,7 @@ class Acceptor:
 
     def _scan(self, scan: Scan, zero: int) -> Page:
         """Return one page of keys: as many as its limits allow."""
-        items: list[tuple[str, int, Sight]] = []
+        items: list[tuple[str, int, Observation]] = []
         prefix, after, live = scan
         looked = skipped = size = 0
         for name, key in self.keys.live(prefix, after) if live else self.keys.after(prefix, after):
@@ -505,31 +505,31 @@ class Acceptor:
             top = key.top_from(zero)
             if top == NO_TOP:
                 continue  # it has only promises
-            sight = key.register(top, zero).sight
-            assert sight is not None, "the top has a vote, or is known as chosen"
-            items.append((name, top, sight))
-            proposal = sight if isinstance(sight, Proposal) else sight.proposal
+            observation = key.register(top, zero).observation
+            assert observation is not None, "the top has a vote, or is known as chosen"
+            items.append((name, top, observation))
+            proposal = observation if isinstance(observation, Proposal) else observation.proposal
             size += len(proposal.value or b"") + 4 * len(name)
         return Page(tuple(items), None)
 
-    def _survey(self, start: Instance, some: tuple[Instance, ...], zero: int) -> Stock:
+    def _survey(self, start: Instance, some: tuple[Instance, ...], zero: int) -> Inventory:
         """Return one page of instances, of these keys or else of all."""
         firsts = dict(max(each, start) for each in some or [start] if each.key >= start.key)
         keys = chain(
             ((name, self.keys.get(name)) for name in firsts),
             () if some else self.keys.after("", start.key),
         )
-        items: list[tuple[str, int, Has]] = []
+        items: list[tuple[str, int, Knowledge]] = []
         looked = 0
         for name, key in keys:
             first = firsts.get(name, 0)
-            for ver, has in [(first, None)] if key.top == NO_TOP else key.stock(first, zero):
+            for ver, has in [(first, None)] if key.top == NO_TOP else key.inventory(first, zero):
                 if looked == MAX_PAGE_KEYS:
-                    return Stock(tuple(items), Instance(name, ver))
+                    return Inventory(tuple(items), Instance(name, ver))
                 looked += 1
                 if has is not None:
                     items.append((name, ver, has))
-        return Stock(tuple(items), None)
+        return Inventory(tuple(items), None)
 
     def _fetch(self, instances: tuple[Instance, ...]) -> Fetched:
         """Return what is chosen for the first instances: as many as a page may hold."""

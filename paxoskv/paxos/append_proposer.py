@@ -17,12 +17,12 @@ from .messages import (
     Voted,
     WithTop,
 )
-from .operation import Outcome, Pause
+from .operation import Backoff, Outcome
 from .proposer import Decision, Proposer
 from .quorums import Quorums
 from .tops import Tops
 
-_WAIT_FOR_ALL: Final = Pause(math.inf, math.inf)
+_WAIT_FOR_ALL: Final = Backoff(math.inf, math.inf)
 """Wait as long as the driver allows, since any further reply may rule the own proposal out."""
 
 
@@ -94,7 +94,7 @@ class AppendProposer(Proposer):
             return super()._on_free_choice()
         return self._yield_to_later_versions()
 
-    def _yield_to_later_versions(self) -> Pause | None:
+    def _yield_to_later_versions(self) -> Backoff | None:
         """Wait instead of beginning phase 2, because later versions may exist.
 
         One more reply may still allow phase 2, or rule the own proposal out.
@@ -104,17 +104,17 @@ class AppendProposer(Proposer):
             return None
         self.overtaken = True  # unless another reply allows phase 2 in time
         if self._all_replied:
-            return Pause(0.0, 0.0)
+            return Backoff(0.0, 0.0)
         self._backing_off = True
         if self.maybe is None:
-            return Pause(1.0, 1.0)
+            return Backoff(1.0, 1.0)
         self.lost += 1
         return _WAIT_FOR_ALL
 
-    def _on_collision(self) -> Pause:
+    def _on_collision(self) -> Backoff:
         if self.maybe is None and not self._tops.allow(self.instance.ver):
             self.overtaken = True  # the append came too late, and can no longer be chosen
-            return Pause(0.0, 0.0)
+            return Backoff(0.0, 0.0)
         return super()._on_collision()
 
     def _on_compacted(
@@ -127,14 +127,14 @@ class AppendProposer(Proposer):
         self._backing_off = self.overtaken = self._is_dropped = True
         return self._wait_after_drop(first=first)
 
-    def _wait_after_drop(self, *, first: bool) -> Pause | None:
+    def _wait_after_drop(self, *, first: bool) -> Backoff | None:
         """Wait for replies that may rule the own proposal out, now that its version is dropped.
 
         Args:
             first: whether the wait begins now; otherwise it continues.
         """
         if self.maybe is None or self._all_replied:
-            return Pause(0.0, 0.0)
+            return Backoff(0.0, 0.0)
         if not first:
             return None
-        return Pause(1.0, 2.0) if self._prospects.irrevocable else _WAIT_FOR_ALL
+        return Backoff(1.0, 2.0) if self._prospects.irrevocable else _WAIT_FOR_ALL

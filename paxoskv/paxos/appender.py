@@ -20,7 +20,7 @@ from .messages import (
     Reply,
     Request,
 )
-from .operation import Done, Doubtful, Latest, Outcome
+from .operation import Done, Indeterminate, Latest, Outcome
 from .proposer import Decision
 from .quorums import Quorums
 from .reader import Finder
@@ -35,7 +35,7 @@ class Appender:
     - the version, with the proposal that is chosen for it;
     - if later versions may have been chosen before the call, the latest version of the key (None:
       it has none);
-    - :class:`Doubtful`, if in that case its own proposal may also be chosen, now or later.
+    - :class:`Indeterminate`, if in that case its own proposal may also be chosen, now or later.
 
     Args:
         instance: the version after the latest that the client knows.
@@ -86,9 +86,9 @@ class Appender:
         return self._proposer.lost
 
     @property
-    def crowded(self) -> bool:
+    def contended(self) -> bool:
         """Whether other clients hold or wait for the key's write turn."""
-        return self._proposer.crowded
+        return self._proposer.contended
 
     @property
     def commit(self) -> Commit | None:
@@ -124,7 +124,7 @@ class Appender:
 
     def receive(
         self, acceptor: AcceptorId, reply: Reply, again: bool = False
-    ) -> Outcome[Latest | Doubtful | None] | None:
+    ) -> Outcome[Latest | Indeterminate | None] | None:
         """Take a reply, and return what to do next; see :meth:`.Operation.receive`."""
         if self._finder is None:
             outcome = self._proposer.receive(acceptor, reply, again)
@@ -132,7 +132,7 @@ class Appender:
         found = self._finder.receive(acceptor, reply, again)
         return self._found(found.result) if isinstance(found, Done) else found
 
-    def _decided(self, decision: Decision) -> Outcome[Latest | Doubtful | None]:
+    def _decided(self, decision: Decision) -> Outcome[Latest | Indeterminate | None]:
         if isinstance(decision, Compacted):
             return self._found(Latest(decision.latest, decision.proposal))
         assert decision is not None, "with a proposal of its own, a proposer ends with a decision"
@@ -140,9 +140,9 @@ class Appender:
             return self._look_up()  # another client finished it, and did not check the tops
         return Done(Latest(self.instance.ver, decision))
 
-    def _found(self, latest: Latest | Compacted | None) -> Done[Latest | Doubtful | None]:
+    def _found(self, latest: Latest | Compacted | None) -> Done[Latest | Indeterminate | None]:
         assert not isinstance(latest, Compacted), "the latest is never dropped"
         if latest is not None and latest.proposal.id == self._own.id:
             ours = self._tops.allow(latest.ver)
-            return Done(latest if ours else Doubtful(latest))
-        return Done(latest if self.maybe is None else Doubtful(latest))
+            return Done(latest if ours else Indeterminate(latest))
+        return Done(latest if self.maybe is None else Indeterminate(latest))

@@ -9,56 +9,59 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import NamedTuple
 
-from .messages import AcceptorId, Has, Instance, Stock
+from .messages import AcceptorId, Instance, Inventory, Knowledge
 
 
-class Lack(NamedTuple):
+class Gap(NamedTuple):
     """An instance of which some new members know too little.
 
     Attributes:
         instance: the instance.
         source: an acceptor that knows enough. None: there are only votes, so it has to be
             settled first.
-        pupils: those who must learn what is chosen there, if anything is.
+        learners: those who must learn what is chosen there, if anything is.
     """
 
     instance: Instance
     source: AcceptorId | None
-    pupils: list[AcceptorId]
+    learners: list[AcceptorId]
 
 
 def compare(
-    stocks: Mapping[AcceptorId, Stock],
-    pupils: Collection[AcceptorId],
+    inventories: Mapping[AcceptorId, Inventory],
+    learners: Collection[AcceptorId],
     newcomers: Collection[AcceptorId] = (),
-) -> tuple[list[Lack], Instance | None]:
+) -> tuple[list[Gap], Instance | None]:
     """Compare the answers to one Survey, as far as all of them reach.
 
     Args:
-        stocks: the answers of a majority of the old members, and of the pupils.
-        pupils: the new members that shall know all.
+        inventories: the answers of a majority of the old members, and of the pupils.
+        learners: the new members that shall know all.
         newcomers: those that are no old members. They may keep fewer versions, and that must not
             make the others drop theirs.
 
     Returns:
         What they lack, in order; and where the next Survey starts, or None if this was the last.
     """
-    end = min((stock.end for stock in stocks.values() if stock.end is not None), default=None)
-    shown: dict[tuple[str, int], dict[AcceptorId, Has]] = {}
+    end = min(
+        (inventory.end for inventory in inventories.values() if inventory.end is not None),
+        default=None,
+    )
+    shown: dict[tuple[str, int], dict[AcceptorId, Knowledge]] = {}
     floors: dict[str, int] = {}
-    for acceptor, stock in stocks.items():
-        for key, ver, has in stock.items:
+    for acceptor, inventory in inventories.items():
+        for key, ver, has in inventory.items:
             if end is None or (key, ver) < end:
                 shown.setdefault((key, ver), {})[acceptor] = has
-                if has is Has.FLOOR and acceptor not in newcomers:
+                if has is Knowledge.FLOOR and acceptor not in newcomers:
                     floors[key] = max(floors.get(key, 0), ver)
-    lacks = []
+    gaps = []
     for (key, ver), who in sorted(shown.items()):
         floor = floors.get(key, 0)
-        enough = Has.FLOOR if 0 < ver == floor else Has.CHOSEN
-        behind = [each for each in pupils if who.get(each, Has.VOTE) < enough]
+        enough = Knowledge.FLOOR if 0 < ver == floor else Knowledge.CHOSEN
+        behind = [each for each in learners if who.get(each, Knowledge.VOTE) < enough]
         if behind and ver >= floor:
             sources = [each for each, has in who.items() if has >= enough]
             source = min(sources, key=newcomers.__contains__, default=None)
-            lacks.append(Lack(Instance(key, ver), source, behind))
-    return lacks, end
+            gaps.append(Gap(Instance(key, ver), source, behind))
+    return gaps, end

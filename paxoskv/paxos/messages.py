@@ -62,7 +62,7 @@ class Vote(NamedTuple):
     append: bool = False
 
 
-Sight: TypeAlias = Vote | Proposal
+Observation: TypeAlias = Vote | Proposal
 """What an acceptor shows of an instance: the proposal that it knows to be chosen, or else its
 vote."""
 
@@ -157,12 +157,12 @@ class Follow(NamedTuple):
     """Ask which keys that begin with ``prefix`` have changed. The reply comes once there are some.
 
     An acceptor numbers the changes of its keys: these numbers are *places* in its feed. A feed does
-    not last for ever, and ``life`` is its id. Who knows none yet asks for life ``b""``.
+    not last for ever, and ``incarnation`` is its id. Who knows none yet asks for life ``b""``.
     """
 
     prefix: str
-    life: bytes
-    place: int
+    incarnation: bytes
+    offset: int
 
 
 class Status(NamedTuple):
@@ -194,8 +194,8 @@ class Drop(NamedTuple):
 class Trace(NamedTuple):
     """Ask for which keys votes were asked since a place. Lives and places are as for a Follow."""
 
-    life: bytes
-    place: int
+    incarnation: bytes
+    offset: int
 
 
 class Cursor(NamedTuple):
@@ -267,11 +267,11 @@ class Promise(NamedTuple):
 class Voted(NamedTuple):
     """Phase 2b: the acceptor has voted for the proposal.
 
-    ``crowded``: other clients have or await the turn to write the key; see :class:`Turn`.
+    ``contended``: other clients have or await the turn to write the key; see :class:`Turn`.
     """
 
     top: int
-    crowded: bool = False
+    contended: bool = False
 
 
 class Refusal(NamedTuple):
@@ -315,15 +315,15 @@ class Noted(NamedTuple):
 class Found(NamedTuple):
     """The answer to a :class:`Find`: the version, and what the acceptor shows of it.
 
-    If there is no such version, ``ver`` is :data:`NO_TOP` and ``sight`` is None.
+    If there is no such version, ``ver`` is :data:`NO_TOP` and ``observation`` is None.
     """
 
     ver: int
-    sight: Sight | None
+    observation: Observation | None
     top: int
 
 
-class Told(NamedTuple):
+class LatestChosen(NamedTuple):
     """The answer to a :class:`Turn`: the latest version that the acceptor knows to be chosen.
 
     If it knows none, ``ver`` is :data:`NO_TOP` and ``proposal`` is None. To a :class:`Watch`, it
@@ -343,11 +343,11 @@ class Changes(NamedTuple):
     Each comes with the latest version that the acceptor knows to be chosen, and what is chosen
     there. ``items`` is None if the acceptor cannot tell what has changed since the place that the
     client knows. Then the client must read all keys, and can follow from the place in this reply.
-    Like :class:`Told`, this need not wait for the acceptor's disk.
+    Like :class:`LatestChosen`, this need not wait for the acceptor's disk.
     """
 
-    life: bytes
-    place: int
+    incarnation: bytes
+    offset: int
     items: tuple[tuple[str, int, Proposal], ...] | None
 
 
@@ -358,7 +358,7 @@ class Page(NamedTuple):
     the acceptor looks at a bounded number of keys, and some may be left out.
     """
 
-    items: tuple[tuple[str, int, Sight], ...]
+    items: tuple[tuple[str, int, Observation], ...]
     after: str | None
 
 
@@ -370,7 +370,7 @@ class State(NamedTuple):
     size: int
 
 
-class Has(IntEnum):
+class Knowledge(IntEnum):
     """What an acceptor has of an instance. Each is more than the one before."""
 
     VOTE = 0
@@ -378,13 +378,13 @@ class Has(IntEnum):
     FLOOR = 2  # it knows what is chosen, and has dropped all versions below
 
 
-class Stock(NamedTuple):
+class Inventory(NamedTuple):
     """The answer to a :class:`Survey`: keys and versions in order, each with what it has of it.
 
     ``end``: the first instance that the acceptor has not looked at; None: there are no more.
     """
 
-    items: tuple[tuple[str, int, Has], ...]
+    items: tuple[tuple[str, int, Knowledge], ...]
     end: Instance | None
 
 
@@ -411,8 +411,8 @@ class Traced(NamedTuple):
     ``keys`` is None if the acceptor cannot tell.
     """
 
-    life: bytes
-    place: int
+    incarnation: bytes
+    offset: int
     keys: tuple[Instance, ...] | None
 
 
@@ -443,7 +443,17 @@ class Reclaimed(NamedTuple):
 WithTop: TypeAlias = Report | Promise | Voted | Refusal | Chosen | Compacted | Found
 
 Reply: TypeAlias = (
-    WithTop | Noted | Told | Changes | Page | State | Stock | Fetched | Traced | Reclaimed | LogPage
+    WithTop
+    | Noted
+    | LatestChosen
+    | Changes
+    | Page
+    | State
+    | Inventory
+    | Fetched
+    | Traced
+    | Reclaimed
+    | LogPage
 )
 
 
@@ -454,8 +464,8 @@ def answers(reply: Reply, request: Request) -> bool:
             return True
         case Find(_, below):
             match reply:
-                case Found(ver, sight):
-                    return ver < below and (sight is None) == (ver == NO_TOP)
+                case Found(ver, observation):
+                    return ver < below and (observation is None) == (ver == NO_TOP)
                 case Compacted(latest):
                     return latest >= below
         case Prepare(instance, ballot) | Accept(instance, ballot):
@@ -479,18 +489,18 @@ def answers(reply: Reply, request: Request) -> bool:
             return isinstance(reply, Noted)
         case Turn():
             match reply:
-                case Told(ver, proposal):
+                case LatestChosen(ver, proposal):
                     return (proposal is None) == (ver == NO_TOP)
         case Watch(_, known):
             match reply:
-                case Told(ver, proposal):
+                case LatestChosen(ver, proposal):
                     return ver == NO_TOP if proposal is None else ver > known
-        case Follow(prefix, life, place):
+        case Follow(prefix, incarnation, offset):
             match reply:
                 case Changes(same, until, changed):
                     return changed is None or (
-                        same == life
-                        and until >= place
+                        same == incarnation
+                        and until >= offset
                         and all(item[0].startswith(prefix) for item in changed)
                     )
         case Scan(prefix, after):
@@ -505,7 +515,7 @@ def answers(reply: Reply, request: Request) -> bool:
         case Status():
             return isinstance(reply, State)
         case Survey(start):
-            return isinstance(reply, Stock) and (reply.end is None or reply.end > start)
+            return isinstance(reply, Inventory) and (reply.end is None or reply.end > start)
         case Fetch(instances):
             return isinstance(reply, Fetched) and 0 < len(reply.items) <= len(instances)
         case Reclaim():

@@ -23,18 +23,18 @@ class Done(NamedTuple, Generic[ResultT]):
     result: ResultT
 
 
-class Pause(NamedTuple):
+class Backoff(NamedTuple):
     """Wait for a random time between ``low`` and ``high`` round trips, then ``ask`` again.
 
     Replies that arrive meanwhile still count, and may end it. The driver waits at most
-    ``MAX_PAUSE`` seconds, even if the bounds are infinite.
+    ``MAX_BACKOFF`` seconds, even if the bounds are infinite.
     """
 
     low: float
     high: float
 
 
-Outcome: TypeAlias = Request | Pause | Done[ResultT]
+Outcome: TypeAlias = Request | Backoff | Done[ResultT]
 """What the driver does next: send this request to all acceptors, back off, or end."""
 
 
@@ -68,13 +68,13 @@ def to_latest(known: Known) -> Latest:
     return Latest(ver, Proposal(ProposalId(proposer, serial), value))
 
 
-def in_short(ver: int, proposal: Proposal) -> Known:
+def to_known(ver: int, proposal: Proposal) -> Known:
     """Return a version and its proposal as a flat tuple."""
     (proposer, serial), value = proposal
     return ver, proposer, serial, value
 
 
-class Doubtful(NamedTuple):
+class Indeterminate(NamedTuple):
     """The result of an append that cannot tell whether its own proposal is written (rule R7).
 
     Attributes:

@@ -23,7 +23,7 @@ from collections.abc import Iterable
 from typing import TypeAlias
 
 from ..errors import ProtocolError
-from ..limits import MAX_PAUSE_ROUND_TRIPS
+from ..limits import MAX_BACKOFF_ROUND_TRIPS
 from .ballots import Ballots
 from .eras import ballots_of
 from .messages import (
@@ -44,7 +44,7 @@ from .messages import (
     Vote,
     Voted,
 )
-from .operation import Done, Outcome, Pause
+from .operation import Backoff, Done, Outcome
 from .prospects import Prospects
 from .quorums import Quorums
 
@@ -66,7 +66,7 @@ class Proposer:
     Attributes:
         replied: the acceptors that have replied to the current request.
         lost: how many attempts were refused.
-        crowded: whether other clients hold or wait for the key's write turn.
+        contended: whether other clients hold or wait for the key's write turn.
         commit: the notice for acceptors that may not know what is chosen, or None.
     """
 
@@ -92,7 +92,7 @@ class Proposer:
         self.instance = instance
         self.own = own
         self.lost = 0
-        self.crowded = False
+        self.contended = False
         self.commit: Commit | None = None
         self._ballots = ballots
         self._reset(quorums, fast=fast)
@@ -142,7 +142,7 @@ class Proposer:
                 self._record_earlier_vote(acceptor, voted)
             case Voted():
                 assert not self._is_preparing
-                self.crowded = self.crowded or reply.crowded
+                self.contended = self.contended or reply.contended
                 self._record_vote(acceptor, self._requested_vote)
             case Refusal(promised, voted):
                 self._refused = True
@@ -172,7 +172,7 @@ class Proposer:
 
     # --- contention ----------------------------------------------------------------------------
 
-    def _back_off(self) -> Pause | None:
+    def _back_off(self) -> Backoff | None:
         """Back off exponentially, so that a competing proposer can finish."""
         if self._backing_off:
             return None
@@ -180,21 +180,21 @@ class Proposer:
             raise ProtocolError("the acceptors contradict what they said before")
         self._backing_off = True
         self.lost += 1
-        return Pause(0.0, min(2.0 ** min(self.lost, 16), MAX_PAUSE_ROUND_TRIPS))
+        return Backoff(0.0, min(2.0 ** min(self.lost, 16), MAX_BACKOFF_ROUND_TRIPS))
 
-    def _leave_fast_path(self) -> Pause | None:
+    def _leave_fast_path(self) -> Backoff | None:
         """Wait before phase 1, because a quorum of replies at ballot 0 has decided nothing."""
         if self._backing_off and not self._all_replied:
             return None
         self._backing_off = True
         # Without a refusal, one more vote may complete the fast quorum.
-        return self._on_collision() if self._refused else Pause(1.0, 1.0)
+        return self._on_collision() if self._refused else Backoff(1.0, 1.0)
 
-    def _on_collision(self) -> Pause:
+    def _on_collision(self) -> Backoff:
         """Let the proposer with the votes of a majority go on at once, and the others wait."""
         self.lost = 1
         own_votes = sum(vote.proposal == self.own for vote in self._votes.values())
-        return Pause(0.0, 0.0) if own_votes >= self.quorums.quorum else Pause(1.0, 2.0)
+        return Backoff(0.0, 0.0) if own_votes >= self.quorums.quorum else Backoff(1.0, 2.0)
 
     # --- what may become of the own proposal ---------------------------------------------------
 

@@ -12,7 +12,7 @@ from collections.abc import Collection, Iterable, Mapping
 
 from ..errors import ProtocolError
 from .eras import ballots_of, is_change
-from .messages import FAST, AcceptorId, Ballot, Proposal, Sight, Vote
+from .messages import FAST, AcceptorId, Ballot, Observation, Proposal, Vote
 
 
 class Quorums:
@@ -47,7 +47,7 @@ class Quorums:
         """Return how many members a quorum takes, if it begins with these."""
         return self.quorum
 
-    def chosen(self, sights: Mapping[AcceptorId, Sight]) -> Proposal | None:
+    def chosen(self, observations: Mapping[AcceptorId, Observation]) -> Proposal | None:
         """Return the proposal that these sights show to be chosen, or None if they show none.
 
         A proposal is chosen if an acceptor knows that it is, or if it has the votes of a quorum at
@@ -55,20 +55,20 @@ class Quorums:
         times: a vote that was cast stays cast.
 
         Args:
-            sights: what acceptors show of one instance.
+            observations: what acceptors show of one instance.
 
         Raises:
             ProtocolError: two acceptors know different proposals to be chosen.
         """
-        seen = [*sights.values()]
+        seen = [*observations.values()]
         if seen and seen.count(first := seen[0]) == len(seen):
             # Usually all are equal, and then the votes only have to be counted.
             if isinstance(first, Proposal):
                 return first
             return first.proposal if len(seen) >= self._votes_needed(first.ballot) else None
-        votes = [sight for sight in seen if isinstance(sight, Vote)]
+        votes = [observation for observation in seen if isinstance(observation, Vote)]
         if len(votes) < len(seen):
-            return _only([sight for sight in seen if isinstance(sight, Proposal)])
+            return _only([observation for observation in seen if isinstance(observation, Proposal)])
         # A proposal with a quorum of these votes has one of the first len(votes) - quorum + 1.
         for vote in votes[: len(votes) - self.quorum + 1]:
             ballot, id_ = vote.ballot, vote.proposal.id
@@ -131,15 +131,15 @@ class Joint(Quorums):
         missing = [len(each) // 2 + 1 - len(each.intersection(acceptors)) for each in lists]
         return len(acceptors) + max(missing)
 
-    def chosen(self, sights: Mapping[AcceptorId, Sight]) -> Proposal | None:
+    def chosen(self, observations: Mapping[AcceptorId, Observation]) -> Proposal | None:
         """Return what is chosen, before or during this epoch; see :meth:`Quorums.chosen`."""
-        before: dict[AcceptorId, Sight] = {}
+        before: dict[AcceptorId, Observation] = {}
         since: dict[Ballot, dict[AcceptorId, Proposal]] = {}
-        for who, sight in sights.items():
-            if isinstance(sight, Vote) and sight.ballot.n in ballots_of(self.epoch):
-                since.setdefault(sight.ballot, {})[who] = sight.proposal
+        for who, observation in observations.items():
+            if isinstance(observation, Vote) and observation.ballot.n in ballots_of(self.epoch):
+                since.setdefault(observation.ballot, {})[who] = observation.proposal
             else:
-                before[who] = sight
+                before[who] = observation
         for votes in since.values():
             if self.reached(votes):
                 return _only(votes.values())

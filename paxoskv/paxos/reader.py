@@ -29,7 +29,7 @@ from .messages import (
     Vote,
     WithTop,
 )
-from .operation import Done, Latest, Outcome, Pause
+from .operation import Backoff, Done, Latest, Outcome
 from .proposer import Decision, Proposer
 from .quorums import Quorums
 from .tops import Tops
@@ -67,13 +67,13 @@ class _Lookup(Generic[_SeenT]):
         self._finisher = None
         self._waiting = False
 
-    def _wait_for_more(self) -> Pause | None:
+    def _wait_for_more(self) -> Backoff | None:
         """Wait before finishing an instance: one more reply may show what is chosen."""
         outstanding = len(self._seen) < self.quorums.n
         if self._waiting and outstanding:
             return None
         self._waiting = True
-        return Pause(1.0, 1.0) if outstanding else Pause(0.0, 0.0)
+        return Backoff(1.0, 1.0) if outstanding else Backoff(0.0, 0.0)
 
     def _finish(self, instance: Instance, own: Proposal | None = None) -> Request:
         self._waiting = False
@@ -186,16 +186,22 @@ class Finder(_Lookup[Found]):
         self._orphan = None  # of another version, if a repeated reply shows a higher one
         if highest == NO_TOP:
             return Done(None)
-        sights = {
-            who: sight for who, (ver, sight, _) in self._seen.items() if ver == highest and sight
+        observations = {
+            who: observation
+            for who, (ver, observation, _) in self._seen.items()
+            if ver == highest and observation
         }
-        chosen = self.quorums.chosen(sights)
+        chosen = self.quorums.chosen(observations)
         if chosen is not None:
             return Done(Latest(highest, chosen))
-        votes = [sight for sight in sights.values() if isinstance(sight, Vote) and not sight.append]
+        votes = [
+            observation
+            for observation in observations.values()
+            if isinstance(observation, Vote) and not observation.append
+        ]
         if self._tops is not None and votes:
             self._orphan = max(votes, key=lambda vote: vote.ballot).proposal
-        elif self.quorums.reached(self._seen.keys() - sights):
+        elif self.quorums.reached(self._seen.keys() - observations):
             return self._find(below=highest)
         return self._wait_for_more()
 

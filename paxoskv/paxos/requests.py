@@ -4,7 +4,7 @@ An array begins with the kind of the request. It is written from the side of its
 above 0 are the sender's own, and so is a proposal whose owner is None. So most of it is plain
 numbers and text, and is neither made into objects nor looked at one by one.
 
-Most requests have a *usual answer*, which an acceptor need not write down: see :func:`usual`.
+A response omits the replies that the client can predict: see :func:`implicit_reply`.
 """
 
 from __future__ import annotations
@@ -146,16 +146,16 @@ def to_request(array: Array, sender: bytes) -> Request:
             return Watch(key, known)
         case 10, number:
             return Forget(number)
-        case 11, prefix, life, place:
-            return Follow(prefix, life, place)
+        case 11, prefix, incarnation, offset:
+            return Follow(prefix, incarnation, offset)
         case 12, key, ver, keys:
             return Survey(Instance(key, ver), keys)
         case 13, instances:
             return Fetch(instances)
         case 14, key, ver:
             return Drop(Instance(key, ver))
-        case 15, life, place:
-            return Trace(life, place)
+        case 15, incarnation, offset:
+            return Trace(incarnation, offset)
         case 16, epoch, offset, after, checkpoint:
             return ReadLog(Cursor(epoch, offset, after), checkpoint)
         case (17,):
@@ -171,7 +171,7 @@ def in_protocol_6(array: Array) -> Array:
     return array
 
 
-def usual(array: Array) -> Reply | None:
+def implicit_reply(array: Array) -> Reply | None:
     """Return what the usual answer to a request means; None: the request has no usual answer.
 
     - Accept: the acceptor has voted, and knows no higher version.

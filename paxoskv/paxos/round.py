@@ -1,7 +1,7 @@
 """A round: one fan-out of what many calls ask, decided without I/O. Messages in, messages out.
 
 All calls that wait at a moment ask together, in one frame to all acceptors. Each request has a
-usual answer (:func:`.requests.usual`). A call whose request gets only usual answers is done once
+predictable reply (:func:`.requests.implicit_reply`). A call that gets only those is done once
 enough acceptors have answered the round: nobody looks at it one by one. Any other answer, or one
 that does not come in time, makes the call an *operation*: the state machine that would have asked
 the same. It hears the answers so far, and goes on alone.
@@ -16,11 +16,11 @@ from ..errors import ProtocolError
 from .appender import Appender
 from .ballots import Ballots
 from .messages import AcceptorId, Instance, Proposal, ProposalId, Reply
-from .operation import Known, Operation, Outcome, Pause
+from .operation import Backoff, Known, Operation, Outcome
 from .proposer import Proposer
 from .quorums import Quorums
 from .reader import Finder, Reader
-from .requests import ACCEPT, FIND, READ, Array, usual
+from .requests import ACCEPT, FIND, READ, Array, implicit_reply
 
 
 class Call:
@@ -89,19 +89,19 @@ class Round:
     Attributes:
         calls, quorums: the arguments.
         requests: the requests of the calls, in their order.
-        heard: the acceptors that have answered, each with whether it may have been asked before.
-        parted: the indexes of the calls that became operations.
+        responded: the acceptors that have responded, each with whether the frame was resent.
+        slow_path: the indexes of the calls that became operations.
     """
 
-    __slots__ = ("_ballots", "_me", "calls", "heard", "parted", "quorums", "requests")
+    __slots__ = ("_ballots", "_me", "calls", "quorums", "requests", "responded", "slow_path")
 
     def __init__(
         self, calls: Sequence[Call], me: bytes, quorums: Quorums, ballots: Ballots
     ) -> None:
         self.calls = calls
         self.requests = [call.request or () for call in calls]
-        self.heard: dict[AcceptorId, bool] = {}
-        self.parted = {index for index, call in enumerate(calls) if call.operation is not None}
+        self.responded: dict[AcceptorId, bool] = {}
+        self.slow_path = {index for index, call in enumerate(calls) if call.operation is not None}
         self._me = me
         self.quorums = quorums
         self._ballots = ballots
@@ -112,7 +112,7 @@ class Round:
         pairs = zip(self.calls, self.requests, strict=True)
         return any(call.request is request for call, request in pairs)
 
-    def hear(self, acceptor: AcceptorId, replies: Mapping[int, Reply], again: bool) -> Steps:
+    def on_response(self, acceptor: AcceptorId, replies: Mapping[int, Reply], again: bool) -> Steps:
         """Take the answer of an acceptor, and return what calls do next.
 
         Args:
@@ -121,17 +121,17 @@ class Round:
             again: whether it may have received the frame before.
         """
         steps: Steps = {}
-        if acceptor in self.heard:
+        if acceptor in self.responded:
             return steps
         for index in replies:
-            self._part(index, steps)
-        for index in self.parted:
-            self._tell(index, acceptor, replies.get(index), again, steps)
-        self.heard[acceptor] = again
-        if len(self.heard) == self.quorums.fast_quorum:
-            steps.update(dict.fromkeys([self.calls[index] for index in self._usual()]))
-        elif self.quorums.reached(self.heard):  # enough for all but votes at ballot 0
-            for index in self._usual():
+            self._to_slow_path(index, steps)
+        for index in self.slow_path:
+            self._deliver(index, acceptor, replies.get(index), again, steps)
+        self.responded[acceptor] = again
+        if len(self.responded) == self.quorums.fast_quorum:
+            steps.update(dict.fromkeys([self.calls[index] for index in self._implicit()]))
+        elif self.quorums.reached(self.responded):  # enough for all but votes at ballot 0
+            for index in self._implicit():
                 if self.requests[index][0] != ACCEPT:
                     steps[self.calls[index]] = None
         return steps
@@ -139,9 +139,9 @@ class Round:
     def wait_no_longer(self) -> Steps:
         """Make operations of the calls that only wait for acceptors which are late."""
         steps: Steps = {}
-        if self.quorums.reached(self.heard):
-            for index in self._usual():
-                self._part(index, steps)
+        if self.quorums.reached(self.responded):
+            for index in self._implicit():
+                self._to_slow_path(index, steps)
         return steps
 
     def leave(self, quorums: Quorums, missed: Collection[AcceptorId]) -> Steps:
@@ -154,7 +154,7 @@ class Round:
         steps: Steps = {}
         for index, call in enumerate(self.calls):
             if call.request is self.requests[index]:
-                self._part(index, {})
+                self._to_slow_path(index, {})
                 assert call.operation is not None
                 if isinstance(call.operation, Proposer | Appender):
                     call.operation.missed(missed)
@@ -169,9 +169,9 @@ class Round:
         """Make an operation of a call that is about to end, to see what became of it."""
         for index, each in enumerate(self.calls):
             if each is call:
-                self._part(index, {})
+                self._to_slow_path(index, {})
 
-    def _usual(self) -> list[int]:
+    def _implicit(self) -> list[int]:
         """Return the indexes of the calls that wait here, and have had only usual answers."""
         pairs = zip(self.calls, self.requests, strict=True)
         return [
@@ -180,27 +180,27 @@ class Round:
             if call.request is request and call.operation is None
         ]
 
-    def _part(self, index: int, steps: Steps) -> None:
+    def _to_slow_path(self, index: int, steps: Steps) -> None:
         """Let a call go on alone, with the usual answers that came so far."""
-        if index in self.parted:
+        if index in self.slow_path:
             return
-        self.parted.add(index)  # also if it has ended: its proposal may not be chosen
+        self.slow_path.add(index)  # also if it has ended: its proposal may not be chosen
         call, request = self.calls[index], self.requests[index]
         if call.request is request:
             call.operation = operation_of(request, self._me, self.quorums, self._ballots)
             call.operation.ask()  # what it has asked already
-            for acceptor, again in self.heard.items():
-                self._tell(index, acceptor, None, again, steps)
+            for acceptor, again in self.responded.items():
+                self._deliver(index, acceptor, None, again, steps)
 
-    def _tell(
+    def _deliver(
         self, index: int, acceptor: AcceptorId, reply: Reply | None, again: bool, steps: Steps
     ) -> None:
         """Give a reply (None: the usual one) to an operation, unless it has gone on already."""
         call, request = self.calls[index], self.requests[index]
-        if call.request is not request or not isinstance(steps.get(call), Pause | None):
+        if call.request is not request or not isinstance(steps.get(call), Backoff | None):
             return
         assert call.operation is not None
-        answer = usual(request) if reply is None else reply
+        answer = implicit_reply(request) if reply is None else reply
         step: Step
         if answer is None:
             step = ProtocolError("an acceptor has left out a reply that nobody can guess")

@@ -80,9 +80,9 @@ class Scanner:
         after = min(ends, default=None)
         shown: dict[str, dict[AcceptorId, Found]] = {}
         for acceptor, page in self._pages.items():
-            for key, ver, sight in page.items:
+            for key, ver, observation in page.items:
                 if after is None or key <= after:
-                    shown.setdefault(key, {})[acceptor] = Found(ver, sight, ver)
+                    shown.setdefault(key, {})[acceptor] = Found(ver, observation, ver)
         settled: dict[str, Latest] = {}
         unsettled: list[str] = []
         for key in sorted(shown):
@@ -117,4 +117,4 @@ class Scanner:
 
 def _is_deleted(found: Found) -> bool:
     """Return whether an acceptor shows a tombstone that it knows to be chosen."""
-    return isinstance(found.sight, Proposal) and found.sight.value is None
+    return isinstance(found.observation, Proposal) and found.observation.value is None

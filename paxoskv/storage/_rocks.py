@@ -37,13 +37,13 @@ from rocksdict import (
 from ..errors import DirectoryError, StoreDamaged, StoreError
 from ..limits import (
     BLOOM_BITS,
+    COMPACTION_TRIGGER,
     MAX_CACHE_BYTES,
     MAX_INFO_LOG_BYTES,
     MAX_INFO_LOGS,
     MAX_MANIFEST_BYTES,
     MAX_OPEN_TABLES,
     MAX_WRITE_BUFFERS,
-    MERGED_TABLES,
     MIB,
     TABLE_BYTES,
     TABLE_SYNC_BYTES,
@@ -205,7 +205,7 @@ class Database:
     def is_compacting(self) -> bool:
         """Return whether so many new tables wait that an optional flush should not add one."""
         with _told(self._path):
-            return self._new_tables() >= MERGED_TABLES
+            return self._new_tables() >= COMPACTION_TRIGGER
 
     def _new_tables(self) -> int:
         return int(self._rocks.property_value("rocksdb.num-files-at-level0") or 0)
@@ -283,8 +283,8 @@ def _options() -> Options:
     options.set_target_file_size_base(TABLE_BYTES)
     options.set_bytes_per_sync(TABLE_SYNC_BYTES)
     # New tables are merged with a level of about their size, so no row is written very often.
-    options.set_level_zero_file_num_compaction_trigger(MERGED_TABLES)
-    options.set_max_bytes_for_level_base(MERGED_TABLES * TABLE_BYTES)
+    options.set_level_zero_file_num_compaction_trigger(COMPACTION_TRIGGER)
+    options.set_max_bytes_for_level_base(COMPACTION_TRIGGER * TABLE_BYTES)
     options.add_compact_on_deletion_collector_factory(_MARKER_WINDOW, _MARKERS, 0.0)
     options.set_paranoid_checks(True)
     options.set_write_buffer_size(WRITE_BUFFER_BYTES)

@@ -107,7 +107,7 @@ class Directory:
         except BaseException:
             mark.unlink(missing_ok=True)  # the acceptor has promised nothing yet
             raise
-        return Memory(keys.standing)
+        return Memory(keys.membership)
 
 
 @contextmanager

@@ -18,9 +18,9 @@ from ..identity import Epoch, Identity, new_id
 from .changelog import NEW_LOG
 from .files import sync_all
 from .journal import Journal
-from .keys import COUNT, JOURNAL, STANDING, Keys
+from .keys import COUNT, JOURNAL, MEMBERSHIP, Keys
+from .membership import membership_row
 from .records import REGISTER, owner_row
-from .standing import standing_row
 
 if TYPE_CHECKING:  # imported where it is used: RocksDB may not be installed
     from ._rocks import Database
@@ -67,7 +67,7 @@ class Disk:
         if identity.token_base:
             rows.append((_TOKEN_BASE, cbor2.dumps(identity.token_base)))
         if joins is not None:
-            rows.append((STANDING, standing_row(joins, has_served=False)))
+            rows.append((MEMBERSHIP, membership_row(joins, has_served=False)))
         Database.create(directory / STORE, rows)
 
     @staticmethod

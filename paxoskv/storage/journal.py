@@ -32,7 +32,7 @@ from typing import Final
 from zlib import crc32
 
 from ..errors import DirectoryError, StoreDamaged, StoreError
-from ..limits import JOURNAL_FILE_BYTES, LEAST_FILL, MAX_RECORD_BYTES
+from ..limits import JOURNAL_FILE_BYTES, MAX_RECORD_BYTES, MIN_JOURNAL_FILL
 from .files import File, is_there, sync_directory
 
 BLOCK: Final = 4096
@@ -193,7 +193,7 @@ class Journal:
         self._end = 0
         # The last block is for marks, and no replay may take one for the next record.
         room = self._file.size - 2 * BLOCK - _next_block(_HEAD.size + MAX_RECORD_BYTES)
-        self.share = self._rng.uniform(LEAST_FILL, 1.0)
+        self.share = self._rng.uniform(MIN_JOURNAL_FILL, 1.0)
         self._most = int(room * self.share)
 
     def add(self, body: bytes) -> None:

@@ -24,7 +24,7 @@ import cbor2
 from sortedcontainers import SortedDict, SortedList
 
 from ..errors import StoreDamaged
-from ..limits import KIB, MAX_NEAR_BYTES, SAVED_VERSIONS
+from ..limits import KIB, MAX_HOT_BYTES, SAVED_VERSIONS
 from ..paxos.acceptor import First, Key, Register, Registers
 from ..paxos.messages import NO_TOP
 from .changelog import ChangeLog
@@ -54,7 +54,7 @@ COUNT: Final = b"keys"
 JOURNAL: Final = b"journal"
 """The name of the row with the number of the last record of the journal that the rows contain."""
 
-STANDING: Final = b"members"
+MEMBERSHIP: Final = b"members"
 """The name of the row with the epoch. The first members of a cluster have none in epoch 0."""
 
 MIGRATED: Final = b"migrated"
@@ -173,14 +173,14 @@ class Keys:
         rows: where they are on disk; None: they stay in memory.
 
     Attributes:
-        near: keys that were used lately. Whoever answers requests may look here first.
+        hot: keys that were used lately. Whoever answers requests may look here first.
         changed: the keys with changes since the files of the journal turned last.
         expiring: the keys of which it is new since then that their latest value expires (True), or
             that it no longer does (False).
         obsolete: about how many rows of live keys have become obsolete since then, because these
             keys are dead. Scans step over them until after the next checkpoint.
         recorded: the number of the last record of the journal that the rows contained at first.
-        standing: the row with the epoch, or None. It is saved along with any keys, so that none of
+        membership: the row with the epoch, or None. It is saved with any keys, so that none of
             them is ever found with a vote of a later epoch.
         log: the change log; None: there are no rows.
         checkpoints: how many checkpoints have begun since the rows were opened.
@@ -191,27 +191,27 @@ class Keys:
     """
 
     def __init__(self, rows: Rows | None = None) -> None:
-        self.near: dict[str, Key] = {}
+        self.hot: dict[str, Key] = {}
         self.changed = _Changed()
         self.expiring: SortedDict[str, bool] = SortedDict()
         self.obsolete = 0
-        self._far: dict[str, Key] = {}  # used before those in `near`
+        self._far: dict[str, Key] = {}  # used before those in `hot`
         self._old: dict[str, Key] = {}  # used before those, and forgotten a few at a time
-        self._size = 0  # of what came to `near`, in bytes, roughly
+        self._size = 0  # of what came to `hot`, in bytes, roughly
         self._rows = rows
         self._saving = _Changed()  # had changed when the files turned
         self._unsaved: Iterator[tuple[str, Key]] = iter(())  # those of them that are not saved yet
         self._saving_expiring: SortedDict[str, bool] = SortedDict()
         self._timers: dict[str, bytes] = {}  # only if there are no rows
         self._count = self.recorded = 0  # of the keys on disk that have more than promises
-        self.standing: bytes | None = None
+        self.membership: bytes | None = None
         self.log = None if rows is None else ChangeLog(rows)
         self.checkpoints = 0
         self._durable_checkpoint = self._requested_checkpoint = 0
         self._has_dead_rows = False  # until it has, a new key takes one look-up instead of two
         self._migrated: str | None = None  # the key after which `migrate` goes on; None: it is done
         if rows is not None:
-            count, recorded, self.standing = rows.get([COUNT, JOURNAL, STANDING])
+            count, recorded, self.membership = rows.get([COUNT, JOURNAL, MEMBERSHIP])
             if count is None or recorded is None:
                 raise _damaged(COUNT if count is None else JOURNAL)
             self._count = cbor2.loads(count)
@@ -225,13 +225,13 @@ class Keys:
 
     def get(self, name: str) -> Key:
         """Return what is remembered of a key. A key that nobody wrote is a blank one."""
-        if name not in self.near:
-            self.bring([name])
-        return self.near[name]
+        if name not in self.hot:
+            self.prefetch([name])
+        return self.hot[name]
 
-    def bring(self, names: Iterable[str]) -> None:
+    def prefetch(self, names: Iterable[str]) -> None:
         """Bring keys near, with one look-up for all that are only on disk."""
-        near, changed, saving = self.near, self.changed, self._saving
+        hot, changed, saving = self.hot, self.changed, self._saving
         absent = []
         for name in names:
             key = (
@@ -244,7 +244,7 @@ class Keys:
             if key is None:
                 absent.append(name)
             else:
-                near[name] = key
+                hot[name] = key
                 self._size += _KEY_BYTES + getsizeof(name) + _size_of_versions(key)
         self._size += _KEY_BYTES * len(absent) + sum(map(getsizeof, absent))
         if absent and self._rows is not None:
@@ -252,7 +252,7 @@ class Keys:
         if absent and self._has_dead_rows:
             absent = self._bring_stored(absent, dead=True)
         for name in absent:
-            near[name] = Key()
+            hot[name] = Key()
 
     def _bring_stored(self, names: list[str], *, dead: bool) -> list[str]:
         """Bring keys near from the live or the dead ones on disk. Return the missing ones."""
@@ -266,7 +266,7 @@ class Keys:
             if data is None:
                 absent.append(name)
             else:
-                self.near[name] = key = self._load(name, data, dead=dead)
+                self.hot[name] = key = self._load(name, data, dead=dead)
                 self._size += _size_of_versions(key)
         return absent
 
@@ -277,9 +277,9 @@ class Keys:
             size: how many bytes are about to come.
         """
         self._size += size
-        if self._size > MAX_NEAR_BYTES:
+        if self._size > MAX_HOT_BYTES:
             self._size = size
-            self._old, self._far, self.near = self._far, self.near, {}
+            self._old, self._far, self.hot = self._far, self.hot, {}
         for _ in range(min(len(self._old), _FORGOTTEN)):
             self._old.popitem()
 
@@ -322,10 +322,10 @@ class Keys:
     def missing(self, tops: Mapping[str, int]) -> dict[str, int]:
         """Return those of these keys and versions that are above the latest version known here."""
         tops = tops if self.log is None else self.log.without_recent(tops)
-        near, far, changed = self.near, self._far, self.changed
-        found = {name: near.get(name) or far.get(name) or changed.get(name) for name in tops}
-        self.bring([name for name, key in found.items() if key is None])
-        return {name: top for name, top in tops.items() if (found[name] or near[name]).latest < top}
+        hot, far, changed = self.hot, self._far, self.changed
+        found = {name: hot.get(name) or far.get(name) or changed.get(name) for name in tops}
+        self.prefetch([name for name, key in found.items() if key is None])
+        return {name: top for name, top in tops.items() if (found[name] or hot[name]).latest < top}
 
     def tops(self, after: str) -> Iterator[tuple[str, int]]:
         """Iterate in order over a snapshot of the saved keys after ``after``, with their tops."""
@@ -466,7 +466,7 @@ class Keys:
         # A key is saved as it is now. The journal may never get the commit that lets it expire.
         for news in filter(None, (self._saving_expiring, self.expiring)):
             rows += [(expiring_name(name), b"") for name, _ in keys if news.get(name)]
-        rows += [(COUNT, cbor2.dumps(count)), (STANDING, self.standing)]
+        rows += [(COUNT, cbor2.dumps(count)), (MEMBERSHIP, self.membership)]
         self.log.write(rows, [(name, key, _saved_top(key)) for name, key in keys])
         self._count = count
         for (_, key), registers in zip(keys, kept, strict=True):
@@ -488,7 +488,7 @@ class Keys:
         )
         while some := [*islice(expiring, SAVED_VERSIONS)]:
             self._rows.write(some)
-        last = [(JOURNAL, number.to_bytes(8, "big")), (STANDING, self.standing)]
+        last = [(JOURNAL, number.to_bytes(8, "big")), (MEMBERSHIP, self.membership)]
         self._rows.write([*last, (MIGRATED, b"")] if self._migrated is None else last)
         self._rows.flush()
 
@@ -576,7 +576,7 @@ class Keys:
         self._has_dead_rows |= bool(dead)
         self.obsolete += len(dead)
         for name in dead:
-            cached = self.near.get(name) or self._far.get(name) or self._changed(name)
+            cached = self.hot.get(name) or self._far.get(name) or self._changed(name)
             if cached is not None:
                 assert isinstance(cached.registers, _StoredRegisters), "it has a row"
                 cached.registers.dead = True
@@ -648,9 +648,9 @@ def _damaged(name: bytes) -> StoreDamaged:
 class Memory:
     """Where an acceptor without a disk keeps what it remembers, from one start to the next."""
 
-    def __init__(self, standing: bytes | None = None) -> None:
+    def __init__(self, membership: bytes | None = None) -> None:
         self._keys = Keys()
-        self._keys.standing = standing
+        self._keys.membership = membership
 
     def open(self) -> tuple[Keys, None]:
         """Return the keys. There is no journal."""

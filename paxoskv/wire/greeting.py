@@ -92,7 +92,7 @@ def decode_greeting(payload: bytes) -> Greeting:
                 identifier(cluster),
                 identifier(acceptor),
                 epoch,
-                tuple(each for each in epoch.everybody if each in listed),
+                tuple(each for each in epoch.all_members if each in listed),
                 integer(token_base, 0, MAX_VERSION),
                 protocol,
             )

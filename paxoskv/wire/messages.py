@@ -24,8 +24,8 @@ from ..limits import (
     MAX_PAGE_KEYS,
     MAX_REASON_LENGTH,
     MAX_STORE_BYTES,
-    MAX_TRAIL_PAGE,
     MAX_VERSION,
+    MAX_VOTE_LOG_PAGE,
 )
 from ..paxos.messages import (
     END,
@@ -46,10 +46,13 @@ from ..paxos.messages import (
     Follow,
     Forget,
     Found,
-    Has,
     Instance,
+    Inventory,
+    Knowledge,
+    LatestChosen,
     LogPage,
     Noted,
+    Observation,
     Page,
     Pass,
     Prepare,
@@ -65,12 +68,9 @@ from ..paxos.messages import (
     Report,
     Request,
     Scan,
-    Sight,
     State,
     Status,
-    Stock,
     Survey,
-    Told,
     Trace,
     Traced,
     Turn,
@@ -161,8 +161,8 @@ def _forget(_: bytes, number: Any) -> Forget:
     return Forget(integer(number, 0, MAX_NUMBER))
 
 
-def _follow(_: bytes, prefix: Any, life: Any, place: Any) -> Follow:
-    return Follow(_name(prefix), _life(life), integer(place, 0, MAX_NUMBER))
+def _follow(_: bytes, prefix: Any, incarnation: Any, offset: Any) -> Follow:
+    return Follow(_name(prefix), _incarnation(incarnation), integer(offset, 0, MAX_NUMBER))
 
 
 def _survey(_: bytes, key: Any, ver: Any, keys: Any) -> Survey:
@@ -177,8 +177,8 @@ def _drop(_: bytes, key: Any, ver: Any) -> Drop:
     return Drop(_instance(key, ver))
 
 
-def _trace(_: bytes, life: Any, place: Any) -> Trace:
-    return Trace(_life(life), integer(place, 0, MAX_NUMBER))
+def _trace(_: bytes, incarnation: Any, offset: Any) -> Trace:
+    return Trace(_incarnation(incarnation), integer(offset, 0, MAX_NUMBER))
 
 
 def _read_log(_: bytes, epoch: Any, offset: Any, after: Any, checkpoint: Any) -> ReadLog:
@@ -199,8 +199,8 @@ def reply_array(reply: Reply) -> tuple[object, ...]:
         case Voted():
             return (2, *reply)
         case Found():
-            ver, sight, top = reply
-            return (7, ver, _sight_array(sight), top)
+            ver, observation, top = reply
+            return (7, ver, _sight_array(observation), top)
         case Report(voted, top):
             return (0, _sight_array(voted), top)
         case Promise(voted, top):
@@ -214,18 +214,22 @@ def reply_array(reply: Reply) -> tuple[object, ...]:
         case Noted():
             return (6,)
         case Page(items, after):
-            return (8, [(key, ver, _sight_array(sight)) for key, ver, sight in items], after)
+            return (
+                8,
+                [(key, ver, _sight_array(observation)) for key, ver, observation in items],
+                after,
+            )
         case State(release, keys, size):
             return (9, release, keys, size)
-        case Told(ver, proposal):
+        case LatestChosen(ver, proposal):
             return (10, ver, _sight_array(proposal))
-        case Changes(life, place, items):
+        case Changes(incarnation, offset, items):
             shown = (
                 None if items is None else [(*each[:2], _sight_array(each[2])) for each in items]
             )
-            return (11, life, place, shown)
-        case Stock(stock, end):
-            return (12, [(key, ver, int(has)) for key, ver, has in stock], end)
+            return (11, incarnation, offset, shown)
+        case Inventory(inventory, end):
+            return (12, [(key, ver, int(has)) for key, ver, has in inventory], end)
         case Fetched(copies):
             return (13, [None if copy is None else _copy_array(copy) for copy in copies])
         case Traced():
@@ -243,15 +247,15 @@ def _copy_array(copy: Copy) -> tuple[object, ...]:
     return ver, owner, serial, value, is_floor
 
 
-def _sight_array(sight: Sight | None) -> tuple[object, ...] | None:
-    match sight:
+def _sight_array(observation: Observation | None) -> tuple[object, ...] | None:
+    match observation:
         case None:
             return None
         case Proposal():
-            (owner, serial), value = sight
+            (owner, serial), value = observation
             return (owner, serial, value)
         case Vote():
-            (n, proposer), ((owner, serial), value), append = sight
+            (n, proposer), ((owner, serial), value), append = observation
             return (n, proposer, owner, serial, value, append)
 
 
@@ -272,8 +276,8 @@ def _promise(voted: Any, top: Any) -> Promise:
     return Promise(_vote(voted), _top(top))
 
 
-def _voted(top: Any, crowded: Any) -> Voted:
-    return Voted(_top(top), _bool(crowded))
+def _voted(top: Any, contended: Any) -> Voted:
+    return Voted(_top(top), _bool(contended))
 
 
 def _refusal(n: Any, proposer: Any, voted: Any, top: Any) -> Refusal:
@@ -293,8 +297,8 @@ def _noted() -> Noted:
     return Noted()
 
 
-def _found(ver: Any, sight: Any, top: Any) -> Found:
-    return Found(_top(ver), _sight(sight), _top(top))
+def _found(ver: Any, observation: Any, top: Any) -> Found:
+    return Found(_top(ver), _sight(observation), _top(top))
 
 
 def _page(items: Any, after: Any) -> Page:
@@ -303,13 +307,13 @@ def _page(items: Any, after: Any) -> Page:
     return Page(tuple(map(_page_item, items)), None if after is None else _key(after))
 
 
-def _page_item(item: Any) -> tuple[str, int, Sight]:
+def _page_item(item: Any) -> tuple[str, int, Observation]:
     if type(item) is not list or len(item) != 3:
         raise ProtocolError(f"expected [key, version, sight], not {shown(item)}")
-    sight = _sight(item[2])
-    if sight is None:
+    observation = _sight(item[2])
+    if observation is None:
         raise ProtocolError("a page shows only what there is")
-    return _key(item[0]), integer(item[1], 0, MAX_VERSION), sight
+    return _key(item[0]), integer(item[1], 0, MAX_VERSION), observation
 
 
 def _state(release: Any, keys: Any, size: Any) -> State:
@@ -320,29 +324,29 @@ def _state(release: Any, keys: Any, size: Any) -> State:
     )
 
 
-def _told(ver: Any, proposal: Any) -> Told:
-    sight = _sight(proposal)
-    if isinstance(sight, Vote):
+def _told(ver: Any, proposal: Any) -> LatestChosen:
+    observation = _sight(proposal)
+    if isinstance(observation, Vote):
         raise ProtocolError("a vote is nothing that can be told")
-    return Told(_top(ver), sight)
+    return LatestChosen(_top(ver), observation)
 
 
-def _changes(life: Any, place: Any, items: Any) -> Changes:
+def _changes(incarnation: Any, offset: Any, items: Any) -> Changes:
     changed = None if items is None else _page(items, None).items
-    if any(isinstance(sight, Vote) for _, _, sight in changed or ()):
+    if any(isinstance(observation, Vote) for _, _, observation in changed or ()):
         raise ProtocolError("a vote is nothing that can be told")
-    return Changes(_life(life), integer(place, 0, MAX_NUMBER), changed)  # type: ignore[arg-type]
+    return Changes(_incarnation(incarnation), integer(offset, 0, MAX_NUMBER), changed)  # type: ignore[arg-type]
 
 
-def _stock(items: Any, end: Any) -> Stock:
-    stock = (*map(_stock_item, array_of(items, 0, MAX_PAGE_KEYS)),)
-    return Stock(stock, None if end is None else _instance(*array_of(end, 2, 2)))
+def _stock(items: Any, end: Any) -> Inventory:
+    inventory = (*map(_stock_item, array_of(items, 0, MAX_PAGE_KEYS)),)
+    return Inventory(inventory, None if end is None else _instance(*array_of(end, 2, 2)))
 
 
-_HAS: Final = tuple(Has)
+_HAS: Final = tuple(Knowledge)
 
 
-def _stock_item(item: Any) -> tuple[str, int, Has]:
+def _stock_item(item: Any) -> tuple[str, int, Knowledge]:
     key, ver, has = array_of(item, 3, 3)
     return _name(key), integer(ver, 0, MAX_VERSION), _HAS[integer(has, 0, len(_HAS) - 1)]
 
@@ -358,9 +362,9 @@ def _copy(item: Any) -> Copy | None:
     return Copy(integer(ver, 0, MAX_VERSION), _proposal(owner, serial, value), _bool(is_floor))
 
 
-def _traced(life: Any, place: Any, keys: Any) -> Traced:
-    firsts = None if keys is None else _instances(keys, 0, MAX_TRAIL_PAGE)
-    return Traced(_life(life), integer(place, 0, MAX_NUMBER), firsts)
+def _traced(incarnation: Any, offset: Any, keys: Any) -> Traced:
+    firsts = None if keys is None else _instances(keys, 0, MAX_VOTE_LOG_PAGE)
+    return Traced(_incarnation(incarnation), integer(offset, 0, MAX_NUMBER), firsts)
 
 
 def _log_page(entries: Any, cursor: Any, end: Any, checkpoint: Any, is_saved: Any) -> LogPage:
@@ -461,7 +465,7 @@ def identifier(item: Any) -> bytes:
     raise ProtocolError(f"expected an id of {ID_BYTES} bytes, not {shown(item)}")
 
 
-def _life(item: Any) -> bytes:
+def _incarnation(item: Any) -> bytes:
     return b"" if item == b"" else identifier(item)
 
 
@@ -548,7 +552,7 @@ def _vote(item: Any) -> Vote | None:
     return Vote(_ballot(n, proposer), _proposal(owner, serial, value), _bool(append))
 
 
-def _sight(item: Any) -> Sight | None:
+def _sight(item: Any) -> Observation | None:
     if type(item) is list and len(item) == 3:
         return _proposal(*item)
     return _vote(item)
@@ -571,13 +575,20 @@ def shown(item: object) -> str:
 def size_of(reply: Reply) -> int:
     """Return about how many bytes a reply takes in a frame."""
     match reply:
-        case Found(_, sight) | Promise(sight) | Report(sight) | Refusal(_, sight):
-            return _size_of_sight(sight)
-        case Chosen(sight) | Compacted(_, sight) | Told(_, sight):
-            return _size_of_sight(sight)
+        case (
+            Found(_, observation)
+            | Promise(observation)
+            | Report(observation)
+            | Refusal(_, observation)
+        ):
+            return _size_of_sight(observation)
+        case Chosen(observation) | Compacted(_, observation) | LatestChosen(_, observation):
+            return _size_of_sight(observation)
         case Page(items) | Changes(_, _, tuple(items)):
-            return sum([4 * len(key) + _size_of_sight(sight) for key, _, sight in items])
-        case Stock() | Fetched() | Traced() | LogPage():
+            return sum(
+                [4 * len(key) + _size_of_sight(observation) for key, _, observation in items]
+            )
+        case Inventory() | Fetched() | Traced() | LogPage():
             return MAX_BATCH_BYTES  # so each ends its frame
         case _:
             return _FIXED_BYTES
@@ -586,6 +597,6 @@ def size_of(reply: Reply) -> int:
 _FIXED_BYTES: Final = 128  # of all fields but the value
 
 
-def _size_of_sight(sight: Sight | None) -> int:
-    proposal = sight.proposal if isinstance(sight, Vote) else sight
+def _size_of_sight(observation: Observation | None) -> int:
+    proposal = observation.proposal if isinstance(observation, Vote) else observation
     return _FIXED_BYTES + (0 if proposal is None else len(proposal.value or b""))

@@ -32,6 +32,7 @@ from paxoskv.paxos.messages import (
     Chosen,
     Compacted,
     Found,
+    Observation,
     Page,
     Promise,
     Proposal,
@@ -39,11 +40,10 @@ from paxoskv.paxos.messages import (
     Refusal,
     Reply,
     Report,
-    Sight,
     Vote,
     Voted,
 )
-from paxoskv.paxos.requests import ACCEPT, COMMIT, FIND, PREPARE, READ, SCAN, Array, usual
+from paxoskv.paxos.requests import ACCEPT, COMMIT, FIND, PREPARE, READ, SCAN, Array, implicit_reply
 from paxoskv.storage import journal, keys
 from paxoskv.storage.journal import Journal
 from paxoskv.storage.keys import COUNT, JOURNAL, Keys
@@ -59,14 +59,14 @@ IDENTITY: Identity
 
 LIMITS: tuple[tuple[Any, str, float], ...] = (
     (journal, "MAX_RECORD_BYTES", 2 * PAGE),
-    (host, "MAX_GATHERED_BYTES", PAGE),
+    (host, "MAX_GROUP_COMMIT_BYTES", PAGE),
     (host, "MAX_UNSAVED", 60),
-    (host, "MEND_PAUSE", 0.01),
+    (host, "REPAIR_INTERVAL", 0.01),
     (host, "SAVED_VERSIONS", 1),
-    (_answers, "MAX_GATHERED_BYTES", PAGE),
-    (_answers, "MAX_HEARD_BYTES", 3000),
+    (_answers, "MAX_GROUP_COMMIT_BYTES", PAGE),
+    (_answers, "MAX_UNCOMMITTED_BYTES", 3000),
     (_answers, "MAX_BATCH_BYTES", 300),
-    (keys, "MAX_NEAR_BYTES", 2000),
+    (keys, "MAX_HOT_BYTES", 2000),
 )
 """So small that they are reached. A frame takes up to half a page."""
 
@@ -210,18 +210,20 @@ def statements(array: Array, reply: Reply, sender: bytes) -> list[Statement]:
                 Statement(key, top, dropped, Said(dropped=True)),
                 Statement(key, top, latest, Said(chosen=proposal)),
             ]
-        case Found(ver, sight, top):
-            return [Statement(key, top, ver, _seen(sight))]
+        case Found(ver, observation, top):
+            return [Statement(key, top, ver, _seen(observation))]
         case Page(items):
-            return [Statement(key, ver, ver, _seen(sight)) for key, ver, sight in items]
+            return [Statement(key, ver, ver, _seen(observation)) for key, ver, observation in items]
         case _:
             return []
 
 
-def _seen(sight: Sight | None) -> Said | None:
-    if sight is None:
+def _seen(observation: Observation | None) -> Said | None:
+    if observation is None:
         return None
-    return Said(chosen=sight) if isinstance(sight, Proposal) else Said(voted=sight)
+    return (
+        Said(chosen=observation) if isinstance(observation, Proposal) else Said(voted=observation)
+    )
 
 
 class Client:
@@ -383,7 +385,7 @@ class History:
     async def _live(self, acceptor: Host) -> None:
         rng = self._rng
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(acceptor.tend)
+            nursery.start_soon(acceptor.run_maintenance)
             for client in self._clients:
                 nursery.start_soon(self._serve, acceptor, client)
             for _ in range(rng.choice((1, 3, 10))):
@@ -409,14 +411,14 @@ class History:
         replies = dict(answer.replies)
         for index, request in enumerate(requests):
             if request[0] not in (FIND, SCAN) and index not in late and index not in replies:
-                reply = usual(request)
+                reply = implicit_reply(request)
                 assert reply is not None
                 replies[index] = reply
         told = self._check(requests, replies, me)
         for piece in acceptor.pieces(answer, me):
             _, replies, _ = open_replies(piece[4:])
             told += self._check(requests, {at: replies[at] for at in late & {*replies}}, me)
-            if answer.rests:
+            if answer.needs_sync:
                 await acceptor.durable(me)
             for statement in told:
                 self._world.hear(statement)

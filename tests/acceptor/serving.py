@@ -22,7 +22,7 @@ from paxoskv.acceptor.server import Server
 from paxoskv.identity import Address, Identity, new_cluster
 from paxoskv.limits import MAX_CONNECTIONS
 from paxoskv.paxos.messages import Accept, Ballot, Instance, Proposal, ProposalId, Reply, Request
-from paxoskv.paxos.requests import to_array, usual
+from paxoskv.paxos.requests import implicit_reply, to_array
 from paxoskv.storage.journal import Journal
 from paxoskv.storage.keys import COUNT, JOURNAL, Keys, Memory
 from paxoskv.wire.epochs import NOTICE
@@ -156,7 +156,7 @@ class Peer:
         """Receive the replies to the requests of a frame."""
         replies = {at: reply for part in await self.parts() for at, reply in part.items()}
         arrays = [to_array(request, self.me) for request in requests]
-        return [replies.get(at) or usual(array) for at, array in enumerate(arrays)]
+        return [replies.get(at) or implicit_reply(array) for at, array in enumerate(arrays)]
 
     async def is_silent(self) -> bool:
         """Return whether the acceptor says nothing, although it has done all that it can."""
@@ -224,6 +224,6 @@ async def serving(
     """Serve an acceptor, by default one without a disk, for an ``async with`` block."""
     server = Server(Host(IDENTITY, storage or Memory()), connections)
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(server.host.tend)
+        nursery.start_soon(server.host.run_maintenance)
         yield Serving(server, nursery)
         nursery.cancel_scope.cancel()

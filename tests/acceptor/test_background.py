@@ -51,10 +51,10 @@ async def working(*members: Member) -> AsyncIterator[None]:
         nursery.cancel_scope.cancel()
 
 
-def mixed(everybody: Network) -> tuple[Member, list[Member]]:
+def mixed(all_members: Network) -> tuple[Member, list[Member]]:
     """Run one member of a cluster, and two of another one at the addresses of its peers."""
-    lone = everybody.run(new_cluster(ADDRESSES)[2])
-    return lone, [everybody.run(identity) for identity in new_cluster(ADDRESSES)[:2]]
+    lone = all_members.run(new_cluster(ADDRESSES)[2])
+    return lone, [all_members.run(identity) for identity in new_cluster(ADDRESSES)[:2]]
 
 
 def warnings(caplog: pytest.LogCaptureFixture, text: str) -> list[logging.LogRecord]:
@@ -66,8 +66,8 @@ def warnings(caplog: pytest.LogCaptureFixture, text: str) -> list[logging.LogRec
 
 
 async def test_r10_an_acceptor_asks_nothing_of_another_cluster(autojump_clock: MockClock) -> None:
-    async with in_memory() as everybody:
-        lone, others = mixed(everybody)
+    async with in_memory() as all_members:
+        lone, others = mixed(all_members)
         await lone.host.learn([commit("expires", 0, 1)])
         instance, _, proposal = commit("unsettled", 0, 1)
         await lone.ask(Accept(instance, FAST, proposal))
@@ -83,8 +83,8 @@ async def test_r10_an_acceptor_asks_nothing_of_another_cluster(autojump_clock: M
 async def test_r10_a_mix_up_is_logged_once_on_both_sides(
     autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
 ) -> None:
-    async with in_memory() as everybody:
-        lone, others = mixed(everybody)
+    async with in_memory() as all_members:
+        lone, others = mixed(all_members)
         async with working(lone, others[0]):
             await trio.sleep(30)
     logged = [each.getMessage() for each in warnings(caplog, "check that both serve")]
@@ -95,16 +95,16 @@ async def test_r10_a_mix_up_is_logged_once_on_both_sides(
 
 
 async def test_r10_work_goes_on_when_the_right_members_are_back(autojump_clock: MockClock) -> None:
-    async with in_memory() as everybody:
+    async with in_memory() as all_members:
         right = new_cluster(ADDRESSES)
-        lone = everybody.run(right[2])
-        strays = [everybody.run(identity) for identity in new_cluster(ADDRESSES)[:2]]
+        lone = all_members.run(right[2])
+        strays = [all_members.run(identity) for identity in new_cluster(ADDRESSES)[:2]]
         await lone.host.learn([commit("foo", 0, 1)])
         async with working(lone):
             await trio.sleep(10)
             for stray, identity in zip(strays, right, strict=False):
                 stray.stop()
-                everybody.run(identity)
+                all_members.run(identity)
             await trio.sleep(10)
             async with open_kv([lone.address]) as kv:
                 assert await kv.latest("foo") == Entry("foo", 1, None, deleted=True)

@@ -15,12 +15,12 @@ from paxoskv.acceptor.catchup import CatchUp, catch_up
 from paxoskv.acceptor.host import Host
 from paxoskv.identity import Address, new_cluster
 from paxoskv.limits import (
-    AWAY,
+    ABSENCE_THRESHOLD,
     CATCH_UP_BYTES,
     CATCH_UP_INTERVAL,
-    CATCH_UP_LEAST,
     CATCH_UP_SPEED,
     MIB,
+    MIN_CATCH_UP_INTERVAL,
 )
 from paxoskv.paxos.messages import Commit, Instance, Proposal, ProposalId
 from paxoskv.paxos.operation import Latest
@@ -50,15 +50,15 @@ async def test_r8_who_was_away_learns_the_versions_between_as_well() -> None:
 async def test_r12_keys_that_it_looks_up_are_forgotten_though_no_client_comes(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("paxoskv.storage.keys.MAX_NEAR_BYTES", 10_000)
+    monkeypatch.setattr("paxoskv.storage.keys.MAX_HOT_BYTES", 10_000)
     host = Host(IDENTITY, Memory())
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(host.tend)
+        nursery.start_soon(host.run_maintenance)
         for number in range(200):
             host.known(f"key {number}")
             await trio.sleep(0.1)
         nursery.cancel_scope.cancel()
-    assert len(host.acceptor.keys.near) < 50
+    assert len(host.acceptor.keys.hot) < 50
 
 
 def chosen(ver: int, value: bytes = b"x") -> Latest:
@@ -211,12 +211,14 @@ async def test_who_was_stopped_or_cut_off_goes_through_all_keys(autojump_clock: 
         nursery.start_soon(learner.detect_absence)
         await trio.sleep(20.5)
         assert learner.due == later
-        autojump_clock.jump(AWAY + 0.01)  # stopped
+        autojump_clock.jump(ABSENCE_THRESHOLD + 0.01)  # stopped
         await trio.sleep(1.1)
         assert learner.due <= trio.current_time()
         learner.due = later
-        takes.append(AWAY + 0.01)  # cut off, but not for so long that a connection is lost
-        await trio.sleep(AWAY + 3)
+        takes.append(
+            ABSENCE_THRESHOLD + 0.01
+        )  # cut off, but not for so long that a connection is lost
+        await trio.sleep(ABSENCE_THRESHOLD + 3)
         assert learner.due <= trio.current_time()
         nursery.cancel_scope.cancel()
 
@@ -225,7 +227,7 @@ async def test_who_was_stopped_or_cut_off_goes_through_all_keys(autojump_clock: 
 async def test_r12_the_keys_are_not_gone_through_without_end(
     slow: bool, autojump_clock: MockClock
 ) -> None:
-    """An acceptor does this once every ``CATCH_UP_LEAST`` at most.
+    """An acceptor does this once every ``MIN_CATCH_UP_INTERVAL`` at most.
 
     All others are slow, or clients send it commits without end for what it has not voted for.
     """
@@ -233,7 +235,7 @@ async def test_r12_the_keys_are_not_gone_through_without_end(
 
     class Others:
         async def read(self, key: str, ver: int) -> None:
-            await trio.sleep(AWAY + 1 if slow else 0.001)
+            await trio.sleep(ABSENCE_THRESHOLD + 1 if slow else 0.001)
 
         async def page(self, prefix: str, after: str) -> tuple[dict[str, Latest], str | None]:
             nonlocal passes
@@ -242,7 +244,7 @@ async def test_r12_the_keys_are_not_gone_through_without_end(
 
     host = Host(IDENTITY, Memory())
     learner = CatchUp(host, Others())  # type: ignore[arg-type]
-    with trio.move_on_after(20 * CATCH_UP_LEAST):
+    with trio.move_on_after(20 * MIN_CATCH_UP_INTERVAL):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(learner.detect_absence)
             while True:
@@ -270,7 +272,7 @@ async def test_r12_missed_keys_are_read_no_faster_than_the_limit_says(
 async def test_a_missed_key_that_cannot_be_looked_up_does_not_hold_up_the_others(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(catchup, "CATCH_UP_PAUSE", 0.01)
+    monkeypatch.setattr(catchup, "CATCH_UP_CHECK_INTERVAL", 0.01)
     passed = trio.Event()
 
     async def missed(_: CatchUp) -> None:

@@ -94,7 +94,7 @@ class Cluster:
     async def _run(self, host: Host, scope: trio.CancelScope) -> None:
         with scope:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(host.tend)
+                nursery.start_soon(host.run_maintenance)
                 nursery.start_soon(Background(host, [catch_up], Random(1)).run)
 
     async def crash(self, number: int) -> None:
@@ -264,7 +264,7 @@ async def tended(disk: SlowDisk) -> AsyncIterator[Host]:
     identity, *_ = new_cluster([Address("127.0.0.1", port) for port in range(1, 6)])
     host = Host(identity, disk)
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(host.tend)
+        nursery.start_soon(host.run_maintenance)
         yield host
         nursery.cancel_scope.cancel()
 

@@ -12,7 +12,7 @@ from trio.testing import MockClock
 from paxoskv.acceptor import host as module
 from paxoskv.acceptor.host import CHECKPOINT_TIMEOUT, Host
 from paxoskv.errors import StoreError
-from paxoskv.limits import MEND_PAUSE
+from paxoskv.limits import REPAIR_INTERVAL
 from paxoskv.paxos.messages import Voted
 from paxoskv.paxos.requests import to_array
 from paxoskv.storage import journal
@@ -29,7 +29,7 @@ CHANGES = 5
 @pytest.fixture
 def disk(monkeypatch: pytest.MonkeyPatch) -> Iterator[SlowDisk]:
     monkeypatch.setattr(journal, "MAX_RECORD_BYTES", 15 * PAGE)
-    monkeypatch.setattr(journal, "LEAST_FILL", 1.0)
+    monkeypatch.setattr(journal, "MIN_JOURNAL_FILL", 1.0)
     monkeypatch.setattr(module, "MAX_UNSAVED", CHANGES)
     disk = SlowDisk()
     with disk.used():
@@ -53,7 +53,7 @@ async def refusal(acceptor: Serving) -> str:
 
 
 async def serves(acceptor: Serving) -> bool:
-    await trio.sleep(1.5 * MEND_PAUSE)
+    await trio.sleep(1.5 * REPAIR_INTERVAL)
     client = await acceptor.connect()
     for ver in range(4 * CHANGES):
         if await client.ask(accept("bar", ver)) != [Voted(ver)]:
@@ -110,7 +110,7 @@ async def test_clients_hear_the_current_reason_and_the_log_each_cause_once(
     tables = count()
     for cause in ["No space left"] * 3 + ["Read-only file system"] * 3:
         disk.broken = StoreError(f"{next(tables)}.sst: {cause}")
-        await trio.sleep(1.5 * MEND_PAUSE)
+        await trio.sleep(1.5 * REPAIR_INTERVAL)
         assert await refusal(acceptor) == str(disk.broken)
     disk.mend()
     assert await serves(acceptor)

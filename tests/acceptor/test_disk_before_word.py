@@ -21,9 +21,9 @@ from paxoskv.limits import (
     HINT_FLUSH_INTERVAL,
     MAX_FRAME_BYTES,
     MAX_FRAME_REQUESTS,
-    MAX_GATHERED_BYTES,
+    MAX_GROUP_COMMIT_BYTES,
     MAX_KEY_BYTES,
-    MEND_PAUSE,
+    REPAIR_INTERVAL,
 )
 from paxoskv.paxos.messages import (
     END,
@@ -35,6 +35,7 @@ from paxoskv.paxos.messages import (
     Find,
     Found,
     Instance,
+    LatestChosen,
     Noted,
     Page,
     Prepare,
@@ -44,7 +45,6 @@ from paxoskv.paxos.messages import (
     Report,
     Request,
     Scan,
-    Told,
     Turn,
     Vote,
     Voted,
@@ -70,7 +70,7 @@ COMMIT = Commit(FOO, P.id, None)
 @pytest.fixture(autouse=True)
 def _small_records(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(journal, "MAX_RECORD_BYTES", 15 * PAGE)
-    monkeypatch.setattr(journal, "LEAST_FILL", 1.0)  # so tests know when the files turn
+    monkeypatch.setattr(journal, "MIN_JOURNAL_FILL", 1.0)  # so tests know when the files turn
 
 
 @pytest.fixture
@@ -161,10 +161,10 @@ async def test_the_next_client_in_line_learns_at_once_what_is_chosen(
     writer, follower = await acceptor.connect(), await acceptor.connect(b"f" * 16)
     await writer.ask(ACCEPT)
     disk.hold()
-    assert await writer.ask(Turn("foo")) == [Told(NO_TOP, None)]
+    assert await writer.ask(Turn("foo")) == [LatestChosen(NO_TOP, None)]
     await follower.send(Turn("foo"))
     await writer.send(COMMIT)
-    assert await follower.replies(Turn("foo")) == [Told(0, P)]
+    assert await follower.replies(Turn("foo")) == [LatestChosen(0, P)]
     await follower.send(Read(FOO))
     assert await follower.is_silent(), "all other replies wait"
 
@@ -239,7 +239,7 @@ async def test_after_a_write_that_failed_nothing_is_told_from_memory(
         assert await client.is_dropped()
     disk.crash(power=True)
     disk.mend()
-    await trio.sleep(1.5 * MEND_PAUSE)
+    await trio.sleep(1.5 * REPAIR_INTERVAL)
     again = await acceptor.connect()
     assert await again.ask(Read(FOO)) == [Report(None, NO_TOP)]
     assert await again.ask(Read(Instance("bar", 0))) == [Report(Vote(*accept("bar")[1:3]), 0)]
@@ -259,7 +259,7 @@ async def test_the_rest_of_a_long_answer_is_not_told_after_a_failure(
     await writer.send(accept("bar"))
     await wait_all_tasks_blocked()
     disk.mend()
-    await trio.sleep(1.5 * MEND_PAUSE)
+    await trio.sleep(1.5 * REPAIR_INTERVAL)
     await (await acceptor.connect()).ask(Read(FOO))  # it serves again
     assert open_replies(await reader.receive())[2], "that is not all"
     with pytest.raises(StoreError):
@@ -278,7 +278,7 @@ async def test_a_disk_that_cannot_be_opened_is_tried_again(
     with pytest.raises(StoreError, match="no room"):
         await (await acceptor.connect()).ask(ACCEPT)
     disk.mend()
-    await trio.sleep(1.5 * MEND_PAUSE)
+    await trio.sleep(1.5 * REPAIR_INTERVAL)
     assert await (await acceptor.connect()).ask(ACCEPT) == [Voted(0)]
     assert [each.message for each in caplog.records] == [
         "cannot serve: journal-2 cannot be written: Input/output error",
@@ -324,7 +324,7 @@ async def test_a_store_without_room_is_waited_out(
     assert done > 64, "one file holds so many records"
     await trio.sleep(5.0)
     disk.mend()
-    await trio.sleep(1.5 * MEND_PAUSE)
+    await trio.sleep(1.5 * REPAIR_INTERVAL)
     client = await acceptor.connect()
     for ver in (0, done - 1):
         assert isinstance((await client.ask(Read(Instance("foo", ver))))[0], Report)
@@ -475,7 +475,7 @@ async def test_a_client_that_is_cut_off_while_it_writes_harms_nobody(
 async def test_r12_the_largest_record_fits(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """It names proposals of earlier frames, and has a frame after all that may be gathered."""
     monkeypatch.undo()
-    monkeypatch.setattr(journal, "LEAST_FILL", 1.0)
+    monkeypatch.setattr(journal, "MIN_JOURNAL_FILL", 1.0)
     monkeypatch.setattr(module, "MAX_UNSAVED", 8 * MAX_FRAME_REQUESTS)
 
     def frame(number: int, *sizes: int, chosen: Sequence[Sequence[int]] = ()) -> bytes:
@@ -490,7 +490,9 @@ async def test_r12_the_largest_record_fits(tmp_path: Path, monkeypatch: pytest.M
         for number in range(8):  # then the files of the journal turn
             host.answer(ME, encode_requests(number, accepts)[4:])
             await host.durable()
-        host.answer(ME, frame(8, MAX_GATHERED_BYTES // 2 - 100, MAX_GATHERED_BYTES // 2 - 100))
+        host.answer(
+            ME, frame(8, MAX_GROUP_COMMIT_BYTES // 2 - 100, MAX_GROUP_COMMIT_BYTES // 2 - 100)
+        )
         assert not host.full
         named = [[number] for number in range(8)]
         host.answer(ME, frame(9, *[MAX_FRAME_BYTES // 4 - 100] * 4, chosen=named))

@@ -19,7 +19,7 @@ from paxoskv.acceptor.host import Host
 from paxoskv.acceptor.settling import settle
 from paxoskv.errors import StoreError
 from paxoskv.identity import Address, new_cluster
-from paxoskv.limits import EXPIRY_PAUSE
+from paxoskv.limits import EXPIRY_INTERVAL
 from paxoskv.paxos.messages import FAST, Accept, Commit, Instance, Proposal, ProposalId
 from paxoskv.paxos.requests import to_array
 from paxoskv.storage.journal import Journal
@@ -31,7 +31,7 @@ from ..client.network import STRANGER, in_memory
 from ..expiring import expiring
 from ..storage import disks
 
-SOON = 2 * EXPIRY_PAUSE
+SOON = 2 * EXPIRY_INTERVAL
 IDENTITY = new_cluster([Address("127.0.0.1", 1)])[0]
 
 
@@ -249,9 +249,9 @@ async def test_every_value_expires_though_too_many_others_are_renewed(
     # The mock clock would jump ahead while a real thread works for the disk.
     monkeypatch.setattr(trio.to_thread, "run_sync", without_thread)
     monkeypatch.setattr(_expiring, "MAX_EXPIRING", 10)
-    async with in_memory() as everybody, trio.open_nursery() as nursery:
-        member = everybody.run(IDENTITY, storage=disk if on_disk else None)
-        nursery.start_soon(member.host.tend)
+    async with in_memory() as all_members, trio.open_nursery() as nursery:
+        member = all_members.run(IDENTITY, storage=disk if on_disk else None)
+        nursery.start_soon(member.host.run_maintenance)
         nursery.start_soon(Background(member.host, [expiry.expire]).run)
         async with open_kv([member.address]) as kv:
             await kv.put("stays", 5, ttl=1000)
@@ -340,7 +340,7 @@ async def test_expiry_goes_on_after_the_disk_has_failed(
 async def test_a_value_expires_though_its_frame_is_forgotten_and_no_commit_comes(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, task: Any
 ) -> None:
-    monkeypatch.setattr(_answers, "MAX_HEARD_BYTES", 0)
+    monkeypatch.setattr(_answers, "MAX_UNCOMMITTED_BYTES", 0)
     async with expiring(1) as ((member,), kv), trio.open_nursery() as nursery:
         instance, _, proposal = commit("foo", 0, 1)
         await member.ask(Accept(instance, FAST, proposal))

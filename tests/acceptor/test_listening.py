@@ -28,7 +28,7 @@ class Machine(trio.abc.HostnameResolver):
 
     def __init__(self) -> None:
         self.names: dict[str, list[str]] = {}
-        self.lacks: set[str] = set()
+        self.gaps: set[str] = set()
         self.taken: set[tuple[str, int]] = set()
         self.listening: list[tuple[str, int]] = []
         self._free = count(5000)
@@ -43,8 +43,8 @@ class Machine(trio.abc.HostnameResolver):
 
     async def open_tcp_listeners(self, port: int, *, host: str) -> list[SimpleNamespace]:
         where = host, port or next(self._free)
-        problem = errno.EADDRNOTAVAIL if host in self.lacks else errno.EADDRINUSE
-        if host in self.lacks or where in self.taken:
+        problem = errno.EADDRNOTAVAIL if host in self.gaps else errno.EADDRINUSE
+        if host in self.gaps or where in self.taken:
             raise OSError(problem, os.strerror(problem))
         self.listening.append(where)
         close = lambda: self.listening.remove(where)  # noqa: E731
@@ -88,10 +88,10 @@ async def test_all_addresses_of_a_name(machine: Machine, caplog: pytest.LogCaptu
 
 async def test_an_address_that_the_machine_lacks(machine: Machine) -> None:
     machine.names["localhost"] = ["::1", "127.0.0.1"]
-    machine.lacks |= {"::1"}
+    machine.gaps |= {"::1"}
     await listen(Address("localhost", 7))
     assert machine.listening == [("127.0.0.1", 7)]
-    machine.lacks |= {"127.0.0.1"}
+    machine.gaps |= {"127.0.0.1"}
     with pytest.raises(OSError, match="address"):
         await listen(Address("localhost", 7))
 

@@ -20,15 +20,15 @@ from paxoskv.acceptor.host import Host
 from paxoskv.acceptor.server import Server
 from paxoskv.errors import StoreDamaged
 from paxoskv.limits import (
-    COMPLAINT_PAUSE,
+    COMPLAINT_INTERVAL,
     GREETING_TIMEOUT,
-    LEAST_IDLE,
     MAX_BATCH_BYTES,
     MAX_FRAME_BYTES,
     MAX_FRAME_REQUESTS,
     MAX_SEARCHES,
     MAX_VALUE_BYTES,
     MIB,
+    MIN_IDLE_TIME,
     STALLED_FRAME_TIMEOUT,
 )
 from paxoskv.paxos.acceptor import Acceptor
@@ -36,6 +36,7 @@ from paxoskv.paxos.messages import (
     Ballot,
     Chosen,
     Instance,
+    LatestChosen,
     Pass,
     Prepare,
     Read,
@@ -44,7 +45,6 @@ from paxoskv.paxos.messages import (
     Request,
     Scan,
     Status,
-    Told,
     Turn,
     Vote,
     Voted,
@@ -148,7 +148,7 @@ async def test_strangers_do_not_fill_the_log(
                 stream = acceptor.open()
                 await stream.send_all(frame(b"nonsense"))
                 assert await Peer(stream, ME).is_dropped()
-            await trio.sleep(COMPLAINT_PAUSE)
+            await trio.sleep(COMPLAINT_INTERVAL)
     assert len(caplog.records) == 3
     assert caplog.records[1].message.endswith(", and 19 more of such")
 
@@ -277,7 +277,7 @@ async def test_a_connection_that_is_closed_during_a_write_leaves_no_watch(
 ) -> None:
     """The write cannot be cancelled, so the frames behind it are still taken."""
     monkeypatch.setattr(journal, "MAX_RECORD_BYTES", 15 * PAGE)
-    monkeypatch.setattr("paxoskv.acceptor.host.MAX_GATHERED_BYTES", 1)
+    monkeypatch.setattr("paxoskv.acceptor.host.MAX_GROUP_COMMIT_BYTES", 1)
     requests = Watch("one", -1), accept("foo"), Watch("two", -1)
     frames = [encode_requests(at, [to_array(each, ME)]) for at, each in enumerate(requests)]
     disk = SlowDisk()
@@ -448,9 +448,9 @@ async def test_r12_connections_have_a_limit(
         first, second = await acceptor.connect(), await acceptor.connect()
         assert await Peer(acceptor.open(), ME).is_dropped()
         assert "all 2 connections are in use; a higher limit of open files" in caplog.text
-        await trio.sleep(LEAST_IDLE / 2)
+        await trio.sleep(MIN_IDLE_TIME / 2)
         await first.ask(READ)
-        await trio.sleep(LEAST_IDLE / 2)
+        await trio.sleep(MIN_IDLE_TIME / 2)
         third = await acceptor.connect()
         assert await second.is_dropped()
         assert await Peer(acceptor.open(), ME).is_dropped()
@@ -468,7 +468,7 @@ async def test_r12_who_waits_for_the_disk_makes_no_room(
             client = await acceptor.connect()
             disk.hold()
             await client.send(accept("foo"))
-            await trio.sleep(2 * LEAST_IDLE)
+            await trio.sleep(2 * MIN_IDLE_TIME)
             assert await Peer(acceptor.open(), ME).is_dropped()
             disk.go_on()
             assert await client.replies(accept("foo")) == [Voted(0)]
@@ -576,7 +576,7 @@ async def test_r8_what_is_chosen_and_was_not_voted_for_is_looked_up() -> None:
 
 
 async def test_r12_frames_that_are_remembered_have_a_limit(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(_answers, "MAX_HEARD_BYTES", 1000)
+    monkeypatch.setattr(_answers, "MAX_UNCOMMITTED_BYTES", 1000)
     async with serving() as acceptor:
         client = await acceptor.connect()
         first = await client.send(accept("foo"))
@@ -596,14 +596,14 @@ async def test_turns_come_in_order(autojump_clock: MockClock) -> None:
     async with serving() as acceptor:
         first, second, third = [await acceptor.connect(me * 16) for me in (b"1", b"2", b"3")]
         turn = Turn("foo")
-        assert await first.ask(turn) == [Told(-1, None)]
+        assert await first.ask(turn) == [LatestChosen(-1, None)]
         await second.send(turn)
         assert await second.is_silent()
         await third.send(turn)
         await first.ask(Pass("foo"))
-        assert await second.replies(turn) == [Told(-1, None)]
+        assert await second.replies(turn) == [LatestChosen(-1, None)]
         assert await third.is_silent()
-        assert await third.replies(turn) == [Told(-1, None)], "it need not wait for ever"
+        assert await third.replies(turn) == [LatestChosen(-1, None)], "it need not wait for ever"
 
 
 async def test_who_has_left_a_line_is_forgotten(autojump_clock: MockClock) -> None:

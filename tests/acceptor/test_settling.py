@@ -13,7 +13,7 @@ from paxoskv import KV, Entry, open_kv
 from paxoskv.acceptor.background import Background
 from paxoskv.acceptor.settling import settle
 from paxoskv.leases import leased
-from paxoskv.limits import SETTLE_PAUSE
+from paxoskv.limits import SETTLE_INTERVAL
 from paxoskv.paxos.messages import (
     FAST,
     Accept,
@@ -35,7 +35,7 @@ from ..client.network import STRANGER, Member, network
 LOST = Proposal(ProposalId(STRANGER, 1), encode_value("lost"))
 VOTE = Accept(Instance("foo", 1), FAST, LOST)
 HIGHER = Ballot(7, STRANGER)
-IN_TIME = 3 * SETTLE_PAUSE
+IN_TIME = 3 * SETTLE_INTERVAL
 
 
 async def follow(kv: KV) -> None:

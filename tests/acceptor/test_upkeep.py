@@ -15,7 +15,7 @@ from paxoskv.limits import KIB, MIB
 from paxoskv.storage import journal
 from paxoskv.storage.directory import init_cluster
 from paxoskv.storage.keys import Keys
-from paxoskv.tasks import each_at_once
+from paxoskv.tasks import map_concurrently
 
 from ..storage.format5 import unpack
 from ..storage.format5.make import SMALL_JOURNAL
@@ -65,9 +65,9 @@ async def test_an_idle_acceptor_stops_visiting_saved_keys_that_are_deleted(
 ) -> None:
     names = [f"jobs/{number:02}" for number in range(20)]
     async with served([directory]) as addresses, open_kv(addresses, timeout=60) as kv:
-        await each_at_once(lambda name: kv.put(name, 0), names)
+        await map_concurrently(lambda name: kv.put(name, 0), names)
     async with served([directory]) as addresses, open_kv(addresses, timeout=60) as kv:
-        await each_at_once(kv.delete, names[1:])
+        await map_concurrently(kv.delete, names[1:])
         await until(lambda: visited(opened[-1]) == names[:1])
 
 
@@ -85,10 +85,10 @@ async def test_the_deleted_keys_of_format_5_are_moved_in_the_background(
 async def test_when_compact_returns_the_space_of_deleted_values_is_free(directory: Path) -> None:
     names = [f"jobs/{number}" for number in range(40)]
     async with served([directory]) as addresses, open_kv(addresses, timeout=60) as kv:
-        await each_at_once(lambda name: kv.put(name, bytes(50 * KIB)), names)
+        await map_concurrently(lambda name: kv.put(name, bytes(50 * KIB)), names)
     async with served([directory]) as addresses, open_kv(addresses, timeout=60) as kv:
         for some in names[:20], names[20:]:
             before = size_of(directory)
-            await each_at_once(kv.delete, some)
+            await map_concurrently(kv.delete, some)
             assert await kv.compact("jobs/") == []
             assert size_of(directory) < before - 0.9 * MIB

@@ -22,11 +22,11 @@ from paxoskv.paxos.messages import (
     Follow,
     Forget,
     Instance,
+    LatestChosen,
     Proposal,
     ProposalId,
     Reply,
     Request,
-    Told,
     Watch,
 )
 from paxoskv.paxos.requests import to_array
@@ -35,7 +35,7 @@ from paxoskv.wire.frames import FrameBuffer, encode_requests, open_replies
 from paxoskv.wire.greeting import encode_hello
 
 ME = b"m" * 16
-NOTHING = Told(NO_TOP, None)
+NOTHING = LatestChosen(NO_TOP, None)
 
 
 class Client:
@@ -90,7 +90,10 @@ async def test_a_watch_is_answered_once_a_newer_version_is_known(host: Host) -> 
         for ver, answered in ((0, [0]), (2, []), (1, []), (5, [1])):
             await host.learn([commit("foo", ver)])
             for number in answered:
-                assert await client.hear() == (number, Told(ver, commit("foo", ver).proposal))
+                assert await client.hear() == (
+                    number,
+                    LatestChosen(ver, commit("foo", ver).proposal),
+                )
         await client.say(3, Watch("foo", 4))
         assert (await client.hear())[0] == 3, "it is known already"
         assert host.watches.keys() == {"bar"}
@@ -134,13 +137,13 @@ async def test_a_follow_that_is_forgotten_has_no_gap_however_busy_other_keys_wer
         await client.say(0, Follow("a/", b"", 0))
         _, first = await client.hear()
         assert isinstance(first, Changes)
-        await client.say(1, Follow("a/", first.life, first.place))
+        await client.say(1, Follow("a/", first.incarnation, first.place))
         await client.say(2)
         await client.hear()
         await host.learn([commit(f"b/{number}", 0) for number in range(10)])
         await client.say(3, Forget(1))
         answers = dict([await client.hear() for _ in range(2)])
-        assert answers[1] == Changes(first.life, first.place + 10, ())
+        assert answers[1] == Changes(first.incarnation, first.place + 10, ())
 
 
 async def test_r12_if_there_are_too_many_the_next_is_answered_at_once(

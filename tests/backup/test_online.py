@@ -10,7 +10,7 @@ from paxoskv.backup import online
 from paxoskv.backup.file import Guarantee
 from paxoskv.paxos.messages import FAST, Accept, Instance, Proposal, ProposalId, Refusal
 from paxoskv.paxos.requests import SCAN
-from paxoskv.tasks import each_at_once
+from paxoskv.tasks import map_concurrently
 from paxoskv.values import encode_value
 
 from ..client.network import ROUND_TRIP, STRANGER
@@ -28,7 +28,7 @@ def small_pages(monkeypatch):
 
 async def fill(kv):
     """Write all keys, and return what a backup must have."""
-    await each_at_once(lambda key: kv.put(key, key), KEYS)
+    await map_concurrently(lambda key: kv.put(key, key), KEYS)
     return {key: (0, encode_value(key)) for key in KEYS}
 
 

@@ -56,5 +56,5 @@ def draw(seed: int, on: Collection[Feature] = (), off: Collection[Feature] = ())
 def describe(features: Features) -> str:
     """Return which features a run has and which it lacks, in one line."""
     has = ", ".join(each for each in Feature if each in features)
-    lacks = ", ".join(each for each in Feature if each not in features)
-    return f"with {has}; without {lacks}" if lacks else f"with {has}"
+    gaps = ", ".join(each for each in Feature if each not in features)
+    return f"with {has}; without {gaps}" if gaps else f"with {has}"

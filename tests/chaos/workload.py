@@ -40,7 +40,7 @@ COMPACT_PATIENCE = 2.0
 SETTLE_TRIES = 5
 """How often a client asks what became of a write before it leaves that open."""
 
-Told = Entry | list[Entry] | None
+LatestChosen = Entry | list[Entry] | None
 """What a call returns."""
 
 
@@ -167,7 +167,7 @@ class Workload:
         self,
         call: str,
         key: str,
-        make: Callable[[], Awaitable[Told]],
+        make: Callable[[], Awaitable[LatestChosen]],
         *,
         cancel: bool = True,
         **given: Any,
@@ -178,7 +178,7 @@ class Workload:
         self,
         operation: int,
         call: str,
-        make: Callable[[], Awaitable[Told]],
+        make: Callable[[], Awaitable[LatestChosen]],
         cancel: bool = True,
     ) -> bool:
         """Make a call, and record how it ended. Return whether it succeeded."""

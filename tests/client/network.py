@@ -23,7 +23,7 @@ from paxoskv.client._names import Endpoint, Found
 from paxoskv.identity import Address, Identity, new_cluster
 from paxoskv.limits import DEFAULT_KEEP
 from paxoskv.paxos.messages import Chosen, Instance, Read, Reply, Request
-from paxoskv.paxos.requests import to_array, usual
+from paxoskv.paxos.requests import implicit_reply, to_array
 from paxoskv.storage.keys import Memory
 from paxoskv.tasks import unwrapped
 from paxoskv.wire.epochs import NOTICE
@@ -129,7 +129,7 @@ class Member:
             )
             (payload,) = FrameBuffer().feed(await stream.receive())
         _, replies, _ = open_replies(payload)
-        return [replies.get(index) or usual(array) for index, array in enumerate(arrays)]
+        return [replies.get(index) or implicit_reply(array) for index, array in enumerate(arrays)]
 
     async def knows(self, key: str, ver: int) -> bool:
         """Return whether it knows what is chosen for a version."""
@@ -280,5 +280,5 @@ async def in_memory() -> AsyncIterator[Network]:
 async def network(n: int = 3, keep: int = DEFAULT_KEEP) -> AsyncIterator[list[Member]]:
     """Run a cluster to which all clients connect in memory."""
     identities = new_cluster([Address(f"member{number}", 1) for number in range(n)])
-    async with in_memory() as everybody:
-        yield [everybody.run(identity, keep=keep) for identity in identities]
+    async with in_memory() as all_members:
+        yield [all_members.run(identity, keep=keep) for identity in identities]

@@ -426,7 +426,7 @@ async def test_a_client_that_breaks_down_ends_its_calls_and_raises_one_error(
 ) -> None:
     """A bug ends a task in the background. Calls end at once, even if they are shielded."""
     errors = iter([kind("a bug")])  # raised once, for the first reply
-    right = Round.hear
+    right = Round.on_response
 
     def broken(*args: Any) -> Any:
         for error in errors:
@@ -441,7 +441,7 @@ async def test_a_client_that_breaks_down_ends_its_calls_and_raises_one_error(
         async with open_kv(addresses(members), timeout=math.inf) as kv:
             await kv.put("foo", 0)
             members[0].stop()
-            monkeypatch.setattr(Round, "hear", broken)
+            monkeypatch.setattr(Round, "on_response", broken)
             await together(*[partial(put, kv, key) for key in ("foo", "foo", "bar")])
 
     async with network() as members:
@@ -453,10 +453,10 @@ async def test_a_client_that_breaks_down_ends_its_calls_and_raises_one_error(
 def test_ctrl_c_ends_the_block_before_the_client(monkeypatch: pytest.MonkeyPatch) -> None:
     """It comes while the client takes a reply. A lock can still be released."""
     released: list[Entry] = []
-    right = Round.hear
+    right = Round.on_response
 
     def interrupted(*args: Any) -> Any:
-        monkeypatch.setattr(Round, "hear", right)
+        monkeypatch.setattr(Round, "on_response", right)
         signal.raise_signal(signal.SIGINT)
         return right(*args)
 
@@ -473,7 +473,7 @@ def test_ctrl_c_ends_the_block_before_the_client(monkeypatch: pytest.MonkeyPatch
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(hold, kv)
                 await wait_all_tasks_blocked()
-                monkeypatch.setattr(Round, "hear", interrupted)
+                monkeypatch.setattr(Round, "on_response", interrupted)
                 await kv.put("foo", 1)
                 await trio.sleep_forever()
 

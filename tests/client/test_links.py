@@ -31,11 +31,11 @@ from paxoskv.paxos.messages import (
     NO_TOP,
     Found,
     Instance,
+    LatestChosen,
     Noted,
     Promise,
     Read,
     Report,
-    Told,
     Voted,
 )
 from paxoskv.paxos.requests import ACCEPT, to_array
@@ -126,7 +126,7 @@ LIES = {
         )
         for reply in (
             Promise(None, 5),
-            Told(NO_TOP, None),
+            LatestChosen(NO_TOP, None),
             Noted(),
             Report(None, 0),
             Found(9, None, 9),

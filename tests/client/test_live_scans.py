@@ -34,7 +34,7 @@ from paxoskv.paxos.quorums import Joint, Quorums
 from paxoskv.paxos.requests import SCAN
 from paxoskv.paxos.scanner import Scanner
 from paxoskv.storage.keys import Keys
-from paxoskv.tasks import each_at_once
+from paxoskv.tasks import map_concurrently
 from paxoskv.wire import greeting
 
 from ..members.world import at, world_of
@@ -121,7 +121,7 @@ async def finish_jobs(kv: KV, count: int) -> None:
         await kv.put(f"a/job {number}", number)
         await kv.delete(f"a/job {number}")
 
-    await each_at_once(finish, range(count))
+    await map_concurrently(finish, range(count))
     await trio.sleep(SOON)
 
 
@@ -232,7 +232,7 @@ async def test_a_watch_tells_each_deletion_that_it_missed_in_a_gap(
     monkeypatch.setattr("paxoskv.acceptor._feed.MAX_FEED_KEYS", 4)
     keys = [f"a/job {number:02}" for number in range(20)]
     async with followed() as (_, kv, watch):
-        await each_at_once(lambda key: kv.put(key, 0), keys)
+        await map_concurrently(lambda key: kv.put(key, 0), keys)
         await rest(watch)
         await trio.sleep(1)
         tombstones = [await kv.delete(key) for number, key in enumerate(keys) if number % 4]
@@ -246,9 +246,9 @@ async def test_r12_the_memory_of_a_watch_follows_the_live_keys(autojump_clock: M
         await rest(watch)
         tracemalloc.start()
         try:
-            await each_at_once(lambda key: kv.put(key, 0), keys)
+            await map_concurrently(lambda key: kv.put(key, 0), keys)
             assert len(await rest(watch)) == len(keys)
-            await each_at_once(kv.delete, keys)
+            await map_concurrently(kv.delete, keys)
             assert len(await rest(watch)) == len(keys)
             gc.collect()
             snapshot = tracemalloc.take_snapshot()

@@ -86,7 +86,7 @@ async def test_a_forget_that_meets_a_new_epoch_is_sent_again(autojump_clock: Moc
         async with trio.open_nursery() as nursery:
             nursery.start_soon(anext, kv.watch("foo"))
             await trio.sleep(1)
-            first = world["a"].host.standing.epoch
+            first = world["a"].host.membership.epoch
             world["a"].host.enter(first._replace(number=2))  # the client has not heard of it yet
             nursery.cancel_scope.cancel()
         await trio.sleep(1)

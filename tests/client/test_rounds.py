@@ -17,12 +17,12 @@ from paxoskv import KV, Entry, Unavailable, open_kv
 from paxoskv.limits import (
     COMMIT_DELAY,
     DEFAULT_KEEP,
+    MAX_BACKOFF,
     MAX_FRAME_REQUESTS,
     MAX_OPEN_ROUNDS,
-    MAX_PAUSE,
     MAX_PENDING_COMMITS,
-    MAX_REMEMBERED_BYTES,
     MAX_ROUND_CALLS,
+    MAX_VERSION_CACHE_BYTES,
 )
 from paxoskv.paxos.messages import (
     FAST,
@@ -126,7 +126,7 @@ async def test_r12_a_client_forgets_the_values_that_it_has_not_used_for_longest(
     """Then they are sent again."""
     size = 500_000
     async with network(1) as (member,), open_kv([member.address]) as kv:
-        for number in range(MAX_REMEMBERED_BYTES // size + 2):
+        for number in range(MAX_VERSION_CACHE_BYTES // size + 2):
             await kv.put(f"{number}", b"x" * size)
             await kv.get("0")
             member.frames.clear()
@@ -362,7 +362,7 @@ async def test_r7_a_put_that_cannot_tell_what_became_of_it_says_who_could_have(
         began = trio.current_time()
         with pytest.raises(Unavailable, match="later versions came about") as caught:
             await kv.put("foo", "mine")
-        assert trio.current_time() - began < MAX_PAUSE + 50 * ROUND_TRIP
+        assert trio.current_time() - began < MAX_BACKOFF + 50 * ROUND_TRIP
         assert caught.value.maybe == Entry("foo", 1, "mine")
         assert members[2].address in str(caught.value)
         assert members[0].address not in str(caught.value)

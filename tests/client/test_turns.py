@@ -12,7 +12,7 @@ import trio
 from trio.testing import MockClock
 
 from paxoskv import KV, Entry, VersionTaken, open_kv
-from paxoskv.limits import CONTENDED, LINE_PATIENCE, MAX_IN_LINE, TURN_TIME
+from paxoskv.limits import CONTENTION_MEMORY, MAX_QUEUED_WRITERS, TURN_TIME, TURN_TIMEOUT
 from paxoskv.paxos.messages import Accept, Ballot, Instance, Pass, Proposal, ProposalId, Turn
 from paxoskv.paxos.requests import TURN
 from paxoskv.values import encode_value
@@ -332,7 +332,7 @@ async def test_a_client_that_does_not_use_its_turn_holds_up_others_for_a_moment_
             began = trio.current_time()
             await kv.put("foo", number)
             assert trio.current_time() - began < TURN_TIME + 5 * ROUND_TRIP
-            await trio.sleep(2 * CONTENDED)
+            await trio.sleep(2 * CONTENTION_MEMORY)
 
 
 async def test_a_client_leaves_a_line_that_does_not_move(autojump_clock: MockClock) -> None:
@@ -351,7 +351,7 @@ async def test_a_client_leaves_a_line_that_does_not_move(autojump_clock: MockClo
             await kv.put("bar", 0)
             assert await kv.get("foo") == Entry("foo", 1, 1), "the put must wait in line"
             assert trio.current_time() - began < 10 * ROUND_TRIP
-            await trio.sleep(LINE_PATIENCE)
+            await trio.sleep(TURN_TIMEOUT)
             assert await kv.get("foo") == Entry("foo", 2, 2)
             nursery.cancel_scope.cancel()
 
@@ -392,7 +392,7 @@ async def test_r12_a_line_is_bounded_and_who_finds_no_place_does_not_wait(
     autojump_clock: MockClock,
 ) -> None:
     async with network(1) as (keeper,), trio.open_nursery() as nursery:
-        for number in range(MAX_IN_LINE + 1):
+        for number in range(MAX_QUEUED_WRITERS + 1):
             nursery.start_soon(partial(keeper.ask, Turn("foo"), client=b"%16d" % number))
         await trio.sleep(5 * ROUND_TRIP)
         with trio.fail_after(5 * ROUND_TRIP):

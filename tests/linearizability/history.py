@@ -30,7 +30,7 @@ class Outcome(StrEnum):
     FAILED = "failed"  # certainly nothing was written
 
 
-class Told(Protocol):
+class LatestChosen(Protocol):
     """What a client is told of a version of a key."""
 
     @property
@@ -141,7 +141,7 @@ class Recorder:
         """Record what the function of an update computed, before that can be written."""
         self._event("attempt", operation, base=base, val=val)
 
-    def complete(self, operation: int, outcome: Outcome, *entries: Told) -> None:
+    def complete(self, operation: int, outcome: Outcome, *entries: LatestChosen) -> None:
         """Record how a call ended, and the entries that it was told."""
         told = [
             {"key": each.key, "ver": each.ver, "val": each.val, "deleted": each.deleted}

@@ -14,14 +14,14 @@ import trio
 from trio.testing import MockClock
 
 from paxoskv import KV, LeaseLost, LockTimeout, Unavailable, open_kv
-from paxoskv.limits import EXPIRY_PAUSE, LEASE_BYTES
+from paxoskv.limits import EXPIRY_INTERVAL, LEASE_BYTES
 from paxoskv.locks import Held, _lock
 from paxoskv.paxos.requests import ACCEPT, WATCH
 
 from ..client.network import ROUND_TRIP, Member
 from ..expiring import expiring
 
-SOON = 2 * EXPIRY_PAUSE
+SOON = 2 * EXPIRY_INTERVAL
 
 OTHER, ANOTHER = b"a" * 16, b"b" * 16
 """Ids of contenders, as earlier releases make them."""

@@ -15,7 +15,7 @@ from paxoskv.limits import LINGER, MAX_PAGE_KEYS, MAX_VALUE_BYTES, TURN_TIME
 from paxoskv.paxos.messages import FAST, Accept, Instance, Proposal, ProposalId, Turn
 from paxoskv.paxos.requests import SURVEY, TURN
 from paxoskv.status import cluster_status
-from paxoskv.tasks import each_at_once
+from paxoskv.tasks import map_concurrently
 from paxoskv.values import encode_value
 from paxoskv.wire.epochs import open_notice
 from paxoskv.wire.frames import FrameBuffer, encode_requests
@@ -39,7 +39,7 @@ async def until(condition):
 
 
 async def fill(kv, pages):
-    await each_at_once(lambda n: kv.set(f"key {n:04}", 0, n), range(pages * MAX_PAGE_KEYS))
+    await map_concurrently(lambda n: kv.set(f"key {n:04}", 0, n), range(pages * MAX_PAGE_KEYS))
 
 
 def surveys(member, epoch):
@@ -85,7 +85,7 @@ async def test_r13_writers_and_watchers_go_on(autojump_clock, lists, dead):
         watchers.start_soon(watch, kv.watch("n"), seen)
         watchers.start_soon(watch, kv.watch_prefix(""), seen_all)
         async with kv.lock("lock", ttl=600) as held, trio.open_nursery() as writers:
-            writers.start_soon(each_at_once, write, range(3))
+            writers.start_soon(map_concurrently, write, range(3))
             for old, new in pairwise(lists):
                 await trio.sleep(0.03)
                 await world.change(old, new)

@@ -8,7 +8,7 @@ import trio
 from paxoskv import Compacted, Unavailable, open_kv, sync
 from paxoskv.client.client import Client
 from paxoskv.paxos.requests import RECLAIM
-from paxoskv.tasks import each_at_once
+from paxoskv.tasks import map_concurrently
 from paxoskv.wire import greeting
 
 from ..cli.shell import command
@@ -21,7 +21,7 @@ def kept(member, key):
 
 async def write(kv, keys, versions=3):
     for val in range(versions):
-        await each_at_once(lambda key, val=val: kv.put(key, val), keys)
+        await map_concurrently(lambda key, val=val: kv.put(key, val), keys)
 
 
 async def test_r9_only_the_latest_version_stays_and_versions_go_on(autojump_clock):

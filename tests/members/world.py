@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager
 from paxoskv import open_kv
 from paxoskv.identity import Address, new_cluster
 from paxoskv.storage.keys import Memory
-from paxoskv.storage.standing import standing_row
+from paxoskv.storage.membership import membership_row
 
 from ..client.network import in_memory
 
@@ -30,7 +30,7 @@ class World(dict):
         """Run newcomers."""
         for letter in letters:
             (alone,) = new_cluster([Address(letter, 1)])
-            storage = Memory(standing_row(self._first.first_epoch, has_served=False))
+            storage = Memory(membership_row(self._first.first_epoch, has_served=False))
             self[letter] = self.net.run(
                 alone._replace(cluster=self._first.cluster), storage=storage
             )
@@ -46,7 +46,7 @@ class World(dict):
         self[letter] = self.net.run(old.identity, storage=old.storage)
 
     def epoch(self, letter):
-        return self[letter].host.standing.epoch.number
+        return self[letter].host.membership.epoch.number
 
     async def change(self, old, new):
         """Change the members with a client of its own, and run the newcomers that it takes."""

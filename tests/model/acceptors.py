@@ -56,8 +56,8 @@ class Acceptors:
         self.chosen: Kept[Chosen] = Kept()
         self._config = config
         self._states: Kept[Acceptor] = Kept()
-        groups = [*[epoch.everybody for epoch in config.epochs()], config.party]
-        roles = [tuple([who in each for each in groups]) for who in config.everybody]
+        groups = [*[epoch.all_members for epoch in config.epochs()], config.party]
+        roles = [tuple([who in each for each in groups]) for who in config.all_members]
         self.blank = [self._number(Acceptor(Key(), 0, frozenset(), role)) for role in roles]
         self.take = cache(self._take)
         self.changes = cache(self._changes)
@@ -103,7 +103,7 @@ class Acceptors:
         if parted is None:
             replies = member.answer(epoch, sender, 0, requests)
         else:
-            member.heard[sender, 0] = requests
+            member.responded[sender, 0] = requests
             replies = member.answer(epoch, sender, 1, (), [(0, *parted)])
         key = member.key if role[member.epoch] else Key()  # nobody asks who was removed
         after = self._number(Acceptor(key, member.epoch, cast | member.cast, role))
@@ -151,7 +151,7 @@ class Acceptors:
             Violation: a rule is broken.
         """
         states = [self._states[acceptor] for acceptor in acceptors]
-        casts = {who: each.cast for who, each in zip(self._config.everybody, states, strict=True)}
+        casts = {who: each.cast for who, each in zip(self._config.all_members, states, strict=True)}
         found = chosen(casts, self._config.lists)
         for state in states:
             check_beliefs(state.key, found)

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from functools import cache
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from paxoskv.paxos.operation import in_short
+from paxoskv.paxos.operation import to_known
 from paxoskv.paxos.requests import ACCEPT
 from paxoskv.paxos.round import Round
 from tests.paxos.calls import Client, Move, Put, Set, Update, User
@@ -32,7 +32,7 @@ Event: TypeAlias = tuple[str, int, int, Answer]
 acceptor and the answer, for "begins" the number of what is chosen, for "enters" the epoch, and for
 "begins again" a bit for each acceptor that has missed the frame."""
 
-Told: TypeAlias = Sequence[tuple[tuple[int, frozenset[Answer]], ...]]
+LatestChosen: TypeAlias = Sequence[tuple[tuple[int, frozenset[Answer]], ...]]
 """For each acceptor, what it can have answered to the frames of a client."""
 
 
@@ -71,7 +71,7 @@ class Clients:
         self._config = config
         self._quorums = [epoch.quorums for epoch in epochs]
         self._acceptors = acceptors
-        self._names = [*map(id_of, config.everybody)]
+        self._names = [*map(id_of, config.all_members)]
         self._states: Kept[Any] = Kept()
         self._states.number(None, "gone")
         self.effect = cache(self._effect)
@@ -111,7 +111,7 @@ class Clients:
 
     # --- what happens ----------------------------------------------------------------------
 
-    def events(self, client: int, told: Told, found: int, epoch: int) -> Iterator[Event]:
+    def events(self, client: int, told: LatestChosen, found: int, epoch: int) -> Iterator[Event]:
         """Yield what may happen to a client.
 
         Args:
@@ -133,7 +133,7 @@ class Clients:
             frame = self.rounds(client)[at]
             missed = [0]
             for k, name in enumerate(self._names):
-                if name not in round_.heard:
+                if name not in round_.responded:
                     for answer in dict(told[k]).get(frame, ()):
                         if answer[0] == AWAY:
                             missed += [bits | 1 << k for bits in missed]
@@ -166,7 +166,7 @@ class Clients:
             case "begins again":
                 live.leave(at, [who for bit, who in enumerate(self._names) if k >> bit & 1])
             case "hears":
-                live.hear(at, self._names[k], self._acceptors.replies[answer], again=again)
+                live.on_response(at, self._names[k], self._acceptors.replies[answer], again=again)
             case "waits no longer":
                 live.wait_no_longer(at)
             case "goes on":
@@ -180,7 +180,7 @@ class Clients:
     def _begin(self, live: Client, users: list[User], found: int) -> None:
         chosen, knows = self._acceptors.chosen[found], self._config.knows
         if live.known is None and knows is not None:
-            live.known = in_short(knows, chosen[knows])
+            live.known = to_known(knows, chosen[knows])
         for user in users:
             live.begin(user, known_before(user.wish, chosen))
 
@@ -213,7 +213,7 @@ class Clients:
 
     def _is_open(self, round_: Round) -> bool:
         """Return whether a client still listens to a round: it may turn out that it is chosen."""
-        is_open = len(round_.heard) < round_.quorums.fast_quorum and _proposes(round_)
+        is_open = len(round_.responded) < round_.quorums.fast_quorum and _proposes(round_)
         return round_.waiting or (self._config.commits and is_open)
 
     def may(self, client: int) -> bool:
@@ -223,7 +223,7 @@ class Clients:
         live, config = self[client], self._config
         return live.ballots <= (config.settles if live.me == config.mover else config.ballots)
 
-    def _outcomes(self, client: int, told: Told, found: int, epoch: int) -> Outcomes:
+    def _outcomes(self, client: int, told: LatestChosen, found: int, epoch: int) -> Outcomes:
         """Return what a client may do next, whatever it hears of these answers, in any order."""
         outcomes = Outcomes({}, {})
         paths: dict[int, tuple[Event, ...]] = {client: (), GONE: ()}

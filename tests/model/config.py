@@ -84,7 +84,7 @@ class Config:
         return [ACCEPTORS[: self.acceptors], *self.then]
 
     @property
-    def everybody(self) -> str:
+    def all_members(self) -> str:
         """All that are members at some time."""
         return ACCEPTORS[: len({*"".join(self.lists)})]
 

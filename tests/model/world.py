@@ -65,7 +65,7 @@ class Node(NamedTuple):
     """An acceptor, and what it can have answered."""
 
     acceptor: int
-    heard: tuple[Heard, ...]
+    responded: tuple[Heard, ...]
 
 
 class World:
@@ -74,7 +74,7 @@ class World:
     def __init__(self, config: Config) -> None:
         self.config = config
         epochs = config.epochs()
-        self._n = len(config.everybody)
+        self._n = len(config.all_members)
         self._quorums = [_least_quorums(epoch) for epoch in epochs]
         self.acceptors = Acceptors(config)
         self.clients = Clients(config, epochs, self.acceptors)
@@ -111,10 +111,10 @@ class World:
 
     # --- nodes ---------------------------------------------------------------------------
 
-    def _node(self, acceptor: int, heard: Iterable[Heard]) -> int:
+    def _node(self, acceptor: int, responded: Iterable[Heard]) -> int:
         """Return the number of a node, with the answers to frames that change nothing."""
         now = []
-        for frame, took, told in heard:
+        for frame, took, told in responded:
             after, answer = self.acceptors.take(acceptor, frame)
             more = self.acceptors.ways(answer, took) if after == acceptor else frozenset()
             now.append((frame, took, told | more))
@@ -122,10 +122,10 @@ class World:
 
     def _arrived(self, node: int, taken: int) -> int:
         """Return the node after its acceptor has taken a frame that changes it."""
-        acceptor, heard = self._nodes[node]
+        acceptor, responded = self._nodes[node]
         after, answer = self.acceptors.take(acceptor, taken)
         now = []
-        for frame, took, told in heard:
+        for frame, took, told in responded:
             if frame == taken:
                 now.append((frame, True, told | self.acceptors.ways(answer, took)))
             else:
@@ -134,16 +134,16 @@ class World:
 
     def _listened(self, node: int, frames: tuple[int, ...], new: tuple[int, ...]) -> int:
         """Return the node if clients listen to the answers to these frames from now on."""
-        acceptor, heard = self._nodes[node]
-        known = {each[0]: each for each in heard if each[0] not in new}
+        acceptor, responded = self._nodes[node]
+        known = {each[0]: each for each in responded if each[0] not in new}
         now = [known.get(frame, (frame, False, frozenset())) for frame in frames]
         return self._node(acceptor, now)
 
     def _answered(self, client: int, node: int) -> tuple[tuple[int, frozenset[Answer]], ...]:
         """Return what an acceptor can have answered to the frames of a client."""
         rounds = self.clients.rounds(client)
-        heard = self._nodes[node].heard
-        return tuple([(frame, told) for frame, _, told in heard if frame in rounds])
+        responded = self._nodes[node].responded
+        return tuple([(frame, told) for frame, _, told in responded if frame in rounds])
 
     # --- what can happen -------------------------------------------------------------------
 
@@ -192,7 +192,10 @@ class World:
         found = self.acceptors.found(self.acceptors_of(nodes))
         frame = self.acceptors.frames.number(notice(epoch))
         entered = [self._nodes[self._arrive(node, frame)] for node in nodes]
-        return [self._node(self.acceptors.summed_up(each, found), heard) for each, heard in entered]
+        return [
+            self._node(self.acceptors.summed_up(each, found), responded)
+            for each, responded in entered
+        ]
 
     def after(self, state: State, step: Step) -> tuple[State, Order]:
         """Return the state after a step, and the new order of the acceptors."""

@@ -21,12 +21,12 @@ from paxoskv.paxos.messages import (
     AcceptorId,
     Ballot,
     Compacted,
+    Observation,
     Prepare,
     Promise,
     Proposal,
     Reply,
     Report,
-    Sight,
     Vote,
     Voted,
 )
@@ -171,19 +171,19 @@ def _r5_proposals_of_one_client_have_the_same_id(_: Any) -> Any:
 
 @_replaces(Quorums, "chosen")
 def _r6_a_single_vote_is_believed(_: Any) -> Any:
-    def broken(self: Quorums, sights: dict[AcceptorId, Sight]) -> Proposal | None:
-        for sight in sights.values():
-            return sight if isinstance(sight, Proposal) else sight.proposal
+    def broken(self: Quorums, observations: dict[AcceptorId, Observation]) -> Proposal | None:
+        for observation in observations.values():
+            return observation if isinstance(observation, Proposal) else observation.proposal
         return None
 
     return broken
 
 
-@_replaces(Round, "hear")
+@_replaces(Round, "on_response")
 def _r6_one_answer_is_enough_for_a_read(right: Any) -> Any:
     def broken(self: Round, who: AcceptorId, replies: dict[int, Reply], again: bool) -> Steps:
         steps: Steps = right(self, who, replies, again)
-        usual = [index for index in self._usual() if self.requests[index][0] != ACCEPT]
+        usual = [index for index in self._implicit() if self.requests[index][0] != ACCEPT]
         return steps | {self.calls[index]: None for index in usual}
 
     return broken
@@ -192,7 +192,7 @@ def _r6_one_answer_is_enough_for_a_read(right: Any) -> Any:
 @_replaces(Finder, "_evaluate")
 def _r6_what_is_known_counts_more_than_what_is_newer(right: Any) -> Any:
     def broken(self: Finder) -> Any:
-        known = [found for found in self._seen.values() if isinstance(found.sight, Proposal)]
+        known = [found for found in self._seen.values() if isinstance(found.observation, Proposal)]
         if known:
             self._seen = {b"": max(known)}
         return right(self)
@@ -245,7 +245,7 @@ def _r8_a_commit_goes_by_the_version_alone(right: Any) -> Any:
     return broken
 
 
-@_replaces(Round, "_part")
+@_replaces(Round, "_to_slow_path")
 def _r8_unusual_answers_to_calls_that_left_make_no_exception(right: Any) -> Any:
     def broken(self: Round, index: int, steps: Steps) -> None:
         if self.calls[index].request is self.requests[index]:
@@ -327,27 +327,27 @@ def _r13_3_writes_begin_at_ballot_0_in_a_change(right: Any) -> Any:
 
 @_replaces(handover, "compare")
 def _r13_4_one_new_member_learns_for_all(right: Any) -> Any:
-    def broken(stocks: Any, pupils: Any, newcomers: Any) -> Any:
-        lacks, end = right(stocks, pupils, newcomers)
-        return [lack for lack in lacks if len(lack.pupils) == len(pupils)], end
+    def broken(inventories: Any, learners: Any, newcomers: Any) -> Any:
+        gaps, end = right(inventories, learners, newcomers)
+        return [gap for gap in gaps if len(gap.learners) == len(learners)], end
 
     return broken
 
 
 @_replaces(handover, "compare")
 def _r13_4_what_has_only_votes_is_not_settled(right: Any) -> Any:
-    def broken(stocks: Any, pupils: Any, newcomers: Any) -> Any:
-        lacks, end = right(stocks, pupils, newcomers)
-        return [lack for lack in lacks if lack.source is not None], end
+    def broken(inventories: Any, learners: Any, newcomers: Any) -> Any:
+        gaps, end = right(inventories, learners, newcomers)
+        return [gap for gap in gaps if gap.source is not None], end
 
     return broken
 
 
 @_replaces(handover, "compare")
 def _r13_4_the_longest_page_says_where_to_go_on(right: Any) -> Any:
-    def broken(stocks: Any, pupils: Any, newcomers: Any) -> Any:
-        ends = [stock.end for stock in stocks.values()]
-        return right(stocks, pupils, newcomers)[0], None if None in ends else max(ends)
+    def broken(inventories: Any, learners: Any, newcomers: Any) -> Any:
+        ends = [inventory.end for inventory in inventories.values()]
+        return right(inventories, learners, newcomers)[0], None if None in ends else max(ends)
 
     return broken
 
@@ -413,16 +413,16 @@ def _who_was_refused_waits_for_ever(_: Any) -> Any:
     return lambda self: None
 
 
-@_replaces(Round, "_usual")
+@_replaces(Round, "_implicit")
 def _calls_that_left_are_woken(_: Any) -> Any:
     return lambda self: [index for index, call in enumerate(self.calls) if call.operation is None]
 
 
-@_replaces(Round, "_part")
+@_replaces(Round, "_to_slow_path")
 def _operations_do_not_hear_the_answers_so_far(right: Any) -> Any:
     def broken(self: Round, index: int, steps: Steps) -> None:
-        heard, self.heard = self.heard, {}
+        responded, self.responded = self.responded, {}
         right(self, index, steps)
-        self.heard = heard
+        self.responded = responded
 
     return broken

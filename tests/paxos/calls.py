@@ -19,7 +19,7 @@ from paxoskv.paxos.messages import (
     ProposalId,
     Reply,
 )
-from paxoskv.paxos.operation import Done, Doubtful, Known, Latest, Pause, in_short, to_latest
+from paxoskv.paxos.operation import Backoff, Done, Indeterminate, Known, Latest, to_known, to_latest
 from paxoskv.paxos.proposer import Proposer
 from paxoskv.paxos.quorums import Quorums
 from paxoskv.paxos.requests import ACCEPT, FIND, PREPARE, READ, Array, to_array
@@ -80,7 +80,7 @@ class Denied(NamedTuple):
     """The call has ended without a result, and says that it has written nothing, and never will."""
 
 
-Result: TypeAlias = Latest | Compacted | Doubtful | Denied | None
+Result: TypeAlias = Latest | Compacted | Indeterminate | Denied | None
 """What a call returns. A version that was read or decided comes as :class:`Latest`, too."""
 
 
@@ -209,16 +209,16 @@ class Client:
         self.ballots += sum(request[0] == PREPARE for request in round_.requests)
         return number, self.rounds[number].requests
 
-    def hear(
+    def on_response(
         self, number: int, acceptor: AcceptorId, replies: Mapping[int, Reply], *, again: bool
     ) -> None:
         """Take the answer of an acceptor to a round."""
         round_ = self.rounds[number]
-        before = len(round_.heard)
-        self._go_on(round_.hear(acceptor, replies, again))
+        before = len(round_.responded)
+        self._go_on(round_.on_response(acceptor, replies, again))
         writes = any(request[0] == ACCEPT for request in round_.requests)
-        if writes and before < round_.quorums.fast_quorum == len(round_.heard):
-            self.chosen.append((number, *sorted(round_.parted)))
+        if writes and before < round_.quorums.fast_quorum == len(round_.responded):
+            self.chosen.append((number, *sorted(round_.slow_path)))
 
     def wait_no_longer(self, number: int) -> None:
         """Go on without the acceptors that have not answered a round."""
@@ -255,7 +255,7 @@ class Client:
             round_.part(user.call)
         operation = user.call.operation
         is_open = isinstance(operation, Proposer | Appender) and operation.maybe is not None
-        self._end(user, Doubtful(None) if is_open else Denied())
+        self._end(user, Indeterminate(None) if is_open else Denied())
 
     def _go_on(self, steps: Steps) -> None:
         """Do what calls want next."""
@@ -271,7 +271,7 @@ class Client:
                     if call.operation.commit is not None:
                         self.commits.append(to_array(call.operation.commit, self.me))
                     self._found(call, result)
-                case Pause():
+                case Backoff():
                     self.pausing.append(call)
                 case ProtocolError():
                     raise step
@@ -288,10 +288,10 @@ class Client:
             found = Latest(wish.ver, found)
         is_own = False
         if isinstance(found, Latest) and not isinstance(wish, Choose):
-            known = in_short(*found)
+            known = to_known(*found)
             is_own = call.known is not None and known[1:3] == call.known[1:3]
             self.known = max(known, self.known or known)
-        if not isinstance(wish, Put | Update) or isinstance(found, Doubtful) or is_own:
+        if not isinstance(wish, Put | Update) or isinstance(found, Indeterminate) or is_own:
             return self._end(user, found)
         call.request = None
         user.sure = True

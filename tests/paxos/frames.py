@@ -8,7 +8,7 @@ from typing import Final, NamedTuple, TypeAlias
 from paxoskv.paxos.acceptor import Acceptor, Key
 from paxoskv.paxos.eras import is_change, zero_of
 from paxoskv.paxos.messages import END, MEMBERS, Accept, Ballot, Proposal, Reply, Voted
-from paxoskv.paxos.requests import ACCEPT, COMMIT, FIND, Array, to_request, usual
+from paxoskv.paxos.requests import ACCEPT, COMMIT, FIND, Array, implicit_reply, to_request
 
 KEY: Final = "k"
 
@@ -40,7 +40,7 @@ class Member:
         self.key = key
         self.lists = Key()
         self.epoch = epoch
-        self.heard: dict[tuple[bytes, int], Sequence[Array]] = {}
+        self.responded: dict[tuple[bytes, int], Sequence[Array]] = {}
         self.cast: set[Cast] = set()
         self._acceptor = Acceptor(self, keep)  # type: ignore[arg-type]
 
@@ -72,22 +72,22 @@ class Member:
         if not (is_answered := self.enter(epoch)):
             requests = [each for each in requests if each[0] == COMMIT]
         self._acceptor.epoch = epoch
-        for earlier, *parted in chosen:
-            for commit in self.commits(sender, earlier, parted):
+        for earlier, *slow_path in chosen:
+            for commit in self.commits(sender, earlier, slow_path):
                 self._reply(commit, sender, epoch)
-            self.heard.pop((sender, earlier), None)
+            self.responded.pop((sender, earlier), None)
         replies = [self._reply(request, sender, epoch) for request in requests]
         if not is_answered:
             return None
-        self.heard[sender, number] = requests
+        self.responded[sender, number] = requests
         return {index: reply for index, reply in enumerate(replies) if reply is not None}
 
-    def commits(self, sender: bytes, number: int, parted: Sequence[int]) -> list[Array]:
+    def commits(self, sender: bytes, number: int, slow_path: Sequence[int]) -> list[Array]:
         """Return what it means that the proposals of a frame are chosen, but for some."""
         return [
             (COMMIT, *request[1:3], *request[4:6])
-            for index, request in enumerate(self.heard.get((sender, number), ()))
-            if request[0] == ACCEPT and index not in parted
+            for index, request in enumerate(self.responded.get((sender, number), ()))
+            if request[0] == ACCEPT and index not in slow_path
         ]
 
     def _reply(self, request: Array, sender: bytes, epoch: int) -> Reply | None:
@@ -97,9 +97,9 @@ class Member:
             return None
         is_fast = request[0] == ACCEPT and request[3] == 0 and not is_change(epoch)
         if is_fast and self.key.vote(request[2], (sender, *request[5:], zero)):
-            reply = usual(request)
+            reply = implicit_reply(request)
         else:
             reply = self._acceptor.handle(message)
         if isinstance(message, Accept) and isinstance(reply, Voted) and request[1] == KEY:
             self.cast.add(Cast(request[2], (epoch + 1) // 2, message.ballot, message.proposal))
-        return None if reply == usual(request) else reply
+        return None if reply == implicit_reply(request) else reply

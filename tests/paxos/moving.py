@@ -18,11 +18,11 @@ from paxoskv.paxos.messages import (
     Drop,
     Fetch,
     Instance,
+    Inventory,
     Request,
-    Stock,
     Survey,
 )
-from paxoskv.paxos.operation import Done, Outcome, Pause
+from paxoskv.paxos.operation import Backoff, Done, Outcome
 from paxoskv.paxos.proposer import Decision, Proposer
 from paxoskv.paxos.quorums import Joint, Quorums
 
@@ -52,7 +52,7 @@ class Epoch(NamedTuple):
         return [Epoch(self.new, coming, joint), Epoch(coming, coming, stable)]
 
     @property
-    def everybody(self) -> list[str]:
+    def all_members(self) -> list[str]:
         """The members of both lists."""
         return sorted({*self.old, *self.new})
 
@@ -73,7 +73,7 @@ class Handover:
         self._old, self._coming = old, coming
         self._ballots = ballots
         self._party: set[AcceptorId] = set()  # while there are more pages
-        self._stocks: dict[AcceptorId, Stock] = {}
+        self._stocks: dict[AcceptorId, Inventory] = {}
         self._next: Instance | None = Instance(MEMBERS, 0)
         # Instance, source and pupils. The model renames acceptors only in sets and dicts.
         self._lacks: list[list[Any]] = []
@@ -93,11 +93,11 @@ class Handover:
             return self._settled(acceptor, outcome.result) if isinstance(outcome, Done) else outcome
         if not self.awaited:
             self._stocks[acceptor] = reply
-            return Pause(1.0, 1.0) if self.quorums.reached(self._stocks) else None
+            return Backoff(1.0, 1.0) if self.quorums.reached(self._stocks) else None
         if acceptor not in self.awaited:
             return None
         self.awaited.remove(acceptor)
-        if isinstance(reply, Stock):
+        if isinstance(reply, Inventory):
             self._stocks[acceptor] = reply
         if self.awaited:
             return None
@@ -106,12 +106,12 @@ class Handover:
         return self._compare() if self._stocks else self._copy(reply.items[0])
 
     def _compare(self) -> Outcome[None]:
-        stocks, self._stocks = self._stocks, {}
-        pupils = stocks.keys() & map(id_of, self._coming)
-        newcomers = stocks.keys() - map(id_of, self._old)
-        lacks, self._next = handover.compare(stocks, pupils, newcomers)
-        self._party = set() if self._next is None else {*stocks}
-        self._lacks = [[each.instance, {each.source} - {None}, {*each.pupils}] for each in lacks]
+        inventories, self._stocks = self._stocks, {}
+        learners = inventories.keys() & map(id_of, self._coming)
+        newcomers = inventories.keys() - map(id_of, self._old)
+        gaps, self._next = handover.compare(inventories, learners, newcomers)
+        self._party = set() if self._next is None else {*inventories}
+        self._lacks = [[each.instance, {each.source} - {None}, {*each.learners}] for each in gaps]
         return self._go_on()
 
     def _go_on(self) -> Outcome[None]:

@@ -16,7 +16,7 @@ from paxoskv.paxos.messages import (
     Request,
     answers,
 )
-from paxoskv.paxos.operation import Done, Operation, Pause, ResultT
+from paxoskv.paxos.operation import Backoff, Done, Operation, ResultT
 from paxoskv.storage.keys import Keys
 
 MAX_STEPS = 50
@@ -47,7 +47,7 @@ class Acceptors:
                 result: ResultT = outcome.result
                 return result
             assert outcome is not None, f"a quorum answered, so {request} must lead to a next step"
-            request = operation.ask() if isinstance(outcome, Pause) else outcome
+            request = operation.ask() if isinstance(outcome, Backoff) else outcome
         raise AssertionError(f"the operation must end within {MAX_STEPS} steps")
 
     def _fan_out(self, operation: Operation[Any], request: Request, answering: str) -> Any:
@@ -57,7 +57,7 @@ class Acceptors:
             reply = self.by_name[name].handle(request)
             assert answers(reply, request)
             outcome = operation.receive(name.encode() * 16, reply)
-            if outcome is not None and not isinstance(outcome, Pause):
+            if outcome is not None and not isinstance(outcome, Backoff):
                 return outcome
             latest = outcome or latest
         return latest

@@ -9,7 +9,7 @@ from typing import TypeAlias
 
 from paxoskv.paxos.acceptor import Key
 from paxoskv.paxos.messages import FAST, Ballot, Compacted, Proposal
-from paxoskv.paxos.operation import Doubtful, Latest, to_latest
+from paxoskv.paxos.operation import Indeterminate, Latest, to_latest
 
 from .calls import Denied, Expire, Find, Get, Move, Put, Set, Update, User, Wish
 from .frames import Cast
@@ -98,7 +98,7 @@ def check_result(user: User, found: Chosen) -> None:
             if found.get(ver) != proposal:
                 raise Violation("a call returned what is not chosen")
             _check_latest(user, ver, proposal, found)
-        case ((Set() | Put() | Update()), Doubtful()):
+        case ((Set() | Put() | Update()), Indeterminate()):
             pass  # it cannot tell
         case _:
             raise Violation(f"{user.wish} returned {user.result}")

@@ -135,7 +135,7 @@ class Schedule:
     def _send(self, client: Client) -> None:
         number, requests = client.begin_round()
         epoch = client.quorums.epoch
-        to = self._epochs[epoch].everybody
+        to = self._epochs[epoch].all_members
         for call in client.rounds[number].calls:
             if isinstance(call.operation, Handover) and call.operation.awaited:
                 to = [who for who in to if id_of(who) in call.operation.awaited]
@@ -148,9 +148,9 @@ class Schedule:
         who = self._rng.choice(to)
         member = self._members[who]
         journal = self._journals[who]
-        for earlier, *parted in marks:  # a replay may not see these frames: name what is chosen
+        for earlier, *slow_path in marks:  # a replay may not see these frames: name what is chosen
             if not any(each[:2] == (client, earlier) for each in journal):
-                journal.append(_only_commits(frame, member.commits(client.me, earlier, parted)))
+                journal.append(_only_commits(frame, member.commits(client.me, earlier, slow_path)))
         replies = member.answer(epoch, client.me, number, requests, marks)
         self._judge(member)
         journal.append(_only_commits(frame, requests) if replies is None else frame)
@@ -160,7 +160,7 @@ class Schedule:
         if self._rng.random() < (1 if is_cut_off else 0.2 if self._step < self.stormy else 0):
             return
         if replies is not None:
-            client.hear(number, id_of(who), replies, again=again)
+            client.on_response(number, id_of(who), replies, again=again)
             return
         if not again:
             self._missed.setdefault((client, number), []).append(id_of(who))
@@ -173,7 +173,7 @@ class Schedule:
     def _disturb(self, client: Client) -> None:
         """Cut a client off, end a call early, or let an acceptor save its keys, or restart."""
         rng = self._rng
-        who = rng.choice(self._epochs[client.quorums.epoch].everybody)
+        who = rng.choice(self._epochs[client.quorums.epoch].all_members)
         member = self._members[who]
         match rng.randrange(6):
             case 0:
@@ -187,7 +187,7 @@ class Schedule:
                 if rng.random() < 0.5:  # the journal begins anew
                     self._journals[who] = []
             case 5:
-                now, member.heard = member.epoch, {}
+                now, member.responded = member.epoch, {}
                 member.key, member.lists = deepcopy(self._saved[who])
                 for each, number, requests, marks, epoch, _ in self._journals[who]:
                     member.epoch = epoch

@@ -27,7 +27,7 @@ from paxoskv.paxos.messages import (
     Vote,
     Voted,
 )
-from paxoskv.paxos.operation import Done, Doubtful, Latest, Pause
+from paxoskv.paxos.operation import Backoff, Done, Indeterminate, Latest
 from paxoskv.paxos.proposer import Proposer
 from paxoskv.paxos.quorums import Quorums
 from paxoskv.paxos.reader import Finder, Reader
@@ -90,7 +90,7 @@ def test_r4_a_majority_at_ballot_0_is_not_enough_and_is_finished_by_phase_1() ->
     fast, own = proposer()
     fast.ask()
     fast.receive(A, Voted(3))
-    assert fast.receive(B, Voted(3)) == Pause(1.0, 1.0), "one more reply may complete it"
+    assert fast.receive(B, Voted(3)) == Backoff(1.0, 1.0), "one more reply may complete it"
     assert fast.maybe == own
     assert fast.ask() == Prepare(FOO, Ballot(1, ME))
     fast.receive(A, Promise(fast_vote(own), 3))
@@ -101,7 +101,7 @@ def test_a_late_vote_ends_the_pause() -> None:
     fast, own = proposer()
     fast.ask()
     fast.receive(A, Voted(3))
-    assert isinstance(fast.receive(B, Voted(3)), Pause)
+    assert isinstance(fast.receive(B, Voted(3)), Backoff)
     assert fast.receive(C, Voted(3)) == Done(own)
 
 
@@ -110,12 +110,12 @@ def test_after_a_collision_the_one_with_most_votes_goes_first() -> None:
     ahead.ask()
     ahead.receive(A, Voted(3))
     ahead.receive(B, Voted(3))
-    assert ahead.receive(C, Refusal(FAST, fast_vote(OTHERS), 3)) == Pause(0.0, 0.0)
+    assert ahead.receive(C, Refusal(FAST, fast_vote(OTHERS), 3)) == Backoff(0.0, 0.0)
     behind, _ = proposer()
     behind.ask()
     behind.receive(A, Refusal(FAST, fast_vote(OTHERS), 3))
     pause = behind.receive(B, Refusal(FAST, fast_vote(OTHERS), 3))
-    assert isinstance(pause, Pause)
+    assert isinstance(pause, Backoff)
     assert pause.low > 0
     assert behind.lost == 1
 
@@ -147,7 +147,7 @@ def test_r7_an_append_that_can_no_longer_be_chosen_looks_for_the_latest() -> Non
     append.receive(A, Voted(3))
     append.receive(B, Refusal(FAST, None, 5))
     assert append.maybe == own
-    assert append.receive(C, Refusal(FAST, None, 5)) == Pause(0.0, 0.0)
+    assert append.receive(C, Refusal(FAST, None, 5)) == Backoff(0.0, 0.0)
     assert append.maybe is None
     assert append.ask() == Find("foo", 2**53)
     append.receive(B, Found(5, OTHERS, 5))
@@ -165,7 +165,7 @@ def in_the_balance() -> tuple[Appender, Proposal]:
     append.receive(B, Refusal(FAST, None, 5))
     assert isinstance(append.ask(), Prepare)
     append.receive(A, Promise(fast_vote(own, append=True), 3))
-    assert append.receive(B, Promise(None, 5)) == Pause(inf, inf)
+    assert append.receive(B, Promise(None, 5)) == Backoff(inf, inf)
     assert append.maybe == own
     return append, own
 
@@ -173,7 +173,7 @@ def in_the_balance() -> tuple[Appender, Proposal]:
 def test_r7_an_append_waits_for_the_acceptor_that_decides_whether_it_can_be_chosen() -> None:
     append, _ = in_the_balance()
     # The reply of C comes before the pause is over.
-    assert append.receive(C, Promise(None, 5)) == Pause(0.0, 0.0)
+    assert append.receive(C, Promise(None, 5)) == Backoff(0.0, 0.0)
     assert append.maybe is None
     assert isinstance(append.ask(), Find)
 
@@ -188,12 +188,12 @@ def test_r7_an_append_that_others_may_finish_below_a_later_version_ends_in_doubt
     append.ask()
     for acceptor in (C, D, E, B):
         append.receive(acceptor, Promise(fast_vote(own) if acceptor == B else None, 5))
-    assert append.receive(A, Promise(fast_vote(own), 3)) == Pause(0.0, 0.0)
+    assert append.receive(A, Promise(fast_vote(own), 3)) == Backoff(0.0, 0.0)
     assert append.maybe == own
     assert isinstance(append.ask(), Find)
     for acceptor in (C, D):
         append.receive(acceptor, Found(5, OTHERS, 5))
-    assert append.receive(E, Found(5, OTHERS, 5)) == Done(Doubtful(Latest(5, OTHERS)))
+    assert append.receive(E, Found(5, OTHERS, 5)) == Done(Indeterminate(Latest(5, OTHERS)))
 
 
 def test_r7_an_append_waits_for_all_replies_that_may_rule_it_out() -> None:
@@ -202,15 +202,15 @@ def test_r7_an_append_waits_for_all_replies_that_may_rule_it_out() -> None:
     append.ask()
     for acceptor in (A, B):
         append.receive(acceptor, Refusal(FAST, None, 5))
-    assert append.receive(C, Voted(3)) == Pause(1.0, 2.0)
+    assert append.receive(C, Voted(3)) == Backoff(1.0, 2.0)
     prepare = append.ask()
     for acceptor in (A, B):
         append.receive(acceptor, Promise(None, 5))
     vote = fast_vote(own, append=True)
-    assert append.receive(C, Promise(vote, 3)) == Pause(inf, inf)
+    assert append.receive(C, Promise(vote, 3)) == Backoff(inf, inf)
     assert append.receive(D, Promise(None, 5)) is None, "E may have voted for it"
     assert append.maybe == own
-    assert append.receive(E, Promise(None, 5)) == Pause(0.0, 0.0)
+    assert append.receive(E, Promise(None, 5)) == Backoff(0.0, 0.0)
     assert append.maybe is None
     assert isinstance(append.ask(), Find), "the append must need no other ballot"
     assert isinstance(prepare, Prepare)
@@ -265,14 +265,14 @@ def test_r9_an_append_in_phase_1_stops_where_its_version_was_dropped() -> None:
     append, own = appender()
     append.ask()
     assert append.receive(A, Refusal(Ballot(1, OTHER), None, 2)) is None
-    assert append.receive(B, Voted(3)) == Pause(1.0, 2.0)
+    assert append.receive(B, Voted(3)) == Backoff(1.0, 2.0)
     prepare = append.ask()
     assert isinstance(prepare, Prepare)
     assert append.maybe == own
-    assert append.receive(A, Compacted(30, OTHERS, 31)) == Pause(inf, inf)
+    assert append.receive(A, Compacted(30, OTHERS, 31)) == Backoff(inf, inf)
     assert append.receive(B, Promise(fast_vote(own, append=True), 3)) is None
     # A quorum has promised, but nothing may be proposed.
-    assert append.receive(C, Promise(None, 2)) == Pause(0.0, 0.0)
+    assert append.receive(C, Promise(None, 2)) == Backoff(0.0, 0.0)
     assert isinstance(append.ask(), Find)
 
 
@@ -281,7 +281,7 @@ def test_r9_an_append_at_a_dropped_version_goes_on_where_the_latest_is() -> None
     append.ask()
     dropped = Compacted(30, OTHERS, 31)
     assert append.receive(A, Voted(3)) is None
-    assert append.receive(B, dropped) == Pause(inf, inf)
+    assert append.receive(B, dropped) == Backoff(inf, inf)
     assert append.receive(C, dropped) == Done(Latest(30, OTHERS))
     assert append.maybe is None
 
@@ -299,21 +299,21 @@ def test_r9_a_shorter_pause_is_made_long_where_the_version_was_dropped() -> None
     append.ask()
     for acceptor in (A, B):
         append.receive(acceptor, Voted(3))
-    assert append.receive(C, Refusal(Ballot(1, OTHER), None, 2)) == Pause(1.0, 2.0)
+    assert append.receive(C, Refusal(Ballot(1, OTHER), None, 2)) == Backoff(1.0, 2.0)
     dropped = Compacted(30, OTHERS, 31)
-    assert append.receive(D, dropped) == Pause(inf, inf)
-    assert append.receive(E, dropped) == Pause(0.0, 0.0), "all have replied: it must not wait"
+    assert append.receive(D, dropped) == Backoff(inf, inf)
+    assert append.receive(E, dropped) == Backoff(0.0, 0.0), "all have replied: it must not wait"
 
 
 def test_r9_a_dropped_version_is_left_once_those_far_away_have_said_so_too() -> None:
     append, own = appender(FIVE)
     append.ask()
     dropped = Compacted(30, OTHERS, 31)
-    assert append.receive(A, dropped) == Pause(inf, inf)
+    assert append.receive(A, dropped) == Backoff(inf, inf)
     assert append.receive(B, dropped) is None
     assert append.receive(C, dropped) is None
     assert append.maybe == own, "D and E may have voted, which would oblige others to propose it"
-    assert append.receive(D, Refusal(Ballot(1, OTHER), None, 2)) == Pause(0.0, 0.0)
+    assert append.receive(D, Refusal(Ballot(1, OTHER), None, 2)) == Backoff(0.0, 0.0)
     assert append.maybe is None
     assert isinstance(append.ask(), Find)
 
@@ -328,7 +328,7 @@ def test_r9_who_was_asked_twice_may_have_voted_before_it_dropped_the_version() -
     assert append.maybe == own
     assert isinstance(append.ask(), Find), "it must propose nothing there any more"
     append.receive(A, Found(30, OTHERS, 31))
-    assert append.receive(B, Found(30, OTHERS, 31)) == Done(Doubtful(Latest(30, OTHERS)))
+    assert append.receive(B, Found(30, OTHERS, 31)) == Done(Indeterminate(Latest(30, OTHERS)))
 
 
 @pytest.mark.parametrize("higher", [False, True])
@@ -349,7 +349,7 @@ def test_r7_an_append_that_another_client_finished_needs_a_look_up(
         append.receive(C, Found(5, OTHERS, 5))
         assert append.maybe == own
         append.receive(D, Found(5, OTHERS, 5))
-        assert append.receive(E, Found(5, OTHERS, 5)) == Done(Doubtful(Latest(5, OTHERS)))
+        assert append.receive(E, Found(5, OTHERS, 5)) == Done(Indeterminate(Latest(5, OTHERS)))
     else:
         assert append.receive(D, Found(3, own, 3)) == Done(Latest(3, own))
 

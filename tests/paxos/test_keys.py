@@ -15,7 +15,7 @@ import pytest
 from paxoskv.paxos.acceptor import Key
 from paxoskv.paxos.eras import ballots_of, is_change, zero_of
 from paxoskv.paxos.messages import FAST, Accept, Ballot, Commit, Instance, Prepare
-from paxoskv.paxos.requests import to_array, usual
+from paxoskv.paxos.requests import implicit_reply, to_array
 from tests.model.frozen import copied
 
 from .pure import proposal_of
@@ -77,7 +77,7 @@ def test_the_usual_vote_is_what_the_algorithm_would_have_cast(keep: int, epochs:
         short, long = copied(key), copied(key)
         if short.vote(ver, (ME, 9, value, append, zero)):
             cast += 1
-            assert long.answer(accept, zero) == usual(to_array(accept, ME))
+            assert long.answer(accept, zero) == implicit_reply(to_array(accept, ME))
             assert view(short) == view(long)
         else:
             assert view(short) == view(key)

@@ -33,7 +33,7 @@ from paxoskv.paxos.messages import (
     Voted,
     answers,
 )
-from paxoskv.paxos.operation import Done, Doubtful, Latest, Pause
+from paxoskv.paxos.operation import Backoff, Done, Indeterminate, Latest
 from paxoskv.paxos.proposer import Proposer
 from paxoskv.paxos.quorums import Quorums
 from paxoskv.paxos.reader import Finder, Reader
@@ -125,7 +125,7 @@ def test_r6_a_look_up_below_a_version_uses_no_earlier_replies() -> None:
     vote = Vote(Ballot(1, OTHER), Proposal(ProposalId(OTHER, 1), b"x"))
     assert finder.receive(A, Found(9, vote, 9)) is None
     assert finder.receive(B, Found(3, vote, 3)) is None
-    assert isinstance(finder.receive(C, Found(3, vote, 3)), Pause)
+    assert isinstance(finder.receive(C, Found(3, vote, 3)), Backoff)
     # What the acceptors said about version 3 is out of date, and must not count.
     assert finder.receive(b"D" * 16, Found(3, vote, 3)) == Find("foo", 9)
     assert finder.replied == set()
@@ -234,14 +234,14 @@ def test_r7_a_put_goes_on_only_when_its_proposal_cannot_be_chosen_any_more() -> 
     high = Ballot(9, OTHER)
     # One vote, two refusals without another's vote: ours may still be finished by somebody.
     appender.receive(A, Voted(1))
-    assert isinstance(appender.receive(B, Refusal(high, None, 0)), Pause)
+    assert isinstance(appender.receive(B, Refusal(high, None, 0)), Backoff)
     assert isinstance(appender.ask(), Prepare)
     # Dropped meanwhile: nobody can tell whether it was ours that was chosen.
     other = Proposal(ProposalId(OTHER, 1), b"other")
-    assert appender.receive(A, Compacted(30, other, 30)) == Pause(1.0, 2.0)
+    assert appender.receive(A, Compacted(30, other, 30)) == Backoff(1.0, 2.0)
     assert isinstance(appender.ask(), Find)
     assert appender.receive(A, Found(30, other, 30)) is None
-    assert appender.receive(B, Found(30, other, 30)) == Done(Doubtful(Latest(30, other)))
+    assert appender.receive(B, Found(30, other, 30)) == Done(Indeterminate(Latest(30, other)))
 
 
 def test_r7_a_version_dropped_before_anything_was_proposed_shows_where_to_go_on() -> None:
@@ -258,7 +258,7 @@ def test_r6_where_nothing_is_chosen_at_the_top_the_look_up_goes_on_below() -> No
     assert finder.ask() == Find("foo", 2**53)
     left = Vote(Ballot(1, OTHER), Proposal(ProposalId(OTHER, 2), b"left behind"))
     assert finder.receive(A, Found(0, KNOWN, 0)) is None
-    assert isinstance(finder.receive(C, Found(1, left, 1)), Pause)
+    assert isinstance(finder.receive(C, Found(1, left, 1)), Backoff)
     finishes(finder, 1)
     # C is away by now, and a quorum without its vote promises: version 1 was never chosen.
     assert finder.receive(A, Promise(None, 0)) is None
@@ -273,12 +273,12 @@ def test_r7_a_leftover_proposal_is_never_proposed_at_another_version() -> None:
     finder.ask()
     left = Vote(Ballot(1, OTHER), Proposal(ProposalId(OTHER, 2), b"left at 5"))
     assert finder.receive(A, Found(5, left, 5)) is None
-    assert isinstance(finder.receive(B, Found(NO_TOP, None, NO_TOP)), Pause)
+    assert isinstance(finder.receive(B, Found(NO_TOP, None, NO_TOP)), Backoff)
     finishes(finder, 5)
     assert finder.receive(C, Compacted(6, KNOWN, 7)) == Find("foo", 2**53)
     append = Vote(FAST, Proposal(ProposalId(OTHER, 3), b"an append at 7"), append=True)
     assert finder.receive(B, Found(6, KNOWN, 6)) is None
-    assert isinstance(finder.receive(C, Found(7, append, 7)), Pause)
+    assert isinstance(finder.receive(C, Found(7, append, 7)), Backoff)
     finishes(finder, 7)
     assert finder.receive(A, Promise(None, 5)) is None
     assert finder.receive(B, Promise(None, 6)) == Find("foo", 7), "nothing is proposed there"
@@ -290,7 +290,7 @@ def test_r7_a_repeated_reply_moves_no_proposal_to_another_version() -> None:
     finder.ask()
     left = Vote(FAST, Proposal(ProposalId(OTHER, 2), b"left at 0"))
     assert finder.receive(A, Found(0, left, 0)) is None
-    assert isinstance(finder.receive(B, Found(NO_TOP, None, NO_TOP)), Pause)
+    assert isinstance(finder.receive(B, Found(NO_TOP, None, NO_TOP)), Backoff)
     append = Vote(FAST, Proposal(ProposalId(OTHER, 3), b"an append at 1"), append=True)
     assert not isinstance(finder.receive(A, Found(1, append, 1)), Accept)
     finishes(finder, 1)

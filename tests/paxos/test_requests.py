@@ -36,7 +36,7 @@ from paxoskv.paxos.messages import (
     Watch,
     answers,
 )
-from paxoskv.paxos.requests import to_array, to_request, usual
+from paxoskv.paxos.requests import implicit_reply, to_array, to_request
 
 ME, OTHER = b"m" * 16, b"o" * 16
 FOO = Instance("foo", 7)
@@ -80,7 +80,7 @@ def test_a_request_comes_back_equal(request_: Request) -> None:
 
 @pytest.mark.parametrize("request_", REQUESTS, ids=str)
 def test_a_usual_answer_is_an_answer(request_: Request) -> None:
-    answer = usual(to_array(request_, ME))
+    answer = implicit_reply(to_array(request_, ME))
     has_none = isinstance(
         request_, Scan | Status | Turn | Watch | Follow | Survey | Fetch | Trace | ReadLog | Reclaim
     )

@@ -17,7 +17,7 @@ from paxoskv.paxos.messages import (
     Refusal,
     Vote,
 )
-from paxoskv.paxos.operation import Pause
+from paxoskv.paxos.operation import Backoff
 from paxoskv.paxos.proposer import Proposer
 from paxoskv.paxos.quorums import Quorums
 from paxoskv.paxos.requests import ACCEPT, FIND, READ, SCAN
@@ -50,22 +50,22 @@ def round_of(*calls: Call, n: int = 3) -> Round:
 def test_calls_with_usual_answers_end_at_a_quorum_and_writes_at_a_fast_one() -> None:
     writing, looking, reading = write("a", 1), look("b"), Call((READ, "c", 0))
     round_ = round_of(writing, looking, reading)
-    assert round_.hear(A, {}, again=False) == {}
-    assert round_.hear(B, {}, again=False) == {looking: None, reading: None}
+    assert round_.on_response(A, {}, again=False) == {}
+    assert round_.on_response(B, {}, again=False) == {looking: None, reading: None}
     looking.request = reading.request = None
     assert round_.waiting
-    assert round_.hear(B, {}, again=True) == {}, "an acceptor counts once"
-    assert round_.hear(C, {}, again=False) == {writing: None}
-    assert round_.parted == set()
+    assert round_.on_response(B, {}, again=True) == {}, "an acceptor counts once"
+    assert round_.on_response(C, {}, again=False) == {writing: None}
+    assert round_.slow_path == set()
 
 
 def test_only_the_call_with_an_unusual_answer_goes_on_alone() -> None:
     first, second = write("a", 1), write("b", 2)
     round_ = round_of(first, second)
-    round_.hear(A, {}, again=False)
-    assert round_.hear(B, {1: TAKEN}, again=False) == {second: Pause(1.0, 2.0)}
-    assert round_.hear(C, {}, again=False) == {first: None, second: Pause(0.0, 0.0)}
-    assert round_.parted == {1}
+    round_.on_response(A, {}, again=False)
+    assert round_.on_response(B, {1: TAKEN}, again=False) == {second: Backoff(1.0, 2.0)}
+    assert round_.on_response(C, {}, again=False) == {first: None, second: Backoff(0.0, 0.0)}
+    assert round_.slow_path == {1}
     assert isinstance(second.operation, Proposer)
     assert isinstance(second.operation.ask(), Prepare)
 
@@ -73,10 +73,10 @@ def test_only_the_call_with_an_unusual_answer_goes_on_alone() -> None:
 def test_who_waits_no_longer_goes_on_with_the_answers_so_far() -> None:
     writing = write("a", 1)
     round_ = round_of(writing)
-    round_.hear(A, {}, again=False)
+    round_.on_response(A, {}, again=False)
     assert round_.wait_no_longer() == {}, "there is no quorum yet"
-    round_.hear(B, {}, again=False)
-    assert round_.wait_no_longer() == {writing: Pause(1.0, 1.0)}
+    round_.on_response(B, {}, again=False)
+    assert round_.wait_no_longer() == {writing: Backoff(1.0, 1.0)}
     assert writing.operation is not None
     assert writing.operation.replied == {A, B}
     assert round_.wait_no_longer() == {}
@@ -86,18 +86,18 @@ def test_a_call_that_left_is_never_woken_and_its_unusual_answer_makes_it_an_exce
     gone, staying = write("a", 1), write("b", 2)
     round_ = round_of(gone, staying)
     gone.request = None
-    assert round_.hear(A, {0: TAKEN}, again=False) == {}
-    round_.hear(B, {}, again=False)
-    assert round_.hear(C, {}, again=False) == {staying: None}
-    assert round_.parted == {0}
+    assert round_.on_response(A, {0: TAKEN}, again=False) == {}
+    round_.on_response(B, {}, again=False)
+    assert round_.on_response(C, {}, again=False) == {staying: None}
+    assert round_.slow_path == {0}
 
 
 def test_what_a_call_has_asked_elsewhere_is_not_answered_here() -> None:
     writing = write("a", 1)
     round_ = round_of(writing)
-    round_.hear(A, {0: TAKEN}, again=False)
+    round_.on_response(A, {0: TAKEN}, again=False)
     writing.request = next_ = (ACCEPT, "a", 0, 1, None, 1, b"v", False)
-    assert round_.hear(B, {0: TAKEN}, again=False) == {}
+    assert round_.on_response(B, {0: TAKEN}, again=False) == {}
     assert writing.request is next_
     assert not round_.waiting
 
@@ -106,15 +106,15 @@ def test_r6_one_newer_version_is_looked_into_though_others_know_of_none() -> Non
     looking = look("a")
     round_ = round_of(looking)
     newer = Found(5, Vote(FAST, OTHERS), 5)
-    assert round_.hear(A, {0: newer}, again=False) == {}
-    assert round_.hear(B, {}, again=False) == {looking: Pause(1.0, 1.0)}
-    assert round_.hear(C, {}, again=False) == {looking: Find("a", 5)}, "nobody voted there"
+    assert round_.on_response(A, {0: newer}, again=False) == {}
+    assert round_.on_response(B, {}, again=False) == {looking: Backoff(1.0, 1.0)}
+    assert round_.on_response(C, {}, again=False) == {looking: Find("a", 5)}, "nobody voted there"
 
 
 def test_an_answer_that_cannot_be_left_out_ends_only_the_call_that_needs_it() -> None:
     scan, writing = Call((SCAN, "", "")), write("a", 1)
     scan.operation = Scanner("", "", Quorums(1), Ballots(ME))
-    steps = round_of(scan, writing, n=1).hear(A, {}, again=False)
+    steps = round_of(scan, writing, n=1).on_response(A, {}, again=False)
     assert isinstance(steps[scan], ProtocolError)
     assert steps[writing] is None
 

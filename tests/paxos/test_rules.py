@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from paxoskv.errors import ProtocolError
-from paxoskv.limits import MAX_BALLOT, MAX_BALLOT_BY_HAND, MAX_PAUSE_ROUND_TRIPS
+from paxoskv.limits import MAX_BACKOFF_ROUND_TRIPS, MAX_BALLOT, MAX_BALLOT_BY_HAND
 from paxoskv.paxos.acceptor import BLANK, Acceptor, Register, answer
 from paxoskv.paxos.ballots import Ballots
 from paxoskv.paxos.messages import (
@@ -30,7 +30,7 @@ from paxoskv.paxos.messages import (
     Voted,
     answers,
 )
-from paxoskv.paxos.operation import Done, Operation, Pause
+from paxoskv.paxos.operation import Backoff, Done, Operation
 from paxoskv.paxos.proposer import Proposer
 from paxoskv.paxos.quorums import Quorums
 from paxoskv.paxos.reader import Reader
@@ -311,7 +311,7 @@ def test_a_refused_proposer_pauses_longer_each_time_and_goes_above_what_it_was_s
     highs = []
     for n in (5, 9, 14):
         pause = feed(proposer, A=Promise(None, NO_TOP), B=Refusal(ballot(n, Y), None, NO_TOP))
-        assert isinstance(pause, Pause)
+        assert isinstance(pause, Backoff)
         highs.append(pause.high)
         assert proposer.ask().ballot == ballot(n + 1)
     assert highs == sorted(set(highs))
@@ -321,7 +321,7 @@ def test_a_late_reply_ends_the_pause() -> None:
     proposer = propose()
     proposer.ask()
     refusal = Refusal(ballot(5, Y), None, NO_TOP)
-    assert isinstance(feed(proposer, A=Promise(None, NO_TOP), B=refusal), Pause)
+    assert isinstance(feed(proposer, A=Promise(None, NO_TOP), B=refusal), Backoff)
     assert feed(proposer, C=Promise(None, NO_TOP)) == Accept(FOO, ballot(1), P)
 
 
@@ -353,7 +353,7 @@ def test_r6_what_a_quorum_shows_to_be_chosen_is_returned() -> None:
 def test_r6_a_reader_finishes_what_a_minority_voted_for() -> None:
     reader = read()
     vote = Vote(ballot(1, b"a" * 16), P)
-    assert isinstance(feed(reader, A=Report(vote, 0), B=Report(None, NO_TOP)), Pause)
+    assert isinstance(feed(reader, A=Report(vote, 0), B=Report(None, NO_TOP)), Backoff)
     assert isinstance(reader.ask(), Prepare)
     accept = feed(reader, A=Promise(vote, 0), B=Promise(None, NO_TOP))
     assert isinstance(accept, Accept)
@@ -365,16 +365,16 @@ def test_r6_one_more_reply_may_settle_a_read() -> None:
     for third, decided in ((Report(None, NO_TOP), None), (Report(Vote(ballot(1), P), 0), P)):
         reader = read()
         first = Report(Vote(ballot(1), P), 0)
-        assert isinstance(feed(reader, A=first, B=Report(None, NO_TOP)), Pause)
+        assert isinstance(feed(reader, A=first, B=Report(None, NO_TOP)), Backoff)
         assert feed(reader, C=third) == Done(decided)
 
 
 def test_r6_a_majority_at_ballot_0_is_not_chosen() -> None:
     fast = Report(Vote(FAST, P), 0)
     reader = read()
-    assert isinstance(feed(reader, A=fast, B=fast), Pause)
+    assert isinstance(feed(reader, A=fast, B=fast), Backoff)
     # The third voted for another: nobody has a fast quorum, so the reader must finish.
-    assert feed(reader, C=Report(Vote(FAST, Q), 0)) == Pause(0, 0)
+    assert feed(reader, C=Report(Vote(FAST, Q), 0)) == Backoff(0, 0)
     assert isinstance(reader.ask(), Prepare)
 
 
@@ -394,12 +394,12 @@ def test_r6_a_reader_of_an_open_choice_proposes_nothing() -> None:
 
 def test_r12_who_loses_again_and_again_pauses_longer_up_to_a_limit() -> None:
     proposer = propose()
-    pauses: list[Pause] = []
+    pauses: list[Backoff] = []
     for n in range(20):
         proposer.ask()
         refusal = Refusal(ballot(10 + n, Y), None, NO_TOP)
         pause = feed(proposer, A=refusal, B=refusal)
-        assert isinstance(pause, Pause)
+        assert isinstance(pause, Backoff)
         pauses.append(pause)
     assert [pause.high for pause in pauses[:3]] == [2.0, 4.0, 8.0]
-    assert {pause.high for pause in pauses[6:]} == {MAX_PAUSE_ROUND_TRIPS}
+    assert {pause.high for pause in pauses[6:]} == {MAX_BACKOFF_ROUND_TRIPS}

@@ -15,7 +15,7 @@ import trio
 from paxoskv import KV, Unavailable, VersionTaken, members
 from paxoskv.acceptor import _answers, background
 from paxoskv.acceptor._answers import Answers
-from paxoskv.acceptor._trail import Trail
+from paxoskv.acceptor._vote_log import VoteLog
 from paxoskv.acceptor.host import Host
 from paxoskv.client import cluster
 from paxoskv.client.client import Client
@@ -34,7 +34,7 @@ from paxoskv.paxos.quorums import Joint, Quorums
 from paxoskv.paxos.reader import Reader
 from paxoskv.paxos.round import Round
 from paxoskv.paxos.tops import Tops
-from paxoskv.storage import keys, standing
+from paxoskv.storage import keys, membership
 from paxoskv.storage.journal import Journal
 from paxoskv.storage.keys import Keys
 from paxoskv.wire.frames import open_requests
@@ -92,7 +92,7 @@ def r1_the_word_comes_before_the_disk(right: Any) -> object:
 def r1_reads_rest_on_nothing(right: Any) -> object:
     def broken(self: Answers, sender: bytes, payload: bytes) -> Any:
         answer = right(self, sender, payload)
-        return answer._replace(rests=(sender, payload) in self.record)
+        return answer._replace(needs_sync=(sender, payload) in self.record)
 
     return broken
 
@@ -216,7 +216,7 @@ def r6_a_get_believes_a_minority(right: Any) -> object:
 @_breaks(Client, "get")
 def r6_a_get_from_memory(right: Any) -> object:
     async def broken(self: Client, key: str) -> object:
-        known = self._remembered.known(key)
+        known = self._version_cache.known(key)
         return await right(self, key) if known is None else known
 
     return broken
@@ -244,7 +244,7 @@ def r8_a_commit_goes_by_the_version_alone(right: Any) -> object:
     return broken
 
 
-@_breaks(Round, "_part")
+@_breaks(Round, "_to_slow_path")
 def r8_the_proposal_of_a_cancelled_call_counts_as_chosen(right: Any) -> object:
     def broken(self: Round, index: int, steps: Any) -> None:
         if self.calls[index].request is not None:
@@ -300,7 +300,7 @@ def r10_an_acceptor_that_has_forgotten_its_journal_votes(right: Any) -> object:
     return broken
 
 
-@_breaks(Round, "hear")
+@_breaks(Round, "on_response")
 def r10_votes_are_counted_by_their_order(right: Any) -> object:
     return lambda self, who, *rest: right(self, bytes([len(self.heard)]), *rest)
 
@@ -373,10 +373,10 @@ def r13_1_the_epoch_is_not_in_the_journal(right: Any) -> object:
     return lambda self, sender, *rest: sender and right(self, sender, *rest)
 
 
-@_breaks(standing.Standing, "enter", "kill", "power cut")
+@_breaks(membership.MembershipState, "enter", "kill", "power cut")
 def r13_1_the_epoch_is_not_in_the_rows(right: Any) -> object:
-    def broken(self: standing.Standing, epoch: object) -> object:
-        with replaced(standing, "standing_row", lambda *_, **__: self._keys.standing):
+    def broken(self: membership.MembershipState, epoch: object) -> object:
+        with replaced(membership, "membership_row", lambda *_, **__: self._keys.membership):
             return right(self, epoch)
 
     return broken
@@ -403,21 +403,21 @@ def r13_3_the_old_members_alone_are_a_quorum(right: Any) -> object:
 
 @_breaks(Copier, "_settle", "lost connections")
 def r13_4_votes_are_not_settled(right: Any) -> object:
-    async def broken(self: Copier, lack: object) -> None:
+    async def broken(self: Copier, gap: object) -> None:
         await trio.lowlevel.checkpoint()
 
     return broken
 
 
-@_breaks(Trail, "note")
+@_breaks(VoteLog, "note")
 def r13_4_the_trail_is_ignored(right: Any) -> object:
     # The choice of the change is on each trail. To lose that would be too easy to find.
     return lambda self, votes: right(self, [each for each in votes if each[0] == MEMBERS])
 
 
-@_breaks(Trail, "since", "kill")
+@_breaks(VoteLog, "since", "kill")
 def r13_4_a_gap_in_the_trail_is_ignored(right: Any) -> object:
-    def broken(self: Trail, trace: object) -> object:
+    def broken(self: VoteLog, trace: object) -> object:
         traced = right(self, trace)
         return traced._replace(keys=traced.keys or ())
 

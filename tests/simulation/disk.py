@@ -12,8 +12,8 @@ import trio
 from paxoskv.identity import Epoch
 from paxoskv.storage.changelog import NEW_LOG
 from paxoskv.storage.journal import Journal
-from paxoskv.storage.keys import COUNT, JOURNAL, STANDING, Keys
-from paxoskv.storage.standing import standing_row
+from paxoskv.storage.keys import COUNT, JOURNAL, MEMBERSHIP, Keys
+from paxoskv.storage.membership import membership_row
 from tests.storage import disks
 
 FILE_BYTES = 32 * disks.PAGE
@@ -55,7 +55,7 @@ class Disk(disks.Disk):
         rows = self.open_rows()
         rows.write([(COUNT, cbor2.dumps(0)), (JOURNAL, bytes(8)), NEW_LOG])
         if joins is not None:
-            rows.write([(STANDING, standing_row(joins, has_served=False))])
+            rows.write([(MEMBERSHIP, membership_row(joins, has_served=False))])
         rows.flush()
 
     def open(self) -> tuple[Keys, Journal]:

@@ -47,6 +47,6 @@ class Epochs(dict[int, Epoch]):
 
     def is_quorum(self, machines: Iterable[Machine], stable: int, *, fast: bool = False) -> bool:
         """Return whether these are a quorum of a stable epoch, or a fast one."""
-        members = self[stable].everybody
+        members = self[stable].all_members
         count = sum(machine.identity.acceptor in members for machine in machines)
         return 4 * count >= 3 * len(members) if fast else 2 * count > len(members)

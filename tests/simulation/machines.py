@@ -110,8 +110,8 @@ class Machine:
                     await nursery.start(Server(self.host).serve, [listener])
                     background = Background(self.host, rng=self._rng)
                     nursery.start_soon(background.run)
-                    if self.host.standing.is_removed:
-                        await background.dismissed.wait()
+                    if self.host.membership.is_removed:
+                        await background.removed.wait()
                         self.crash(power=False)
         except* Killed:
             pass
@@ -121,7 +121,7 @@ class Machine:
     def check_limits(self, keys: Iterable[str]) -> Iterator[str]:
         """Yield what the acceptor has too much of (rule R12)."""
         heard = sum(len(requests) for _, requests in self.host._answers._heard.values())
-        if heard * _answers._REQUEST_BYTES > _answers.MAX_HEARD_BYTES:
+        if heard * _answers._REQUEST_BYTES > _answers.MAX_UNCOMMITTED_BYTES:
             yield f"{self.name} remembers {heard} requests"
         for key in keys:
             if (kept := len(self.host.acceptor.keys.get(key).chosen)) > max(self._keep):

@@ -298,7 +298,7 @@ class Nemesis:
         number = next(self._numbers)
         if not hasattr(machine, "host"):
             return  # it has never run
-        epoch = machine.host.standing.epoch
+        epoch = machine.host.membership.epoch
         low, high = ((PREPARE, STRANGER, number, n) for n in ballots_of(epoch.number)[:2])
         for requests in ([high, ("nonsense",)], [low]):
             with suppress(OSError):

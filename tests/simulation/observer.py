@@ -34,8 +34,11 @@ from paxoskv.paxos.messages import (
     Fetch,
     Fetched,
     Found,
-    Has,
     Instance,
+    Inventory,
+    Knowledge,
+    LatestChosen,
+    Observation,
     Page,
     Prepare,
     Promise,
@@ -46,16 +49,13 @@ from paxoskv.paxos.messages import (
     Reply,
     Report,
     Request,
-    Sight,
     Status,
-    Stock,
     Survey,
-    Told,
     Trace,
     Vote,
     Voted,
 )
-from paxoskv.paxos.requests import usual
+from paxoskv.paxos.requests import implicit_reply
 from paxoskv.values import decode_value
 from paxoskv.wire.epochs import NOTICE, open_notice, read_epoch
 from paxoskv.wire.frames import FrameBuffer, open_replies, open_requests
@@ -103,7 +103,7 @@ class _Word(NamedTuple):
     """What an acceptor has told about an instance: its promise, and its vote or what is chosen."""
 
     promised: Ballot = FAST
-    sight: Sight | None = None
+    observation: Observation | None = None
 
 
 class Observer:
@@ -179,7 +179,7 @@ class Observer:
             knowing = (
                 who
                 for who, told in self._told.items()
-                if told.get(instance, _Word()).sight == chosen.proposal
+                if told.get(instance, _Word()).observation == chosen.proposal
                 or instance.ver < self._floors.get((who, instance.key), 0)
             )
             if chosen.ballot < zero(stable) and not self.epochs.is_quorum(knowing, stable):
@@ -196,7 +196,7 @@ class Observer:
             if self._frames[name].payload != payload:
                 self.violated(f"two frames of one client have the number {number}")
             return  # it is sent again
-        pairs = [(read_request(each, client), usual(each)) for each in arrays]
+        pairs = [(read_request(each, client), implicit_reply(each)) for each in arrays]
         binds = any(isinstance(request, BINDING) for request, _ in pairs)
         gone = [who for who, entered in self._entered.items() if entered > epoch]
         self._frames[name] = _Frame(payload, epoch, pairs, gone, binds)
@@ -242,15 +242,15 @@ class Observer:
                     self._learn_copy(machine, request, reply)
 
     def _learn(self, who: Machine, request: Request, reply: Reply, epoch: int) -> None:
-        for instance, sight in _sights(request, reply):
-            if isinstance(sight, Proposal):
-                self._believe(who, instance, sight.id)
+        for instance, observation in _sights(request, reply):
+            if isinstance(observation, Proposal):
+                self._believe(who, instance, observation.id)
             else:
-                if sight.ballot == FAST:
-                    sight = sight._replace(ballot=zero(epoch))
-                self._count(who, instance, sight)
-            if not isinstance(reply, Told):  # that need not be on its disk
-                self._keep(who, instance, sight=sight)
+                if observation.ballot == FAST:
+                    observation = observation._replace(ballot=zero(epoch))
+                self._count(who, instance, observation)
+            if not isinstance(reply, LatestChosen):  # that need not be on its disk
+                self._keep(who, instance, observation=observation)
         if isinstance(reply, Promise | Voted | Refusal):
             assert isinstance(request, Prepare | Accept)
             ballot = reply.promised if isinstance(reply, Refusal) else request.ballot
@@ -265,26 +265,30 @@ class Observer:
     def _learn_copy(self, who: Machine, request: Request, reply: Reply) -> None:
         """Take note of what an acceptor has told somebody who copies keys to new members."""
         if isinstance(request, Commit) and request.proposal is not None:
-            self._keep(who, request.instance, sight=request.proposal)
+            self._keep(who, request.instance, observation=request.proposal)
         elif isinstance(request, Drop):
             self._keep_floor(who, *request.instance)
-        elif isinstance(reply, Stock):
+        elif isinstance(reply, Inventory):
             for key, ver, has in reply.items:
-                if has is not Has.VOTE:
+                if has is not Knowledge.VOTE:
                     instance = Instance(key, ver)
-                    self._keep(who, instance, sight=self.chosen[instance].proposal)
-                if has is Has.FLOOR:
+                    self._keep(who, instance, observation=self.chosen[instance].proposal)
+                if has is Knowledge.FLOOR:
                     self._keep_floor(who, key, ver)
 
     def _keep_floor(self, who: Machine, key: str, floor: int) -> None:
         self._floors[who, key] = max(self._floors.get((who, key), 0), floor)
 
     def _keep(
-        self, who: Machine, instance: Instance, promised: Ballot = FAST, sight: Sight | None = None
+        self,
+        who: Machine,
+        instance: Instance,
+        promised: Ballot = FAST,
+        observation: Observation | None = None,
     ) -> None:
         """Remember the highest promise and the latest vote that an acceptor has told."""
         before = self._told[who].get(instance, _Word())
-        latest = max(before.sight, sight, key=_rank)
+        latest = max(before.observation, observation, key=_rank)
         self._told[who][instance] = _Word(max(before.promised, promised), latest)
 
     def _count(self, who: Machine, instance: Instance, vote: Vote) -> None:
@@ -331,22 +335,22 @@ class Observer:
     def check_memory(self, machine: Machine) -> None:
         """Check that an acceptor still knows all that it has ever told."""
         self._opened[machine] = machine.disk.opened
-        keys, epoch = machine.host.acceptor.keys, machine.host.standing.epoch.number
+        keys, epoch = machine.host.acceptor.keys, machine.host.membership.epoch.number
         if epoch < self._entered[machine]:
             self.violated(f"{machine} is back in epoch {epoch} from {self._entered[machine]}")
-        for instance, (promised, sight) in self._told[machine].items():
+        for instance, (promised, observation) in self._told[machine].items():
             key = keys.get(instance.key)
             if instance.ver < key.floor:
                 continue
             now = key.register(instance.ver)
-            if isinstance(sight, Vote) and sight.ballot < zero(epoch):
-                sight = None  # it is void
+            if isinstance(observation, Vote) and observation.ballot < zero(epoch):
+                observation = None  # it is void
             if (
                 (now.chosen is None and now.promised < promised)
-                or _rank(now.sight) < _rank(sight)
-                or (_rank(now.sight) == _rank(sight) and now.sight != sight)
+                or _rank(now.observation) < _rank(observation)
+                or (_rank(now.observation) == _rank(observation) and now.observation != observation)
             ):
-                told = f"it had promised {promised}, and shown {sight}"
+                told = f"it had promised {promised}, and shown {observation}"
                 self.violated(f"{machine.name} has only {now}, but {told}", instance)
         for (who, name), top in self._tops.items():
             if who is machine:
@@ -356,14 +360,14 @@ class Observer:
                     self.violated(told, Instance(name, key.top))
 
 
-def _rank(sight: Sight | None) -> tuple[int, Ballot]:
+def _rank(observation: Observation | None) -> tuple[int, Ballot]:
     """Return a number that only grows, however often an acceptor votes."""
-    if sight is None:
+    if observation is None:
         return 0, FAST
-    return (1, sight.ballot) if isinstance(sight, Vote) else (2, FAST)
+    return (1, observation.ballot) if isinstance(observation, Vote) else (2, FAST)
 
 
-def _sights(request: Request, reply: Reply) -> Iterator[tuple[Instance, Sight]]:
+def _sights(request: Request, reply: Reply) -> Iterator[tuple[Instance, Observation]]:
     """Yield the votes, and what is known to be chosen, that a reply shows."""
     match reply:
         case Voted():
@@ -375,14 +379,16 @@ def _sights(request: Request, reply: Reply) -> Iterator[tuple[Instance, Sight]]:
         case Chosen(proposal):
             assert isinstance(request, ONE_VERSION)
             yield request.instance, proposal
-        case Compacted(ver, sight) | Found(ver, sight) | Told(ver, sight) if sight is not None:
+        case (
+            Compacted(ver, observation) | Found(ver, observation) | LatestChosen(ver, observation)
+        ) if observation is not None:
             key = request.instance.key if isinstance(request, ONE_VERSION) else request.key
-            yield Instance(key, ver), sight
+            yield Instance(key, ver), observation
         case Fetched(copies):
             assert isinstance(request, Fetch)
             for (key, _), copy in zip(request.instances, copies, strict=False):
                 if copy is not None:
                     yield Instance(key, copy.ver), copy.proposal
         case Page(items):
-            for key, ver, sight in items:
-                yield Instance(key, ver), sight
+            for key, ver, observation in items:
+                yield Instance(key, ver), observation

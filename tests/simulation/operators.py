@@ -76,19 +76,19 @@ class Operators:
             is_same = len(cluster.members) >= MOST or rng.random() < 0.5
             plans.append(plans[0] if is_same else _Plan(self._join(1), []))
             self.done["two at once"] += 1
-        everybody = dict.fromkeys(cluster.members + plans[0].add + plans[-1].add)
-        for machine in everybody:
+        all_members = dict.fromkeys(cluster.members + plans[0].add + plans[-1].add)
+        for machine in all_members:
             if machine not in cluster.members:
                 await machine.start(self._nursery)
         async with trio.open_nursery() as nursery:
             for host, plan in zip(self.hosts, plans, strict=False):
-                nursery.start_soon(self._insist, host, plan, _addresses([*everybody]), until)
-        cluster.members = [each for each in everybody if each not in plans[0].remove]
+                nursery.start_soon(self._insist, host, plan, _addresses([*all_members]), until)
+        cluster.members = [each for each in all_members if each not in plans[0].remove]
         epoch = self._epochs.latest
         wanted = {each.identity.acceptor for each in cluster.members}
-        assert epoch.everybody.keys() == wanted, f"the change has led to {epoch}"
+        assert epoch.all_members.keys() == wanted, f"the change has led to {epoch}"
         assert not epoch.coming, "the change is not over"
-        stay = cluster.members if rng.random() < 0.5 else everybody
+        stay = cluster.members if rng.random() < 0.5 else all_members
         for machine in [each for each in cluster.machines.values() if each not in stay]:
             cluster.scrap(machine, power=rng.random() < 0.5)
 

@@ -23,7 +23,7 @@ import trio
 
 import paxoskv.identity
 from paxoskv import leases
-from paxoskv.acceptor import _answers, _trail, _upkeep, _watches, host
+from paxoskv.acceptor import _answers, _upkeep, _vote_log, _watches, host
 from paxoskv.backup import online
 from paxoskv.client import _dial, _names, _watching, link
 from paxoskv.client._names import Endpoint
@@ -68,7 +68,7 @@ def simulated(network: Network, processes: Processes, seed: str, keep: int) -> I
     ids = random.Random(f"{seed} ids")
     few = rng.choice((1, 8))  # how much smaller some limits are, to reach them
     page = rng.choice((keep + 2, keep + 3, acceptor.MAX_PAGE_KEYS))
-    trail_page = rng.choice((8, _trail.MAX_TRAIL_PAGE))
+    vote_log_page = rng.choice((8, _vote_log.MAX_VOTE_LOG_PAGE))
     with ExitStack() as stack:
         for owner, name, double in (
             (_names, "_in_thread", resolve),
@@ -82,15 +82,22 @@ def simulated(network: Network, processes: Processes, seed: str, keep: int) -> I
             (host, "SAVED_VERSIONS", 1),
             (_upkeep, "MAX_OBSOLETE_ROWS", 1),
             (acceptor, "MAX_SKIPPED_KEYS", 1 if few > 1 else acceptor.MAX_SKIPPED_KEYS),
-            (host, "MAX_GATHERED_BYTES", MAX_RECORD_BYTES // 2 // few),
-            (_answers, "MAX_GATHERED_BYTES", MAX_RECORD_BYTES // 2 // few),
-            (_answers, "MAX_HEARD_BYTES", _answers.MAX_HEARD_BYTES if few == 1 else 4000),
-            (keys, "MAX_NEAR_BYTES", keys.MAX_NEAR_BYTES if few == 1 else 4000),
+            (host, "MAX_GROUP_COMMIT_BYTES", MAX_RECORD_BYTES // 2 // few),
+            (_answers, "MAX_GROUP_COMMIT_BYTES", MAX_RECORD_BYTES // 2 // few),
+            (
+                _answers,
+                "MAX_UNCOMMITTED_BYTES",
+                _answers.MAX_UNCOMMITTED_BYTES if few == 1 else 4000,
+            ),
+            (keys, "MAX_HOT_BYTES", keys.MAX_HOT_BYTES if few == 1 else 4000),
             (journal, "MAX_RECORD_BYTES", MAX_RECORD_BYTES),
             *[(each, "MAX_PAGE_KEYS", page) for each in (acceptor, messages, _watches, _copier)],
-            *[(each, "MAX_TRAIL_PAGE", trail_page) for each in (messages, _trail, _copier, online)],
+            *[
+                (each, "MAX_VOTE_LOG_PAGE", vote_log_page)
+                for each in (messages, _vote_log, _copier, online)
+            ],
             (acceptor, "MAX_PAGE_BYTES", rng.choice((20, acceptor.MAX_PAGE_BYTES))),
-            (_trail, "MAX_TRAIL", rng.choice((64, _trail.MAX_TRAIL))),
+            (_vote_log, "MAX_VOTE_LOG", rng.choice((64, _vote_log.MAX_VOTE_LOG))),
             (_copier, "_DIRTY_ALLOWANCE", rng.choice((0, _copier._DIRTY_ALLOWANCE))),
             (_copier, "_SHORT_PASS", rng.choice((0.01, _copier._SHORT_PASS))),
             (link, "WINDOW", rng.choice((1, 2, link.WINDOW))),

@@ -9,7 +9,7 @@ from random import Random
 import trio
 
 from paxoskv import KV, Entry, Unavailable
-from paxoskv.limits import SILENCE_TIMEOUT, WATCH_PAUSE
+from paxoskv.limits import SILENCE_TIMEOUT, WATCH_POLL_INTERVAL
 from paxoskv.paxos.messages import MEMBERS, Instance
 from paxoskv.values import to_entry
 
@@ -18,7 +18,7 @@ from .network import Network
 from .observer import Observer
 from .processes import HERE
 
-SETTLED = WATCH_PAUSE + SILENCE_TIMEOUT + 3.0
+SETTLED = WATCH_POLL_INTERVAL + SILENCE_TIMEOUT + 3.0
 """How many seconds after the last fault and the last call all watchers must have seen the newest
 versions. Nobody writes or reads meanwhile. An acceptor that was started anew may go through all
 keys before it knows of a version whose writer was lost, and a watcher notices a connection that

@@ -95,7 +95,7 @@ def told(acceptor: Acceptor, request: Request) -> Reply | str:
 def test_keys_on_disk_are_as_good_as_keys_in_memory(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(module, "MAX_NEAR_BYTES", 2000)
+    monkeypatch.setattr(module, "MAX_HOT_BYTES", 2000)
     rng = Random(seed)
     rows = new_rows(seed)
     keys, memory = Keys(rows), Keys()
@@ -125,7 +125,7 @@ def test_keys_on_disk_are_as_good_as_keys_in_memory(
 
 def test_r12_what_is_in_memory_has_a_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     """Keys that are used again and again count each time that they come back."""
-    monkeypatch.setattr(module, "MAX_NEAR_BYTES", 300_000)
+    monkeypatch.setattr(module, "MAX_HOT_BYTES", 300_000)
     keys = Keys(new_rows())
     acceptor = Acceptor(keys)
     names = [f"key {number}" for number in range(1500)]
@@ -157,7 +157,7 @@ def rows_with_versions(names: list[str], versions: range) -> Rows:
 def test_r12_long_names_and_many_versions_count_towards_that_limit(
     length: int, versions: range, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(module, "MAX_NEAR_BYTES", 100_000)
+    monkeypatch.setattr(module, "MAX_HOT_BYTES", 100_000)
     keys = Keys(rows_with_versions([f"🔑{number:{length}}" for number in range(500)], versions))
 
     def read() -> None:
@@ -199,7 +199,7 @@ def test_r12_a_small_change_does_not_keep_a_large_value_in_memory() -> None:
 def test_r12_without_a_disk_only_keys_that_were_written_stay(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(module, "MAX_NEAR_BYTES", 50_000)
+    monkeypatch.setattr(module, "MAX_HOT_BYTES", 50_000)
     keys = Keys()
     Acceptor(keys).handle(Accept(Instance("a", 0), FAST, Proposal(ProposalId(ME, 1), b"x")))
 

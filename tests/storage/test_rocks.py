@@ -62,7 +62,7 @@ def test_rows_are_yielded_as_they_were_at_first(database: Database) -> None:
 
 def test_below_the_limit_all_tables_stay_open(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(_rocks, "MAX_OPEN_TABLES", 64)
-    monkeypatch.setattr(_rocks, "MERGED_TABLES", 64)
+    monkeypatch.setattr(_rocks, "COMPACTION_TRIGGER", 64)
     names = [b"c%d" % number for number in range(50)]
     with closing(Database.open(path)) as database:
         for name in names:

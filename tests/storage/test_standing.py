@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from paxoskv.identity import Address, Epoch, Identity, Member, new_cluster
 from paxoskv.storage.keys import Memory
-from paxoskv.storage.standing import Standing, standing_row
+from paxoskv.storage.membership import MembershipState, membership_row
 
 A, B, NEW = (Address("127.0.0.1", port) for port in (1, 2, 3))
 
 
-def state(identity: Identity, epoch: Epoch, *, is_first: bool) -> Standing:
-    keys, _ = Memory(standing_row(epoch, has_served=True, is_first=is_first)).open()
-    return Standing(identity, keys)
+def state(identity: Identity, epoch: Epoch, *, is_first: bool) -> MembershipState:
+    keys, _ = Memory(membership_row(epoch, has_served=True, is_first=is_first)).open()
+    return MembershipState(identity, keys)
 
 
 def moved(identity: Identity) -> Identity:

@@ -38,8 +38,10 @@ from paxoskv.paxos.messages import (
     Fetched,
     Find,
     Found,
-    Has,
     Instance,
+    Inventory,
+    Knowledge,
+    LatestChosen,
     LogPage,
     Noted,
     Page,
@@ -59,9 +61,7 @@ from paxoskv.paxos.messages import (
     Scan,
     State,
     Status,
-    Stock,
     Survey,
-    Told,
     Trace,
     Traced,
     Turn,
@@ -131,11 +131,13 @@ replies: st.SearchStrategy[Reply] = (
     | st.builds(Compacted, versions, proposals, tops)
     | st.just(Noted())
     | st.builds(Found, tops, st.none() | votes | proposals, tops)
-    | st.builds(Told, tops, st.none() | proposals)
+    | st.builds(LatestChosen, tops, st.none() | proposals)
     | st.builds(Page, st.lists(items, max_size=3).map(tuple), st.none() | keys)
     | st.builds(State, st.text("abc.-", max_size=20), sizes, sizes)
     | st.builds(
-        Stock, st.tuples(st.tuples(keys, versions, st.sampled_from(Has))), st.none() | instances
+        Inventory,
+        st.tuples(st.tuples(keys, versions, st.sampled_from(Knowledge))),
+        st.none() | instances,
     )
     | st.builds(Fetched, st.tuples(st.none() | st.builds(Copy, versions, proposals, st.booleans())))
     | st.builds(Reclaimed, st.booleans())

@@ -14,11 +14,11 @@ from paxoskv.paxos.messages import (
     Changes,
     Follow,
     Forget,
+    LatestChosen,
     Proposal,
     ProposalId,
     Reply,
     Request,
-    Told,
     Watch,
     answers,
 )
@@ -109,12 +109,12 @@ def test_anything_else_is_no_reply(array: list[Any]) -> None:
 
 def test_a_reply_must_fit_its_request() -> None:
     watch, follow = Watch("foo", 3), Follow("f", LIFE, 3)
-    assert answers(Told(4, KNOWN), watch)
-    assert answers(Told(NO_TOP, None), watch)
+    assert answers(LatestChosen(4, KNOWN), watch)
+    assert answers(LatestChosen(NO_TOP, None), watch)
     assert answers(Changes(LIFE, 4, (("foo", 0, KNOWN),)), follow)
     assert answers(Changes(b"n" * 16, 0, None), follow)
-    assert not answers(Told(3, KNOWN), watch), "that is known"
-    assert not answers(Told(3, None), watch)
+    assert not answers(LatestChosen(3, KNOWN), watch), "that is known"
+    assert not answers(LatestChosen(3, None), watch)
     assert not answers(Changes(LIFE, 4, ()), watch)
     assert not answers(Changes(LIFE, 4, (("bar", 0, KNOWN),)), follow)
     assert not answers(Changes(b"n" * 16, 4, ()), follow)

@@ -12,19 +12,19 @@ from itertools import islice
 import trio
 
 from ..identity import new_id
-from ..limits import FEED_TIME, MAX_TRAIL, MAX_TRAIL_PAGE
+from ..limits import FEED_TIME, MAX_VOTE_LOG, MAX_VOTE_LOG_PAGE
 from ..paxos.messages import Instance, Trace, Traced
 
 
-class Trail:
+class VoteLog:
     """The keys and versions of the Accepts since somebody began to follow."""
 
-    __slots__ = ("_keys", "_life", "_place", "_until")
+    __slots__ = ("_incarnation", "_keys", "_offset", "_until")
 
     def __init__(self) -> None:
-        self._life = new_id()
-        self._keys: deque[tuple[str, int]] = deque(maxlen=MAX_TRAIL)
-        self._place = 0  # how many there were in all
+        self._incarnation = new_id()
+        self._keys: deque[tuple[str, int]] = deque(maxlen=MAX_VOTE_LOG)
+        self._offset = 0  # how many there were in all
         self._until = 0.0
 
     @property
@@ -35,14 +35,16 @@ class Trail:
     def note(self, keys: list[tuple[str, int]]) -> None:
         """Take note of the keys and versions of some Accepts."""
         self._keys += keys
-        self._place += len(keys)
+        self._offset += len(keys)
 
     def since(self, trace: Trace) -> Traced:
         """Return the next keys after a place: a full page, unless they are the last."""
         self._until = trio.current_time() + FEED_TIME
-        behind = self._place - trace.place
-        if trace.life != self._life or not 0 <= behind <= len(self._keys):
-            return Traced(self._life, self._place, None)
-        keys = [*islice(reversed(self._keys), max(behind - MAX_TRAIL_PAGE, 0), behind)]
+        behind = self._offset - trace.offset
+        if trace.incarnation != self._incarnation or not 0 <= behind <= len(self._keys):
+            return Traced(self._incarnation, self._offset, None)
+        keys = [*islice(reversed(self._keys), max(behind - MAX_VOTE_LOG_PAGE, 0), behind)]
         lowest = dict(sorted(keys, reverse=True))
-        return Traced(self._life, trace.place + len(keys), (*map(Instance._make, lowest.items()),))
+        return Traced(
+            self._incarnation, trace.offset + len(keys), (*map(Instance._make, lowest.items()),)
+        )

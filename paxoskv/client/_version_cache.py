@@ -8,18 +8,18 @@ from __future__ import annotations
 
 from typing import Final
 
-from ..limits import MAX_REMEMBERED_BYTES
+from ..limits import MAX_VERSION_CACHE_BYTES
 from ..paxos.operation import VALUE, VERSION, Known
 
 _OVERHEAD_BYTES: Final = 512  # of one entry in memory, roughly
-_GENERATION_BYTES: Final = MAX_REMEMBERED_BYTES // 2
+_GENERATION_BYTES: Final = MAX_VERSION_CACHE_BYTES // 2
 
 
-class Remembered:
+class VersionCache:
     """The highest chosen version that the client has seen of each key.
 
     There are two generations: those used lately, and those before. When the first takes half of
-    ``MAX_REMEMBERED_BYTES``, the second is forgotten, and the first takes its place.
+    ``MAX_VERSION_CACHE_BYTES``, the second is forgotten, and the first takes its place.
     """
 
     __slots__ = ("_before", "_lately", "_size")

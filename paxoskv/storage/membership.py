@@ -9,7 +9,7 @@ from ..wire.epochs import epoch_array, read_epoch
 from .keys import Keys
 
 
-def standing_row(epoch: Epoch, *, has_served: bool, is_first: bool = False) -> bytes:
+def membership_row(epoch: Epoch, *, has_served: bool, is_first: bool = False) -> bytes:
     """Return the row of an acceptor in an epoch.
 
     Args:
@@ -20,7 +20,7 @@ def standing_row(epoch: Epoch, *, has_served: bool, is_first: bool = False) -> b
     return cbor2.dumps([epoch_array(epoch), has_served, is_first])
 
 
-class Standing:
+class MembershipState:
     """The epoch of an acceptor. It only goes forward (rule R13).
 
     Args:
@@ -40,10 +40,10 @@ class Standing:
         self._identity = identity
         self._keys = keys
         self._is_first = True
-        if keys.standing is None:
+        if keys.membership is None:
             self._take(identity.first_epoch, has_served=True)
         else:
-            array, has_served, self._is_first = cbor2.loads(keys.standing)
+            array, has_served, self._is_first = cbor2.loads(keys.membership)
             self._take(read_epoch(array), has_served=has_served)
 
     def enter(self, epoch: Epoch) -> bool:
@@ -52,7 +52,9 @@ class Standing:
             return False
         has_served = self.is_member or self.is_removed
         self._take(epoch, has_served=has_served)
-        self._keys.standing = standing_row(epoch, has_served=has_served, is_first=self._is_first)
+        self._keys.membership = membership_row(
+            epoch, has_served=has_served, is_first=self._is_first
+        )
         return True
 
     def _take(self, epoch: Epoch, *, has_served: bool) -> None:
@@ -62,8 +64,8 @@ class Standing:
             for each in (epoch.members, epoch.coming)
         )
         self.epoch = Epoch(epoch.number, members, coming)
-        self.is_member = self._identity.acceptor in epoch.everybody
+        self.is_member = self._identity.acceptor in epoch.all_members
         self.is_removed = has_served and not self.is_member
-        recorded = epoch.everybody.get(self._identity.acceptor)
-        has_joiners = not epoch.everybody.keys() <= known.keys()
+        recorded = epoch.all_members.get(self._identity.acceptor)
+        has_joiners = not epoch.all_members.keys() <= known.keys()
         self.moved_from = recorded if has_joiners and recorded != self._identity.address else None
