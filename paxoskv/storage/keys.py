@@ -565,7 +565,7 @@ class Keys:
         dead = {}
         for name, (data, _) in found:
             key = self._load(name, data, dead=False)
-            if key.top == key.latest and (key.top == NO_TOP or _is_tombstone(key, key.top)):
+            if key.top == key.latest and not _has_value(key):
                 dead[name] = data
         last = None if len(found) < most else max(name for name, _ in found)
         rows: list[tuple[bytes, bytes | None]] = [(MIGRATED, (last or "").encode())]
@@ -593,17 +593,18 @@ def _is_dead(key: Key) -> bool:
     The answer is False for a dead key that :meth:`Keys.migrate` has still to move.
     """
     top, registers = key.top, key.registers
-    if top != key.latest:
-        return False
+    if top in registers:
+        return _value_in(registers[top]) is None and top == key.latest
     if top == NO_TOP:
         return True
-    if top in registers:
-        return _is_tombstone(key, top)
-    return isinstance(registers, _StoredRegisters) and registers.dead  # its top is as it was saved
+    # The top has not changed since the key was saved, or its register would be in memory.
+    return isinstance(registers, _StoredRegisters) and registers.dead and top == key.latest
 
 
-def _is_tombstone(key: Key, ver: int) -> bool:
-    return _value_in(key.registers[ver]) is None
+def _has_value(key: Key) -> bool:
+    """Return whether the latest version that is known has a value. This may read the disk."""
+    _, proposal = key.told()
+    return proposal is not None and proposal.value is not None
 
 
 def _size_of_versions(key: Key) -> int:

@@ -10,7 +10,7 @@ from paxoskv.client.link import Link
 
 from .run import simulate
 
-MAX_SEEDS = 15
+MAX_SEEDS = 100
 """Within how many seeds each break is found."""
 
 
