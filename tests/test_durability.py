@@ -22,7 +22,7 @@ import paxoskv
 from bench.cluster import Acceptor, acceptor_processes, free_addresses, start_acceptor
 from paxoskv import Entry, open_kv
 from paxoskv.acceptor.host import Host
-from paxoskv.limits import AWAY, JOURNAL_FILE_BYTES, MIB
+from paxoskv.limits import ABSENCE_THRESHOLD, JOURNAL_FILE_BYTES, MIB
 from paxoskv.status import cluster_status
 from paxoskv.storage.directory import IDENTITY_FILE, hold_directory, init_cluster
 from paxoskv.storage.disk import STORE
@@ -367,7 +367,7 @@ async def test_an_acceptor_that_was_stopped_learns_what_it_missed() -> None:
             acceptors[1].signal(signal.SIGSTOP)
             for number in range(300):  # so many that the stopped one is left out of rounds
                 await kv.put("foo", number)
-            await trio.sleep(AWAY + 0.5)
+            await trio.sleep(ABSENCE_THRESHOLD + 0.5)
         acceptors[1].signal(signal.SIGCONT)
         await trio.sleep(3)
         store = await alone(acceptors[1])
