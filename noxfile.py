@@ -1,4 +1,4 @@
-"""The project's chores. A plain ``nox`` runs lint, types, tests and lowest."""
+"""Development tasks. A plain ``nox`` runs lint, types, tests and lowest."""
 
 from __future__ import annotations
 
@@ -19,8 +19,22 @@ OLDEST, NEWEST = 11, 15  # Python 3.x; 3.15 has no rocksdict, and skips the test
 
 PREVIOUS_RELEASE = "8b7f8bb"  # the commit of release 0.2.0
 
+DEPENDENCY_TESTS = (
+    *("client/test_calls.py", "client/test_dial.py", "client/test_names.py", "wire"),  # trio, idna
+    *("test_strictcbor.py", "test_values.py"),  # cbor2
+    *("cli/test_commands.py", "cli/test_values.py"),  # click
+    *("storage/test_rocks.py", "storage/test_keys.py", "storage/test_dead_keys.py"),  # rocksdict
+    "monitoring/test_metrics.py",  # prometheus-client
+    "test_sync.py",  # outcome
+)
+
 # Many tests wait for processes and timers, so there are more workers than cores.
 PARALLEL = "-n", str(min(2 * (os.cpu_count() or 1), 16)), "--dist", "worksteal"
+
+
+def _pytest(session: nox.Session, *arguments: str) -> None:
+    # Without cached bytecode, each of the many processes that tests start compiles the package.
+    session.run("pytest", *PARALLEL, *arguments, env={"PYTHONDONTWRITEBYTECODE": None})
 
 
 def _running_pythons() -> list[str]:
@@ -40,9 +54,16 @@ def _running_pythons() -> list[str]:
 
 @nox.session(python=_running_pythons())
 def tests(session: nox.Session) -> None:
-    """Run the tests on each CPython from 3.11 that runs on this machine."""
+    """Run all but the slow tests, on each CPython from 3.11 that runs on this machine."""
     session.install(".[test,bench]")
-    session.run("pytest", *PARALLEL, *session.posargs)
+    _pytest(session, "-m", "not slow", *session.posargs)
+
+
+@nox.session
+def slow(session: nox.Session) -> None:
+    """Run the tests marked ``slow``: longer variants of tests that ``tests`` runs."""
+    session.install(".[test,bench]")
+    _pytest(session, "-m", "slow", *session.posargs)
 
 
 @nox.session(python=_running_pythons()[0])
@@ -51,15 +72,12 @@ def lowest(session: nox.Session) -> None:
     needed = nox.project.load_toml("pyproject.toml")["project"]["dependencies"]
     lowest = [re.sub(r">= *([0-9.]+)[^;]*", r"== \1", each) for each in needed]
     session.install(".[test]", *lowest)
-    parts = "cli", "client", "monitoring", "storage", "wire", "test_strictcbor.py"
-    rooms = [f"tests/{each}" for each in parts]
-    slow = [f"--ignore=tests/{each}.py" for each in ("cli/test_lock", "storage/test_moving")]
-    session.run("pytest", *PARALLEL, *(session.posargs or [*rooms, *slow]))
+    _pytest(session, *(session.posargs or [f"tests/{each}" for each in DEPENDENCY_TESTS]))
 
 
 @nox.session
 def lint(session: nox.Session) -> None:
-    """Check style, formatting, and who imports whom."""
+    """Check style, formatting, and the import rules."""
     session.install("ruff", "import-linter >= 2.7")
     session.run("ruff", "check", ".")
     session.run("ruff", "format", "--check", ".")
