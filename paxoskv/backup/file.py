@@ -94,10 +94,16 @@ def now() -> int:
 
 
 class Writer:
-    """Writes a backup to a seekable file. All methods may raise ``OSError``."""
+    """Writes a backup to a seekable file. All methods may raise ``OSError``.
 
-    def __init__(self, file: IO[bytes]) -> None:
+    Args:
+        file: the open file.
+        replaces: the header of the earlier backup that this one is to replace, if there is one.
+    """
+
+    def __init__(self, file: IO[bytes], replaces: Header | None = None) -> None:
         self._file = file
+        self._replaces = replaces
         self._reset()
 
     def _reset(self) -> None:
@@ -107,7 +113,19 @@ class Writer:
         self._entries = self._uncertain = 0
 
     def begin(self, cluster: bytes, token_base: int) -> None:
-        """Begin the backup of a cluster. Whatever was written before is discarded."""
+        """Begin the backup of a cluster. Whatever was written before is discarded.
+
+        Raises:
+            BackupError: it would replace the backup of an unrelated cluster.
+        """
+        # Otherwise a nightly job overwrites the last backup of a lost cluster with that of the
+        # empty one which `init` made in its place. A cluster restored since is its successor.
+        earlier = self._replaces
+        if earlier is not None and cluster != earlier.cluster and token_base <= earlier.created:
+            raise BackupError(
+                f"the file is a backup of cluster {earlier.cluster.hex()}, not of {cluster.hex()}, "
+                "and is unchanged; give another file name, or delete it first"
+            )
         self._reset()
         self._file.seek(0)
         self._file.truncate()
@@ -287,6 +305,31 @@ def reading(path: Path) -> Iterator[Reader]:
         yield Reader(file, str(path))
 
 
+def _earlier_backup(path: Path) -> Header | None:
+    """Return the header of the backup at ``path``; None: there is none, or it cannot be decoded.
+
+    Raises:
+        BackupError: something else is there, which must not be replaced. An empty file may be.
+        OSError: it cannot be read.
+    """
+    if not path.exists():
+        return None
+    if not path.is_file():
+        raise BackupError(f"{path} is not a regular file; give the name of a file to write")
+    with path.open("rb") as file:
+        line = file.readline(_MAX_MAGIC_BYTES)
+        if not (_ANY_MAGIC.fullmatch(line) or (_MAGIC % FORMAT).startswith(line)):
+            raise BackupError(
+                f"{path} is not a paxoskv backup, and is unchanged; give another file name, or "
+                "delete it first"
+            )
+        file.seek(0)
+        try:
+            return Reader(file, str(path)).header
+        except BackupError:
+            return None
+
+
 @contextmanager
 def writing(path: Path) -> Iterator[Writer]:
     """Yield a writer for a new file that only its owner may read.
@@ -295,16 +338,15 @@ def writing(path: Path) -> Iterator[Writer]:
     stays as it was, and nothing is left behind.
 
     Raises:
-        BackupError: the file cannot be written.
+        BackupError: the file cannot be written, or what is at ``path`` is not a backup.
     """
     try:
         target = Path(os.path.realpath(path))  # a symbolic link stays one
-        if path.exists() and not path.is_file():
-            raise BackupError(f"{path} is not a regular file; give the name of a file to write")
+        earlier = _earlier_backup(path)
         descriptor, name = tempfile.mkstemp(".partial", ".paxoskv-backup-", target.parent)
         try:
             with open(descriptor, "wb") as file:  # noqa: PTH123 - a descriptor, not a path
-                yield Writer(file)
+                yield Writer(file, earlier)
                 file.flush()
                 os.fsync(descriptor)
             sync_directory(target.parent)  # on macOS, only this empties the drive's cache

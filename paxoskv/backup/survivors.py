@@ -14,7 +14,7 @@ import pickle
 import shutil
 import tempfile
 from collections.abc import Generator, Iterator, Sequence
-from contextlib import ExitStack, closing
+from contextlib import AbstractContextManager, ExitStack, closing, suppress
 from heapq import merge
 from itertools import groupby
 from operator import attrgetter
@@ -26,7 +26,7 @@ from ..errors import DirectoryError, StoreDamaged, StoreError
 from ..limits import KIB
 from ..paxos.eras import zero_of
 from ..paxos.messages import NO_TOP
-from ..storage.directory import Directory, hold_directory
+from ..storage.directory import IDENTITY_FILE, Directory, hold_directory
 from ..storage.disk import Disk
 from ._progress import Progress
 from .file import BackupError, Guarantee, Summary, Writer
@@ -55,12 +55,13 @@ def back_up_directories(paths: Sequence[Path], writer: Writer) -> Summary:
     """Write the latest version of every key that any of these directories has. They stay untouched.
 
     Raises:
-        BackupError: they belong to different clusters, or one is damaged or cannot be copied.
-        DirectoryError: one of them is in use, or is no data directory.
+        BackupError: they belong to different clusters, or one is no data directory, is damaged or
+            cannot be copied.
+        DirectoryError: one of them is in use, or its identity cannot be read.
     """
     with ExitStack() as stack:
         distinct = {path.resolve(): path for path in paths}.values()
-        directories = [stack.enter_context(hold_directory(each, sync=False)) for each in distinct]
+        directories = [stack.enter_context(_hold(each)) for each in distinct]
         first, *others = directories
         for other in others:
             if other.identity.cluster != first.identity.cluster:
@@ -86,6 +87,17 @@ def back_up_directories(paths: Sequence[Path], writer: Writer) -> Summary:
                     logger.info("version %d of %r rests on votes alone", best.ver, key)
             progress.advance(1)
     return writer.finish(Guarantee.SURVIVORS)
+
+
+def _hold(path: Path) -> AbstractContextManager[Directory]:
+    # `hold_directory` would advise to serve or to create one, which is wrong for survivors.
+    with suppress(OSError):  # which `hold_directory` reports
+        if not (path / IDENTITY_FILE).exists():
+            raise BackupError(
+                f"{path} is no data directory: it has no {IDENTITY_FILE}; give the directory of "
+                "each surviving acceptor with a --from of its own"
+            )
+    return hold_directory(path, sync=False)
 
 
 def _likeliest(tops: list[_Top]) -> _Top:

@@ -39,8 +39,9 @@ from ._process import check_rocksdb
 def backup(file: Path, directories: tuple[Path, ...], client: Client) -> None:
     """Save the latest version of every key to FILE.
 
-    Clients may keep writing, and a minority of the members may be down. An earlier FILE is
-    replaced only by a complete backup. `paxoskv restore` creates a new cluster from it.
+    Clients may keep writing, and a minority of the members may be down. If FILE exists, it must be
+    an earlier backup of this cluster, and is replaced only by a complete one. `paxoskv restore`
+    creates a new cluster from it.
 
     If the majority of the members is lost for good, stop the others and give each of their data
     directories with --from. They are only read.

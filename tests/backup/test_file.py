@@ -81,7 +81,7 @@ def test_what_is_no_backup_is_refused(data, said):
 )
 def test_a_failure_leaves_the_earlier_file_and_nothing_else(tmp_path, error, raised):
     path = tmp_path / "backup"
-    path.write_bytes(b"earlier")
+    path.write_bytes(earlier := make([("foo", 0, b"x")]))
 
     def fail():
         with writing(path) as writer:
@@ -90,7 +90,40 @@ def test_a_failure_leaves_the_earlier_file_and_nothing_else(tmp_path, error, rai
 
     with pytest.raises(raised):
         fail()
-    assert ([*tmp_path.iterdir()], path.read_bytes()) == ([path], b"earlier")
+    assert ([*tmp_path.iterdir()], path.read_bytes()) == ([path], earlier)
+
+
+def write_empty_backup(path, cluster=CLUSTER, token_base=0):
+    with writing(path) as writer:
+        writer.begin(cluster, token_base)
+        writer.finish(Guarantee.SNAPSHOT)
+
+
+@pytest.mark.parametrize("length", [0, 5, 40, None])
+def test_an_earlier_backup_is_replaced_even_if_it_is_truncated(tmp_path, length):
+    path = tmp_path / "backup"
+    path.write_bytes(make([("foo", 0, b"x")])[:length])
+    write_empty_backup(path)
+    assert read(path.read_bytes()).latest == {}
+
+
+def test_a_file_that_is_no_backup_is_not_replaced(tmp_path):
+    path = tmp_path / "notes"
+    path.write_bytes(b"precious")
+    with pytest.raises(BackupError, match="not a paxoskv backup, and is unchanged"):
+        write_empty_backup(path)
+    assert ([*tmp_path.iterdir()], path.read_bytes()) == ([path], b"precious")
+
+
+def test_the_backup_of_a_cluster_gives_way_only_to_one_that_was_restored_since(tmp_path):
+    path, other = tmp_path / "backup", b"o" * 16
+    path.write_bytes(earlier := by_the_specification(["header", CLUSTER, 0, 100]))
+    for token_base in (0, 99):  # made by `init`; restored before that backup
+        with pytest.raises(BackupError, match=f"backup of cluster {CLUSTER.hex()}"):
+            write_empty_backup(path, other, token_base)
+        assert ([*tmp_path.iterdir()], path.read_bytes()) == ([path], earlier)
+    write_empty_backup(path, other, 101)
+    assert read(path.read_bytes()).latest == {}
 
 
 def test_the_file_is_private_and_a_link_to_it_stays(tmp_path):

@@ -111,16 +111,18 @@ def test_what_cannot_be_used_leaves_the_earlier_backup(tmp_path):
     for table in (damaged / "store").glob("*.sst"):
         table.write_bytes(bytes(table.stat().st_size))
     file = tmp_path / "file"
-    file.write_bytes(b"earlier")
+    assert back_up(file, a).code == 0
+    earlier = file.read_bytes()
     with hold_directory(b):
         for directories, said in [
             ([a, foreign], "belong to different clusters"),
             ([a, b], "in use by another process"),
-            ([tmp_path / "old"], "no data directory"),
+            ([tmp_path / "old"], "with a --from of its own"),
+            ([foreign], "the file is a backup of cluster"),
             ([a, damaged], f"{damaged / 'store'} is damaged"),
         ]:
             done = back_up(file, *directories)
             assert (done.code, said in done.error) == (6, True)
     assert back_up(a / "file", a).code == 2
     assert sorted(each.name for each in tmp_path.iterdir()) == ["file", "old", "other"]
-    assert file.read_bytes() == b"earlier"
+    assert file.read_bytes() == earlier
