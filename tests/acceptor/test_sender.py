@@ -9,7 +9,7 @@ import pytest
 import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
-from paxoskv.acceptor.server import _Sender
+from paxoskv.acceptor._sender import Sender
 from paxoskv.wire.stream import Stream
 
 LARGE = bytes(range(256)) * 16 * 1024  # more than a socket takes at once
@@ -36,7 +36,7 @@ async def test_nothing_is_sent_after_a_reply_that_was_cut_off(
 ) -> None:
     async with pair() as (ours, theirs), trio.open_nursery() as nursery:
         before = ours.send_now(LARGE) if full else 0  # a full socket takes nothing at once
-        sender = _Sender(ours)
+        sender = Sender(ours)
         with trio.move_on_after(0.1) as scope:
             nursery.start_soon(received, theirs, before + 1)
             await sender.send(LARGE)
@@ -47,7 +47,7 @@ async def test_nothing_is_sent_after_a_reply_that_was_cut_off(
 
 async def test_what_waits_for_a_long_reply_comes_after_it() -> None:
     async with pair() as (ours, theirs), trio.open_nursery() as nursery:
-        sender = _Sender(ours)
+        sender = Sender(ours)
         for data in (LARGE, b"second", b"third"):
             nursery.start_soon(sender.send, data)
             await wait_all_tasks_blocked()
@@ -62,10 +62,10 @@ async def test_r12_what_waits_for_a_long_reply_is_not_made_yet() -> None:
         return b"second"
 
     async with pair() as (ours, theirs), trio.open_nursery() as nursery:
-        sender = _Sender(ours)
+        sender = Sender(ours)
         nursery.start_soon(sender.send, LARGE)
         await wait_all_tasks_blocked()
-        nursery.start_soon(sender.send_made, make)
+        nursery.start_soon(sender.send_lazily, make)
         await wait_all_tasks_blocked()
         assert not made
         assert await received(theirs, len(LARGE) + 6) == LARGE + b"second"

@@ -209,7 +209,7 @@ async def test_an_error_of_one_connection_ends_only_that(
         friend = await acceptor.connect()
         monkeypatch.setattr(Stream, "over", failing)
         acceptor.server.encrypt = encrypt
-        acceptor.server.complain("a complaint must not hide a bug")
+        acceptor.server.warn("a warning must not hide a bug")
         for _ in range(5):
             await acceptor.open().send_eof()
         await wait_all_tasks_blocked()

@@ -137,13 +137,13 @@ async def test_a_follow_that_is_forgotten_has_no_gap_however_busy_other_keys_wer
         await client.say(0, Follow("a/", b"", 0))
         _, first = await client.hear()
         assert isinstance(first, Changes)
-        await client.say(1, Follow("a/", first.incarnation, first.place))
+        await client.say(1, Follow("a/", first.incarnation, first.offset))
         await client.say(2)
         await client.hear()
         await host.learn([commit(f"b/{number}", 0) for number in range(10)])
         await client.say(3, Forget(1))
         answers = dict([await client.hear() for _ in range(2)])
-        assert answers[1] == Changes(first.incarnation, first.place + 10, ())
+        assert answers[1] == Changes(first.incarnation, first.offset + 10, ())
 
 
 async def test_r12_if_there_are_too_many_the_next_is_answered_at_once(

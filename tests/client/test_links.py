@@ -251,7 +251,7 @@ async def test_a_large_value_passes_a_slow_uplink(
 async def test_a_slow_uplink_to_an_older_acceptor_costs_one_connection(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("paxoskv.acceptor.server.PROGRESS_INTERVAL", 1000)  # it reports nothing
+    monkeypatch.setattr("paxoskv.acceptor._connection.PROGRESS_INTERVAL", 1000)  # no heartbeats
     async with network(1) as (member,):
         member.uplink = 100_000
         async with open_kv([member.address], timeout=SILENCE_TIMEOUT + 11) as kv:
