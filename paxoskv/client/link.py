@@ -1,29 +1,27 @@
-"""The connection to one acceptor. It carries the frames of a client, and is opened again if lost.
+"""The connection to one acceptor: it carries the client's frames, and reconnects when it is lost.
 
-Callers hand a frame to :meth:`Link.ask`, which never waits. It sends at once what the system takes;
-a task of the link sends the rest, so a caller that is cancelled never leaves half a frame behind.
-If the connection is lost before the answer has come, the frame is sent again on the next one. That
-is safe, because a request that arrives twice has no further effect. Watches go through
-:meth:`Link.subscribe`, which paces them.
+Callers hand a frame to :meth:`Link.ask`, which never waits, so a cancelled caller never leaves half
+a frame behind. If the connection is lost before the response arrives, the frame is resent on the
+next one. That is safe because requests are idempotent. Watches go through :meth:`Link.subscribe`,
+which has its own flow control.
 
-A connection is judged by what comes back on it. If the acceptor owes an answer and sends nothing
-for ``SILENCE_TIMEOUT``, the connection is replaced, whatever it has carried. While a large frame
-arrives, the acceptor reports its progress. Bytes that have left the client prove nothing: the
-system's buffers, tunnels and proxies all take data that they may never deliver.
+Only received data shows that a connection is alive. If a response is outstanding and the acceptor
+sends nothing for ``SILENCE_TIMEOUT``, the connection is replaced. While it receives a large frame,
+the acceptor reports its progress. Sent bytes prove nothing: socket buffers, tunnels and proxies all
+accept data that they may never deliver.
 
-Whatever goes wrong with a connection ends that connection only. The one exception is an
-``AssertionError``: it means that the state of the client is wrong, and ends the client.
+An error on a connection ends only that connection. The exception is an ``AssertionError``, which
+means that the client's state is corrupt, and ends the client.
 """
 
 from __future__ import annotations
 
 import logging
 import math
-from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from random import Random
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, TypeAlias
 
 import trio
 
@@ -32,7 +30,6 @@ from ..identity import Address, Epoch
 from ..limits import (
     CONNECT_TIMEOUT,
     FIRST_ONE_WAY,
-    MAX_GREETING_BYTES,
     MAX_LINK_ADDRESSES,
     MAX_UNANSWERED_BYTES,
     MAX_UNANSWERED_FRAMES,
@@ -48,56 +45,51 @@ from ..paxos.requests import FORGET, Array, to_request
 from ..tasks import leaves, process_ready_io
 from ..wire.epochs import NOTICE, encode_notice, open_notice
 from ..wire.frames import FrameBuffer, open_replies
-from ..wire.greeting import LOWEST, UPGRADE_NOTICE, Greeting, decode_greeting, encode_hello
+from ..wire.greeting import LOWEST, Greeting, encode_hello
 from ..wire.stream import Stream
-from ..wire.tls import Connect, refusal
+from ..wire.tls import Connect
 from ._dial import Dialer
+from ._handshake import Greeted, receive_greeting
 from ._names import why
 from ._pending import Frame, Pending
+from ._sender import Sender
 from ._subscriptions import Subscription, Subscriptions
 
 logger: Final = logging.getLogger(__name__)
 
-Welcome: TypeAlias = Callable[["Link", Greeting], "Link | None"]
-"""Checks the acceptor that a link has reached, and returns the link that is to use the connection.
-If that is another one, or none, this link ends. It raises a :class:`PaxosKVError` if the link
-should not lead to this acceptor."""
-
+GreetingHandler: TypeAlias = Callable[["Link", Greeting], "Link | None"]
+"""Checks the acceptor that a link has reached, and returns the link that should use the connection.
+If that is another link, or None, this link ends. Raises a :class:`PaxosKVError` if the link must
+not lead to this acceptor."""
 
 WINDOW: Final = 256
-"""The most subscriptions and Forgets on a connection that the acceptor has not acknowledged."""
+"""The maximum number of unacknowledged subscriptions and Forgets on a connection."""
 
-
-class _Greeted(NamedTuple):
-    """A connection on which an acceptor has greeted, and nothing else has happened."""
-
-    address: Address
-    stream: Stream
-    greeting: Greeting
+_RECONNECTING: Final = "is being reconnected"
 
 
 class Link:
-    """The connection of a client to one acceptor.
+    """A client's connection to one acceptor, across reconnects.
 
     Args:
-        client: the id of the client.
-        numbers: yields the numbers of the client's frames. The link takes some for its own.
+        client: the client's id.
+        numbers: yields the client's frame numbers. The link uses some for its own frames.
         address: where to look for the acceptor.
-        welcome: checks the acceptor that answers, on each new connection.
-        moved: called with the id of its cluster and an epoch, when the acceptor tells of one.
-        changed: called when the link has come up, gone down, failed to connect or ended, and when
-            it turns out whether the acceptor is :attr:`responsive`.
-        rng: draws the lengths of the pauses before it connects again.
-        encrypt: encrypts each new connection; None: they are not encrypted.
+        on_greeting: checks the acceptor on each new connection.
+        on_epoch: called with the cluster id and the epoch when the acceptor reports an epoch.
+        changed: called when the link comes up, goes down, fails to connect or ends, and when
+            :attr:`responsive` changes.
+        rng: draws the jitter of the reconnect backoff.
+        encrypt: starts TLS on each new connection; None: no TLS.
 
     Attributes:
         addresses: where to look for the acceptor, the likeliest address first.
         reached: the address that was tried last.
-        acceptor: the id of the acceptor that this link is for; None: only its address is known.
-        alone: returns whether no other link of the client is up.
-        greeting: that of the last acceptor that was welcome, with the latest epoch that it knows.
-        closed: whether it has ended, or is about to.
-        served: when the acceptor last answered a frame of :meth:`ask` that does not wait.
+        acceptor: the id of the acceptor that the link is bound to; None: only an address is known.
+        all_down: returns whether the client's links to all members are down.
+        greeting: the last accepted greeting, updated with the latest epoch that the acceptor knows.
+        closed: whether the link has ended, or is about to.
+        served: when the acceptor last answered a frame of :meth:`ask` that is not a long poll.
     """
 
     def __init__(
@@ -105,8 +97,8 @@ class Link:
         client: bytes,
         numbers: Iterator[int],
         address: Address,
-        welcome: Welcome,
-        moved: Callable[[bytes, Epoch], None],
+        on_greeting: GreetingHandler,
+        on_epoch: Callable[[bytes, Epoch], None],
         changed: Callable[[], None],
         rng: Random,
         encrypt: Connect | None = None,
@@ -117,36 +109,33 @@ class Link:
         self.greeting: Greeting | None = None
         self.closed = False
         self.served = -math.inf
-        self.alone: Callable[[], bool] = lambda: False
+        self.all_down: Callable[[], bool] = lambda: False
         self._client = client
         self._numbers = numbers
-        self._moved = moved
-        self._ours: tuple[bytes, Epoch] | None = None  # see `tell`
-        self._tried: dict[Address, PaxosKVError | None] = {}  # why what answers there was refused
-        self._dead_ends: set[Address] = set()  # the last attempt there failed, and not by timeout
-        self._inherited: _Greeted | None = None  # see `_inherit`
-        self._welcome = welcome
+        self._on_epoch = on_epoch
+        self._announced: tuple[bytes, Epoch] | None = None  # the client's cluster id and epoch
+        self._refusals: dict[Address, PaxosKVError | None] = {}  # why its acceptor was refused
+        self._unreachable: set[Address] = set()  # last attempt failed, and not by timeout
+        self._inherited: Greeted | None = None  # see `_inherit`
+        self._on_greeting = on_greeting
         self._changed = changed
         self._rng = rng
         self._encrypt = encrypt
         self._dialer = Dialer()
-        self._failures = 0  # attempts in a row without a single answer
+        self._failures = 0  # consecutive connection attempts without any response
         self._attempt = trio.CancelScope()  # around one connection
-        self._backoff = trio.CancelScope()  # around the pause before it
-        self._life = trio.CancelScope()  # around all of them
+        self._backoff = trio.CancelScope()  # around the wait before a connection
+        self._lifetime = trio.CancelScope()  # around all connections
         self._down: str | None = "not reached yet"  # why the link is down; None: it is up
         self._lost = ""  # why the last connection was lost
-        self._last_heard = 0.0
-        self._silence = ""  # what the acceptor did not do in time, if that ended the connection
-        self._pending: dict[int, Pending] = {}  # what somebody waits for, by number
-        self._sent: dict[int, Pending] = {}  # what this connection has carried, and not answered
-        self._owed = 0  # how many of these are no waits
-        self._owed_bytes = 0  # and their size
+        self._last_received = 0.0
+        self._silence_reason = ""  # set if a silence timeout has ended the connection
+        self._pending: dict[int, Pending] = {}  # frames whose response is awaited, by number
+        self._sent: dict[int, Pending] = {}  # frames sent on this connection, and unanswered
+        self._unanswered = 0  # how many of those are not long polls
+        self._unanswered_bytes = 0  # and their total size
         self._grace_period: Callable[[], float] | None = None  # see `mark_slow`
-        self._stream: Stream | None = None  # while it is up
-        self._rest: deque[memoryview] = deque()  # what the system did not take at once
-        self._writer = trio.lowlevel.ParkingLot()  # the task that sends this, while there is none
-        self._send_error: Exception | None = None  # see `_transmit`
+        self._sender: Sender | None = None  # while the link is up
         self._subscriptions = Subscriptions(WINDOW, self._sent, self._send, self._own_frame)
 
     @property
@@ -156,17 +145,18 @@ class Link:
 
     @property
     def protocol(self) -> int:
-        """The version of the protocol on the latest connection; the lowest before the first.
+        """The protocol version of the latest connection; before the first, the lowest supported.
 
-        It may be lower on the next connection, on which unanswered frames are sent again.
+        It may be lower on the next connection, on which unanswered frames are resent.
         """
         return LOWEST if self.greeting is None else self.greeting.protocol
 
     @property
     def responsive(self) -> bool:
-        """Whether the acceptor can be counted on to answer as quickly as the others.
+        """Whether the acceptor can be expected to respond as quickly as the others.
 
-        After its connection was lost, it must answer something first: it may greet and then hang.
+        After a lost connection it must first respond to a frame, because it may greet and then
+        hang.
         """
         return self._down is None and self._grace_period is None and not self._failures
 
@@ -174,7 +164,7 @@ class Link:
         """Stop relying on the acceptor, until it responds in time again.
 
         Args:
-            grace_period: returns how many seconds an answer may take.
+            grace_period: returns how many seconds a response may take.
         """
         if self._grace_period is None:
             self._grace_period = grace_period
@@ -182,50 +172,54 @@ class Link:
 
     @property
     def failed(self) -> bool:
-        """Whether a connection was lost or could not be made, and no answer has come since."""
+        """Whether a connection was lost or could not be opened, with no response since."""
         return self._failures > 0
 
     @property
     def unreachable(self) -> bool:
-        """Whether each of its addresses has failed outright, so that waiting would not help."""
-        return self._dead_ends.issuperset(self.addresses)
+        """Whether all addresses have failed without a timeout, so that waiting would not help."""
+        return self._unreachable.issuperset(self.addresses)
 
     @property
     def refused(self) -> PaxosKVError | None:
-        """An error if a wrong acceptor has answered last at each of the addresses, else None."""
-        refusals = [self._tried.get(address) for address in self.addresses]
+        """An error if the last attempt at every address reached a wrong acceptor, else None."""
+        refusals = [self._refusals.get(address) for address in self.addresses]
         return refusals[-1] if all(refusals) else None
 
-    def may_be_at(self, address: Address) -> None:
-        """Look for the acceptor at this address too, if it is not where it was."""
+    def add_address(self, address: Address) -> None:
+        """Add an address to try if the acceptor is not at the known ones."""
         if address not in self.addresses:
             self.addresses.append(address)
             if len(self.addresses) > MAX_LINK_ADDRESSES:
                 del self.addresses[1]  # the first is the likeliest, and the last the newest
 
     def explain(self) -> str:
-        """Say why the acceptor has not answered, for an error message."""
+        """Describe why the acceptor has not responded, for an error message."""
         if self._down is not None:
             return self._down
         before = f"{self._lost}; connected again" if self._failures else "connected"
-        silent = trio.current_time() - self._last_heard
-        owed = f", with {self._owed_bytes} bytes unanswered" * (self._owed_bytes > PROGRESS_BYTES)
-        return f"{before}, but silent for {silent:.1f} s{owed}"
+        silent = trio.current_time() - self._last_received
+        size = self._unanswered_bytes
+        backlog = f", with {size} bytes unanswered" if size > PROGRESS_BYTES else ""
+        return f"{before}, but silent for {silent:.1f} s{backlog}"
 
     # --- for callers -----------------------------------------------------------------
 
     def ask(self, frame: Frame, *, waits: bool = False) -> Pending:
-        """Send a frame, or keep it until the acceptor takes it. The caller may await the answer.
+        """Send a frame, or queue it while the link is down or congested.
 
         Args:
             frame: the frame.
-            waits: whether the answer may take as long as it likes.
+            waits: whether it is a long poll, whose response may take any time.
+
+        Returns:
+            The pending response, which the caller may await.
         """
         pending = Pending(frame, waits=waits)
-        if self._is_too_late(frame):
+        if self._is_past_removal(frame):
             return pending
         self._pending[frame.number] = pending
-        if self._stream is not None and not self._behind:
+        if self._sender is not None and not self._congested:
             self._send(pending)
         return pending
 
@@ -236,70 +230,64 @@ class Link:
         A slow acceptor must get frames that it responds to, or it could never prove that it has
         recovered. So must one with a backlog, because responses are the link's flow control.
         """
-        return self.responsive and not self._rest and not self._behind
+        sender = self._sender
+        return self.responsive and not (sender and sender.backlog) and not self._congested
 
     def send_once(self, frame: Frame) -> None:
         """Send a frame if that is possible now. It is never resent, and no response is awaited."""
         if frame.number < FIRST_ONE_WAY:
             self.ask(frame)
             self.forget(frame)
-        elif self._stream is not None and not self._is_too_late(frame):
-            self._transmit(frame.data)
+        elif self._sender is not None and not self._is_past_removal(frame):
+            self._sender.send(frame.data)
 
-    def _is_too_late(self, frame: Frame) -> bool:
-        """Return whether this is a former member that is not told of the epoch of a frame."""
-        return self.closed and self._ours is not None and frame.epoch > self._ours[1].number
+    def _is_past_removal(self, frame: Frame) -> bool:
+        """Return whether a frame's epoch is later than the one that removed this acceptor."""
+        if not self.closed or self._announced is None:
+            return False
+        _, epoch = self._announced
+        return frame.epoch > epoch.number
 
-    def tell(self, cluster: bytes, epoch: Epoch) -> None:
-        """See to it that an acceptor of this cluster hears of an epoch before any further frame."""
-        self._ours = cluster, epoch
-        self._dialer.allow_stale = True  # from now on, no other cluster can be taken for ours
+    def announce_epoch(self, cluster: bytes, epoch: Epoch) -> None:
+        """Make sure that an acceptor of this cluster learns of an epoch before any later frame."""
+        self._announced = cluster, epoch
+        self._dialer.allow_stale = True  # from now on, no other cluster can be mistaken for ours
         theirs = self.greeting
-        if self._stream is None or theirs is None or theirs.cluster != cluster:
+        if self._sender is None or theirs is None or theirs.cluster != cluster:
             return
         if theirs.epoch.number < epoch.number:
             self.greeting = theirs._replace(epoch=epoch)
-            self._transmit(encode_notice(epoch))
+            self._sender.send(encode_notice(epoch))
 
     def forget(self, frame: Frame) -> None:
-        """Take note that nobody waits for the answer to a frame. It is never sent again."""
+        """Stop waiting for the response to a frame. The frame is never sent again."""
         self._pending.pop(frame.number, None)
 
     @property
-    def _behind(self) -> bool:
-        """Whether the acceptor owes so much that it is sent nothing more for now."""
-        return self._owed >= MAX_UNANSWERED_FRAMES or self._owed_bytes >= MAX_UNANSWERED_BYTES
+    def _congested(self) -> bool:
+        """Whether so much is unanswered that further frames are queued."""
+        return (
+            self._unanswered >= MAX_UNANSWERED_FRAMES
+            or self._unanswered_bytes >= MAX_UNANSWERED_BYTES
+        )
 
     def _send(self, pending: Pending) -> None:
         data = pending.frame.data_for(self.protocol)
         pending.resent = pending.sent > -math.inf
-        pending.replies.clear()  # a part of the answer may have come on the last connection
+        pending.replies.clear()  # part of the response may have come on the previous connection
         pending.sent = trio.current_time()
         pending.position = self._subscriptions.paced
         self._sent[pending.frame.number] = pending
         if not pending.waits:
-            self._owed += 1
-            self._owed_bytes += len(pending.frame.data)
-        self._transmit(data)
+            self._unanswered += 1
+            self._unanswered_bytes += len(pending.frame.data)
+        assert self._sender is not None
+        self._sender.send(data)
 
-    def _transmit(self, data: bytes) -> None:
-        """Send what the system takes at once, and let a task send the rest.
-
-        This runs in the task of any caller. So an error is left to the writer, which raises it.
-        """
-        assert self._stream is not None
-        try:
-            sent = 0 if self._rest else self._stream.send_now(data)
-        except Exception as error:  # noqa: BLE001 - raised by `_write`
-            sent, self._send_error = 0, error
-        if sent < len(data):
-            self._rest.append(memoryview(data)[sent:])
-            self._writer.unpark()
-
-    def _send_more(self) -> None:
-        """Send what was kept while the acceptor was behind."""
+    def _send_queued(self) -> None:
+        """Send the frames that were queued while the link was down or congested."""
         for number, pending in [*self._pending.items()]:
-            if self._behind:
+            if self._congested:
                 break
             if number not in self._sent:
                 self._send(pending)
@@ -308,7 +296,7 @@ class Link:
 
     def subscribe(self, subscription: Subscription) -> None:
         """See :meth:`.Subscriptions.subscribe`."""
-        if not self._is_too_late(subscription.frame):
+        if not self._is_past_removal(subscription.frame):
             self._subscriptions.subscribe(subscription)
 
     def unsubscribe(self, subscription: Subscription, *, expected: bool) -> None:
@@ -316,7 +304,7 @@ class Link:
         self._subscriptions.unsubscribe(subscription, expected=expected)
 
     def _own_frame(self, *requests: Array) -> Frame:
-        """Make a frame for this acceptor alone, in the latest epoch that it knows."""
+        """Create a frame for this acceptor alone, in the latest epoch that it knows."""
         assert self.greeting is not None
         return Frame(next(self._numbers), requests, (), self.greeting.epoch.number)
 
@@ -324,28 +312,28 @@ class Link:
 
     @trio.lowlevel.enable_ki_protection
     async def run(self, after: float) -> None:
-        """After about so many seconds, keep the link up until it is cancelled, or not needed."""
+        """Wait for about ``after`` seconds, then keep the link up until it is closed."""
         try:
-            with self._life:
+            with self._lifetime:
                 if after:
-                    await self._pause(after)
-                await self._keep_up()
+                    await self._back_off(after)
+                await self._stay_connected()
         finally:
             self.closed = True
             if self._inherited is not None:
                 self._inherited.stream.close()
         self._changed()
 
-    async def _pause(self, seconds: float) -> None:
-        """Wait for about so many seconds, or until there is a connection to use."""
+    async def _back_off(self, seconds: float) -> None:
+        """Sleep for up to ``seconds``, with jitter, or until a connection is inherited."""
         if self._inherited is None:
             with trio.CancelScope() as self._backoff:
                 await trio.sleep(seconds * self._rng.uniform(0.5, 1.0))
 
-    async def _keep_up(self) -> None:
+    async def _stay_connected(self) -> None:
         while True:
-            refused, absent, timed_out = None, False, False
-            reason: str | None = "is reached anew"
+            refused, failed_to_connect, timed_out = None, False, False
+            reason: str | None = _RECONNECTING
             with trio.CancelScope() as self._attempt:
                 try:
                     try:
@@ -353,7 +341,7 @@ class Link:
                     except PaxosKVError as error:
                         refused, reason = error, str(error)
                     except OSError as error:
-                        reason, absent = why(error), True
+                        reason, failed_to_connect = why(error), True
                         timed_out = isinstance(error, TimeoutError)
                 except* AssertionError:
                     raise
@@ -367,64 +355,64 @@ class Link:
                 return
             if self._inherited is not None:
                 continue
-            if self._dialer.stale and (absent or refused):
-                # Who answers at an old address says nothing about where the name leads now.
+            if self._dialer.stale and (failed_to_connect or refused):
+                # The result at a stale address says nothing about where the name resolves now.
                 refused, reason = None, f"{self._dialer.stale}; at its last known address: {reason}"
             self._failures += 1
             self._lost = reason
-            self._down, self._tried[self.reached] = reason, refused
-            self._dead_ends &= {*self.addresses} - {self.reached}
+            self._down, self._refusals[self.reached] = reason, refused
+            self._unreachable &= {*self.addresses} - {self.reached}
             if not (timed_out or self._attempt.cancelled_caught):
-                self._dead_ends.add(self.reached)
+                self._unreachable.add(self.reached)
             self._changed()
-            pause = min(RECONNECT_FIRST * 2.0 ** min(self._failures - 1, 16), RECONNECT_MAX)
+            delay = min(RECONNECT_FIRST * 2.0 ** min(self._failures - 1, 16), RECONNECT_MAX)
             awaited = self._subscriptions or any(each.waits for each in self._pending.values())
-            if absent and awaited and self.alone():
-                pause = min(pause, RECONNECT_URGENT)
-            await self._pause(pause)
+            if failed_to_connect and awaited and self.all_down():
+                delay = min(delay, RECONNECT_URGENT)
+            await self._back_off(delay)
 
     def reopen(self) -> None:
-        """Give up the connection, and open a new one, on which the acceptor is checked again."""
+        """Drop the connection and reconnect, so that the acceptor's greeting is checked again."""
         self._attempt.cancel()
 
     def close(self, after: float = 0.0) -> None:
-        """End :meth:`run`, after so many seconds: the link is not needed any more."""
+        """End :meth:`run` after ``after`` seconds."""
         self.closed = True
-        self._life.deadline = trio.current_time() + after
+        self._lifetime.deadline = trio.current_time() + after
 
     async def _connect_and_serve(self) -> str | None:
         """Open a connection, and use it until it is lost.
 
         Returns:
-            Why it was lost; None: the link is not needed.
+            Why it was lost; None: the link is redundant, and should end.
 
         Raises:
-            TimeoutError: it was not accepted in time, or the greeting has not come.
-            OSError: it cannot be opened, or was lost before the greeting.
-            PaxosKVError: a wrong acceptor answers there, or none of this protocol and version, or
-                one side refuses the certificate of the other.
+            TimeoutError: the connection or the greeting has timed out.
+            OSError: the connection cannot be opened, or was lost before the greeting.
+            PaxosKVError: the peer is the wrong acceptor or speaks another protocol, or one side
+                rejects the other's certificate.
             Exception: any other error of the stream, possibly in a group.
         """
         greeted = self._inherited or await self._connect()
-        if self._inherited not in (None, greeted):  # too late to cancel its own attempt
+        if self._inherited not in (None, greeted):  # inherited too late to cancel this attempt
             greeted.stream.close()
-            return "is reached anew"
+            return _RECONNECTING
         self._inherited = None
         self.reached = greeted.address
         with ExitStack() as cleanup:
             cleanup.enter_context(greeted.stream)
-            user = self._welcome(self, greeted.greeting)
-            if user is self:
+            owner = self._on_greeting(self, greeted.greeting)
+            if owner is self:
                 self._dialer.confirm()
                 self.greeting = greeted.greeting
                 return await self._serve(greeted.stream)
-            if user is not None and user._inherit(greeted):
+            if owner is not None and owner._inherit(greeted):
                 cleanup.pop_all()
             return None
 
-    async def _connect(self) -> _Greeted:
+    async def _connect(self) -> Greeted:
         """Connect to the next address, and wait for the greeting. See `_connect_and_serve`."""
-        # After a connection that served, the likeliest address comes first again.
+        # After a working connection, start again with the likeliest address.
         address = self.addresses[max(self._failures - 1, 0) % len(self.addresses)]
         self.reached = address
         with ExitStack() as cleanup:
@@ -433,132 +421,117 @@ class Link:
             with trio.move_on_after(CONNECT_TIMEOUT):
                 if self._encrypt is not None:
                     stream = await self._encrypt(stream, address.host)
-                greeting = await _receive_greeting(stream)
+                greeting = await receive_greeting(stream)
                 cleanup.pop_all()
-                return _Greeted(address, stream, greeting)
+                return Greeted(address, stream, greeting)
         raise TimeoutError(f"accepted a connection, but did not greet within {CONNECT_TIMEOUT} s")
 
-    def _inherit(self, greeted: _Greeted) -> bool:
-        """Take over a connection that another link has opened, unless this one needs none.
+    def _inherit(self, greeted: Greeted) -> bool:
+        """Take over a connection that another link has opened. Return whether it was needed.
 
-        The greeting is checked again, as that of any connection of this link.
+        The greeting is checked again, as on any connection of this link.
         """
         if self.up or self.closed or self._inherited is not None:
             return False
         self._inherited = greeted
-        self._dead_ends.discard(greeted.address)
+        self._unreachable.discard(greeted.address)
         self._attempt.cancel()
         self._backoff.cancel()
         return True
 
     async def _serve(self, stream: Stream) -> str:
-        """Send and receive on a connection until it is lost. Return why it was.
+        """Send and receive on a connection until it is lost, and return the reason.
 
         Raises:
             ExceptionGroup: the errors of the stream.
         """
         self._down = None
-        self._tried.clear()
-        self._dead_ends.clear()
-        self._last_heard = trio.current_time()
-        self._silence = ""
+        self._refusals.clear()
+        self._unreachable.clear()
+        self._last_received = trio.current_time()
+        self._silence_reason = ""
         self._grace_period = None
-        self._stream = stream
+        self._sender = sender = Sender(stream)
         reason = "the connection broke"
         try:
-            self._transmit(encode_hello(self._client))
-            if self._ours is not None:
-                self.tell(*self._ours)
-            self._send_more()
+            sender.send(encode_hello(self._client))
+            if self._announced is not None:
+                self.announce_epoch(*self._announced)
+            self._send_queued()
             self._subscriptions.connected()
             self._changed()
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._write, stream)
-                nursery.start_soon(self._watch, nursery.cancel_scope)
+                nursery.start_soon(sender.run)
+                nursery.start_soon(self._detect_silence, nursery.cancel_scope)
                 nursery.start_soon(self._subscriptions.forget_later)
                 reason = await self._read(stream)
                 nursery.cancel_scope.cancel()
-            if self._silence:
-                reason = self._silence
-                stream.reset()  # what it still holds would compete with the next connection
+            if self._silence_reason:
+                reason = self._silence_reason
+                stream.reset()  # its unsent data would compete with the next connection
         finally:
             self._down = reason
-            self._stream = self._send_error = None
-            self._rest.clear()
+            self._sender = None
             self._sent.clear()
-            self._owed = self._owed_bytes = 0
+            self._unanswered = self._unanswered_bytes = 0
             self._subscriptions.disconnected()
         return reason
 
-    @trio.lowlevel.enable_ki_protection
-    async def _write(self, stream: Stream) -> None:
-        """Send what the system did not take at once.
-
-        If this is cancelled in the middle of a frame, the connection has ended as well.
-        """
-        while True:
-            while not self._rest:
-                await self._writer.park()
-            if self._send_error is not None:
-                raise self._send_error
-            await stream.send_all(self._rest[0])  # it stays there, so nothing can overtake it
-            self._rest.popleft()
-
     async def _read(self, stream: Stream) -> str:
-        """Take answers until the connection is lost. Return why it was."""
+        """Process responses until the connection is lost, and return the reason."""
         buffer = FrameBuffer()
         while True:
             data = await stream.receive()
             if not data:
                 return "closed the connection"
-            self._last_heard = trio.current_time()
+            self._last_received = trio.current_time()
             try:
                 for payload in buffer.feed(data):
                     if payload.startswith(NOTICE):
-                        self._take_notice(*open_notice(payload))
+                        self._on_notice(*open_notice(payload))
                     else:
-                        self._take(*open_replies(payload))
+                        self._on_replies(*open_replies(payload))
             except StoreError as error:
                 return f"cannot serve now: {error}"
             except ProtocolError as error:
                 return f"broke the protocol: {error}"
 
-    def _take_notice(self, epoch: Epoch, number: int | None) -> None:
-        """Take a notice of an epoch, which may turn a frame away.
+    def _on_notice(self, epoch: Epoch, number: int | None) -> None:
+        """Process an epoch notice, which rejects the frame with this number, if any.
 
         Raises:
-            ProtocolError: there is no such frame, or no reason to turn it away.
+            ProtocolError: there is no such frame, or no reason to reject it.
         """
         assert self.greeting is not None
         if epoch.number > self.greeting.epoch.number:
             self.greeting = self.greeting._replace(epoch=epoch)
-        self._moved(self.greeting.cluster, epoch)
+        self._on_epoch(self.greeting.cluster, epoch)
         if number is None or number >= FIRST_ONE_WAY:
             return
         pending = self._sent.get(number)
         is_member = self.greeting.acceptor in epoch.all_members
         if pending is None or (is_member and epoch.number <= pending.frame.epoch):
-            raise ProtocolError("it turned away what was not asked, or belongs to its epoch")
-        pending.resent |= bool(pending.replies)  # it had begun to answer
+            raise ProtocolError("it rejected an unknown frame, or one of its own epoch")
+        pending.resent |= bool(pending.replies)  # the acceptor had begun to process it
         pending.replies.clear()
         pending.turned_away = True
         match pending.frame.requests:
-            # A former member turns everything away. Its link is about to be closed.
+            # A former member rejects every frame. Its link is about to be closed.
             case [(kind, forgotten)] if kind == FORGET and is_member:
                 self._subscriptions.forget_again(forgotten)
-        self._answered(pending)
+        self._on_answered(pending)
 
-    def _take(self, number: int, replies: dict[int, Reply], more: bool) -> None:
-        """Take a part of an answer.
+    def _on_replies(self, number: int, replies: dict[int, Reply], more: bool) -> None:
+        """Process one part of a response.
 
         Raises:
-            ProtocolError: it is no answer to what was asked.
+            ProtocolError: it does not match an outstanding request.
         """
         pending = self._sent.get(number)
         if pending is None:
             if number >= FIRST_ONE_WAY:
                 return  # older acceptors respond to every frame
-            raise ProtocolError("an answer to what was not asked, or was answered")
+            raise ProtocolError("a response to a frame that is not outstanding")
         requests = pending.frame.requests
         for index, reply in replies.items():
             if index >= len(requests) or not answers(
@@ -569,78 +542,48 @@ class Link:
         if more:
             return
         if not pending.replies.keys() >= pending.frame.explicit:
-            raise ProtocolError("it left out a reply that nobody can guess")
-        self._answered(pending)
+            raise ProtocolError("it omitted a reply that cannot be implicit")
+        self._on_answered(pending)
 
-    def _answered(self, pending: Pending) -> None:
-        """Take note that the acceptor owes nothing more to a frame."""
-        number, behind = pending.frame.number, self._behind
+    def _on_answered(self, pending: Pending) -> None:
+        """Complete a frame whose response or rejection has fully arrived."""
+        number, was_congested = pending.frame.number, self._congested
         del self._sent[number]
         if not pending.waits:
-            self._owed -= 1
-            self._owed_bytes -= len(pending.frame.data)
+            self._unanswered -= 1
+            self._unanswered_bytes -= len(pending.frame.data)
         self._pending.pop(number, None)
         pending.answered.set()
-        if behind and not self._behind:
-            self._send_more()
+        if was_congested and not self._congested:
+            self._send_queued()
         was_probe = self._subscriptions.answered(pending)
         if not (was_probe or pending.waits or pending.turned_away):
-            self.served = self._last_heard
+            self.served = self._last_received
         if self._failures:
             self._failures = 0
             self._changed()
         if (
             self._grace_period is not None
-            and self._last_heard - pending.sent < self._grace_period()
+            and self._last_received - pending.sent < self._grace_period()
         ):
             self._grace_period = None
             self._changed()
 
     @trio.lowlevel.enable_ki_protection
-    async def _watch(self, connection: trio.CancelScope) -> None:
-        """Give up the connection when an acceptor that owes an answer is silent for too long."""
+    async def _detect_silence(self, connection: trio.CancelScope) -> None:
+        """Cancel the connection if a response is outstanding and the acceptor stays silent."""
         while True:
             now = trio.current_time()
-            due = now + SILENCE_TIMEOUT  # at the earliest, for what is asked from now on
-            owed = next((each for each in self._sent.values() if not each.waits), None)
-            if owed is not None:
-                patience = SILENCE_TIMEOUT
-                if owed.resent:  # the first connection may have been slow, and not dead
-                    patience += self._owed_bytes / SLOWEST_LINK
-                due = max(self._last_heard, owed.sent) + patience
+            due = now + SILENCE_TIMEOUT  # the earliest deadline of frames sent from now on
+            oldest = next((each for each in self._sent.values() if not each.waits), None)
+            if oldest is not None:
+                timeout = SILENCE_TIMEOUT
+                if oldest.resent:  # the previous connection may have been slow rather than dead
+                    timeout += self._unanswered_bytes / SLOWEST_LINK
+                due = max(self._last_received, oldest.sent) + timeout
                 if due <= now:
-                    self._silence = f"owed an answer, and was silent for {patience:.1f} s"
+                    self._silence_reason = f"owed an answer, and was silent for {timeout:.1f} s"
                     connection.cancel()
                     return
             await trio.sleep_until(min(due, now + SILENCE_TIMEOUT))  # the next may be due sooner
             await process_ready_io()
-
-
-async def _receive_greeting(stream: Stream) -> Greeting:
-    """Receive the greeting, which is all that an acceptor sends before it is asked.
-
-    Raises:
-        OSError: the connection was lost before.
-        ProtocolError: it is no greeting of this protocol, or there is no common version.
-    """
-    buffer = FrameBuffer(MAX_GREETING_BYTES)
-    while True:
-        try:
-            data = await stream.receive()
-        except trio.BrokenResourceError as error:
-            if why_not := refusal(error):
-                raise ProtocolError(why_not) from None
-            data = b""
-        if not data:
-            raise OSError("closed the connection before it greeted")
-        try:
-            payloads = list(buffer.feed(data))
-        except ProtocolError:  # it does not begin with the length of a greeting
-            raise ProtocolError("it does not greet as a paxoskv acceptor") from None
-        for payload in payloads:
-            if payload == UPGRADE_NOTICE:
-                continue
-            greeting = decode_greeting(payload)
-            if buffer:
-                raise ProtocolError("an acceptor spoke before it was asked")
-            return greeting
