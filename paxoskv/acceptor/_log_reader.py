@@ -81,15 +81,22 @@ class LogReader:
         self._learner = learner
         self._epoch = host.membership.epoch.number
         self._progress: dict[AcceptorId, _Progress] = {}
+        self._in_memory: set[AcceptorId] = set()  # members that have said that they keep no log
 
     @property
     def is_supported(self) -> bool:
-        """Whether a quorum of the members is known to keep logs, and this acceptor does."""
+        """Whether to rely on logs: not if it takes a member without one to form a quorum now."""
         if self._host.log is None:
             return False
         cluster = self._client.cluster
-        others = [id_ for id_, link in cluster.links.items() if link.protocol >= _FIRST_PROTOCOL]
-        return cluster.quorums.reached({self._host.identity.acceptor, *others})
+        without = {id_ for id_, link in cluster.links.items() if self._lacks_log(id_, link)}
+        up = {id_ for id_, link in cluster.links.items() if link.up}
+        with_log = {self._host.identity.acceptor, *up} - without
+        return not without or cluster.quorums.reached(with_log)
+
+    def _lacks_log(self, member: AcceptorId, link: Link) -> bool:
+        is_old = link.greeting is not None and link.protocol < _FIRST_PROTOCOL
+        return is_old or member in self._in_memory
 
     @property
     def is_done(self) -> bool:
@@ -111,6 +118,7 @@ class LogReader:
         epoch = self._host.membership.epoch
         if epoch.number != self._epoch:
             self._epoch = epoch.number
+            self._in_memory &= {member for member, _ in epoch.members}
             self.begin_pass()
         for member, _ in epoch.members:
             await self._read_page(member, self._progress.setdefault(member, _Progress()))
@@ -126,6 +134,9 @@ class LogReader:
         cursor = log.cursors.get(member, _START)
         page = await self._ask(member, ReadLog(cursor, progress.checkpoint))
         if page is None:
+            return
+        if page.checkpoint is None:
+            self._in_memory.add(member)
             return
         missing = host.missing(decode_entries(page.entries))
         compared = trio.current_time()

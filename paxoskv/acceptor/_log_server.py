@@ -54,10 +54,10 @@ class LogServer:
         """
         keys, log = self._keys, self._keys.log
         cursor, checkpoint = request
+        if log is None:
+            return LogPage(b"", cursor, cursor.offset, None, is_saved=False)
         if checkpoint is None or checkpoint > keys.next_checkpoint:  # they count anew at a start
             checkpoint = keys.next_checkpoint
-        if log is None:
-            return LogPage(b"", cursor, cursor.offset, checkpoint, is_saved=False)
         is_saved = keys.request_checkpoint(checkpoint)
         entries = log.read(cursor.offset) if cursor.epoch == epoch else None
         if entries is None:

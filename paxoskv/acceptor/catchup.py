@@ -5,7 +5,8 @@ not on the number of keys. A log has only what its member has checkpointed. A *p
 members for checkpoints first. One begins when the acceptor starts, after it was suspended or cut
 off, after its store has failed, and otherwise once in ``PASS_INTERVAL``.
 
-Members of protocol 6 have no log. While there is no quorum without them, a pass scans all keys.
+Members of protocol 6 have no log, nor have those in memory. While no quorum answers without them, a
+pass scans all keys.
 
 After a commit for a proposal that it had not voted for, the acceptor looks up that key at once.
 """
@@ -148,7 +149,7 @@ class CatchUp:
 
     async def _read_logs(self) -> None:
         self._after = None
-        while self.is_needed:
+        while self.is_needed and self._logs.is_supported:
             if self._is_due:
                 self._begin_pass(is_routine=False)
             elif not self._in_pass and trio.current_time() >= self._began + PASS_INTERVAL:
@@ -169,9 +170,10 @@ class CatchUp:
             self._begin_pass(is_routine=False)
             self._after = ""
         elif self._after is None:
-            if trio.current_time() < self._began + CATCH_UP_INTERVAL:
-                return
-            self._begin_pass(is_routine=True)
+            if not self._in_pass:  # or else this continues a pass that the logs cannot finish
+                if trio.current_time() < self._began + CATCH_UP_INTERVAL:
+                    return
+                self._begin_pass(is_routine=True)
             self._after = ""
         while self._after is not None:
             if not self.is_needed or self._logs.is_supported or (self._is_routine and self._is_due):

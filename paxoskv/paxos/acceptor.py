@@ -473,7 +473,7 @@ class Acceptor:
             case Trace():
                 return Traced(b"", 0, None)  # whoever keeps a trail answers otherwise
             case ReadLog(cursor):
-                return LogPage(b"", cursor, 0, 0, is_saved=False)  # the same for a log
+                return LogPage(b"", cursor, 0, None, is_saved=False)  # the same for a log
             case _:
                 assert_never(request)
 

@@ -423,14 +423,14 @@ class LogPage(NamedTuple):
         entries: keys with their tops, as :mod:`paxoskv.wire.changelog` encodes them.
         cursor: where the reader continues once it has learned these.
         end: the offset at which the log ends.
-        checkpoint: the number of the checkpoint that was asked for.
+        checkpoint: the number of the requested checkpoint; None: the acceptor keeps no log.
         is_saved: whether that checkpoint is durable, so that its entries are before ``end``.
     """
 
     entries: bytes
     cursor: Cursor
     end: int
-    checkpoint: int
+    checkpoint: int | None
     is_saved: bool
 
 

@@ -374,7 +374,7 @@ def _log_page(entries: Any, cursor: Any, end: Any, checkpoint: Any, is_saved: An
         entries,
         _cursor(*array_of(cursor, 3, 3)),
         integer(end, 0, MAX_NUMBER),
-        integer(checkpoint, 0, MAX_NUMBER),
+        None if checkpoint is None else integer(checkpoint, 0, MAX_NUMBER),
         _bool(is_saved),
     )
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import asynccontextmanager, closing
 from pathlib import Path
 from random import Random
@@ -37,6 +37,7 @@ from paxoskv.paxos.requests import FIND, PREPARE, READ_LOG, SCAN
 from paxoskv.storage import changelog
 from paxoskv.storage.changelog import NEW_LOG
 from paxoskv.storage.disk import STORE, Disk
+from paxoskv.storage.keys import Memory
 from paxoskv.tasks import unwrapped
 from paxoskv.wire.changelog import decode_entries, encode_entries
 
@@ -45,6 +46,8 @@ from .serving import IDENTITY, ME, SlowDisk
 
 PROPOSAL = Proposal(ProposalId(ME, 1), b"\x01")
 START = Cursor(0, 0, None)
+
+Disks = Sequence[SlowDisk | Memory]
 
 
 @pytest.fixture
@@ -72,9 +75,9 @@ def commits(*keys: str, proposal: Proposal = PROPOSAL) -> list[Commit]:
 
 
 class Cluster:
-    """Members with disks, which catch up."""
+    """Members that catch up."""
 
-    def __init__(self, network: Network, nursery: trio.Nursery, disks: list[SlowDisk]) -> None:
+    def __init__(self, network: Network, nursery: trio.Nursery, disks: Disks) -> None:
         self.members: dict[int, Member] = {}
         self._network = network
         self._nursery = nursery
@@ -118,7 +121,7 @@ class Cluster:
 
 
 @asynccontextmanager
-async def running(disks: list[SlowDisk]) -> AsyncIterator[tuple[Cluster, KV]]:
+async def running(disks: Disks) -> AsyncIterator[tuple[Cluster, KV]]:
     async with in_memory() as network, trio.open_nursery() as nursery:
         cluster = Cluster(network, nursery, disks)
         for number in range(len(disks)):
@@ -206,6 +209,25 @@ async def test_a_cursor_moves_only_after_its_entries_are_learned(
         assert host.known("a") < 0
         await trio.sleep(3)
         assert host.known("a") == 0
+
+
+@small_disks
+@pytest.mark.parametrize("with_log", [1, 2])
+async def test_all_keys_are_scanned_if_too_few_members_with_a_log_answer(
+    with_log: int, autojump_clock: MockClock
+) -> None:
+    disks = [new_disk() if number < with_log else Memory() for number in range(3)]
+    async with running(disks) as (cluster, _):
+        await trio.sleep(2)
+        first, second, third = cluster.members.values()
+        for member in (second, third):
+            await member.ask(*commits("missed"))
+        if with_log == 2:
+            await cluster.crash(1)
+            await trio.sleep(1)
+        first.host.acceptor.missed_unnamed = True
+        await trio.sleep(15)
+        assert first.host.known("missed") == 0
 
 
 async def unlogged_disks(keys: list[str]) -> list[SlowDisk]:
