@@ -252,12 +252,12 @@ MAX_GROUP_COMMIT_BYTES: Final = 2 * MIB
 """If the frames for the next record of the journal take more, no other is answered before it is
 written."""
 
-MAX_UNSAVED: Final = 64 * KIB
+MAX_DIRTY_KEYS: Final = 64 * KIB
 """After so many requests that may have changed something, the files of the journal turn, even if
 they have room. Each may be for a new key, which takes most of a KiB of memory until it is saved,
 and some time to be read again at a start."""
 
-SAVED_VERSIONS: Final = 128
+CHECKPOINT_STEP_VERSIONS: Final = 128
 """How many versions an acceptor saves to its store at a time, before it serves others."""
 
 MAX_OBJECTS: Final = 3_000_000
@@ -344,7 +344,7 @@ assert MAX_RECORD_BYTES <= JOURNAL_FILE_BYTES // 4
 assert MAX_GROUP_COMMIT_BYTES + MAX_FRAME_BYTES + MIB < MAX_RECORD_BYTES
 
 MIN_JOURNAL_FILL: Final = 0.6
-"""The files of a journal turn at a random share of their room, or of ``MAX_UNSAVED``, from this to
+"""The journal rotates at a random share of its capacity, or of ``MAX_DIRTY_KEYS``, from this to
 1. All acceptors get the same requests, and would otherwise save at the same moment."""
 
 MAX_CACHE_BYTES: Final = 64 * MIB

@@ -100,7 +100,7 @@ _ALWAYS_SAVING = """
 from paxoskv.acceptor import host
 from paxoskv.cli import main
 
-host.MAX_UNSAVED //= 1000  # so that many kills come while the files turn and keys are saved
+host.MAX_DIRTY_KEYS //= 1000  # so that many kills come while the files turn and keys are saved
 main()
 """
 
@@ -336,7 +336,7 @@ async def alone(acceptor: Acceptor) -> dict[str, Entry]:
         closing(directory.disk()) as disk,
     ):
         keys = Host(directory.identity, disk).acceptor.keys
-        told = {name: key.told() for name, key in keys.after("", "")}
+        told = {name: key.latest_chosen() for name, key in keys.after("", "")}
     return {
         name: to_entry(name, ver, proposal.value)
         for name, (ver, proposal) in told.items()

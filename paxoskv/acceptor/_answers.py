@@ -32,8 +32,9 @@ from ..limits import (
     MAX_UNCOMMITTED_BYTES,
     MAX_VERSION,
 )
-from ..paxos.acceptor import Acceptor, Register
+from ..paxos.acceptor import Register
 from ..paxos.eras import is_change, zero_of
+from ..paxos.keyspace import Acceptor
 from ..paxos.messages import (
     END,
     Accept,
@@ -213,7 +214,7 @@ class Answers:
         epoch = self._acceptor.epoch
         zero, is_stable = zero_of(epoch), not is_change(epoch)
         keys, queues = self._keys, self._queues
-        keys.make_room(len(payload))
+        keys.evict(len(payload))
         replies: list[tuple[int, Reply]] = []
         later: list[tuple[int, Request]] = []
         needs_sync = votes = False  # whether there were Accepts, of which some may be chosen
@@ -314,7 +315,7 @@ class Answers:
 
     def sweep(self) -> None:
         """End the trail if nobody follows it any more, and forget keys if there are too many."""
-        self._keys.make_room(0)  # catching up reads keys even if no frame comes
+        self._keys.evict(0)  # catching up reads keys even if no frame comes
         self.log_server.sweep()
         if self._vote_log is not None and self._vote_log.over:
             self._vote_log = None
@@ -450,7 +451,7 @@ class Answers:
             if turn < self._turn and self.size >= MAX_GROUP_COMMIT_BYTES:
                 turn = _UNKNOWN  # there is no room to name what is chosen
             if turn == _UNKNOWN:
-                acceptor.missed_unnamed = True
+                acceptor.missed_unknown = True
                 continue
             commits = []
             for index, request in enumerate(requests):
@@ -476,7 +477,7 @@ class Answers:
                 if name in self._watches or self._watches.feed:
                     self._watches.tell(name, key.latest)
                 if expires or name in self._expiring:
-                    keys.note(name, key)  # it may be deleted
+                    keys.mark_changed(name, key)  # it may be deleted
                     self._expiring.note(name, key)
                 if turn < self._turn:
                     commits.append((COMMIT, name, ver, owner, serial))

@@ -22,7 +22,7 @@ from sortedcontainers import SortedList
 from .. import leases
 from ..identity import new_id
 from ..limits import MAX_EXPIRING, MAX_VERSION
-from ..paxos.acceptor import Key
+from ..paxos.keyspace import Key
 from ..storage.keys import Keys
 
 logger: Final = logging.getLogger(__name__)
@@ -105,7 +105,7 @@ class Expiring:
         """
         keys = self._keys
         names = keys.may_expire(after, _LOOKED_AT)
-        keys.make_room(0)
+        keys.evict(0)
         keys.prefetch([name for name in names if name not in keys.hot])
         for name in names:
             # It may be long until the next turn. A row that is left over only costs a look.

@@ -77,7 +77,7 @@ class Watches(dict[str, dict[_Place, int]]):
             if len(items) == MAX_PAGE_KEYS or size >= MAX_PAGE_BYTES:
                 break
             told = offset
-            ver, proposal = keys.get(name).told()
+            ver, proposal = keys.get(name).latest_chosen()
             if proposal is not None:  # or a disk that failed has made it forget
                 items.append((name, ver, proposal))
                 size += len(proposal.value or b"")

@@ -193,10 +193,10 @@ class CatchUp:
         """Whether there is a reason to begin a pass now."""
         now = trio.current_time()
         is_allowed = self._is_routine or now >= self._began + MIN_CATCH_UP_INTERVAL
-        return now >= self.due or (self._host.acceptor.missed_unnamed and is_allowed)
+        return now >= self.due or (self._host.acceptor.missed_unknown and is_allowed)
 
     def _begin_pass(self, *, is_routine: bool) -> None:
-        self._host.acceptor.missed_unnamed = False
+        self._host.acceptor.missed_unknown = False
         self._began, self.due = trio.current_time(), math.inf
         if is_routine:  # single keys that were looked up since the last pass are not reported
             self._learner.learned = 0

@@ -25,15 +25,15 @@ from ..errors import PaxosKVError, StoreDamaged, StoreError
 from ..identity import Address, Epoch, Identity
 from ..leases import lease_of
 from ..limits import (
+    CHECKPOINT_STEP_VERSIONS,
     DEFAULT_KEEP,
     HINT_FLUSH_INTERVAL,
+    MAX_DIRTY_KEYS,
     MAX_GROUP_COMMIT_BYTES,
-    MAX_UNSAVED,
     QUICK_FLUSH,
     REPAIR_INTERVAL,
-    SAVED_VERSIONS,
 )
-from ..paxos.acceptor import Acceptor
+from ..paxos.keyspace import Acceptor
 from ..paxos.messages import AcceptorId, Commit, Cursor, Follow, ReadLog, Reply, Watch
 from ..paxos.requests import to_array
 from ..storage.changelog import ChangeLog
@@ -126,10 +126,10 @@ class _Trouble:
 
 def _checkpoint(keys: Keys, number: int) -> None:
     """Save all keys of the last turn at once. They contain the journal up to this record."""
-    while keys.save(SAVED_VERSIONS):
+    while keys.write_checkpoint(CHECKPOINT_STEP_VERSIONS):
         pass
-    keys.finish(number)
-    keys.saved()
+    keys.flush_checkpoint(number)
+    keys.end_checkpoint()
 
 
 class Host:
@@ -189,11 +189,11 @@ class Host:
         answers = Answers(acceptor, keys, self.writer_queues, self.watches, expiring, membership)
         self._durable = 0  # the number of the last record on disk
         if journal is not None:
-            for body in journal.replay(keys.recorded):
+            for body in journal.replay(keys.checkpointed_record):
                 answers.replay(body)
-            keys.turn()
+            keys.begin_checkpoint()
             _checkpoint(keys, journal.number)
-            journal.turn()
+            journal.rotate()
             answers.turn()
             self._durable = journal.number
         self.acceptor = acceptor
@@ -218,9 +218,9 @@ class Host:
         if self._journal is None:
             return
         if self._saving.is_set():
-            self._keys.save_again()
+            self._keys.restart_checkpoint()
             _checkpoint(self._keys, self._last)
-        self._keys.turn()
+        self._keys.begin_checkpoint()
         _checkpoint(self._keys, self._journal.number)
 
     # --- its epoch ---------------------------------------------------------------------
@@ -299,7 +299,7 @@ class Host:
             StoreError: the disk has failed.
         """
         with self._reading():
-            self._keys.make_room(0)
+            self._keys.evict(0)
             return self._keys.missing(tops)
 
     @property
@@ -510,15 +510,15 @@ class Host:
     def _must_turn(self) -> bool:
         """Whether the files of the journal must turn before another record."""
         return self._journal is not None and (
-            self._journal.full or self._answers.unsaved >= self._journal.share * MAX_UNSAVED
+            self._journal.full or self._answers.unsaved >= self._journal.share * MAX_DIRTY_KEYS
         )
 
     def _turn(self, *, early: bool = False) -> None:
         """Let the files of the journal turn if they must or ``early``, once the last is saved."""
         if (early or self._must_turn) and not self._saving.is_set():
             assert self._journal is not None
-            self._journal.turn()
-            self._keys.turn()
+            self._journal.rotate()
+            self._keys.begin_checkpoint()
             self._answers.turn()
             self._last = self._journal.number
             self._saving.set()
@@ -553,7 +553,7 @@ class Host:
                     self._trouble.note(_NOT_SERVING, str(error))
             self._trouble.end()
             # Nobody repeats what it was told of chosen proposals, so it has to catch up.
-            self.acceptor.missed_unnamed = True
+            self.acceptor.missed_unknown = True
 
     async def _save(self) -> None:
         """Save the keys that had changed when the journal turned, after each turn.
@@ -575,14 +575,14 @@ class Host:
                     self._fail(error)
                     return
                 self._trouble.note(_NOT_SAVING, str(error))
-                self._keys.save_again()
+                self._keys.restart_checkpoint()
                 await trio.sleep(REPAIR_INTERVAL)
                 continue
             if self._trouble.reason(_NOT_SERVING):  # it has refused commits, too
-                self.acceptor.missed_unnamed = True
+                self.acceptor.missed_unknown = True
             self._trouble.end()
             self._refuse_at = math.inf
-            self._keys.saved()
+            self._keys.end_checkpoint()
             self._saving = trio.Event()
             self._turn()
             self._room.unpark_all()
@@ -594,10 +594,12 @@ class Host:
         So saving keeps up with any writers.
         """
         before = self._answers.unsaved
-        while self._keys.save(SAVED_VERSIONS + 2 * (self._answers.unsaved - before)):
+        while self._keys.write_checkpoint(
+            CHECKPOINT_STEP_VERSIONS + 2 * (self._answers.unsaved - before)
+        ):
             before = self._answers.unsaved
             await trio.lowlevel.checkpoint()
-        await self._in_thread(self._keys.finish, self._last)
+        await self._in_thread(self._keys.flush_checkpoint, self._last)
 
     async def _maintain_store(self) -> None:
         """Run the upkeep of the store. If the disk fails, checkpoints notice that and report it."""

@@ -60,7 +60,7 @@ async def _look(host: Host, unsettled: dict[Instance, None]) -> None:
         if len(unsettled) < MAX_MISSED_KEYS:
             unsettled[Instance(key, ver)] = None
         else:
-            host.acceptor.missed_unnamed = True  # catching up goes through all keys
+            host.acceptor.missed_unknown = True  # catching up goes through all keys
 
 
 async def _settle(

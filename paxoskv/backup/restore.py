@@ -19,7 +19,7 @@ from typing import Final, NamedTuple
 from ..errors import StoreError
 from ..identity import Address, new_id
 from ..leases import lease_of
-from ..limits import MAX_VERSION, MIB, SAVED_VERSIONS
+from ..limits import CHECKPOINT_STEP_VERSIONS, MAX_VERSION, MIB
 from ..storage.directory import init_cluster
 from ..storage.keys import Keys
 from ._progress import Progress
@@ -101,7 +101,7 @@ def _learn(keys: Keys, batch: list[Item], proposer: bytes) -> int:
         if ver > key.latest:
             key.learn(ver, (proposer, ver + 1, value, False, 0), keep=1)
             key.drop_below(ver)
-            keys.note(name, key)
+            keys.mark_changed(name, key)
             if lease_of(value) is not None:
                 keys.expiring[name] = True
         size += _KEY_BYTES + len(name) + len(value or b"")
@@ -109,11 +109,11 @@ def _learn(keys: Keys, batch: list[Item], proposer: bytes) -> int:
 
 
 def _checkpoint(keys: Keys) -> None:
-    keys.turn()
-    while keys.save(SAVED_VERSIONS):
+    keys.begin_checkpoint()
+    while keys.write_checkpoint(CHECKPOINT_STEP_VERSIONS):
         pass
-    keys.finish(0)  # there is no journal yet
-    keys.saved()
+    keys.flush_checkpoint(0)  # there is no journal yet
+    keys.end_checkpoint()
     keys.hot.clear()  # few keys come twice
     deadline = time.monotonic() + COMPACTION_TIMEOUT
     while reason := keys.backlog():

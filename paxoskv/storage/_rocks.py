@@ -49,7 +49,7 @@ from ..limits import (
     TABLE_SYNC_BYTES,
     WRITE_BUFFER_BYTES,
 )
-from .files import is_there, read_error, sync_directory
+from .files import exists, read_error, sync_directory
 
 MAX_UNCOMPACTED_TABLES: Final = 20
 """With so many tables in level 0, writers must wait for compaction. A look-up asks each of them."""
@@ -167,7 +167,7 @@ class Database:
             StoreError: it cannot be opened at the moment.
         """
         with _told(path):
-            if not is_there(path / "CURRENT"):
+            if not exists(path / "CURRENT"):
                 raise DirectoryError(
                     f"{path} has no store any more, and its acceptor has forgotten its promises; "
                     "leave it stopped: the others go on without it"

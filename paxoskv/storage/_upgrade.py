@@ -27,7 +27,7 @@ from ..identity import Identity
 from ..limits import MAX_OPEN_TABLES
 from ..paxos.messages import NO_TOP
 from ._rocks import Database
-from .files import is_there, read_error
+from .files import exists, read_error
 from .journal import Journal
 from .records import (
     dump_register,
@@ -161,7 +161,7 @@ def _empty_logs(store: Path) -> None:
         StoreError: this cannot be done at the moment.
     """
     try:
-        if not is_there(store / "CURRENT") or not _check_logs(store):
+        if not exists(store / "CURRENT") or not _check_logs(store):
             return  # whoever opens the store tells what is gone
         _open(store, AccessType.read_write()).close()
     except StoreError:
@@ -200,7 +200,7 @@ def _check_logs(store: Path) -> bool:
     """
     current = store / "CURRENT"
     manifest = store / _read(current).decode("ascii", "replace").removesuffix("\n")
-    if not re.fullmatch("MANIFEST-[0-9]+", manifest.name) or not is_there(manifest):
+    if not re.fullmatch("MANIFEST-[0-9]+", manifest.name) or not exists(manifest):
         raise StoreDamaged(f"{current} is damaged: there is no file {manifest.name!r}")
     _check_log(manifest, None, numbered=False)
     logs = [log for log in store.glob("*.log") if re.fullmatch("[0-9]+", log.stem)]

@@ -23,7 +23,7 @@ import cbor2
 
 from ..errors import StoreDamaged
 from ..limits import KIB, MIB
-from ..paxos.acceptor import Key
+from ..paxos.keyspace import Key
 from ..paxos.messages import NO_TOP, AcceptorId, Cursor
 from ..wire.changelog import encode_entries
 
@@ -135,7 +135,7 @@ class ChangeLog:
             if recent.get(name, NO_TOP) < top and older.get(name, NO_TOP) < top
         }
 
-    def saved(self) -> None:
+    def mark_durable(self) -> None:
         """Take note that all that was written is durable."""
         self.end = self._next
 

@@ -23,7 +23,7 @@ from ..errors import DirectoryError, StoreError
 from ..identity import ID_BYTES, Address, Epoch, Identity, Member, new_cluster, parse_address
 from ..limits import MAX_VERSION
 from .disk import STORE, Disk, copy_store
-from .files import is_there, sync_all, sync_directory
+from .files import exists, sync_all, sync_directory
 from .journal import NAMES
 from .keys import Keys, Memory
 
@@ -69,10 +69,10 @@ class Directory:
         Raises:
             OSError: they cannot be copied.
         """
-        if is_there(self.path / STORE):
+        if exists(self.path / STORE):
             copy_store(self.path, target)
         for name in NAMES:
-            if is_there(self.path / name):
+            if exists(self.path / name):
                 shutil.copyfile(self.path / name, target / name)
 
     def touch_journal(self) -> None:
@@ -142,7 +142,7 @@ def hold_directory(path: Path, *, sync: bool = True) -> Iterator[Directory]:
             raise DirectoryError(
                 f"{file} is damaged ({what}); copy it again from where `paxoskv init` made it"
             ) from None
-        if is_there(path / MEMORY_MARK):
+        if exists(path / MEMORY_MARK):
             raise DirectoryError(
                 f"{path} was served with --memory before, and its acceptor has forgotten what "
                 "it promised then; make a new cluster with `paxoskv init`, or replace it with "

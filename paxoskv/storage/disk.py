@@ -161,7 +161,10 @@ class Disk:
         keys, journal = self.open()
         assert self._database is not None
         rows = self._database.rows(REGISTER)  # summary rows sort after these
-        return next(rows, None) is None and next(journal.replay(keys.recorded), None) is None
+        return (
+            next(rows, None) is None
+            and next(journal.replay(keys.checkpointed_record), None) is None
+        )
 
 
 def copy_store(source: Path, target: Path) -> None:

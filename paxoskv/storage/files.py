@@ -90,7 +90,7 @@ class File:
         os.close(self._descriptor)
 
 
-def is_there(path: Path) -> bool:
+def exists(path: Path) -> bool:
     """Return whether a file exists. ``Path.exists`` also says no if that cannot be told.
 
     Raises:

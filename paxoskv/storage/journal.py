@@ -13,7 +13,7 @@ The life of a journal:
 
 1. :meth:`Journal.replay` yields all records that the store may lack.
 2. The caller saves what they changed to the store, durably, and with it the number of the last one.
-3. :meth:`Journal.turn`. From now on the journal takes records.
+3. :meth:`Journal.rotate`. From now on the journal takes records.
 4. Once it is ``full``, the caller lets it turn again, and then saves what had changed before. Only
    when that is durable, with the number of the last record before the turn, may it turn once more.
 
@@ -33,7 +33,7 @@ from zlib import crc32
 
 from ..errors import DirectoryError, StoreDamaged, StoreError
 from ..limits import JOURNAL_FILE_BYTES, MAX_RECORD_BYTES, MIN_JOURNAL_FILL
-from .files import File, is_there, sync_directory
+from .files import File, exists, sync_directory
 
 BLOCK: Final = 4096
 """Each record begins at a multiple of this."""
@@ -85,7 +85,7 @@ class Journal:
         for name in NAMES:
             path = directory / name
             try:
-                if not is_there(path):
+                if not exists(path):
                     File.create(path, JOURNAL_FILE_BYTES).close()
                 sync_directory(directory)
                 with closing(_open(path)) as file:
@@ -184,7 +184,7 @@ class Journal:
         """Whether the journal must turn before it takes another record."""
         return self._end > self._most
 
-    def turn(self) -> None:
+    def rotate(self) -> None:
         """Go on at the start of the other file, which nobody may need any more.
 
         The last record may still be on its way to the disk.

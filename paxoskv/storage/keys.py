@@ -24,8 +24,9 @@ import cbor2
 from sortedcontainers import SortedDict, SortedList
 
 from ..errors import StoreDamaged
-from ..limits import KIB, MAX_HOT_BYTES, SAVED_VERSIONS
-from ..paxos.acceptor import First, Key, Register, Registers
+from ..limits import CHECKPOINT_STEP_VERSIONS, KIB, MAX_HOT_BYTES
+from ..paxos.acceptor import Register
+from ..paxos.keyspace import FlatVote, Key, Registers
 from ..paxos.messages import NO_TOP
 from .changelog import ChangeLog
 from .records import (
@@ -100,7 +101,7 @@ class _StoredRegisters(Registers):
         self.dead = dead
         self.top = key.top
 
-    def __missing__(self, ver: int) -> Register | First:
+    def __missing__(self, ver: int) -> Register | FlatVote:
         """Read the register of a version that is not in memory."""
         name = register_name(registers_prefix(self._name), ver)
         (data,) = self._rows.get([name])
@@ -144,7 +145,7 @@ class _Ordered(dict[str, Key]):
 
 
 class _Changed(_Ordered):
-    """Keys that have changed. Those that :meth:`Keys.note` found dead are in ``dead`` instead.
+    """Keys that have changed. Those marked while dead are in ``dead`` instead.
 
     A key that has changed again since may be in both.
     """
@@ -203,7 +204,7 @@ class Keys:
         self._unsaved: Iterator[tuple[str, Key]] = iter(())  # those of them that are not saved yet
         self._saving_expiring: SortedDict[str, bool] = SortedDict()
         self._timers: dict[str, bytes] = {}  # only if there are no rows
-        self._count = self.recorded = 0  # of the keys on disk that have more than promises
+        self._count = self.checkpointed_record = 0
         self.membership: bytes | None = None
         self.log = None if rows is None else ChangeLog(rows)
         self.checkpoints = 0
@@ -215,7 +216,7 @@ class Keys:
             if count is None or recorded is None:
                 raise _damaged(COUNT if count is None else JOURNAL)
             self._count = cbor2.loads(count)
-            self.recorded = int.from_bytes(recorded, "big")
+            self.checkpointed_record = int.from_bytes(recorded, "big")
             self._has_dead_rows = any(rows.rows(DEAD, DEAD + _BEYOND))
             (migrated,) = rows.get([MIGRATED])
             if self._count:
@@ -270,7 +271,7 @@ class Keys:
                 self._size += _size_of_versions(key)
         return absent
 
-    def make_room(self, size: int) -> None:
+    def evict(self, size: int) -> None:
         """Forget the keys that were not used lately, if there are too many in memory.
 
         Args:
@@ -404,7 +405,7 @@ class Keys:
 
     # --- Saving ------------------------------------------------------------------------
 
-    def note(self, name: str, key: Key) -> None:
+    def mark_changed(self, name: str, key: Key) -> None:
         """Take note that a key has changed. For a live one, setting ``changed`` does the same."""
         if not _is_dead(key):
             self.changed[name] = key
@@ -428,28 +429,28 @@ class Keys:
         is_requested = self._requested_checkpoint > self.checkpoints
         return is_requested and self._rows is not None and not self._rows.is_compacting()
 
-    def turn(self) -> None:
+    def begin_checkpoint(self) -> None:
         """Begin to save all that has changed by now. What was to be saved before must be saved."""
         assert not self._saving, "the last turn must be saved"
         self.checkpoints += 1
         self._saving, self.changed = self.changed, _Changed()
         self._saving_expiring, self.expiring = self.expiring, SortedDict()
         self.obsolete = 0
-        self.save_again()
+        self.restart_checkpoint()
 
     def backlog(self) -> str | None:
         """Return why saving should wait for compaction of the store, or None if it need not."""
         assert self._rows is not None
         return self._rows.backlog()
 
-    def save_again(self) -> None:
+    def restart_checkpoint(self) -> None:
         """Begin to save the same keys from the start, after that has failed."""
         self._unsaved = self._saving.each()
 
-    def save(self, most: int) -> bool:
+    def write_checkpoint(self, most: int) -> bool:
         """Save further keys, until they have ``most`` versions. Return False if none was left.
 
-        They are durable only after :meth:`finish`.
+        They are durable only after :meth:`flush_checkpoint`.
         """
         assert self.log is not None
         keys = []
@@ -473,7 +474,7 @@ class Keys:
             key.registers = registers
         return True
 
-    def finish(self, number: int) -> None:
+    def flush_checkpoint(self, number: int) -> None:
         """Make durable what was saved. This may run in another thread.
 
         Args:
@@ -486,18 +487,18 @@ class Keys:
             for name, expires in self._saving_expiring.items()
             if expires or name not in self.expiring  # or it may be saved with a later value
         )
-        while some := [*islice(expiring, SAVED_VERSIONS)]:
+        while some := [*islice(expiring, CHECKPOINT_STEP_VERSIONS)]:
             self._rows.write(some)
         last = [(JOURNAL, number.to_bytes(8, "big")), (MEMBERSHIP, self.membership)]
         self._rows.write([*last, (MIGRATED, b"")] if self._migrated is None else last)
         self._rows.flush()
 
-    def saved(self) -> None:
+    def end_checkpoint(self) -> None:
         """Take note that all that had changed at the last turn is durable."""
         self._saving = _Changed()
         self._durable_checkpoint = self.checkpoints
         if self.log is not None:
-            self.log.saved()
+            self.log.mark_durable()
 
     def _dump(
         self, name: str, key: Key, rows: list[tuple[bytes, bytes | None]]
@@ -603,7 +604,7 @@ def _is_dead(key: Key) -> bool:
 
 def _has_value(key: Key) -> bool:
     """Return whether the latest version that is known has a value. This may read the disk."""
-    _, proposal = key.told()
+    _, proposal = key.latest_chosen()
     return proposal is not None and proposal.value is not None
 
 
@@ -613,12 +614,12 @@ def _size_of_versions(key: Key) -> int:
     return _NUMBER_BYTES * numbers + sum(map(_size_of, key.registers.values()))
 
 
-def _size_of(register: Register | First) -> int:
+def _size_of(register: Register | FlatVote) -> int:
     """Return how many bytes the value in a register has."""
     return len(_value_in(register) or b"")
 
 
-def _value_in(register: Register | First) -> bytes | None:
+def _value_in(register: Register | FlatVote) -> bytes | None:
     """Return the value that is chosen or voted for in a register, if any."""
     if isinstance(register, Register):
         proposal = register.chosen or (register.voted and register.voted.proposal)

@@ -14,7 +14,8 @@ import cbor2
 
 from ..identity import ID_BYTES, Identity
 from ..limits import MAX_KEEP
-from ..paxos.acceptor import First, Register
+from ..paxos.acceptor import Register
+from ..paxos.keyspace import FlatVote
 from ..paxos.messages import FAST, Ballot, Proposal, ProposalId, Vote
 
 # The first byte of a name says what it is.
@@ -66,7 +67,7 @@ def version_of(name: bytes) -> int:
 
 
 def dump_summary(top: int, reach: int, floor: int, chosen: Sequence[int]) -> bytes:
-    """Return as bytes what is remembered of a key as a whole; see :class:`~.acceptor.Key`."""
+    """Return as bytes what is remembered of a key as a whole; see :class:`~.keyspace.Key`."""
     if not chosen:
         return _NONE.pack(b"s", top, reach, floor)
     if len(chosen) <= MAX_KEEP and chosen[-1] - chosen[0] == len(chosen) - 1:
@@ -116,7 +117,7 @@ def load_summary(data: bytes) -> tuple[int, int, int, Sequence[int]]:
     raise ValueError("no summary: it begins with none of its letters, or has too many versions")
 
 
-def dump_register(register: Register | First, known: bool) -> bytes:
+def dump_register(register: Register | FlatVote, known: bool) -> bytes:
     """Return a register as bytes.
 
     Args:

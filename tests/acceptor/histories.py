@@ -23,7 +23,7 @@ from paxoskv.acceptor import _answers, host
 from paxoskv.acceptor.host import Host
 from paxoskv.errors import ProtocolError, StoreDamaged, StoreError
 from paxoskv.identity import Address, Identity, new_cluster
-from paxoskv.paxos.acceptor import Acceptor
+from paxoskv.paxos.keyspace import Acceptor
 from paxoskv.paxos.messages import (
     END,
     FAST,
@@ -60,9 +60,9 @@ IDENTITY: Identity
 LIMITS: tuple[tuple[Any, str, float], ...] = (
     (journal, "MAX_RECORD_BYTES", 2 * PAGE),
     (host, "MAX_GROUP_COMMIT_BYTES", PAGE),
-    (host, "MAX_UNSAVED", 60),
+    (host, "MAX_DIRTY_KEYS", 60),
     (host, "REPAIR_INTERVAL", 0.01),
-    (host, "SAVED_VERSIONS", 1),
+    (host, "CHECKPOINT_STEP_VERSIONS", 1),
     (_answers, "MAX_GROUP_COMMIT_BYTES", PAGE),
     (_answers, "MAX_UNCOMMITTED_BYTES", 3000),
     (_answers, "MAX_BATCH_BYTES", 300),

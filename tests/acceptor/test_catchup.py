@@ -248,7 +248,7 @@ async def test_r12_the_keys_are_not_gone_through_without_end(
         async with trio.open_nursery() as nursery:
             nursery.start_soon(learner.detect_absence)
             while True:
-                host.acceptor.missed_unnamed = not slow
+                host.acceptor.missed_unknown = not slow
                 await learner.learn_all()
                 await trio.sleep(0.1)
     assert 10 < passes <= 21
@@ -440,5 +440,5 @@ async def test_r12_without_a_reason_the_keys_are_gone_through_slowly(
         async with trio.open_nursery() as nursery:
             nursery.start_soon(learner.learn_all)
             await trio.sleep(3 * quick)
-            host.acceptor.missed_unnamed = True
+            host.acceptor.missed_unknown = True
     assert await seconds() == pytest.approx(quick)

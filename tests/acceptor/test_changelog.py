@@ -225,7 +225,7 @@ async def test_all_keys_are_scanned_if_too_few_members_with_a_log_answer(
         if with_log == 2:
             await cluster.crash(1)
             await trio.sleep(1)
-        first.host.acceptor.missed_unnamed = True
+        first.host.acceptor.missed_unknown = True
         await trio.sleep(15)
         assert first.host.known("missed") == 0
 

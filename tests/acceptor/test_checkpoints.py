@@ -30,7 +30,7 @@ CHANGES = 5
 def disk(monkeypatch: pytest.MonkeyPatch) -> Iterator[SlowDisk]:
     monkeypatch.setattr(journal, "MAX_RECORD_BYTES", 15 * PAGE)
     monkeypatch.setattr(journal, "MIN_JOURNAL_FILL", 1.0)
-    monkeypatch.setattr(module, "MAX_UNSAVED", CHANGES)
+    monkeypatch.setattr(module, "MAX_DIRTY_KEYS", CHANGES)
     disk = SlowDisk()
     with disk.used():
         yield disk
@@ -73,10 +73,10 @@ async def test_r12_a_backlog_is_explained_and_waited_out_with_the_store_open(
     disk.backlog = "20 tables wait: too busy"
     await trio.sleep(1)
     assert await refusal(acceptor) == "20 tables wait: too busy"
-    acceptor.host.acceptor.missed_unnamed = False
+    acceptor.host.acceptor.missed_unknown = False
     disk.backlog = None
     assert await serves(acceptor)
-    assert acceptor.host.acceptor.missed_unnamed, "it must catch up on what it refused"
+    assert acceptor.host.acceptor.missed_unknown, "it must catch up on what it refused"
     assert caplog.messages == [
         "cannot save, and tries again: 20 tables wait: too full",
         "cannot serve: 20 tables wait: too full",
@@ -137,7 +137,7 @@ async def test_r1_after_a_clean_stop_the_store_has_every_vote(disk: SlowDisk, vo
         await vote(host, "too late")
     disk.crash(power=True)
     keys = Keys(disk.open_rows())
-    assert keys.recorded == votes
+    assert keys.checkpointed_record == votes
     assert [name for name, key in keys.after("", "") if key.register(0).voted] == names
 
 

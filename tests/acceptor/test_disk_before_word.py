@@ -243,7 +243,7 @@ async def test_after_a_write_that_failed_nothing_is_told_from_memory(
     again = await acceptor.connect()
     assert await again.ask(Read(FOO)) == [Report(None, NO_TOP)]
     assert await again.ask(Read(Instance("bar", 0))) == [Report(Vote(*accept("bar")[1:3]), 0)]
-    assert acceptor.host.acceptor.missed_unnamed, "nobody repeats the commits that it forgot"
+    assert acceptor.host.acceptor.missed_unknown, "nobody repeats the commits that it forgot"
 
 
 async def test_the_rest_of_a_long_answer_is_not_told_after_a_failure(
@@ -336,7 +336,7 @@ async def test_acceptors_with_the_same_requests_save_at_different_moments(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.undo()
-    monkeypatch.setattr(module, "MAX_UNSAVED", 1000)
+    monkeypatch.setattr(module, "MAX_DIRTY_KEYS", 1000)
     Disk.create(tmp_path, IDENTITY)
     moments = set()
     with closing(Disk(tmp_path, IDENTITY)) as disk:
@@ -354,7 +354,7 @@ async def test_who_writes_while_all_is_saved_waits_for_that(
     disk: SlowDisk, acceptor: Serving, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Between two turns, only so many requests may change something."""
-    monkeypatch.setattr(module, "MAX_UNSAVED", 10)
+    monkeypatch.setattr(module, "MAX_DIRTY_KEYS", 10)
     client = await acceptor.connect()
     disk.hold("finish")
     for ver in range(20):
@@ -373,7 +373,7 @@ async def test_r7_a_start_votes_for_the_same_appends_again(
     disk: SlowDisk, acceptor: Serving, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It reads frames again that were forgotten by then, and must not learn more from them."""
-    monkeypatch.setattr(module, "MAX_UNSAVED", 3)
+    monkeypatch.setattr(module, "MAX_DIRTY_KEYS", 3)
     client, other = await acceptor.connect(), await acceptor.connect(b"o" * 16)
     disk.hold("finish")
     await other.ask(Prepare(Instance("foo", 9), Ballot(5, other.me)))
@@ -476,7 +476,7 @@ async def test_r12_the_largest_record_fits(tmp_path: Path, monkeypatch: pytest.M
     """It names proposals of earlier frames, and has a frame after all that may be gathered."""
     monkeypatch.undo()
     monkeypatch.setattr(journal, "MIN_JOURNAL_FILL", 1.0)
-    monkeypatch.setattr(module, "MAX_UNSAVED", 8 * MAX_FRAME_REQUESTS)
+    monkeypatch.setattr(module, "MAX_DIRTY_KEYS", 8 * MAX_FRAME_REQUESTS)
 
     def frame(number: int, *sizes: int, chosen: Sequence[Sequence[int]] = ()) -> bytes:
         values = [(ACCEPT_KIND, "foo", 0, 0, None, 1, bytes(size), False) for size in sizes]

@@ -207,10 +207,10 @@ async def test_a_value_expires_that_was_saved_before_its_commit_reached_the_jour
     host = Host(IDENTITY, disk)
     await host.learn([commit("foo", 0, ttl_before), commit("foo", 1, None)])
     keys = host.acceptor.keys
-    keys.turn()
+    keys.begin_checkpoint()
     host.answer(STRANGER, encode_requests(0, [to_array(commit("foo", 2, 10), STRANGER)])[4:])
-    keys.save(100)
-    keys.finish(1)
+    keys.write_checkpoint(100)
+    keys.flush_checkpoint(1)
     disk.crash(power=True)
     host = Host(IDENTITY, disk)
     look_at_all(host)

@@ -74,7 +74,7 @@ def _leave_out_the_first(self: Keys) -> None:
     next(self._unsaved, None)
 
 
-to, take_record, turn = Answers.to, Answers.take_record, Keys.turn
+to, take_record, turn = Answers.to, Answers.take_record, Keys.begin_checkpoint
 sync, durable = disks.File.sync, Host.durable
 
 BREAKS: dict[str, Callable[[], AbstractContextManager[object]]] = {
@@ -89,7 +89,9 @@ BREAKS: dict[str, Callable[[], AbstractContextManager[object]]] = {
     "what is chosen is not named after a turn": lambda: patch.object(
         Answers, "turn", lambda self: setattr(self, "unsaved", 0)
     ),
-    "a changed key is not saved": lambda: patch.object(Keys, "turn", _leave_out_the_first),
+    "a changed key is not saved": lambda: patch.object(
+        Keys, "begin_checkpoint", _leave_out_the_first
+    ),
     "keys are not flushed": lambda: patch.object(disks.Rows, "flush", lambda self: None),
 }
 

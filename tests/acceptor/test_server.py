@@ -31,7 +31,7 @@ from paxoskv.limits import (
     MIN_IDLE_TIME,
     STALLED_FRAME_TIMEOUT,
 )
-from paxoskv.paxos.acceptor import Acceptor
+from paxoskv.paxos.keyspace import Acceptor
 from paxoskv.paxos.messages import (
     Ballot,
     Chosen,
@@ -582,10 +582,10 @@ async def test_r12_frames_that_are_remembered_have_a_limit(monkeypatch: pytest.M
         first = await client.send(accept("foo"))
         await client.parts()
         await client.ask(*[accept("bar")] * 3)
-        assert not acceptor.host.acceptor.missed_unnamed
+        assert not acceptor.host.acceptor.missed_unknown
         await client.send(chosen=[[first]])
         await client.parts()
-        assert acceptor.host.acceptor.missed_unnamed
+        assert acceptor.host.acceptor.missed_unknown
         assert acceptor.host.known("foo") == -1
 
 

@@ -22,7 +22,7 @@ KEYS = [f"key{number:02}" for number in range(40)]
 
 @pytest.fixture(autouse=True)
 def small_pages(monkeypatch):
-    monkeypatch.setattr("paxoskv.paxos.acceptor.MAX_PAGE_KEYS", 4)
+    monkeypatch.setattr("paxoskv.paxos.keyspace.MAX_PAGE_KEYS", 4)
     monkeypatch.setattr(online, "_TRAIL_INTERVAL", 0.0)
 
 

@@ -94,7 +94,8 @@ def test_every_member_has_the_highest_versions_and_knows_what_expires(tmp_path, 
         with hold_directory(tmp_path / "new" / number) as held, closing(held.disk()) as disk:
             keys, _ = disk.open()
             found = {
-                name: (key.floor, key.told().proposal.value) for name, key in keys.after("", "")
+                name: (key.floor, key.latest_chosen().proposal.value)
+                for name, key in keys.after("", "")
             }
             assert found == read(make(items)).latest
             assert keys.may_expire("", 9) == ["b"]

@@ -12,8 +12,8 @@ import trio
 from trio.testing import MockClock
 
 from paxoskv import KV, Entry, open_kv
-from paxoskv.paxos.acceptor import Acceptor
 from paxoskv.paxos.eras import ballots_of
+from paxoskv.paxos.keyspace import Acceptor
 from paxoskv.paxos.messages import (
     FAST,
     Accept,
@@ -106,7 +106,7 @@ def test_r6_a_live_scan_decides_as_a_full_one_or_looks_the_key_up(
 
 
 def test_r12_a_page_ends_after_so_many_dead_keys(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("paxoskv.paxos.acceptor.MAX_SKIPPED_KEYS", 2)
+    monkeypatch.setattr("paxoskv.paxos.keyspace.MAX_SKIPPED_KEYS", 2)
     keys = Keys()
     for name in "abc":
         keys.changed[name] = keys.get(name)
@@ -227,7 +227,7 @@ async def test_a_new_key_comes_although_each_wait_is_shorter_than_its_look_up(
 async def test_a_watch_tells_each_deletion_that_it_missed_in_a_gap(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("paxoskv.paxos.acceptor.MAX_PAGE_KEYS", 2)
+    monkeypatch.setattr("paxoskv.paxos.keyspace.MAX_PAGE_KEYS", 2)
     monkeypatch.setattr("paxoskv.client.following.MAX_PAGE_KEYS", 2)
     monkeypatch.setattr("paxoskv.acceptor._feed.MAX_FEED_KEYS", 4)
     keys = [f"a/job {number:02}" for number in range(20)]

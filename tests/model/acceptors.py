@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from functools import cache
 from typing import Final, NamedTuple, TypeAlias
 
-from paxoskv.paxos.acceptor import Key
+from paxoskv.paxos.keyspace import Key
 from paxoskv.paxos.messages import FAST, Compacted, Reply, answers
 from paxoskv.paxos.requests import COMMIT, DROP, to_request
 from tests.paxos.frames import Cast, Member

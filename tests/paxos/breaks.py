@@ -12,9 +12,10 @@ from typing import Any, Final, NamedTuple
 
 import pytest
 
-from paxoskv.paxos import acceptor, handover
-from paxoskv.paxos.acceptor import Key, Register
+from paxoskv.paxos import acceptor, handover, keyspace
+from paxoskv.paxos.acceptor import Register
 from paxoskv.paxos.ballots import Ballots
+from paxoskv.paxos.keyspace import Key
 from paxoskv.paxos.messages import (
     MEMBERS,
     Accept,
@@ -73,7 +74,7 @@ _replaces = partial(replaces, BREAKS)
 # --- R2 and R3: acceptors ------------------------------------------------------------------
 
 
-@_replaces(acceptor, "answer")
+@_replaces(keyspace, "answer")
 def _r2_a_lower_ballot_is_promised_too(right: Any) -> Any:
     def broken(register: Register, top: int, request: Any) -> Any:
         if isinstance(request, Prepare) and register.chosen is None:
@@ -83,7 +84,7 @@ def _r2_a_lower_ballot_is_promised_too(right: Any) -> Any:
     return broken
 
 
-@_replaces(acceptor, "answer")
+@_replaces(keyspace, "answer")
 def _r2_a_promise_is_forgotten(right: Any) -> Any:
     def broken(register: Register, top: int, request: Any) -> Any:
         after, reply = right(register, top, request)
@@ -92,7 +93,7 @@ def _r2_a_promise_is_forgotten(right: Any) -> Any:
     return broken
 
 
-@_replaces(acceptor, "answer")
+@_replaces(keyspace, "answer")
 def _r2_a_promise_does_not_tell_the_vote(right: Any) -> Any:
     def broken(register: Register, top: int, request: Any) -> Any:
         after, reply = right(register, top, request)
@@ -101,7 +102,7 @@ def _r2_a_promise_does_not_tell_the_vote(right: Any) -> Any:
     return broken
 
 
-@_replaces(acceptor, "answer")
+@_replaces(keyspace, "answer")
 def _r3_a_vote_without_a_look_at_the_promise(right: Any) -> Any:
     def broken(register: Register, top: int, request: Any) -> Any:
         if isinstance(request, Accept) and register.chosen is None:
@@ -205,7 +206,7 @@ def _r7_a_put_ignores_the_tops(_: Any) -> Any:
     return lambda self, ver: True
 
 
-@_replaces(acceptor, "answer")
+@_replaces(keyspace, "answer")
 def _r7_an_append_gets_a_vote_below_the_top(right: Any) -> Any:
     def broken(register: Register, top: int, request: Any) -> Any:
         if isinstance(request, Accept):
@@ -366,7 +367,7 @@ def _r13_5_no_vote_is_ever_void(right: Any) -> Any:
     return broken
 
 
-@_replaces(acceptor, "zero_of")
+@_replaces(keyspace, "zero_of")
 def _r13_5_votes_are_void_in_the_change_already(right: Any) -> Any:
     return lambda epoch: right(epoch + 1)
 

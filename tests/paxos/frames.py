@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple, TypeAlias
 
-from paxoskv.paxos.acceptor import Acceptor, Key
 from paxoskv.paxos.eras import is_change, zero_of
+from paxoskv.paxos.keyspace import Acceptor, Key
 from paxoskv.paxos.messages import END, MEMBERS, Accept, Ballot, Proposal, Reply, Voted
 from paxoskv.paxos.requests import ACCEPT, COMMIT, FIND, Array, implicit_reply, to_request
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from paxoskv.paxos.acceptor import Acceptor
+from paxoskv.paxos.keyspace import Acceptor
 from paxoskv.paxos.messages import (
     Accept,
     Ballot,

@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from typing import TypeAlias
 
-from paxoskv.paxos.acceptor import Key
+from paxoskv.paxos.keyspace import Key
 from paxoskv.paxos.messages import FAST, Ballot, Compacted, Proposal
 from paxoskv.paxos.operation import Indeterminate, Latest, to_latest
 

@@ -16,9 +16,9 @@ from string import ascii_uppercase
 from typing import Final, NamedTuple
 from unittest.mock import patch
 
-from paxoskv.paxos import acceptor
-from paxoskv.paxos.acceptor import Key
+from paxoskv.paxos import keyspace
 from paxoskv.paxos.eras import is_change
+from paxoskv.paxos.keyspace import Key
 from paxoskv.paxos.messages import AcceptorId
 from paxoskv.paxos.operation import Latest
 from paxoskv.paxos.requests import COMMIT, Array
@@ -39,7 +39,7 @@ def run(count: int, *, changes: bool = False) -> None:
         Violation, AssertionError, ProtocolError: something is wrong.
     """
     for seed in range(count):
-        with patch.object(acceptor, "MAX_PAGE_KEYS", 2 + seed % 3):  # so a Survey has many pages
+        with patch.object(keyspace, "MAX_PAGE_KEYS", 2 + seed % 3):  # so a Survey has many pages
             (Changing if changes else Schedule)(seed).run()
 
 

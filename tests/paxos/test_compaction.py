@@ -6,8 +6,9 @@ import pytest
 
 from paxoskv.errors import ProtocolError
 from paxoskv.limits import MAX_MISSED_KEYS
-from paxoskv.paxos.acceptor import Acceptor, Key, Register
+from paxoskv.paxos.acceptor import Register
 from paxoskv.paxos.ballots import Ballots
+from paxoskv.paxos.keyspace import Acceptor, Key
 from paxoskv.paxos.messages import (
     NO_TOP,
     Accept,
@@ -263,7 +264,7 @@ def test_r12_missed_keys_are_noted_up_to_a_limit() -> None:
     acceptor = Acceptor(Keys())
     for number in range(MAX_MISSED_KEYS):
         acceptor.handle(Commit(Instance(f"key {number}", 0), P.id, None))
-    assert not acceptor.missed_unnamed
+    assert not acceptor.missed_unknown
     acceptor.handle(Commit(Instance("one more", 0), P.id, None))
-    assert acceptor.missed_unnamed
+    assert acceptor.missed_unknown
     assert len(acceptor.missed) == MAX_MISSED_KEYS

@@ -12,8 +12,8 @@ from typing import Any, TypeAlias
 
 import pytest
 
-from paxoskv.paxos.acceptor import Key
 from paxoskv.paxos.eras import ballots_of, is_change, zero_of
+from paxoskv.paxos.keyspace import Key
 from paxoskv.paxos.messages import FAST, Accept, Ballot, Commit, Instance, Prepare
 from paxoskv.paxos.requests import implicit_reply, to_array
 from tests.model.frozen import copied

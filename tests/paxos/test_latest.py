@@ -8,9 +8,9 @@ import pytest
 
 from paxoskv.errors import ProtocolError
 from paxoskv.limits import MAX_PAGE_BYTES
-from paxoskv.paxos.acceptor import Acceptor, Key, Registers
 from paxoskv.paxos.appender import Appender
 from paxoskv.paxos.ballots import Ballots
+from paxoskv.paxos.keyspace import Acceptor, Key, Registers
 from paxoskv.paxos.messages import (
     FAST,
     NO_TOP,

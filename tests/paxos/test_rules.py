@@ -10,8 +10,9 @@ import pytest
 
 from paxoskv.errors import ProtocolError
 from paxoskv.limits import MAX_BACKOFF_ROUND_TRIPS, MAX_BALLOT, MAX_BALLOT_BY_HAND
-from paxoskv.paxos.acceptor import BLANK, Acceptor, Register, answer
+from paxoskv.paxos.acceptor import BLANK, Register, answer
 from paxoskv.paxos.ballots import Ballots
+from paxoskv.paxos.keyspace import Acceptor
 from paxoskv.paxos.messages import (
     FAST,
     NO_TOP,

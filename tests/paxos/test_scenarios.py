@@ -14,7 +14,7 @@ from typing import TypeAlias
 import pytest
 
 from paxoskv import byhand, open_local_cluster
-from paxoskv.paxos.acceptor import Acceptor
+from paxoskv.paxos.keyspace import Acceptor
 from paxoskv.paxos.messages import Accept, Ballot, Instance, Prepare, Reply, Vote
 from paxoskv.paxos.quorums import Quorums
 from paxoskv.storage.keys import Keys

@@ -23,10 +23,11 @@ from paxoskv.errors import ProtocolError, StoreError
 from paxoskv.identity import ID_BYTES
 from paxoskv.members import _copier
 from paxoskv.members._copier import Copier
-from paxoskv.paxos import acceptor
-from paxoskv.paxos.acceptor import BLANK, Key, Register
+from paxoskv.paxos import acceptor, keyspace
+from paxoskv.paxos.acceptor import BLANK, Register
 from paxoskv.paxos.appender import Appender
 from paxoskv.paxos.ballots import Ballots
+from paxoskv.paxos.keyspace import Key
 from paxoskv.paxos.messages import FAST, MEMBERS, Accept, Pass, Prepare, Promise, Report
 from paxoskv.paxos.operation import Done
 from paxoskv.paxos.proposer import Proposer
@@ -119,7 +120,7 @@ def r1_what_comes_before_a_malformed_request_is_not_journaled(right: Any) -> obj
     return broken
 
 
-@_breaks(Keys, "finish", "kill", "power cut")
+@_breaks(Keys, "flush_checkpoint", "kill", "power cut")
 def r1_rows_claim_a_record_too_many(right: Any) -> object:
     return lambda self, number: right(self, number + 1)
 
@@ -127,7 +128,7 @@ def r1_rows_claim_a_record_too_many(right: Any) -> object:
 # --- R2, promise, and R3, vote --------------------------------------------------------
 
 
-@_breaks(acceptor, "answer", "kill", "power cut")
+@_breaks(keyspace, "answer", "kill", "power cut")
 def r2_a_promise_is_forgotten(right: Any) -> object:
     def broken(register: Register, top: int, request: object) -> object:
         after, reply = right(register, top, request)
@@ -136,7 +137,7 @@ def r2_a_promise_is_forgotten(right: Any) -> object:
     return broken
 
 
-@_breaks(acceptor, "answer")
+@_breaks(keyspace, "answer")
 def r2_a_promise_conceals_the_vote(right: Any) -> object:
     def broken(register: Register, top: int, request: object) -> object:
         after, reply = right(register, top, request)
@@ -145,7 +146,7 @@ def r2_a_promise_conceals_the_vote(right: Any) -> object:
     return broken
 
 
-@_breaks(acceptor, "answer")
+@_breaks(keyspace, "answer")
 def r3_a_vote_below_the_promise(right: Any) -> object:
     def broken(register: Register, top: int, request: object) -> object:
         if isinstance(request, Accept):

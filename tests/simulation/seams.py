@@ -29,7 +29,7 @@ from paxoskv.client import _dial, _names, _watching, link
 from paxoskv.client._names import Endpoint
 from paxoskv.identity import Address
 from paxoskv.members import _copier
-from paxoskv.paxos import acceptor
+from paxoskv.paxos import keyspace
 from paxoskv.storage import journal, keys
 from paxoskv.wire import messages, stream
 
@@ -67,7 +67,7 @@ def simulated(network: Network, processes: Processes, seed: str, keep: int) -> I
     rng = random.Random(f"{seed} seams")
     ids = random.Random(f"{seed} ids")
     few = rng.choice((1, 8))  # how much smaller some limits are, to reach them
-    page = rng.choice((keep + 2, keep + 3, acceptor.MAX_PAGE_KEYS))
+    page = rng.choice((keep + 2, keep + 3, keyspace.MAX_PAGE_KEYS))
     vote_log_page = rng.choice((8, _vote_log.MAX_VOTE_LOG_PAGE))
     with ExitStack() as stack:
         for owner, name, double in (
@@ -79,9 +79,9 @@ def simulated(network: Network, processes: Processes, seed: str, keep: int) -> I
             (paxoskv.identity, "secrets", SimpleNamespace(token_bytes=ids.randbytes)),
             # Simulated time does not pass while the event loop is held up.
             (host, "QUICK_FLUSH", rng.choice((0.0, 0.0, host.QUICK_FLUSH))),
-            (host, "SAVED_VERSIONS", 1),
+            (host, "CHECKPOINT_STEP_VERSIONS", 1),
             (_upkeep, "MAX_OBSOLETE_ROWS", 1),
-            (acceptor, "MAX_SKIPPED_KEYS", 1 if few > 1 else acceptor.MAX_SKIPPED_KEYS),
+            (keyspace, "MAX_SKIPPED_KEYS", 1 if few > 1 else keyspace.MAX_SKIPPED_KEYS),
             (host, "MAX_GROUP_COMMIT_BYTES", MAX_RECORD_BYTES // 2 // few),
             (_answers, "MAX_GROUP_COMMIT_BYTES", MAX_RECORD_BYTES // 2 // few),
             (
@@ -91,12 +91,12 @@ def simulated(network: Network, processes: Processes, seed: str, keep: int) -> I
             ),
             (keys, "MAX_HOT_BYTES", keys.MAX_HOT_BYTES if few == 1 else 4000),
             (journal, "MAX_RECORD_BYTES", MAX_RECORD_BYTES),
-            *[(each, "MAX_PAGE_KEYS", page) for each in (acceptor, messages, _watches, _copier)],
+            *[(each, "MAX_PAGE_KEYS", page) for each in (keyspace, messages, _watches, _copier)],
             *[
                 (each, "MAX_VOTE_LOG_PAGE", vote_log_page)
                 for each in (messages, _vote_log, _copier, online)
             ],
-            (acceptor, "MAX_PAGE_BYTES", rng.choice((20, acceptor.MAX_PAGE_BYTES))),
+            (keyspace, "MAX_PAGE_BYTES", rng.choice((20, keyspace.MAX_PAGE_BYTES))),
             (_vote_log, "MAX_VOTE_LOG", rng.choice((64, _vote_log.MAX_VOTE_LOG))),
             (_copier, "_DIRTY_ALLOWANCE", rng.choice((0, _copier._DIRTY_ALLOWANCE))),
             (_copier, "_SHORT_PASS", rng.choice((0.01, _copier._SHORT_PASS))),

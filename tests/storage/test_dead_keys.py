@@ -9,7 +9,7 @@ from random import Random
 import cbor2
 import pytest
 
-from paxoskv.paxos.acceptor import Acceptor
+from paxoskv.paxos.keyspace import Acceptor
 from paxoskv.paxos.messages import Ballot, Commit, Instance, Prepare, Proposal, ProposalId
 from paxoskv.storage._rocks import Database
 from paxoskv.storage.keys import COUNT, JOURNAL, MIGRATED, Keys
@@ -82,13 +82,13 @@ def test_the_migration_survives_crashes_and_writes(seed: int) -> None:
     rows.write([(MIGRATED, None)])
     rows.flush()
     keys = Keys(rows)
-    expected = {name: key.told() for name, key in keys.after("", "")}
+    expected = {name: key.latest_chosen() for name, key in keys.after("", "")}
     assert visited(keys) == NAMES
     more = True
     while more:
         some = rng.sample(NAMES, 3)
         write(keys, some, rng.choice((None, b"again")))
-        expected |= {name: keys.get(name).told() for name in some}
+        expected |= {name: keys.get(name).latest_chosen() for name in some}
         keys.get(rng.choice(NAMES))
         keys.migrate(4)
         save_all(keys, 2)
@@ -98,7 +98,7 @@ def test_the_migration_survives_crashes_and_writes(seed: int) -> None:
             keys = Keys(rows)
     keys = Keys(rows)
     assert not keys.migrate(4)
-    assert {name: key.told() for name, key in keys.after("", "")} == expected
+    assert {name: key.latest_chosen() for name, key in keys.after("", "")} == expected
     assert visited(keys) == [name for name, (_, last) in expected.items() if last and last.value]
     assert summaries(rows) == NAMES
 

@@ -105,7 +105,7 @@ class History:
             raise Crash
         rows.write([(LAST, b"%d" % journal.number)])
         rows.flush()
-        journal.turn()
+        journal.rotate()
         self.acknowledged = journal.number
         self.write(journal, rows)
 
@@ -122,7 +122,7 @@ class History:
                 journal.add(body)
                 self.bodies[journal.number] = body
             if journal.full and saved:  # the last record may still be on its way
-                journal.turn()
+                journal.rotate()
                 saved, last = False, journal.number
             if journal.number > self.acknowledged:
                 try:
@@ -150,7 +150,7 @@ def _newer_or_unreadable(self: Journal, file: File, start: int) -> tuple[int, by
     return None
 
 
-turn, newer = Journal.turn, Journal._newer
+turn, newer = Journal.rotate, Journal._newer
 
 BREAKS: dict[str, Callable[[], AbstractContextManager[object]]] = {
     "records are not synced": lambda: patch.object(disks.File, "sync", lambda self: None),
@@ -165,7 +165,7 @@ BREAKS: dict[str, Callable[[], AbstractContextManager[object]]] = {
     ),
     "a failed journal goes on": lambda: patch.object(Journal, "_check", lambda self: None),
     "the file that is still needed is written over": lambda: patch.object(
-        Journal, "turn", _turn_to_the_same_file
+        Journal, "rotate", _turn_to_the_same_file
     ),
     "a file is filled to its end": lambda: patch.object(
         Journal, "full", property(lambda self: self._end >= self._file.size)
@@ -190,7 +190,7 @@ def write(journal: Journal, body: bytes) -> None:
 def _begin(disk: Disk, seed: bytes = SEED, after: int = 0) -> Journal:
     journal = disk.open_journal(seed)
     assert [*journal.replay(after)] == []
-    journal.turn()
+    journal.rotate()
     return journal
 
 
@@ -219,7 +219,7 @@ def test_a_value_cannot_pass_for_a_record(seed: bytes) -> None:
     journal = _begin(disk)
     write(journal, copies[module._HEAD.size :][:LARGEST])
     for _ in range(2):
-        journal.turn()
+        journal.rotate()
     write(journal, b"true")  # over the start of the first record
     again = disk.open_journal(SEED)
     if seed == SEED:  # who knows the seed can do it
@@ -237,7 +237,7 @@ def test_records_are_found_again(tmp_path: Path) -> None:
     bodies = [b"one", b"", os.urandom(LARGEST)]
     journal = Journal.open(tmp_path, SEED)
     assert [*journal.replay(0)] == []
-    journal.turn()
+    journal.rotate()
     for body in bodies:
         write(journal, body)
     journal.close()
@@ -245,7 +245,7 @@ def test_records_are_found_again(tmp_path: Path) -> None:
     journal = Journal.open(tmp_path, SEED)
     assert [*journal.replay(0)] == bodies
     assert journal.number == 3
-    journal.turn()
+    journal.rotate()
     write(journal, b"four")
     journal.close()
     journal.close()

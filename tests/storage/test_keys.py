@@ -11,7 +11,7 @@ import pytest
 
 from paxoskv.errors import ProtocolError, StoreDamaged
 from paxoskv.limits import MAX_KEEP
-from paxoskv.paxos.acceptor import Acceptor, Key
+from paxoskv.paxos.keyspace import Acceptor, Key
 from paxoskv.paxos.messages import (
     END,
     FAST,
@@ -44,11 +44,11 @@ def new_rows(seed: int = 0) -> Rows:
 
 
 def save_all(keys: Keys, number: int) -> None:
-    keys.turn()
-    while keys.save(3):
+    keys.begin_checkpoint()
+    while keys.write_checkpoint(3):
         pass
-    keys.finish(number)
-    keys.saved()
+    keys.flush_checkpoint(number)
+    keys.end_checkpoint()
 
 
 def most_memory(work: Callable[[], None]) -> int:
@@ -80,7 +80,7 @@ def any_request(rng: Random) -> Request:
 
 
 def is_dead(key: Key) -> bool:
-    _, proposal = key.told()
+    _, proposal = key.latest_chosen()
     return key.top == key.latest and (proposal is None or proposal.value is None)
 
 
@@ -103,7 +103,7 @@ def test_keys_on_disk_are_as_good_as_keys_in_memory(
     on_disk, in_memory = Acceptor(keys, keep), Acceptor(memory, keep)
     saving, number = False, 0
     for _ in range(500):
-        keys.make_room(rng.randint(0, 500))
+        keys.evict(rng.randint(0, 500))
         request = any_request(rng)
         assert told(on_disk, request) == told(in_memory, request)
         assert keys.statistics()[0] == memory.statistics()[0]
@@ -111,16 +111,16 @@ def test_keys_on_disk_are_as_good_as_keys_in_memory(
         for each in keys, memory:
             assert [name for name, key in each.live("", "") if key] == live
         if not saving and rng.random() < 0.1:
-            keys.turn()
+            keys.begin_checkpoint()
             saving, number = True, number + 1
-        elif saving and rng.random() < 0.5 and not keys.save(1):
-            keys.finish(number)
-            keys.saved()
+        elif saving and rng.random() < 0.5 and not keys.write_checkpoint(1):
+            keys.flush_checkpoint(number)
+            keys.end_checkpoint()
             saving = False
         elif not saving and rng.random() < 0.05:
             save_all(keys, number)
             keys = on_disk.keys = Keys(rows)
-            assert keys.recorded == number
+            assert keys.checkpointed_record == number
 
 
 def test_r12_what_is_in_memory_has_a_limit(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -138,7 +138,7 @@ def test_r12_what_is_in_memory_has_a_limit(monkeypatch: pytest.MonkeyPatch) -> N
     def read() -> None:
         for used in range(0, len(names), 100):
             for name in names[: used + 100]:
-                keys.make_room(10)
+                keys.evict(10)
                 assert keys.get(name).top == 0
 
     assert most_memory(read) < 1_200_000
@@ -162,7 +162,7 @@ def test_r12_long_names_and_many_versions_count_towards_that_limit(
 
     def read() -> None:
         for number in range(500):
-            keys.make_room(0)
+            keys.evict(0)
             assert keys.get(f"🔑{number:{length}}").latest == versions[-1]
 
     assert most_memory(read) < 300_000
@@ -205,7 +205,7 @@ def test_r12_without_a_disk_only_keys_that_were_written_stay(
 
     def read() -> None:
         for number in range(5000):
-            keys.make_room(10)
+            keys.evict(10)
             keys.get(f"nobody wrote {number}")
 
     assert most_memory(read) < 300_000
@@ -232,8 +232,8 @@ def test_that_a_value_expires_is_saved_with_it_even_if_saving_is_never_finished(
     proposal = Proposal(ProposalId(ME, 1), b"x")
     Acceptor(keys).handle(Commit(Instance("a", 0), proposal.id, proposal))
     keys.expiring["a"] = True
-    keys.turn()
-    keys.save(1)
+    keys.begin_checkpoint()
+    keys.write_checkpoint(1)
     assert Keys(rows).may_expire("", 10) == ["a"]
 
 
@@ -267,5 +267,5 @@ def test_r12_of_keys_with_many_versions_fewer_are_saved_at_a_time(
     for number in range(64):
         for ver in range(versions):
             acceptor.handle(Commit(Instance(f"{number}", ver), proposal.id, proposal))
-    keys.turn()
-    assert sum(keys.save(32) for _ in range(100)) == steps
+    keys.begin_checkpoint()
+    assert sum(keys.write_checkpoint(32) for _ in range(100)) == steps

@@ -124,7 +124,7 @@ def _values(path: Path) -> dict[str, object]:
     """Return the latest values that a stopped member knows to be chosen; None: deleted."""
     with hold_directory(path) as directory, closing(directory.disk()) as disk:
         keys = Host(directory.identity, disk).acceptor.keys
-        latest = {name: key.told() for name, key in keys.after("", "")}
+        latest = {name: key.latest_chosen() for name, key in keys.after("", "")}
     return {
         name: to_entry(name, ver, proposal.value).val
         for name, (ver, proposal) in latest.items()
