@@ -35,7 +35,7 @@ class Monitor:
     def __init__(
         self, server: Server, directory: Path | None, certificates: Certificates | None
     ) -> None:
-        self._health = Health(server.host, directory)
+        self._health = Health(server.host, directory, certificates)
         self._metrics = Metrics(server, self._health, certificates)
         self.probe = self._health.probe
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import math
 import shutil
+import time
 from contextlib import suppress
 from pathlib import Path
 from random import Random
@@ -22,6 +23,7 @@ from ..errors import StoreError
 from ..limits import MAX_VERSION, MIB
 from ..paxos.messages import AcceptorId
 from ..paxos.requests import READ
+from ..wire.tls import Certificates
 
 PROBE_INTERVAL: Final = 1.0
 """Seconds between two probes of each member, and of the acceptor's own disk."""
@@ -49,11 +51,15 @@ class Health:
     Args:
         host: the acceptor.
         directory: its data directory; None: it keeps everything in memory.
+        certificates: its certificates; None: it serves without TLS.
     """
 
-    def __init__(self, host: Host, directory: Path | None) -> None:
+    def __init__(
+        self, host: Host, directory: Path | None, certificates: Certificates | None = None
+    ) -> None:
         self._host = host
         self._directory = directory
+        self._certificates = certificates
         self._cluster: Cluster | None = None  # while the probes run
         self._synced = -math.inf  # when all that was answered was last known to be on disk
 
@@ -84,6 +90,10 @@ class Health:
         membership, space = self._host.membership, self.space()
         if not membership.is_member:
             return "it was removed" if membership.is_removed else "it is not a member yet"
+        # Open connections outlive a certificate, so the probes would not notice. An expired CA
+        # proves nothing: the file may hold one that is no longer used.
+        if self._certificates and self._certificates.expiry().get("cert", math.inf) < time.time():
+            return "its certificate has expired"
         if space is not None and space.free < MIN_FREE_BYTES:
             return "its disk is full"
         if self._host.is_refusing:

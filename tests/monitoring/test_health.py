@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import shutil
+import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -18,8 +19,10 @@ from paxoskv.acceptor.host import Host
 from paxoskv.identity import Epoch
 from paxoskv.monitoring._health import MIN_FREE_BYTES, Health
 from paxoskv.storage import journal
+from paxoskv.wire.tls import Certificates
 
 from ..acceptor.serving import SlowDisk, accept, serving
+from ..certificates import DAY, certify, make_ca, needs_openssl
 from ..client.network import Member, in_memory, network
 from ..storage.disks import PAGE
 
@@ -28,9 +31,11 @@ SOON = 5
 
 
 @asynccontextmanager
-async def probing(host: Host, directory: Path | None = None) -> AsyncIterator[Health]:
+async def probing(
+    host: Host, directory: Path | None = None, tls: Certificates | None = None
+) -> AsyncIterator[Health]:
     """Yield the health of an acceptor that has become ready."""
-    health = Health(host, directory)
+    health = Health(host, directory, tls)
     assert health.problem() == "it is starting"
     async with trio.open_nursery() as nursery:
         nursery.start_soon(Background(host, [health.probe], Random(1)).run)
@@ -105,6 +110,18 @@ async def test_not_ready_while_its_disk_fails(
             assert not serves
             await trio.sleep(SOON)
             assert health.problem() is None
+
+
+@needs_openssl
+async def test_not_ready_once_its_certificate_has_expired(
+    tmp_path: Path, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    files = certify(make_ca(tmp_path, "ca", days=(-1, 300)), "one", days=(-1, 100))
+    tls = Certificates(*files, host="127.0.0.1")
+    later = time.time() + 102 * DAY
+    async with network(1) as (me,), probing(me.host, tls=tls) as health:
+        monkeypatch.setattr(time, "time", lambda: later)
+        assert health.problem() == "its certificate has expired"
 
 
 async def test_not_ready_on_a_full_disk(
