@@ -72,13 +72,13 @@ __all__ = [
     "sync",
 ]
 
-# Everything is loaded when it is first used. So the command begins at once, and a test run that has
-# the pytest plugin installed, but does not use it, does not load trio.
+# Everything is imported on first use. That keeps the command's startup short, and a test run
+# that has the pytest plugin installed but does not use it does not import trio.
 _MODULES = (
     *("aio", "byhand", "status", "sync"),
     *("entry", "errors", "kv", "leases", "limits", "local", "locks", "values"),
 )
-_HOMES = {
+_DEFINED_IN = {
     "Entry": "entry",
     "Held": "locks",
     "KV": "kv",
@@ -93,12 +93,12 @@ def _load(name: str) -> Any:
         return import_module(f".{name}", __name__)
     if name not in __all__:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    value = getattr(import_module(f".{_HOMES.get(name, 'errors')}", __name__), name)
+    value = getattr(import_module(f".{_DEFINED_IN.get(name, 'errors')}", __name__), name)
     globals()[name] = value
     return value
 
 
-if not TYPE_CHECKING:  # or a type checker would accept any name, also a misspelled one
+if not TYPE_CHECKING:  # otherwise a type checker would accept any name, even a misspelled one
     __getattr__ = _load
 
 

@@ -1,7 +1,7 @@
-"""The start of the ``paxoskv`` command.
+"""The entry point of the ``paxoskv`` command.
 
-Python needs a third of a second to load all that the command uses. Ctrl-C and SIGTERM end it
-silently during that time, too.
+Importing the command takes about a third of a second. Ctrl-C and SIGTERM end it without a traceback
+during that time, too.
 """
 
 import os
@@ -9,8 +9,8 @@ import signal
 
 
 def main() -> None:
-    """Load the command line, and run it."""
-    # Linux drops a signal to the first process of a container, unless that has a handler for it.
+    """Import the command-line interface, and run it."""
+    # Linux drops a signal to PID 1 of a container unless the process has a handler for it.
     terminate = _exit_as_if_killed if os.getpid() == 1 else signal.SIG_DFL
     if signal.getsignal(signal.SIGTERM) is signal.SIG_DFL:
         signal.signal(signal.SIGTERM, terminate)

@@ -74,7 +74,7 @@ class PrefixWatch(AsyncIterator[Entry]):
         self._client.begin()
         async with self._waiting:
             while not self._news:
-                self._news += await self._following.news()
+                self._news += await self._following.updates()
             key, latest = self._news.popleft()
         if isinstance(latest, ProtocolError):
             raise latest

@@ -1,1 +1,1 @@
-"""A client of a cluster: links to the acceptors, rounds over them, and what it remembers."""
+"""A client of a cluster: links to the acceptors, rounds over those links, and a version cache."""

@@ -1,12 +1,12 @@
-"""Looking up the names of hosts, for all clients in one ``trio.run``.
+"""DNS lookups, with a cache that all clients in one ``trio.run`` share.
 
-Nothing can cancel a look-up. Where a name server is dead, it may take many seconds. So each runs in
-a thread of its own, and goes on when nobody waits for it any more: the next attempt uses its
-result. There is only one for each name at a time, and a pause between two.
+A lookup cannot be cancelled, and takes many seconds if a name server is down. So each runs in its
+own thread and continues after its caller has given up: the next attempt uses the result. Each name
+has at most one lookup at a time, and a minimum interval between two.
 
-The last addresses of a name are kept, so that connections can be opened while no name server
-answers. But they may belong to another cluster by now. So they are given only to callers that know
-which acceptor must answer (rule R10).
+The last addresses of a name are kept, so that connections can be opened during a DNS outage. They
+may belong to another cluster by now, so only callers that know which acceptor must answer get them
+(rule R10).
 """
 
 from __future__ import annotations
@@ -26,19 +26,19 @@ import trio
 from ..limits import CONNECT_TIMEOUT
 
 LOOK_UP_INTERVAL: Final = 1.0
-"""For how many seconds the result of a look-up is reused, also if it is a failure."""
+"""For how many seconds the result of a lookup is reused, even a failure."""
 
 FALLBACK_DELAY: Final = 0.25
-"""After a look-up has run for so many seconds, the last known addresses are used instead."""
+"""After a lookup has run for this many seconds, the last known addresses are used instead."""
 
 MAX_NAMES: Final = 1024
-"""The most names whose addresses are kept."""
+"""The maximum number of cached names."""
 
 _MAX_THREADS: Final = 16
-"""The most names that are looked up at a time. Each takes a thread."""
+"""The maximum number of concurrent lookups. Each takes a thread."""
 
-_KEPT: Final = 60.0
-"""How long the result of a look-up is kept for the next attempt, if nobody waited for it."""
+_UNUSED_RESULT_TTL: Final = 60.0
+"""For how many seconds a result that no caller has received is kept for the next attempt."""
 
 Endpoint: TypeAlias = tuple[int, Any]
 """An address family and a socket address, as :func:`socket.getaddrinfo` returns them."""
@@ -57,15 +57,15 @@ class Found(NamedTuple):
 
 
 async def look_up(host: str, *, allow_stale: bool) -> Found:
-    """Return the addresses of a host. A numeric one needs no thread.
+    """Return the addresses of a host. A numeric address needs no thread.
 
     Args:
         host: a name, or a numeric address.
-        allow_stale: whether to return the last known addresses if the look-up fails or is slow.
+        allow_stale: whether to return the last known addresses if the lookup fails or is slow.
 
     Raises:
-        TimeoutError: the look-up goes on.
-        OSError: it has none, or they cannot be looked up now; the text says why.
+        TimeoutError: the lookup is still running.
+        OSError: the name has no addresses, or the lookup has failed; the message says why.
     """
     try:
         encoded = host.encode("ascii") if host.isascii() else idna.encode(host, uts46=True)
@@ -82,9 +82,9 @@ async def look_up(host: str, *, allow_stale: bool) -> Found:
 
 
 def why(error: OSError) -> str:
-    """Return a short text that tells a user what went wrong."""
+    """Return a short description of an error, for the user."""
     text = str(error)
-    if isinstance(error, socket.gaierror):  # it has numbers of its own, which differ by system
+    if isinstance(error, socket.gaierror):  # its codes are not errno values
         text = error.strerror or text
     elif error.errno is not None:
         text = os.strerror(error.errno)
@@ -92,19 +92,19 @@ def why(error: OSError) -> str:
 
 
 class _Name:
-    """One name: its last known addresses, and its latest look-up."""
+    """One name: its last known addresses, and its latest lookup."""
 
     def __init__(self, name: bytes, threads: trio.CapacityLimiter) -> None:
         self._name = name
         self._threads = threads
         self._endpoints: list[Endpoint] = []
-        self._problem = ""  # why the latest look-up failed
+        self._problem = ""  # why the latest lookup failed
         self._done = trio.Event()
         self._began = self._ended = -math.inf
-        self._expires = -math.inf  # when its result does; infinite while it runs
+        self._expires = -math.inf  # when the result expires; infinite while the lookup runs
 
     async def look_up(self, *, allow_stale: bool) -> Found:
-        """Use the latest look-up, or begin one if that has expired. See :func:`look_up`."""
+        """Use the latest lookup, or start one if that has expired. See :func:`look_up`."""
         now = trio.current_time()
         if self._expires <= now:
             self._began, self._expires, self._done = now, math.inf, trio.Event()
@@ -132,15 +132,15 @@ class _Name:
         else:
             self._problem = ""
         self._ended = trio.current_time()
-        self._expires = self._ended + _KEPT
+        self._expires = self._ended + _UNUSED_RESULT_TTL
         self._done.set()
 
 
 class _Cache:
-    """The names that were used lately in one ``trio.run``."""
+    """The recently used names in one ``trio.run``."""
 
     def __init__(self) -> None:
-        self._threads = trio.CapacityLimiter(_MAX_THREADS)  # none of those that all of trio shares
+        self._threads = trio.CapacityLimiter(_MAX_THREADS)  # separate from trio's default limiter
         self._names: OrderedDict[bytes, _Name] = OrderedDict()
 
     def name(self, encoded: bytes) -> _Name:
@@ -161,7 +161,7 @@ def _endpoints(name: bytes, flags: int = 0) -> list[Endpoint]:
 
 
 async def _in_thread(name: bytes) -> list[Endpoint]:
-    """Look up a name in a thread that then ends. One of trio's would outlast the client."""
+    """Resolve a name in a new thread. One from trio's thread cache would outlive the client."""
     token, ended = trio.lowlevel.current_trio_token(), trio.Event()
     found: list[outcome.Outcome[list[Endpoint]]] = []
 
@@ -173,5 +173,6 @@ async def _in_thread(name: bytes) -> list[Endpoint]:
     thread = threading.Thread(target=run, name="paxoskv look-up", daemon=True)
     thread.start()
     await ended.wait()
-    thread.join()  # it has nothing left to do
-    return found[0].unwrap()
+    thread.join()  # this does not block, because the thread has finished its work
+    (result,) = found
+    return result.unwrap()

@@ -1,10 +1,11 @@
-"""The watches that a client has at one acceptor, and the flow control for them.
+"""A client's watches at one acceptor, and their flow control.
 
-An acceptor keeps a Watch or a Follow until it has news, so these are *subscriptions*.
-Each one that a connection has carried is either still wanted, or answered, or followed by a Forget.
-These frames and their Forgets are *paced*: only a window of them is on its way at a time, so calls
-never queue behind thousands. An acceptor takes frames in order, so any answer acknowledges all
-frames before that one. If the window is full, an empty frame, the *probe*, asks for such an answer.
+An acceptor holds a Watch or a Follow until there is a change to report, so these long polls are
+*subscriptions*. Each one sent on a connection is either still wanted, or answered, or followed by a
+Forget. Subscriptions and Forgets are *paced*: only a window of them is in flight at a time, so
+calls never queue behind thousands. An acceptor processes frames in order, so any response
+acknowledges all earlier frames. If the window is full, an empty frame, the *probe*, requests such a
+response.
 """
 
 from __future__ import annotations
@@ -19,19 +20,19 @@ from ..paxos.requests import FORGET
 from ._pending import Frame, Pending
 
 GRACE: Final = 0.1
-"""A Forget is held back for once to twice so many seconds if the answer is expected anyway."""
+"""If a response is expected soon, the Forget is delayed by one to two times this many seconds."""
 
 
 class Subscription(Pending):
-    """A frame with a Watch or a Follow for one acceptor, and the answer.
+    """A frame with a Watch or a Follow for one acceptor, and its response.
 
     Args:
         frame: the frame.
-        on_answer: is called with the subscription when it is answered or turned away.
+        on_answer: called with the subscription when it is answered or rejected.
 
     Attributes:
         on_answer: the argument.
-        forgotten: whether a Forget was sent after it, so that the answer may have no news.
+        forgotten: whether a Forget has followed it, so that the response may report no change.
     """
 
     __slots__ = ("forgotten", "on_answer")
@@ -43,13 +44,13 @@ class Subscription(Pending):
 
 
 class Subscriptions:
-    """The subscriptions of one link. They outlast its connections.
+    """The subscriptions of one link. They survive reconnects.
 
     Args:
-        window: the most paced frames on a connection that the acceptor has not acknowledged.
-        sent: what the connection has carried and is not answered, by number. The link updates it.
+        window: the maximum number of unacknowledged paced frames on a connection.
+        sent: the unanswered frames of the connection, by number. The link updates it.
         send: sends a frame on the connection.
-        own_frame: makes a frame of the requests that it is called with.
+        own_frame: creates a frame from the requests that it is called with.
 
     Attributes:
         paced: how many paced frames the connection has carried.
@@ -66,13 +67,13 @@ class Subscriptions:
         self._sent = sent
         self._send = send
         self._own_frame = own_frame
-        self._subscribed: dict[int, Subscription] = {}  # what is wanted, by number
+        self._subscribed: dict[int, Subscription] = {}  # those still wanted, by frame number
         self._connected = False
-        # All that follows belongs to one connection.
+        # The remaining attributes belong to one connection.
         self._to_subscribe: OrderedDict[int, Subscription] = OrderedDict()  # waits for the window
         self._to_forget: OrderedDict[int, None] = OrderedDict()  # likewise
         self._to_forget_later: list[int] = []
-        self._forgetter = trio.lowlevel.ParkingLot()  # the task for those, while there are none
+        self._forgetter = trio.lowlevel.ParkingLot()  # `forget_later`, while it has no work
         self.paced = self._acknowledged = 0
         self._probe: Pending | None = None  # until it is answered
 
@@ -80,7 +81,7 @@ class Subscriptions:
         return len(self._subscribed)
 
     def connected(self) -> None:
-        """Send all that are wanted on a new connection."""
+        """Send all wanted subscriptions on a new connection."""
         self._connected = True
         self._to_subscribe.update(self._subscribed)
         self._send_paced()
@@ -95,7 +96,7 @@ class Subscriptions:
         self._probe = None
 
     def answered(self, pending: Pending) -> bool:
-        """Take the answer to any frame as an acknowledgement. Return whether it was the probe."""
+        """Treat any response as an acknowledgement. Return whether it answered the probe."""
         was_probe = pending is self._probe
         if was_probe:
             self._probe = None
@@ -109,7 +110,7 @@ class Subscriptions:
     def subscribe(self, subscription: Subscription) -> None:
         """Keep a subscription at the acceptor until it is answered, or until :meth:`unsubscribe`.
 
-        It may have been given up before. If its answer is still to come, it is not sent again.
+        It may be one that was unsubscribed earlier. If that is still unanswered, it is not resent.
         """
         number = subscription.frame.number
         self._subscribed[number] = subscription
@@ -118,13 +119,14 @@ class Subscriptions:
             self._send_paced()
 
     def unsubscribe(self, subscription: Subscription, *, expected: bool) -> None:
-        """See to it that the acceptor does not keep a subscription.
+        """Make sure that the acceptor drops a subscription.
 
-        If it was sent, its answer still comes, unless the connection is lost.
+        If it was sent, its response still arrives, unless the connection is lost.
 
         Args:
             subscription: the subscription.
-            expected: whether the answer will probably come soon, which would save the Forget.
+            expected: whether the response is likely to arrive soon, which would make a Forget
+                unnecessary.
         """
         number = subscription.frame.number
         self._subscribed.pop(number, None)
@@ -140,7 +142,7 @@ class Subscriptions:
 
     @trio.lowlevel.enable_ki_protection
     async def forget_later(self) -> None:
-        """Forget the subscriptions whose answers were expected, and have not come."""
+        """Send Forgets for the subscriptions whose expected responses have not arrived."""
         while True:
             if not self._to_forget_later:
                 await self._forgetter.park()
@@ -150,7 +152,7 @@ class Subscriptions:
             self._send_paced()
 
     def _send_paced(self) -> None:
-        """Send as much as the window allows. Forgets go first, because they make room."""
+        """Send as much as the window allows. Forgets go first: they free the acceptor's slots."""
         while self._to_forget or self._to_subscribe:
             if self.paced - self._acknowledged >= self._window:
                 if self._probe is None:
@@ -158,7 +160,8 @@ class Subscriptions:
                     self._send(self._probe)
                 return
             if self._to_forget:
-                self._send_forget(self._to_forget.popitem(last=False)[0])
+                number, _ = self._to_forget.popitem(last=False)
+                self._send_forget(number)
             else:
                 _, subscription = self._to_subscribe.popitem(last=False)
                 subscription.forgotten = False
@@ -173,11 +176,11 @@ class Subscriptions:
         if not subscription.forgotten and number not in self._subscribed:
             subscription.forgotten = True
             self.paced += 1
-            # It counts as a wait, so that many Forgets do not put the link behind.
+            # Marked as a long poll, so that many Forgets do not make the link count as congested.
             self._send(Pending(self._own_frame((FORGET, number)), waits=True))
 
     def forget_again(self, number: int) -> None:
-        """Repeat a Forget that was turned away: the subscription has outlived its epoch."""
+        """Repeat a Forget that was rejected: the subscription has outlived its epoch."""
         subscription = self._sent.get(number)
         if isinstance(subscription, Subscription):
             subscription.forgotten = False

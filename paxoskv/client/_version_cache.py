@@ -1,7 +1,7 @@
-"""The latest versions that a client has seen.
+"""A cache of the latest versions that a client has seen.
 
-A chosen version never changes, so a remembered one is never wrong, but it may no longer be the
-latest. A put tries the version after it, and the replies show whether there are later ones.
+A chosen version never changes, so a cached one is never wrong, but it may no longer be the latest.
+A put proposes the version after it, and the replies show whether there are later ones.
 """
 
 from __future__ import annotations
@@ -18,35 +18,35 @@ _GENERATION_BYTES: Final = MAX_VERSION_CACHE_BYTES // 2
 class VersionCache:
     """The highest chosen version that the client has seen of each key.
 
-    There are two generations: those used lately, and those before. When the first takes half of
-    ``MAX_VERSION_CACHE_BYTES``, the second is forgotten, and the first takes its place.
+    Two generations approximate LRU eviction. When the young one fills half of
+    ``MAX_VERSION_CACHE_BYTES``, it replaces the old one, which is discarded.
     """
 
-    __slots__ = ("_before", "_lately", "_size")
+    __slots__ = ("_old", "_size", "_young")
 
     def __init__(self) -> None:
-        self._lately: dict[str, Known] = {}
-        self._before: dict[str, Known] = {}
-        self._size = 0  # of the first generation
+        self._young: dict[str, Known] = {}
+        self._old: dict[str, Known] = {}
+        self._size = 0  # of the young generation
 
     def known(self, key: str) -> Known | None:
         """Return the highest version seen of a key as a flat tuple, or None."""
-        known = self._lately.get(key)
-        if known is None and (known := self._before.get(key)) is not None:
+        known = self._young.get(key)
+        if known is None and (known := self._old.get(key)) is not None:
             self.keep(key, known)
         return known
 
     def keep(self, key: str, known: Known) -> None:
-        """Remember a version that was chosen, unless a higher one is remembered."""
-        before = self._lately.get(key)
-        if before is None:
-            before = self._before.pop(key, None)
+        """Cache a chosen version, unless a higher one is cached."""
+        cached = self._young.get(key)
+        if cached is None:
+            cached = self._old.pop(key, None)
             self._size += _OVERHEAD_BYTES + 4 * len(key)
         else:
-            self._size -= len(before[VALUE] or b"")
-        if before is not None and before[VERSION] > known[VERSION]:
-            known = before
-        self._lately[key] = known
+            self._size -= len(cached[VALUE] or b"")
+        if cached is not None and cached[VERSION] > known[VERSION]:
+            known = cached
+        self._young[key] = known
         self._size += len(known[VALUE] or b"")
         if self._size > _GENERATION_BYTES:
-            self._before, self._lately, self._size = self._lately, {}, 0
+            self._old, self._young, self._size = self._young, {}, 0

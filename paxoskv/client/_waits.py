@@ -17,19 +17,19 @@ from .link import Link
 
 
 class Wait:
-    """Something that calls wait for as long as a quorum answers. This one asks no acceptor.
+    """An event that calls wait for while a quorum responds. This base class has no subscriptions.
 
     Args:
-        key: the key to look at meanwhile.
-        ver: its version that is known. With the default, a look only shows whether all is well.
+        key: the key to poll in the meantime.
+        ver: its known version. With the default, a poll only checks that a quorum responds.
 
     Attributes:
         key, ver: the arguments.
-        calls: how many calls wait for this.
-        over: is set when they may go on.
-        failed: whether it is over because there is nothing more to wait for.
-        found: the highest version above ``ver`` that was heard of.
-        unfinished: whether the last look has found a version that is not decided.
+        calls: how many calls are waiting.
+        over: set when they may continue.
+        failed: whether the wait has ended because the quorum is lost or the client is closed.
+        found: the highest version above ``ver`` that was reported.
+        unfinished: whether the last poll found an undecided version.
     """
 
     __slots__ = ("calls", "failed", "found", "key", "over", "unfinished", "ver")
@@ -43,13 +43,13 @@ class Wait:
         self.unfinished = self.failed = False
 
     def begin(self) -> None:
-        """Take note that the first call waits."""
+        """Called when the first call starts waiting."""
 
     def ask(self) -> None:
-        """Ask the members that have no question, while calls wait."""
+        """Subscribe at the members that have no subscription, if calls are waiting."""
 
     def end(self) -> None:
-        """Take note that no call waits any more."""
+        """Called when the last call stops waiting."""
 
     def find(self, newer: Known) -> None:
         """End the wait with a newer version."""
@@ -58,33 +58,33 @@ class Wait:
         self.over.set()
 
     def fail(self) -> None:
-        """End the wait without news, unless it is over."""
+        """End the wait without a result, unless it has already ended."""
         if not self.over.is_set():
             self.failed = True
             self.over.set()
 
 
 class _Subscribing(Wait, ABC):
-    """A wait with a subscription at each member. It is over when one of them has news."""
+    """A wait with a subscription at each member. It ends when any of them reports a change."""
 
-    __slots__ = ("_cluster", "_open", "_told")
+    __slots__ = ("_cluster", "_notified", "_open")
 
     def __init__(self, cluster: Cluster, key: str, ver: int = MAX_VERSION) -> None:
         super().__init__(key, ver)
         self._cluster = cluster
-        self._open: dict[AcceptorId, tuple[Link, Subscription]] = {}  # those without an answer
-        self._told = False  # whether an acceptor has ended the wait, as the others soon would
+        self._open: dict[AcceptorId, tuple[Link, Subscription]] = {}  # the unanswered ones
+        self._notified = False  # whether an acceptor has ended the wait, as the others soon would
 
     @abstractmethod
-    def _question(self, acceptor: AcceptorId) -> Array:
-        """Return what to ask an acceptor."""
+    def _request(self, acceptor: AcceptorId) -> Array:
+        """Return the request to subscribe with at an acceptor."""
 
     @abstractmethod
-    def _take(self, acceptor: AcceptorId, reply: Reply) -> bool:
-        """Take the reply of an acceptor, and return whether it has news."""
+    def _on_reply(self, acceptor: AcceptorId, reply: Reply) -> bool:
+        """Process the reply of an acceptor, and return whether it reports a change."""
 
     def begin(self) -> None:
-        self._told = False
+        self._notified = False
         for link, subscription in self._open.values():
             link.subscribe(subscription)
         self.ask()
@@ -97,7 +97,7 @@ class _Subscribing(Wait, ABC):
     def _ask(self, acceptor: AcceptorId) -> None:
         link = self._cluster.links.get(acceptor)
         if link is not None and self.calls and not self.over.is_set():
-            frame = self._cluster.frame([self._question(acceptor)])
+            frame = self._cluster.frame([self._request(acceptor)])
             subscription = Subscription(frame, partial(self._on_answer, acceptor))
             self._open[acceptor] = link, subscription
             link.subscribe(subscription)
@@ -105,29 +105,30 @@ class _Subscribing(Wait, ABC):
     def _on_answer(self, acceptor: AcceptorId, subscription: Subscription) -> None:
         if self._open.pop(acceptor, None) is None:
             return  # a former member
-        if not subscription.turned_away and self._take(acceptor, subscription.replies[0]):
-            self._told = True
+        reply = next(iter(subscription.replies.values()), None)  # None: the frame was rejected
+        if reply is not None and self._on_reply(acceptor, reply):
+            self._notified = True
             self.over.set()
         elif subscription.turned_away or subscription.forgotten:
             self._ask(acceptor)
-        # Otherwise the acceptor has no room. It is asked again with the next look.
+        # Otherwise the acceptor is at its limit of watches. The next poll subscribes again.
 
     def end(self) -> None:
         for acceptor, (link, subscription) in [*self._open.items()]:
-            link.unsubscribe(subscription, expected=self._told)
+            link.unsubscribe(subscription, expected=self._notified)
             if acceptor not in self._cluster.links:
                 del self._open[acceptor]
 
 
 class KeyWait(_Subscribing):
-    """A wait for a version of a key above ``ver``. It is ``found`` in the end."""
+    """A wait for a version of a key above ``ver``. The result is in ``found``."""
 
     __slots__ = ()
 
-    def _question(self, acceptor: AcceptorId) -> Array:
+    def _request(self, acceptor: AcceptorId) -> Array:
         return WATCH, self.key, self.ver
 
-    def _take(self, acceptor: AcceptorId, reply: Reply) -> bool:
+    def _on_reply(self, acceptor: AcceptorId, reply: Reply) -> bool:
         assert isinstance(reply, LatestChosen)
         if reply.proposal is None or reply.ver <= self.ver:
             return False
@@ -136,19 +137,19 @@ class KeyWait(_Subscribing):
 
 
 class FeedWait(_Subscribing):
-    """A wait for changes in the feeds of the acceptors, which is used again and again.
+    """A reusable wait for changes in the acceptors' change feeds.
 
-    An answer that comes after a call has ended counts for the next one. So each feed is read at the
-    pace of its own acceptor, and a distant one is not outrun by a near one.
+    A response that arrives after a call has ended is kept for the next call. So each feed advances
+    at its own acceptor's pace, and a low-latency acceptor does not starve the others.
 
     Args:
         cluster: the acceptors.
-        prefix: what the keys begin with.
+        prefix: the prefix of the keys.
 
     Attributes:
         prefix: the argument.
-        offsets: up to where the feeds were read: see :class:`.Follow`.
-        changes: what acceptors have told since :meth:`take`.
+        offsets: the incarnation and offset reached in each feed; see :class:`.Follow`.
+        changes: what the acceptors have reported since the last :meth:`take`.
     """
 
     __slots__ = ("changes", "offsets", "prefix")
@@ -160,21 +161,21 @@ class FeedWait(_Subscribing):
         self.changes: dict[AcceptorId, Changes] = {}
 
     def reset(self) -> None:
-        """Get ready for the next call."""
+        """Prepare for the next call."""
         self.over = trio.Event()
         self.failed = False
 
     def take(self) -> dict[AcceptorId, Changes]:
-        """Return the changes, and go on behind them."""
+        """Return the reported changes, and advance the offsets past them."""
         changes, self.changes = self.changes, {}
         for acceptor, (incarnation, offset, _) in changes.items():
             self.offsets[acceptor] = incarnation, offset
         return changes
 
-    def _question(self, acceptor: AcceptorId) -> Array:
+    def _request(self, acceptor: AcceptorId) -> Array:
         return FOLLOW, self.prefix, *self.offsets.get(acceptor, (b"", 0))
 
-    def _take(self, acceptor: AcceptorId, reply: Reply) -> bool:
+    def _on_reply(self, acceptor: AcceptorId, reply: Reply) -> bool:
         assert isinstance(reply, Changes)
         if reply.items == ():
             self.offsets[acceptor] = reply.incarnation, reply.offset

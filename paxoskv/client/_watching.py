@@ -1,13 +1,13 @@
-"""Waiting for news, for one client: newer versions of a key, or changes of keys with a prefix.
+"""The watches of one client: waiting for a newer version of a key, or for changes under a prefix.
 
-All acceptors are asked to tell, and the first that does is enough, for it tells only what is
-chosen. A call that waits for that costs no task, and no alarm.
+A watch subscribes at all acceptors. The first notification suffices, because acceptors report only
+chosen versions. A waiting call needs no task or timer of its own.
 
-Meanwhile one task looks now and then for itself. So the client notices when there is no quorum, and
-also finds what no acceptor was told of, because the writer was lost.
+One task also polls the watched keys. That detects a lost quorum, and finds versions that no
+acceptor knows to be chosen because their writer died before its commit notice.
 
-Thousands of watches may begin at once, or have to read their keys again. Their reads take turns,
-and their questions are paced by the links, so they delay each other but not the other calls.
+Thousands of watches may start at once, or have to read their keys again. Their concurrent reads are
+limited and the links pace their subscriptions, so they delay each other but not other calls.
 """
 
 from __future__ import annotations
@@ -33,23 +33,23 @@ from .cluster import Cluster
 _T = TypeVar("_T")
 
 MAX_READS: Final = MAX_ROUND_CALLS
-"""The most reads that the watches of a client make at a time. Other calls queue behind these."""
+"""The maximum number of concurrent reads for watches, and so of those that other calls wait for."""
 
 _GATHER: Final = 0.002
-"""So many seconds after one acceptor, the others mostly have told of the same changes."""
+"""Seconds to wait after one acceptor's notification, so that those of the others can arrive."""
 
 
 class Watching:
-    """Waits for news.
+    """Runs the watches of one client.
 
-    Every call may raise :class:`Unavailable`, if there is no quorum, and what
-    :meth:`.Rounds.check_open` raises.
+    Every call may raise :class:`Unavailable` if there is no quorum, and the errors of
+    :meth:`.Rounds.check_open`.
 
     Args:
         cluster: the acceptors.
-        rounds: carries the looks.
-        timeout: for how many seconds there may be no quorum.
-        nursery: where the task runs that looks.
+        rounds: carries the polls.
+        timeout: for how many seconds a quorum may be missing.
+        nursery: runs the polling task.
     """
 
     def __init__(
@@ -58,18 +58,18 @@ class Watching:
         self._cluster = cluster
         self._rounds = rounds
         self._timeout = timeout
-        self._pause = min(timeout / 3, WATCH_POLL_INTERVAL)  # between two looks
+        self._poll_interval = min(timeout / 3, WATCH_POLL_INTERVAL)
         self._nursery = nursery
-        self._waits: dict[Wait, None] = {}  # the one that was looked after last comes last
-        self._links = cluster.links  # to those that were asked
-        # Calls that wait for the same news share a question, as all do that wait for one lock.
+        self._waits: dict[Wait, None] = {}  # the least recently polled comes first
+        self._links = cluster.links  # of the members that have the subscriptions
+        # Calls that wait for the same version, like the waiters of a lock, share subscriptions.
         self._shared: dict[tuple[str, int], KeyWait] = {}
-        self._reading: set[Wait] = set()  # the reads that have their turn
-        self._to_read: OrderedDict[Wait, None] = OrderedDict()  # and those that wait for it
-        self._looking = False  # whether the task runs
+        self._reading: set[Wait] = set()  # the reads in progress
+        self._to_read: OrderedDict[Wait, None] = OrderedDict()  # the queued reads
+        self._polling = False  # whether `_run_polls` is running
 
     async def newer(self, key: str, ver: int) -> Known:
-        """Wait until a version above ``ver`` is chosen, and return the highest that is told."""
+        """Wait until a version above ``ver`` is chosen, and return the highest one reported."""
         wait = self._shared.get((key, ver))
         if wait is None or wait.over.is_set():
             wait = self._shared[key, ver] = KeyWait(self._cluster, key, ver)
@@ -82,15 +82,15 @@ class Watching:
         return wait.found
 
     async def changes(self, feeds: FeedWait) -> dict[AcceptorId, Changes]:
-        """Wait until acceptors tell which keys have changed. If this is cancelled, nothing is lost.
+        """Wait until acceptors report changed keys. Cancellation loses nothing.
 
         Returns:
-            What some acceptors have told. The places of ``feeds`` are behind that now.
+            The changes reported by some acceptors. The offsets of ``feeds`` are now past them.
         """
         what = f"watch_prefix {feeds.prefix!r}"
 
         async def find_members() -> None:
-            """Any call waits until they are known, or says why they are not."""
+            """Make any call: it waits until the members are known, or raises why they are not."""
             request = FIND, feeds.key, END, feeds.ver
             deadline = trio.current_time() + self._timeout
             await self._rounds.perform(Call("watch_prefix", request, None, deadline, writes=False))
@@ -104,50 +104,50 @@ class Watching:
 
     @trio.lowlevel.enable_ki_protection
     async def read(self, what: str, key: str, read: Callable[[], Awaitable[_T]]) -> _T:
-        """Make a call for a watch, in its turn. While a quorum answers, the wait has no limit.
+        """Run a watch's read once a slot is free. Only a lost quorum ends the wait for a slot.
 
         Args:
-            what: what error messages call this.
-            key: a key to look at meanwhile.
+            what: the watch's name in error messages.
+            key: a key to poll while queueing.
             read: makes the call.
         """
-        turn = Wait(key)
+        slot = Wait(key)
         try:
             if len(self._reading) < MAX_READS:
-                self._reading.add(turn)
+                self._reading.add(slot)
             else:
-                self._to_read[turn] = None
-                await self._wait(what, turn)
+                self._to_read[slot] = None
+                await self._wait(what, slot)
             return await read()
         finally:
-            self._to_read.pop(turn, None)
-            self._reading.discard(turn)
+            self._to_read.pop(slot, None)
+            self._reading.discard(slot)
             if self._to_read and len(self._reading) < MAX_READS:
-                turn, _ = self._to_read.popitem(last=False)
-                self._reading.add(turn)
-                turn.over.set()
+                slot, _ = self._to_read.popitem(last=False)
+                self._reading.add(slot)
+                slot.over.set()
 
     @trio.lowlevel.enable_ki_protection
-    async def _wait(self, what: str, wait: Wait, longer: float = 0.0) -> None:
-        """Wait until a wait is over, and raise if it has failed.
+    async def _wait(self, what: str, wait: Wait, linger: float = 0.0) -> None:
+        """Block until a wait has ended, and raise if it has failed.
 
         Args:
-            what: what error messages call this.
+            what: the watch's name in error messages.
             wait: what to wait for.
-            longer: for how many seconds to wait for further answers.
+            linger: how many more seconds to wait for the responses of other acceptors.
         """
         self._rounds.check_open()
         self._waits[wait] = None
         wait.calls += 1
         try:
-            if not self._looking:
-                self._looking = True
-                self._nursery.start_soon(self._look_after)
+            if not self._polling:
+                self._polling = True
+                self._nursery.start_soon(self._run_polls)
             if wait.calls == 1:
                 wait.begin()
             await wait.over.wait()
-            if longer and not wait.failed:
-                await trio.sleep(longer)
+            if linger and not wait.failed:
+                await trio.sleep(linger)
         finally:
             wait.calls -= 1
             if not wait.calls:
@@ -163,52 +163,54 @@ class Watching:
         self._nursery.start_soon(work)
 
     def links_changed(self) -> None:
-        """Ask new members, too. The others may still answer: what is chosen is so in any epoch."""
+        """Subscribe at new members. Older subscriptions still count: chosen is final."""
         if self._links is not self._cluster.links:
             self._links = self._cluster.links
             for wait in self._waits:
                 wait.ask()
 
     def end(self) -> None:
-        """End all calls, for they wait in vain."""
+        """Fail all waiting calls."""
         for wait in self._waits:
             wait.fail()
 
-    # --- looking ---------------------------------------------------------------------------
+    # --- polling ---------------------------------------------------------------------------
 
     @trio.lowlevel.enable_ki_protection
-    async def _look_after(self) -> None:
-        """Look now and then after those who wait, and end them all if there is no quorum."""
+    async def _run_polls(self) -> None:
+        """Poll while any call is waiting, and fail all waits if there is no quorum."""
         while self._waits:
-            await trio.sleep(self._pause)
+            await trio.sleep(self._poll_interval)
             for wait in self._waits:
-                wait.ask()  # an acceptor that had no room may have some now
-            deadline = trio.current_time() + self._timeout - self._pause
-            while not await self._look_at_some(deadline):
-                # A look may also be late because the client is busy, or because of its key.
+                wait.ask()  # an acceptor that was at its limit of watches may accept one now
+            deadline = trio.current_time() + self._timeout - self._poll_interval
+            while not await self._poll_batch(deadline):
+                # A poll may also time out because the client is busy, or its key is contended.
                 deadline = self._quorum_served() + self._timeout
                 if deadline <= trio.current_time():
                     self.end()
                     break
-        self._looking = False
+        self._polling = False
 
     def _quorum_served(self) -> float:
-        """Return the latest moment since which a quorum has answered calls."""
+        """Return the latest time since which a quorum has responded to calls."""
         served = {acceptor: link.served for acceptor, link in self._cluster.links.items()}
         for moment in sorted(served.values(), reverse=True):
-            if self._cluster.quorums.reached([who for who in served if served[who] >= moment]):
+            if self._cluster.quorums.reached(
+                [acceptor for acceptor in served if served[acceptor] >= moment]
+            ):
                 return moment
         return -math.inf
 
-    async def _look_at_some(self, deadline: float) -> bool:
-        """Look after as many waits as fit into a round. Return whether all looks were in time."""
+    async def _poll_batch(self, deadline: float) -> bool:
+        """Poll as many waits as fit into a round. Return whether all polls met the deadline."""
         in_time = True
 
         @trio.lowlevel.enable_ki_protection
-        async def look(wait: Wait) -> None:
+        async def poll(wait: Wait) -> None:
             nonlocal in_time
             try:
-                await self._look(wait, deadline)
+                await self._poll(wait, deadline)
             except Unavailable:
                 in_time = False
             except (PaxosKVError, trio.ClosedResourceError):
@@ -218,14 +220,14 @@ class Watching:
             for wait in [*islice(self._waits, MAX_ROUND_CALLS)]:
                 del self._waits[wait]
                 self._waits[wait] = None
-                nursery.start_soon(look, wait)
+                nursery.start_soon(poll, wait)
         return in_time
 
-    async def _look(self, wait: Wait, deadline: float) -> None:
-        """Look whether a quorum knows a newer version.
+    async def _poll(self, wait: Wait, deadline: float) -> None:
+        """Ask a quorum for a newer version.
 
-        A version that is not decided is finished only if the look before has found one, too. Mostly
-        its writer is about to do that.
+        An undecided version is finished only if the previous poll found one too. Usually its writer
+        is about to finish it.
         """
         request = FIND, wait.key, END, wait.ver
         call = Call("watch", request, None, deadline, writes=wait.unfinished)

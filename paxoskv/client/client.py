@@ -1,7 +1,8 @@
-"""The calls of one client, in terms of versions and encoded values.
+"""The operations of one client, in terms of versions and encoded values.
 
-Users call `paxoskv.kv` instead, which deals in values and entries. `paxoskv.client._rounds` carries
-the calls to the acceptors.
+Users call `paxoskv.kv`, which converts between these and entries. `paxoskv.client._rounds` carries
+the calls to the acceptors. A call ends there with ``CONFIRMED`` (all replies were implicit),
+``UNFINISHED`` (a read has found an undecided version), or ``Done`` (a state machine's result).
 """
 
 from __future__ import annotations
@@ -57,19 +58,27 @@ from .cluster import Cluster
 
 
 class Nothing(Enum):
-    """What a function returns if there is nothing to write."""
+    """The type of ``NOTHING``."""
 
     NOTHING = "nothing"
 
 
 NOTHING: Final = Nothing.NOTHING
+"""What a :data:`Compute` function returns if there is nothing to write."""
+
+TOMBSTONE: Final = None
+"""The encoded value of a deletion."""
+
+_NO_TURN: Final = None
+"""In place of the start time of a write turn: the key is not contended, so the call needs none."""
 
 Computed: TypeAlias = bytes | Literal[Nothing.NOTHING] | None
 
 Compute: TypeAlias = Callable[[Known | None], Computed | Coroutine[Any, Any, bytes]]
-"""Computes the next value (None: a tombstone) from the latest version, None if there is none.
+"""Computes the next encoded value, ``TOMBSTONE`` or ``NOTHING`` from the latest version.
 
-It may be a coroutine function. Meanwhile the call keeps the turn to write the key."""
+Its argument is None if the key has no version. It may be a coroutine function; the call keeps the
+key lock and the write turn while it runs."""
 
 
 @asynccontextmanager
@@ -83,10 +92,11 @@ async def open_client(
     encrypt: Connect | None = None,
     pinned: tuple[bytes, Epoch] | None = None,
 ) -> AsyncIterator[Client]:
-    """Open a client for the time of an ``async with`` block. The arguments are :class:`Client`'s.
+    """Open a client for an ``async with`` block. The arguments are those of :class:`Client`.
 
-    At the end of the block, calls that still wait raise ``trio.ClosedResourceError``. Then the last
-    commits are sent, but not after an error: if that was cancelled, the error would be lost.
+    When the block ends, calls in progress raise ``trio.ClosedResourceError``. The remaining commit
+    notices are then sent, unless the block has raised: a cancellation while sending them would
+    replace that error.
     """
     async with background_nursery(lambda: client.close()) as nursery:
         client = Client(
@@ -107,27 +117,27 @@ async def open_client(
 
 
 class Client:
-    """A client of one cluster. Any number of tasks may use it.
+    """A client of one cluster, for any number of tasks.
 
     Every call may raise :class:`Unavailable`, ``WrongCluster``, ``ProtocolError`` and
-    ``trio.ClosedResourceError``. A call that is cancelled leaves nothing behind, except what it may
-    have proposed.
+    ``trio.ClosedResourceError``. A cancelled call leaves no state behind, but its proposal may
+    still be chosen.
 
     Args:
         addresses: the addresses of one or more acceptors.
         timeout: how long a call may take, in seconds.
-        rng: draws the lengths of pauses.
-        nursery: where the links and the rounds run.
-        fast: whether writes may begin at ballot 0.
-        courtesy: whether the client waits in line to write a key that other clients write as well.
-        encrypt: encrypts each new connection; None: they are not encrypted.
-        pinned: the id of the only cluster to talk to, and an epoch of it; None: the addresses
+        rng: draws backoff times.
+        nursery: runs the links and the rounds.
+        fast: whether writes may use the fast path (ballot 0).
+        courtesy: whether the client queues for a write turn on contended keys.
+        encrypt: starts TLS on each new connection; None: no TLS.
+        pinned: the id of the only cluster to talk to, and one of its epochs; None: the addresses
             decide.
 
     Attributes:
-        cluster: the acceptors, and the links to them.
-        rounds: carries the calls.
-        watching: waits for news.
+        cluster: the members, and the links to them.
+        rounds: carries the calls to the acceptors.
+        watching: runs the watches.
         timeout: the argument.
     """
 
@@ -148,8 +158,8 @@ class Client:
         self.rounds = Rounds(self.cluster, self._ballots, rng, timeout, nursery, fast=fast)
         self.watching = Watching(self.cluster, self.rounds, timeout, nursery)
         self.timeout = timeout
-        self._thread = get_ident()  # a thread has one `trio.run`, and closes the client in it
-        self._clock = trio.lowlevel.current_clock()  # kept, for each call asks it
+        self._thread = get_ident()  # identifies the `trio.run`, which outlives the open client
+        self._clock = trio.lowlevel.current_clock()  # cached, because every call reads it
         self._version_cache = VersionCache()
         self._key_locks = KeyLocks()
         self._turns = Turns(
@@ -161,9 +171,9 @@ class Client:
             self.rounds.notices,
             enabled=courtesy,
         )
-        # Whether the last key that the client knew nothing of was new. Then a put to another such
-        # key bets that this one is new, too.
-        self._creating = False
+        # Whether the last uncached key turned out to be new. If so, a put to another uncached key
+        # skips the lookup, and optimistically proposes version 0.
+        self._expect_new_keys = False
 
     def _links_changed(self) -> None:
         self.rounds.links_changed()
@@ -171,16 +181,16 @@ class Client:
         self._turns.links_changed()
 
     def close(self) -> None:
-        """End the calls that still wait. No new one can begin."""
+        """End the calls in progress, and refuse new ones."""
         self.rounds.close()
         self.watching.end()
         self._turns.close()
 
     def begin(self) -> float:
-        """Check that a call can begin, and return when it must have ended.
+        """Check that a call can begin, and return its deadline.
 
         Raises:
-            RuntimeError: another thread calls.
+            RuntimeError: the caller is in another thread.
             trio.ClosedResourceError, PaxosKVError: as :meth:`.Rounds.check_open`.
         """
         if get_ident() != self._thread:
@@ -191,21 +201,21 @@ class Client:
             self.rounds.check_open()
         return self._clock.current_time() + self.timeout
 
-    # --- turns -------------------------------------------------------------------------
+    # --- key locks and write turns -------------------------------------------------------
 
     async def _wait_for_key_lock(
         self, name: str, key: str, deadline: float, *, is_read: bool = False
     ) -> None:
-        """Wait until the earlier calls of this client have written a key.
+        """Acquire the lock on a key, after this client's earlier calls that write it.
 
         Args:
-            name: what error messages call the call.
+            name: the call's name in error messages.
             key: the key.
-            deadline: when the call must have ended.
-            is_read: whether it is a read; see :class:`.KeyLocks`.
+            deadline: the call's deadline.
+            is_read: whether the call is a read, which has priority; see :class:`.KeyLocks`.
 
         Raises:
-            Unavailable: the turn did not come in time, so the call has written nothing.
+            Unavailable: the deadline has passed. The call has written nothing.
         """
         with trio.move_on_at(deadline) as waiting:
             await self._key_locks.wait(key, is_read=is_read)
@@ -214,30 +224,30 @@ class Client:
             raise self.rounds.too_late(f"{name} {key!r}", what)
 
     async def _wait_for_turn(self, name: str, key: str, deadline: float) -> float | None:
-        """Wait for the turn among the clients that write a :attr:`~.Turns.contended` key.
+        """Wait for the write turn on a :attr:`~.Turns.contended` key.
 
         Returns:
-            What :meth:`.Turns.take` returns, for :meth:`_end_turn`.
+            When the turn began, or ``_NO_TURN``; the argument for :meth:`_end_turn`.
 
         Raises:
-            Unavailable: the turn did not come in time. This attempt has written nothing.
+            Unavailable: the deadline has passed. This attempt has written nothing.
         """
         turn = await self._turns.take(key, deadline)
-        if turn is not None and turn >= deadline:
+        if turn is not _NO_TURN and turn >= deadline:
             what = "its turn among the clients that write the key"
             raise self.rounds.too_late(f"{name} {key!r}", what)
         return turn
 
     def _end_turn(
-        self, call: Call, chosen: Known | None, turn: float | None, *, beaten: bool
+        self, call: Call, chosen: Known | None, turn: float | None, *, loss_is_contention: bool
     ) -> None:
-        """Take note of other writers, and pass on the turn among clients.
+        """Record any contention that a call has met, and keep or pass on its write turn.
 
         Args:
             call: the call that has proposed.
-            chosen: what is chosen for the version; None: it was dropped, or is too old.
+            chosen: what is chosen for the version; None: the version is compacted or too old.
             turn: what :meth:`_wait_for_turn` returned to the call.
-            beaten: whether it means that others write the key if another proposal has won.
+            loss_is_contention: whether losing to another client shows that the key is contended.
         """
         operation = call.operation
         key = call.key
@@ -245,9 +255,9 @@ class Client:
         if isinstance(operation, Proposer | Appender):
             others = chosen is None or chosen[PROPOSER] != self.cluster.me
             duelled = operation.lost > 0 and (won or others)
-            if operation.contended or duelled or (beaten and others):
+            if operation.contended or duelled or (loss_is_contention and others):
                 self._turns.mark_contended(key)
-        self._turns.end(key, turn, chosen if won else None)
+        self._turns.end(key, turn, written=chosen if won else None)
 
     # --- one version -------------------------------------------------------------------
 
@@ -255,10 +265,10 @@ class Client:
         """Propose a value for a version, and return what is chosen there.
 
         Args:
-            name: what error messages call this.
+            name: the call's name in error messages.
             key: the key.
             ver: the version.
-            value: the value; None: a tombstone.
+            value: the encoded value, or ``TOMBSTONE``.
 
         Returns:
             The chosen proposal, or :class:`Compacted` if the version was dropped.
@@ -267,28 +277,28 @@ class Client:
         if not self._key_locks.try_acquire(key):
             await self._wait_for_key_lock(name, key, deadline)
         try:
-            turn = None
+            turn: float | None = _NO_TURN
             if key in self._turns.contended:
                 turn = await self._wait_for_turn(name, key, deadline)
             known = self._version_cache.known(key)
             if known is not None and known[VERSION] == ver:
-                self._turns.end(key, turn, None)
-                await trio.lowlevel.checkpoint()  # a caller that repeats this must let others run
+                self._turns.end(key, turn, written=None)
+                await trio.lowlevel.checkpoint()  # or a loop of such calls would block other tasks
                 return known
             own, accept = self._fast_accept(key, ver, value, append=False)
             call = Call(name, accept, own, deadline)
             done = await self.rounds.perform(call)
-            # That an old version is taken does not show that other clients write the key now.
+            # Losing an old version does not show that other clients are writing the key now.
             is_new = known is None or known[VERSION] < ver
-            if not isinstance(done, Done):
+            if not isinstance(done, Done):  # CONFIRMED: chosen on the fast path
                 chosen = own
             elif isinstance(done.result, Compacted):
-                self._end_turn(call, None, turn, beaten=is_new)
-                return await self._up_to_date(key, done.result, deadline)
+                self._end_turn(call, None, turn, loss_is_contention=is_new)
+                return await self._with_latest(key, done.result, deadline)
             else:
                 chosen = to_known(ver, done.result)
-            if done is not CONFIRMED or turn is not None:
-                self._end_turn(call, chosen, turn, beaten=is_new)
+            if done is not CONFIRMED or turn is not _NO_TURN:
+                self._end_turn(call, chosen, turn, loss_is_contention=is_new)
             self._version_cache.keep(key, chosen)
             return chosen
         finally:
@@ -297,7 +307,7 @@ class Client:
     def _fast_accept(
         self, key: str, ver: int, value: bytes | None, *, append: bool
     ) -> tuple[Known, Array]:
-        """Return a new proposal of this client, and the Accept for it at ballot 0."""
+        """Return a new proposal of this client, and its Accept for the fast path (ballot 0)."""
         serial = self._ballots.serial()
         own = ver, self.cluster.me, serial, value
         return own, (ACCEPT, key, ver, 0, None, serial, value, append)
@@ -305,13 +315,13 @@ class Client:
     async def decide_exclusively(
         self, key: str, ver: int, proposal: Proposal
     ) -> Proposal | Compacted:
-        """Make a new proposal for a version, and return what is chosen there.
+        """Run both phases for a new proposal, and return what is chosen for the version.
 
-        This begins with phase 1. After an Accept at ballot 0, a dropped version would leave the
-        outcome open, however long ago it was dropped.
+        This avoids the fast path: after an Accept at ballot 0, a ``Compacted`` reply would leave
+        the outcome unknown, however long ago the version was dropped.
 
         Returns:
-            The chosen proposal; or :class:`Compacted`, and then this one was never chosen.
+            The chosen proposal; or :class:`Compacted`, in which case ``proposal`` was never chosen.
 
         Raises:
             Unavailable: also if the version was dropped after the proposal may have been chosen.
@@ -332,10 +342,10 @@ class Client:
     async def settle(
         self, key: str, ver: int, proposal: Proposal | None
     ) -> Proposal | Compacted | None:
-        """Decide a version with a proposal that was made before, and return what is chosen.
+        """Finish the Paxos instance of a version with an earlier proposal; return what is chosen.
 
-        Without a proposal, the result may be None: then nothing was chosen so far, and no vote that
-        was asked for so far can change that.
+        Without a proposal, the result may be None: nothing is chosen yet, and no Accept that was
+        sent so far can change that.
         """
         _, decision = await self._propose("settle", key, ver, proposal)
         return decision
@@ -343,7 +353,7 @@ class Client:
     async def _propose(
         self, name: str, key: str, ver: int, proposal: Proposal | None
     ) -> tuple[Call, Proposal | Compacted | None]:
-        """Run both phases for a version. Return the call, and what became of the version."""
+        """Run both phases for a version, and return the call and its decision."""
         deadline = self.begin()
         begin = partial(Proposer, Instance(key, ver), proposal)
         if not self._key_locks.try_acquire(key):
@@ -355,7 +365,7 @@ class Client:
             self._key_locks.release(key)
 
     def proposal(self, value: bytes) -> Proposal:
-        """Return a new proposal of this client, for :meth:`settle` and its like."""
+        """Return a proposal with a new id, such as :meth:`settle` takes."""
         return Proposal(ProposalId(self.cluster.me, self._ballots.serial()), value)
 
     async def read(self, key: str, ver: int) -> Proposal | Compacted | None:
@@ -370,21 +380,21 @@ class Client:
         return decision
 
     async def _decision(self, call: Call) -> Any:
-        """Carry a call about one version to its end, and return what became of the version."""
+        """Run a call on one version, and return its decision; None: nothing is chosen yet."""
         done = await self.rounds.perform(call)
         if done is UNFINISHED:
             done = await self._finish(call)
-        if not isinstance(done, Done):
-            return None  # no acceptor of a quorum has voted
+        if not isinstance(done, Done):  # CONFIRMED: no acceptor in a quorum has voted
+            return None
         if isinstance(done.result, Compacted):
-            return await self._up_to_date(call.key, done.result, call.deadline)
+            return await self._with_latest(call.key, done.result, call.deadline)
         return done.result
 
     async def _finish(self, call: Call) -> Done[Any] | Outcome:
-        """Repeat a look-up that must finish a version which others have begun to write.
+        """Repeat a read that has ended ``UNFINISHED``, now with permission to write.
 
-        That is to write. So it takes the turn to write the key, and looks again: meanwhile, another
-        call of this client may have decided that version.
+        Finishing another client's version is a write, so it needs the key lock. The read starts
+        over, because another call of this client may have decided the version in the meantime.
         """
         key = call.key
         if not self._key_locks.try_acquire(key):
@@ -394,15 +404,12 @@ class Client:
         finally:
             self._key_locks.release(key)
 
-    async def _up_to_date(self, key: str, dropped: Compacted, deadline: float) -> Compacted:
-        """Put the latest version into a ``Compacted`` answer, and return it.
-
-        The acceptor that sent the answer may not know that version yet.
-        """
+    async def _with_latest(self, key: str, dropped: Compacted, deadline: float) -> Compacted:
+        """Return a ``Compacted`` reply with the key's latest version, which its sender may lack."""
         try:
-            latest = await self._look_up("get", key, deadline, writes=True)
+            latest = await self._lookup("get", key, deadline, writes=True)
         except Unavailable:
-            return dropped  # that the version was dropped is certain all the same
+            return dropped  # the version is certainly dropped, even without a quorum
         if latest is None or latest[VERSION] < dropped.latest:
             raise ProtocolError(f"nobody else knows version {dropped.latest} of {key!r}")
         return dropped._replace(latest=latest[VERSION], proposal=to_latest(latest).proposal)
@@ -412,14 +419,14 @@ class Client:
     async def get(self, key: str) -> Known | None:
         """Find the latest version of a key (rule R6).
 
-        Usually the client remembers that version, and a quorum only says that it has none newer.
+        Usually that version is cached, and a quorum only confirms that there is none newer.
 
         Returns:
             The version with its proposal; None: the key has no version.
         """
-        return await self._look_up("get", key, self.begin())
+        return await self._lookup("get", key, self.begin())
 
-    async def _look_up(
+    async def _lookup(
         self, name: str, key: str, deadline: float, *, writes: bool = False
     ) -> Known | None:
         known = self._version_cache.known(key)
@@ -428,9 +435,9 @@ class Client:
         done = await self.rounds.perform(call)
         if done is UNFINISHED:
             done = await self._finish(call)
-        if not isinstance(done, Done):
+        if not isinstance(done, Done):  # CONFIRMED: there is nothing newer
             return known
-        if done.result is None:
+        if done.result is None:  # the key has no version
             return None
         found = to_known(*done.result)
         self._version_cache.keep(key, found)
@@ -440,19 +447,19 @@ class Client:
         """Wait until a version of a key above ``ver`` is chosen.
 
         Returns:
-            The latest version that the client hears of, with its proposal.
+            The highest version reported, with its proposal.
 
         Raises:
-            Unavailable: there was no quorum for as long as a call may take.
+            Unavailable: no quorum has responded for the client's timeout.
         """
         self.begin()
         known = self._version_cache.known(key)
         if known is not None and known[VERSION] > ver:
             await trio.lowlevel.checkpoint()
             return known
-        news = await self.watching.newer(key, ver)
-        self._version_cache.keep(key, news)
-        return news
+        newest = await self.watching.newer(key, ver)
+        self._version_cache.keep(key, newest)
+        return newest
 
     async def find(self, key: str, below: int = END, name: str = "get") -> Latest | None:
         """Find the latest version of a key, or the highest below ``below`` that is kept (rule R6).
@@ -460,7 +467,7 @@ class Client:
         Args:
             key: the key.
             below: look only below this version.
-            name: what error messages call this.
+            name: the call's name in error messages.
 
         Returns:
             The version and its proposal; None: there is no such version.
@@ -477,7 +484,7 @@ class Client:
     async def history(self, key: str) -> list[Latest]:
         """Return the versions of a key that are still kept, oldest first.
 
-        Each is found by a call of its own, with a timeout of its own: there may be many.
+        There may be many, so each is found by a separate call with its own timeout.
         """
         versions: list[Latest] = []
         below = END
@@ -495,15 +502,15 @@ class Client:
         """Write the version after the latest, with a value computed from the latest (rule R7).
 
         Args:
-            name: what error messages call this.
+            name: the call's name in error messages.
             key: the key.
-            compute: computes the next value. It is called again for each version that another
-                proposal wins. If it returns ``NOTHING`` or raises, that counts only for a version
-                that was looked up. If it was not, the call looks it up and tries again.
-            blind: whether the value does not depend on the latest version.
+            compute: computes the next value, again after each version that another proposal wins.
+                If it returns ``NOTHING`` or raises for a cached version, which may be stale, the
+                call looks up the latest version and retries.
+            blind: whether the value is independent of the latest version.
 
         Returns:
-            What was written; None: there was nothing to write.
+            What was written; None: ``compute`` has returned ``NOTHING``.
         """
         deadline = self.begin()
         if not self._key_locks.try_acquire(key):
@@ -516,33 +523,33 @@ class Client:
     async def _append(
         self, name: str, key: str, compute: Compute, deadline: float, *, blind: bool
     ) -> Known | None:
-        """Try one version after the other, until the own proposal wins one."""
-        beaten = False  # whether another proposal has won the last one
-        sure = False  # whether `known` was the latest version at some moment during the call
-        known = None  # kept here, because other calls may push it out of the cache
+        """Propose for one version after another, until this call's proposal is chosen."""
+        lost = False  # whether another proposal has won the previous attempt
+        verified = False  # whether `known` was the latest version at some moment during the call
+        known = None  # held here, because other calls may evict it from the cache
         while True:
-            turn = None
+            turn: float | None = _NO_TURN
             if key in self._turns.contended:
                 turn = await self._wait_for_turn(name, key, deadline)
             cached = self._version_cache.known(key)
             if known is None or (cached is not None and cached[VERSION] > known[VERSION]):
                 known = cached
-            if known is None and not sure and not (blind and self._creating):
-                known, sure = await self._look_up(name, key, deadline, writes=True), True
-                self._creating = known is None
+            if known is None and not verified and not (blind and self._expect_new_keys):
+                known, verified = await self._lookup(name, key, deadline, writes=True), True
+                self._expect_new_keys = known is None
             try:
                 value = compute(known)
                 if type(value) is not bytes and isinstance(value, Coroutine):
                     value = await value
             except Exception:
-                if sure:
+                if verified:
                     raise
                 value = NOTHING
             if value is NOTHING:
-                self._turns.end(key, turn, None)
-                if sure:
+                self._turns.end(key, turn, written=None)
+                if verified:
                     return None
-                known, sure = await self._look_up(name, key, deadline, writes=True), True
+                known, verified = await self._lookup(name, key, deadline, writes=True), True
                 continue
             ver = 0 if known is None else known[VERSION] + 1
             if ver > MAX_VERSION:
@@ -551,34 +558,34 @@ class Client:
             call = Call(name, accept, own, deadline)
             done = await self.rounds.perform(call)
             chosen = self._latest_of(call, done.result) if isinstance(done, Done) else own
-            sure = False  # what another proposal has won may be an old version
+            verified = False  # a version that another proposal has won may be an old one
             if chosen is not None:
                 self._version_cache.keep(key, chosen)
-            # To be beaten once may only mean that the client knew an old version.
-            if done is not CONFIRMED or turn is not None:
-                self._end_turn(call, chosen, turn, beaten=beaten)
+            # A first loss may only mean that the cached version was stale.
+            if done is not CONFIRMED or turn is not _NO_TURN:
+                self._end_turn(call, chosen, turn, loss_is_contention=lost)
             if chosen is not None and same_proposal(chosen, own):
-                # This may free a lock. If there are turns, passing one on tells of it.
-                if not blind and turn is None and lease_of(value) is not None:
+                # This write may release a lock, so commit it at once. A Pass already does that.
+                if not blind and turn is _NO_TURN and lease_of(value) is not None:
                     self.rounds.notices.flush()
                 return chosen
-            if chosen is not None and chosen[VERSION] < call.top:  # perhaps there are many more
-                known, sure = await self._look_up(name, key, deadline, writes=True), True
-            beaten = True
-            self._creating = self._creating and ver > 0  # otherwise it was a bet, and lost
+            if chosen is not None and chosen[VERSION] < call.top:  # it may be far behind
+                known, verified = await self._lookup(name, key, deadline, writes=True), True
+            lost = True
+            self._expect_new_keys = self._expect_new_keys and ver > 0  # version 0 was taken
 
     def _latest_of(self, call: Call, found: Latest | Indeterminate | None) -> Known | None:
-        """Return the latest version that an append has found.
+        """Return the version that an append has written or found; None: it has found none.
 
         Raises:
-            Unavailable: it cannot tell whether its own proposal is, or will be, chosen.
+            Unavailable: whether the call's proposal is or will be chosen cannot be determined.
         """
         if not isinstance(found, Indeterminate):
             return None if found is None else to_known(*found)
         key, own = call.key, call.known
         assert own is not None
         if found.latest is not None:
-            self._version_cache.keep(key, to_known(*found.latest))  # the next call begins behind it
+            self._version_cache.keep(key, to_known(*found.latest))  # the next call starts after it
         absent = self.cluster.absent(())
         raise Unavailable(
             f"{call.what}: later versions came about while version {own[VERSION]} was being "
@@ -594,24 +601,24 @@ class Client:
     ) -> tuple[dict[str, Latest | ProtocolError], str | None]:
         """Read one page of the keys that begin with ``prefix`` and come after ``after``.
 
-        If ``live``, keys that are deleted may be left out, and then cost no time.
+        With ``live``, the acceptors may skip deleted keys, which then cost no time.
 
         Returns:
-            The latest version of each key, in key order, or the error if it cannot be found: one
-            such key does not hide the others. And the key after which the next page begins, or None
-            if this was the last page.
+            The page, and the key after which the next one begins (None: this is the last). The page
+                maps each key, in order, to its latest version or to the error that reading it
+                raised, so that one bad key does not hide the others.
         """
         deadline = self.begin()
         begin = partial(Scanner, prefix, after, live=live)
         call = Call("scan of", (SCAN, prefix, after), None, deadline, begin=begin)
         done = await self.rounds.perform(call)
-        assert isinstance(done, Done), "a scan has no usual answer"
+        assert isinstance(done, Done), "a scan has no implicit reply"
         merged: Merged = done.result
         found: dict[str, Latest | ProtocolError | None] = {**merged.settled}
 
         async def find(key: str) -> None:
             try:
-                known = await self._look_up("get", key, deadline)
+                known = await self._lookup("get", key, deadline)
                 found[key] = None if known is None else to_latest(known)
             except ProtocolError as error:
                 found[key] = error

@@ -1,19 +1,19 @@
-"""Following all keys with a prefix: first their latest versions, then each newer one.
+"""Watching all keys with a prefix: first their latest versions, then each newer one.
 
-Each acceptor has a *feed* of the keys that have changed: see :class:`~.messages.Follow`. Whatever
-is chosen comes into the feeds of a quorum. So who reads all keys once, and from before that on
-follows the feeds of a quorum without a gap, misses nothing. If a feed has a gap, because its
-acceptor was started anew, or the client was away for long, and the others are too few, all keys are
-read again. New changes do not have to wait for that.
+Each acceptor has a *feed* of changed keys; see :class:`~.messages.Follow`. Every chosen version
+enters the feeds of a quorum. So a client misses nothing if it scans all keys once, and follows the
+feeds of a quorum without a gap from before that scan. A feed has a gap if its acceptor has
+restarted or the client has fallen too far behind. If the feeds without a gap are no longer a
+quorum, the scan is repeated. New changes are still delivered during the scan.
 
-Only keys that have a value are remembered, and pages leave out deleted keys. That takes two kinds
-of look-ups:
+Only live keys (those with a value) are tracked, and scan pages omit deleted keys. So two cases need
+a quorum lookup:
 
-- A feed tells a value of a key that is not remembered. Its acceptor may lag behind a deletion.
-- A page lacks a key that is remembered. The caller needs its tombstone.
+- A feed reports a value for an untracked key. Its acceptor may not have seen a later deletion.
+- A page lacks a tracked key. The caller needs its tombstone.
 
-Nothing further is taken from feeds or pages until these look-ups are done. Otherwise a tombstone
-could come and be forgotten, and then a look-up from before it would revive the key.
+No further feed or page is read until these lookups are done. Otherwise a tombstone could be
+delivered and its key untracked, and then an older lookup would resurrect the key.
 """
 
 from __future__ import annotations
@@ -33,69 +33,71 @@ from ..tasks import map_concurrently
 from ._waits import FeedWait
 from .client import Client
 
-_MOMENT: Final = 0.005  # for so many seconds it waits for changes before it reads on
+_FEED_WAIT: Final = 0.005  # seconds to wait for changes between two pages of the scan
 
 _Found: TypeAlias = Latest | ProtocolError
 
 
 class Following:
-    """Finds what is new among the keys with a prefix, for one caller at a time.
+    """Produces the updates of the keys with a prefix, for one caller at a time.
 
-    If a call is cancelled or fails, nothing is lost. Between two calls, this costs nothing, once
-    the look-ups that a cancelled call has begun are done.
+    A cancelled or failed call loses nothing. Between calls there is no cost, once the lookups that
+    a cancelled call has started are done.
 
     Args:
-        client: asks the acceptors.
-        prefix: what the keys begin with.
+        client: sends the requests.
+        prefix: the prefix of the keys.
     """
 
     def __init__(self, client: Client, prefix: str) -> None:
         self._client = client
         self._prefix = prefix
         self._what = f"watch_prefix {prefix!r}"
-        self._live: dict[str, int] = {}  # the version of each value that the caller knows
-        self._forgotten = 0  # how many keys have left that dict since it was made
-        self._after: str | None = None  # the key after which to read on; None: all are read
+        self._live: dict[str, int] = {}  # the last delivered version of each live key
+        self._untracked = 0  # how many keys have left that dict since it was last rebuilt
+        self._after: str | None = (
+            None  # the scan continues after this key; None: no scan is running
+        )
         self._expected: list[str] = []  # live keys that pages have yet to list, in reverse order
         self._feeds_first = False  # whether to ask for changes before the next page of keys
         self._feeds = FeedWait(client.cluster, prefix)
-        self._complete: set[AcceptorId] = set()  # whose feeds have no gap since all keys were read
-        # What the feeds or a page have told, in order, and which of these keys need a look-up.
+        self._complete: set[AcceptorId] = set()  # the feeds without a gap since the last scan began
+        # Undelivered versions from the feeds or a page, in order, and the keys that need a lookup.
         self._pending: OrderedDict[str, _Found | None] = OrderedDict()
-        self._unsure: OrderedDict[str, None] = OrderedDict()
-        self._looked_up: trio.Event | None = None  # while look-ups run
-        self._failure: Exception | None = None  # of one of the last look-ups
+        self._to_look_up: OrderedDict[str, None] = OrderedDict()
+        self._lookups_done: trio.Event | None = None  # None unless lookups are running
+        self._failure: Exception | None = None  # the error of the last batch of lookups
 
-    async def news(self) -> list[tuple[str, _Found]]:
-        """Wait for newer versions, and return some of them, or the error if one cannot be found.
+    async def updates(self) -> list[tuple[str, _Found]]:
+        """Wait for newer versions, and return some. An unreadable key has its error instead.
 
-        A tombstone is news only if the key had a value before, as far as the caller knows.
+        A tombstone is returned only if a value of that key was returned before.
         """
-        while not (news := self._take_pending()):
-            if self._unsure:
-                await self._wait_for_look_ups()
+        while not (updates := self._take_pending()):
+            if self._to_look_up:
+                await self._wait_for_lookups()
             elif self._after is None:
                 await self._follow()
             elif self._feeds_first:
-                with trio.move_on_after(_MOMENT):
+                with trio.move_on_after(_FEED_WAIT):
                     await self._follow()
                 self._feeds_first = False
             else:
                 await self._read_page(self._after)
                 self._feeds_first = True
-        return news
+        return updates
 
     def _take_pending(self) -> list[tuple[str, _Found]]:
-        """Return what is new among the pending keys before the first that needs a look-up."""
-        news = []
-        while self._pending and next(iter(self._pending)) not in self._unsure:
+        """Return the new versions among the pending keys, up to the first that needs a lookup."""
+        updates = []
+        while self._pending and next(iter(self._pending)) not in self._to_look_up:
             key, latest = self._pending.popitem(last=False)
             if latest is not None and self._is_new(key, latest):
-                news.append((key, latest))
-        return news
+                updates.append((key, latest))
+        return updates
 
     def _is_new(self, key: str, latest: _Found) -> bool:
-        """Return whether this is news, and take note of it."""
+        """Return whether a version must be delivered, and record that it is."""
         if isinstance(latest, ProtocolError):
             return True
         if latest.ver <= self._live.get(key, NO_TOP):
@@ -105,33 +107,33 @@ class Following:
             return True
         if self._live.pop(key, None) is None:
             return False
-        self._forgotten += 1
-        if self._forgotten > len(self._live):  # a dict does not shrink by itself
-            self._live, self._forgotten = dict(self._live.items()), 0
+        self._untracked += 1
+        if self._untracked > len(self._live):  # a dict does not shrink by itself
+            self._live, self._untracked = dict(self._live.items()), 0
         return True
 
     def _add_pending(self, key: str, latest: Latest) -> None:
-        """Take note of a chosen version, unless a later one is pending."""
+        """Queue a chosen version for delivery, unless a later one is queued."""
         before = self._pending.get(key)
         if not isinstance(before, Latest) or before.ver < latest.ver:
             self._pending[key] = latest
 
     def _needs_look_up(self, key: str) -> bool:
-        """Return whether what the feeds have told of a key may be older than its deletion."""
-        told = self._pending[key]
-        has_value = isinstance(told, Latest) and told.proposal.value is not None
+        """Return whether the value that a feed has reported may predate the key's deletion."""
+        reported = self._pending[key]
+        has_value = isinstance(reported, Latest) and reported.proposal.value is not None
         return has_value and key not in self._live
 
     async def _follow(self) -> None:
-        """Wait until feeds tell of changes, or until all keys must be read."""
-        self._pending, self._unsure = OrderedDict(), OrderedDict()  # empty, but perhaps large
+        """Wait until the feeds report changes or gaps, and start a scan if one is needed."""
+        self._pending, self._to_look_up = OrderedDict(), OrderedDict()  # empty, but perhaps large
         changes = await self._client.watching.changes(self._feeds)
         for acceptor, (_, _, items) in changes.items():
             if items is None:
                 self._complete.discard(acceptor)
             for key, ver, proposal in items or ():
                 self._add_pending(key, Latest(ver, proposal))
-        self._unsure = OrderedDict.fromkeys(filter(self._needs_look_up, self._pending))
+        self._to_look_up = OrderedDict.fromkeys(filter(self._needs_look_up, self._pending))
         cluster, offsets = self._client.cluster, self._feeds.offsets
         for former in offsets.keys() - cluster.links:
             del offsets[former]
@@ -145,8 +147,10 @@ class Following:
         """Read the next page of keys, and note which live keys it lacks."""
         read = partial(self._client.page, self._prefix, after, live=True)
         page, self._after = await self._client.watching.read(self._what, self._feeds.key, read)
-        self._unsure = OrderedDict.fromkeys(self._missing_from(page, self._after))
-        self._pending = OrderedDict((key, page.get(key)) for key in sorted({*page, *self._unsure}))
+        self._to_look_up = OrderedDict.fromkeys(self._missing_from(page, self._after))
+        self._pending = OrderedDict(
+            (key, page.get(key)) for key in sorted({*page, *self._to_look_up})
+        )
 
     def _missing_from(self, page: dict[str, _Found], end: str | None) -> list[str]:
         """Return the live keys up to the end of a page that it does not list."""
@@ -157,30 +161,31 @@ class Following:
                 missing.append(key)
         return missing
 
-    # --- look-ups --------------------------------------------------------------------------
+    # --- lookups ---------------------------------------------------------------------------
 
-    async def _wait_for_look_ups(self) -> None:
-        """Wait until some keys are looked up.
+    async def _wait_for_lookups(self) -> None:
+        """Wait for a batch of lookups.
 
-        Another task does that, or a caller whose waits are shorter than a round trip would starve.
+        They run in a separate task. Otherwise a caller whose timeouts are shorter than a round trip
+        would cancel them every time, and starve.
         """
-        if self._looked_up is None:
+        if self._lookups_done is None:
             self._client.watching.start(self._look_up_some)
-            self._looked_up, self._failure = trio.Event(), None
-        await self._looked_up.wait()
+            self._lookups_done, self._failure = trio.Event(), None
+        await self._lookups_done.wait()
         if self._failure is not None:
             raise self._failure
 
     @trio.lowlevel.enable_ki_protection
     async def _look_up_some(self) -> None:
-        assert self._looked_up is not None
+        assert self._lookups_done is not None
         try:
-            await map_concurrently(self._look_up, [*islice(self._unsure, MAX_PAGE_KEYS)])
+            await map_concurrently(self._look_up, [*islice(self._to_look_up, MAX_PAGE_KEYS)])
         except (PaxosKVError, trio.ClosedResourceError) as error:
             self._failure = error
         finally:
-            self._looked_up.set()
-            self._looked_up = None
+            self._lookups_done.set()
+            self._lookups_done = None
 
     @trio.lowlevel.enable_ki_protection
     async def _look_up(self, key: str) -> None:
@@ -192,4 +197,4 @@ class Following:
         else:
             if latest is not None:
                 self._add_pending(key, latest)
-        del self._unsure[key]
+        del self._to_look_up[key]
