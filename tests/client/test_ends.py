@@ -141,7 +141,7 @@ async def test_r11_a_call_in_a_cancelled_scope_sends_nothing(autojump_clock: Moc
         assert (len(members[0].frames), kv.attempts) == (asked, attempts)
 
 
-async def test_a_loop_of_calls_that_ask_nothing_can_be_cancelled(autojump_clock: MockClock) -> None:
+async def test_a_loop_of_cached_calls_can_be_cancelled(autojump_clock: MockClock) -> None:
     async with network() as members, open_kv(addresses(members)) as kv, trio.open_nursery() as all_:
         await kv.set("leader", 0, "other")
 
@@ -149,8 +149,9 @@ async def test_a_loop_of_calls_that_ask_nothing_can_be_cancelled(autojump_clock:
         async def cancel() -> None:
             all_.cancel_scope.cancel()
 
-        while True:
+        for _ in range(100):
             await kv.propose("leader", 0, "me")
+        pytest.fail("the calls have never let the cancelling task run")
 
 
 async def test_r12_calls_that_are_cancelled_while_no_cluster_is_there_take_no_memory(

@@ -144,7 +144,7 @@ async def test_an_update_keeps_what_it_has_looked_up_though_the_cache_forgets_it
     def increment(old: int | None) -> int:
         seen.append(old)
         if old != 2:
-            monkeypatch.setattr("paxoskv.client._remembered.Remembered.known", lambda *_: None)
+            monkeypatch.setattr("paxoskv.client._version_cache.VersionCache.known", lambda *_: None)
             raise ValueError("not the latest value")
         return old + 1
 
