@@ -1,0 +1,130 @@
+"""The iterators of :meth:`.KV.watch`, :meth:`.KV.watch_prefix` and :meth:`.KV.scan`."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import AsyncIterator
+from functools import partial
+
+import trio
+
+from ..entry import Entry
+from ..errors import ProtocolError
+from ..paxos.messages import NO_TOP
+from ..paxos.operation import VALUE, VERSION, Known, Latest
+from ..values import to_entry
+from .client import Client
+from .following import Following
+
+
+class Watch(AsyncIterator[Entry]):
+    """Iterates over the latest entries of a key.
+
+    Its only state is the last version returned: it subscribes at the acceptors only while a caller
+    awaits the next entry. A failed or cancelled call loses nothing.
+
+    Args:
+        client: sends the requests.
+        key: the key.
+        after: return only entries above this version; None: start with the current entry.
+    """
+
+    def __init__(self, client: Client, key: str, after: int | None) -> None:
+        self._client = client
+        self._key = key
+        self._ver = NO_TOP if after is None else after
+        self._begun = False
+
+    @trio.lowlevel.enable_ki_protection
+    async def __anext__(self) -> Entry:
+        while True:
+            known: Known | None
+            if self._begun:
+                known = await self._client.newer(self._key, self._ver)
+            else:
+                self._client.begin()
+                get = partial(self._client.get, self._key)
+                known = await self._client.watching.read(f"watch {self._key!r}", self._key, get)
+                self._begun = True
+            if known is not None and known[VERSION] > self._ver:  # another task may have taken it
+                self._ver = known[VERSION]
+                return to_entry(self._key, self._ver, known[VALUE])
+
+
+class PrefixWatch(AsyncIterator[Entry]):
+    """Iterates over the latest entries of all keys with a prefix.
+
+    Args:
+        client: sends the requests.
+        prefix: the prefix of the keys.
+    """
+
+    def __init__(self, client: Client, prefix: str) -> None:
+        self._client = client
+        self._following = Following(client, prefix)
+        self._buffered: deque[tuple[str, Latest | ProtocolError]] = deque()
+        self._waiting = trio.Lock()  # several tasks may share the iterator
+
+    def __length_hint__(self) -> int:
+        """Return how many entries are available without waiting."""
+        return len(self._buffered)
+
+    @trio.lowlevel.enable_ki_protection
+    async def __anext__(self) -> Entry:
+        self._client.begin()
+        async with self._waiting:
+            while not self._buffered:
+                self._buffered += await self._following.updates()
+            key, latest = self._buffered.popleft()
+        if isinstance(latest, ProtocolError):
+            raise latest
+        return to_entry(key, latest.ver, latest.proposal.value)
+
+
+class Scan:
+    """Iterates over the live keys with a prefix, reading one page at a time, on demand."""
+
+    def __init__(self, client: Client, prefix: str, after: str, limit: int | None) -> None:
+        self._client = client
+        self._prefix = prefix
+        self._after: str | None = after  # None: there is no further page
+        self._remaining = limit
+        # The rest of the current page, in reverse order.
+        self._page: list[tuple[str, Latest | ProtocolError]] = []
+        self._reading = trio.Lock()  # several tasks may share the iterator
+
+    def __aiter__(self) -> AsyncIterator[Entry]:
+        return self
+
+    def __length_hint__(self) -> int:
+        """Return how many entries are available without reading another page."""
+        return len(self._page) if self._remaining is None else min(len(self._page), self._remaining)
+
+    @trio.lowlevel.enable_ki_protection
+    async def __anext__(self) -> Entry:
+        self._client.begin()
+        if not self._page:
+            async with self._reading:
+                while not self._page and self._after is not None and self._remaining != 0:
+                    page, self._after = await self._client.page(
+                        self._prefix, self._after, live=True
+                    )
+                    self._page = [
+                        (key, latest)
+                        for key, latest in reversed(page.items())
+                        if not _is_deleted(latest)
+                    ]
+        # Other tasks ran while the page was read, so checking for cancellation is enough.
+        await trio.lowlevel.checkpoint_if_cancelled()
+        if not self._page or self._remaining == 0:
+            raise StopAsyncIteration
+        if self._remaining is not None:
+            self._remaining -= 1
+        key, latest = self._page.pop()
+        if isinstance(latest, ProtocolError):
+            raise latest
+        return to_entry(key, latest.ver, latest.proposal.value)
+
+
+def _is_deleted(latest: Latest | ProtocolError) -> bool:
+    return isinstance(latest, Latest) and latest.proposal.value is None
