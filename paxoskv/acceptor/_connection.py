@@ -41,7 +41,7 @@ from ..wire.stream import Stream
 from ..wire.tls import Accept, begins_tls
 from ._answers import Answer
 from ._sender import Sender
-from ._watches import News
+from ._watches import ClientWatches
 from ._writer_queues import Waiter
 from .counters import Reason
 from .host import FATAL, Host
@@ -90,7 +90,7 @@ class Connection:
         self._buffer = FrameBuffer(MAX_GREETING_BYTES)
         self._client = b""  # the client's id, once its hello has arrived
         self._epoch = self._host.membership.epoch  # the latest epoch sent to the client
-        self._watches: News | None = None  # created by the client's first watch
+        self._watches: ClientWatches | None = None  # created by the client's first watch
         self._began = trio.current_time()  # of the incomplete frame; progress moves it forward
         self._reporting = False  # whether `_report_progress` runs
 
@@ -232,21 +232,22 @@ class Connection:
                 answers, needs_sync = bytearray(), False
                 await host.room()
             if payload.startswith(NOTICE):
-                host.enter(open_notice(payload)[0])
+                epoch, _ = open_notice(payload)
+                host.enter(epoch)
                 continue
             if host.acceptor.epoch < self._epoch.number:  # a disk failure has lost that epoch
                 host.enter(self._epoch)
             answer = host.answer(self._client, payload)
             host.counters.add_answer(answer)
             needs_sync = needs_sync or answer.needs_sync
-            work += 1 + answer.asked
+            work += 1 + answer.request_count
             size = len(answers) + answer.size
-            is_ready = answer.epoch is not None and not answer.later
+            is_ready = answer.epoch is not None and not answer.deferred
             if is_ready and size < MAX_BATCH_BYTES and work < MAX_FRAME_REQUESTS:
                 if answer.number < FIRST_ONE_WAY:
                     answers += encode_replies(answer.number, answer.replies, more=False)
                 continue
-            if len(answer.later) == answer.asked == 1 and self._defer(answer, nursery):
+            if len(answer.deferred) == answer.request_count == 1 and self._defer(answer, nursery):
                 continue
             size = len(payload)
             payload = b""
@@ -273,7 +274,7 @@ class Connection:
 
         Such a wait may be long, so clients send each Turn, Watch and Follow in a frame of its own.
         """
-        host, ((_, request),) = self._host, answer.later
+        host, ((_, request),) = self._host, answer.deferred
         if isinstance(request, Turn):
             if len(nursery.child_tasks) >= MAX_TURNS_AWAITED:
                 return False
@@ -283,11 +284,11 @@ class Connection:
             return waiter is not None
         if isinstance(request, Watch | Follow) and not host.has_news(request):
             if self._watches is None:
-                self._watches = News(host.watches)
+                self._watches = ClientWatches(host.watches)
                 nursery.start_soon(self._answer_watches, self._watches)
-            return self._watches.begin(answer.number, request)
+            return self._watches.add(answer.number, request)
         if isinstance(request, Forget) and self._watches is not None:
-            self._watches.end(request.number)
+            self._watches.fire(request.number)
         return False
 
     def _feed(self, data: bytes) -> Iterator[bytes]:
@@ -322,7 +323,7 @@ class Connection:
         await waiter.wait()
         await self._sender.send_lazily(lambda: b"".join(self._host.pieces(answer, self._client)))
 
-    async def _answer_watches(self, watches: News) -> None:
+    async def _answer_watches(self, watches: ClientWatches) -> None:
         """Answer the client's watches as they fire."""
         while True:
             await self._answer_watch(*await watches.next())

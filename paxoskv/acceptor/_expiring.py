@@ -1,12 +1,12 @@
-"""The values that expire, as one acceptor counts their time.
+"""The expiry timers of one acceptor.
 
-The time of a value begins when the acceptor first learns that it is the latest one, and it begins
-anew only with other lease bytes. After a restart it begins anew for all: `Keys.may_expire` says
-which keys to look at.
+A value's timer starts when the acceptor first learns that it is the latest version, and restarts
+only with a new lease id. A restart of the acceptor restarts all timers: `Keys.may_expire` lists the
+keys to check.
 
-Only ``MAX_EXPIRING`` timers are in memory, those that run out first. Once there were more, a scan
-also notes in each key's row when it saw the lease first. So a timer that had to make room keeps
-running, and comes back with a later scan, however many other values are renewed meanwhile.
+Only the ``MAX_EXPIRING`` timers that are due first are in memory. After the first overflow, a scan
+also stores in each key's row when it first saw the lease. So an evicted timer keeps running, and a
+later scan reloads it, however many other values are renewed meanwhile.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from ..storage.keys import Keys
 
 logger: Final = logging.getLogger(__name__)
 
-_LOOKED_AT: Final = 32  # keys that are read from the disk before others are served
+_SCAN_KEYS: Final = 32  # keys per step of a scan; other tasks run between steps
 _SECONDS: Final = struct.Struct(">d")
 
 
@@ -35,10 +35,10 @@ class Expiring:
     """The keys whose latest value expires.
 
     Args:
-        keys: what the acceptor remembers.
+        keys: the acceptor's keys.
 
     Attributes:
-        complete: whether all such keys are here. Not so after a start, and if there were too many.
+        complete: whether every such key has a timer. False after a start, and after an overflow.
     """
 
     __slots__ = ("_due", "_incarnation", "_keys", "_leases", "complete")
@@ -46,35 +46,35 @@ class Expiring:
     def __init__(self, keys: Keys) -> None:
         self.complete = False
         self._keys = keys
-        # By key: the lease bytes, when they were first seen, and when the time of the value is up.
+        # By key: the lease id, when it was first seen, and when the value expires.
         self._leases: dict[str, tuple[bytes, float, float]] = {}
         self._due: SortedList[tuple[float, str]] = SortedList()
         # Marks the timers that this object saves, because those of an earlier start may be from
-        # another clock. None: all timers have had room so far.
+        # another clock. None: there was no overflow yet.
         self._incarnation: bytes | None = None
 
     def __contains__(self, name: str) -> bool:
-        """Return whether the value of a key expires, as far as is known here."""
+        """Return whether a key has a timer."""
         return name in self._leases
 
     def __len__(self) -> int:
-        """Return how many such keys are here."""
+        """Return the number of timers."""
         return len(self._leases)
 
-    def note(self, name: str, key: Key) -> None:
-        """Take note of the latest value of a key. It may be the same value as before."""
+    def update(self, name: str, key: Key) -> None:
+        """Start, keep or stop a key's timer, according to its latest value. This is idempotent."""
         before = name in self._leases
-        if self._count_time(name, key) != before:
+        if self._update_timer(name, key) != before:
             self._keys.expiring[name] = not before
 
-    def _count_time(self, name: str, key: Key) -> bool:
-        """Count the time of the latest value of a key if it expires. Return whether it does."""
+    def _update_timer(self, name: str, key: Key) -> bool:
+        """Set a key's timer from its latest value. Return whether that value expires."""
         lease = _lease_of(key)
         self._set_timer(name, lease, leases.now())
         return lease is not None
 
     def _set_timer(self, name: str, lease: leases.Lease | None, since: float) -> None:
-        """Count the time of a lease from ``since``, or from earlier if it is counted already."""
+        """Run a lease's timer from ``since``, or from its earlier start. None: stop the timer."""
         before = self._leases.pop(name, None)
         if before is not None:
             lease_id, first_seen, due = before
@@ -94,22 +94,22 @@ class Expiring:
                 self._incarnation = new_id()
                 logger.warning("more than %d values have a ttl: some may expire late", MAX_EXPIRING)
 
-    def look(self, after: str) -> str | None:
-        """Look at some of the keys behind ``after`` that may have such a value, in order.
+    def scan(self, after: str) -> str | None:
+        """Load the timers of the next few keys after ``after`` that may have an expiring value.
 
         Returns:
-            The last of them; None: there are no more.
+            The last of these keys; None: there are no more.
 
         Raises:
             StoreError: the disk cannot be read.
         """
         keys = self._keys
-        names = keys.may_expire(after, _LOOKED_AT)
+        names = keys.may_expire(after, _SCAN_KEYS)
         keys.evict(0)
         keys.prefetch([name for name in names if name not in keys.hot])
         for name in names:
-            # It may be long until the next turn. A row that is left over only costs a look.
-            if not self._count_time(name, keys.hot[name]) and len(keys.expiring) < MAX_EXPIRING:
+            # The next checkpoint may be far off, so limit these marks. A stale row costs one read.
+            if not self._update_timer(name, keys.hot[name]) and len(keys.expiring) < MAX_EXPIRING:
                 keys.expiring[name] = False
         if self._incarnation is not None:
             self._merge_saved_timers(names, self._incarnation)
@@ -131,14 +131,17 @@ class Expiring:
         self._keys.save_timers(new)
 
     def expired(self, *, newest_first: bool = False) -> Iterator[str]:
-        """Yield the keys whose time is up, by default in the order in which they expired."""
+        """Yield the keys that have expired, by default in the order in which they expired."""
         later = (math.nextafter(leases.now(), math.inf), "")
         for _, name in self._due.irange(maximum=later, reverse=newest_first):
             yield name
 
     def has_expired(self, name: str) -> bool:
-        """Return whether the time of a key is up."""
-        return name in self._leases and self._leases[name][2] <= leases.now()
+        """Return whether a key's timer has run out."""
+        if name not in self._leases:
+            return False
+        _, _, due = self._leases[name]
+        return due <= leases.now()
 
 
 def _lease_of(key: Key) -> leases.Lease | None:

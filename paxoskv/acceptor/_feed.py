@@ -1,7 +1,8 @@
-"""The feed of an acceptor: which keys have changed lately, in the order of their latest change.
+"""The feed of an acceptor: the recently changed keys, in the order of their latest change.
 
-Each change has a number, its *place*. Whoever has seen all up to a place asks what came after it.
-A feed begins when somebody follows it, and ends when nobody has done so for a while.
+The feed serves prefix watches. Each change has an offset, and a follower asks for the changes after
+the last offset that it has seen. The first follower starts the feed, and it ends after
+``FEED_TIME`` without one.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ class Feed:
 
     Attributes:
         incarnation: the id of the feed.
-        offset: the place of the latest change.
+        offset: the offset of the latest change.
     """
 
     __slots__ = ("_dropped", "_keys", "_until", "incarnation", "offset")
@@ -28,19 +29,20 @@ class Feed:
     def __init__(self) -> None:
         self.offset = 0
         self.incarnation = new_id()
-        self._dropped = 0  # the place of the latest change that is forgotten
-        # By key: the place of its latest change, and its latest version. In the order of places.
+        self._dropped = 0  # the offset of the latest change that was evicted
+        # By key: the offset of its latest change, and its latest version. Ordered by offset.
         self._keys: OrderedDict[str, tuple[int, int]] = OrderedDict()
-        self._until = 0.0  # when the feed ends, if nobody follows it
+        self._until = 0.0  # when the feed ends, unless it is read again
 
     @property
-    def over(self) -> bool:
-        """Whether nobody has followed the feed for a while."""
+    def is_abandoned(self) -> bool:
+        """Whether the feed has had no reader for ``FEED_TIME``."""
         return trio.current_time() > self._until
 
-    def note(self, key: str, latest: int) -> bool:
-        """Take note of the latest version of a key, and return whether it is a new one."""
-        if key in self._keys and self._keys[key][1] == latest:
+    def add(self, key: str, latest: int) -> bool:
+        """Record the latest version of a key, and return whether it is new to the feed."""
+        _, known = self._keys.get(key, (None, None))
+        if known == latest:
             return False
         self.offset += 1
         self._keys[key] = self.offset, latest
@@ -50,9 +52,9 @@ class Feed:
         return True
 
     def since(self, follow: Follow) -> list[tuple[int, str]] | None:
-        """Return which keys have changed since a place, in the order of their places.
+        """Return the keys that have changed since the follower's offset, ordered by offset.
 
-        This is None if nobody knows any more, for it was long ago, or in another feed.
+        Return None if these changes were evicted, or the offset belongs to another feed.
         """
         self._until = trio.current_time() + FEED_TIME
         if follow.incarnation != self.incarnation or follow.offset < self._dropped:

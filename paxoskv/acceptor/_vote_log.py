@@ -1,7 +1,8 @@
-"""The trail of an acceptor: the instances for which it was asked to vote lately, in that order.
+"""The vote log: the instances of the Accepts that an acceptor has recently received, in order.
 
-Whoever copies all keys to new members follows it, and so knows which of them to look at again. A
-feed would not do, for a vote may make something chosen without anybody knowing.
+A client that copies all keys, to new members or to a backup, follows this log to find the keys that
+it must read again. The feed would not do: a vote can make a proposal chosen without any acceptor
+learning that it is.
 """
 
 from __future__ import annotations
@@ -17,28 +18,28 @@ from ..paxos.messages import Instance, Trace, Traced
 
 
 class VoteLog:
-    """The keys and versions of the Accepts since somebody began to follow."""
+    """The keys and versions of the Accepts since the first reader arrived."""
 
     __slots__ = ("_incarnation", "_keys", "_offset", "_until")
 
     def __init__(self) -> None:
         self._incarnation = new_id()
         self._keys: deque[tuple[str, int]] = deque(maxlen=MAX_VOTE_LOG)
-        self._offset = 0  # how many there were in all
+        self._offset = 0  # the total number of entries ever added
         self._until = 0.0
 
     @property
-    def over(self) -> bool:
-        """Whether nobody has followed the trail for a while."""
+    def is_abandoned(self) -> bool:
+        """Whether the log has had no reader for ``FEED_TIME``."""
         return trio.current_time() > self._until
 
-    def note(self, keys: list[tuple[str, int]]) -> None:
-        """Take note of the keys and versions of some Accepts."""
+    def add(self, keys: list[tuple[str, int]]) -> None:
+        """Append the keys and versions of some Accepts."""
         self._keys += keys
         self._offset += len(keys)
 
     def since(self, trace: Trace) -> Traced:
-        """Return the next keys after a place: a full page, unless they are the last."""
+        """Return the next keys after an offset: a full page, unless they are the last."""
         self._until = trio.current_time() + FEED_TIME
         behind = self._offset - trace.offset
         if trace.incarnation != self._incarnation or not 0 <= behind <= len(self._keys):

@@ -1,7 +1,7 @@
-"""What clients watch: keys of which they await a newer version, and prefixes that they follow.
+"""The watches of clients: on a key (``Watch``), or on a prefix (``Follow``).
 
-A watch has no task, event or alarm of its own. Each connection has one task that tells its client
-the news, and makes an answer only when those before it have left. So a client that does not read
+A watch has no task, event or timer of its own. Each connection has one task that answers its
+watches, and builds an answer only after the earlier ones were sent. So a client that does not read
 costs no memory, however large the values are.
 """
 
@@ -17,16 +17,16 @@ from ..paxos.messages import MEMBERS, Changes, Follow, Proposal, Watch
 from ..storage.keys import Keys
 from ._feed import Feed
 
-_Place: TypeAlias = "tuple[News, int]"
-"""Where a watch belongs: to a connection, and there to the frame with this number."""
+_WatchId: TypeAlias = "tuple[ClientWatches, int]"
+"""Identifies a watch: its connection, and the number of its frame."""
 
 
-class Watches(dict[str, dict[_Place, int]]):
+class Watches(dict[str, dict[_WatchId, int]]):
     """The watches at one acceptor, by key, each with the version that its client knows.
 
     Attributes:
-        count: how many there are, with those that have ended and are not answered yet.
-        feed: the keys that have changed, if somebody follows some of them.
+        count: the number of watches, including those that have fired and are not answered yet.
+        feed: the recently changed keys, while any prefix is watched.
     """
 
     __slots__ = ("_followers", "count", "feed")
@@ -35,64 +35,64 @@ class Watches(dict[str, dict[_Place, int]]):
         super().__init__()
         self.count = 0
         self.feed: Feed | None = None
-        self._followers: dict[str, dict[_Place, None]] = {}  # by prefix
+        self._followers: dict[str, dict[_WatchId, None]] = {}  # by prefix
 
-    def add(self, offset: _Place, request: Watch | Follow) -> None:
+    def add(self, watch_id: _WatchId, request: Watch | Follow) -> None:
         """Add a watch."""
         if isinstance(request, Watch):
-            self.setdefault(request.key, {})[offset] = request.known
+            self.setdefault(request.key, {})[watch_id] = request.known
         else:
-            self._followers.setdefault(request.prefix, {})[offset] = None
+            self._followers.setdefault(request.prefix, {})[watch_id] = None
 
-    def remove(self, offset: _Place, request: Watch | Follow) -> None:
+    def remove(self, watch_id: _WatchId, request: Watch | Follow) -> None:
         """Remove a watch."""
         if isinstance(request, Watch):
-            del self[request.key][offset]
+            del self[request.key][watch_id]
             if not self[request.key]:
                 del self[request.key]
         else:
-            del self._followers[request.prefix][offset]
+            del self._followers[request.prefix][watch_id]
             if not self._followers[request.prefix]:
                 del self._followers[request.prefix]
 
-    def tell(self, key: str, latest: int) -> None:
-        """Let all who watch a key be told that this is the latest version known to be chosen."""
-        for (news, number), known in [*self.get(key, {}).items()]:
+    def notify(self, key: str, latest: int) -> None:
+        """Fire the watches on a key and its prefixes, if its latest version is new to them."""
+        for (client, number), known in [*self.get(key, {}).items()]:
             if latest > known:
-                news.end(number)
-        if self.feed is not None and key != MEMBERS and self.feed.note(key, latest):
+                client.fire(number)
+        if self.feed is not None and key != MEMBERS and self.feed.add(key, latest):
             for end in range(len(key) + 1):
-                for news, number in [*self._followers.get(key[:end], ())]:
-                    news.end(number, unseen=1)
+                for client, number in [*self._followers.get(key[:end], ())]:
+                    client.fire(number, unseen=1)
 
     def changes(self, follow: Follow, keys: Keys) -> Changes:
-        """Return what has changed, as much as a page may hold."""
+        """Return one page of the changes under a prefix."""
         feed = self.feed = self.feed or Feed()
         changed = feed.since(follow)
         if changed is None:
             return Changes(feed.incarnation, feed.offset, None)
         items: list[tuple[str, int, Proposal]] = []
-        size, told = 0, follow.offset
+        size, reached = 0, follow.offset
         for offset, name in changed:
             if len(items) == MAX_PAGE_KEYS or size >= MAX_PAGE_BYTES:
                 break
-            told = offset
+            reached = offset
             ver, proposal = keys.get(name).latest_chosen()
-            if proposal is not None:  # or a disk that failed has made it forget
+            if proposal is not None:  # None: a disk failure has lost the commit
                 items.append((name, ver, proposal))
                 size += len(proposal.value or b"")
         else:
-            told = feed.offset
-        return Changes(feed.incarnation, told, tuple(items))
+            reached = feed.offset
+        return Changes(feed.incarnation, reached, tuple(items))
 
     def sweep(self) -> None:
-        """End the feed if nobody follows it any more."""
-        if self.feed is not None and not self._followers and self.feed.over:
+        """End the feed if it has no followers left."""
+        if self.feed is not None and not self._followers and self.feed.is_abandoned:
             self.feed = None
 
 
-class News:
-    """The watches of one connection, and which of them are to be answered.
+class ClientWatches:
+    """The watches of one connection, and the queue of those that have fired.
 
     Args:
         watches: all watches at the acceptor.
@@ -107,12 +107,12 @@ class News:
         self._closed = False
         self._idle = trio.lowlevel.ParkingLot()
 
-    def begin(self, number: int, request: Watch | Follow) -> bool:
-        """Begin a watch, and return whether there was room for it.
+    def add(self, number: int, request: Watch | Follow) -> bool:
+        """Add a watch, and return whether there was room for it.
 
         Args:
             number: the number of its frame.
-            request: what to watch. There is no news of it yet.
+            request: what to watch. It has no newer version yet.
         """
         if self._closed or self._all.count >= MAX_WATCHES or number in self._waiting:
             return False
@@ -121,34 +121,34 @@ class News:
         self._waiting[number] = request
         return True
 
-    def end(self, number: int, unseen: int = 0) -> None:
-        """End a watch, so that it is answered. If there is none with this number, do nothing.
+    def fire(self, number: int, unseen: int = 0) -> None:
+        """Queue a watch for its answer. If there is none with this number, do nothing.
 
         Args:
             number: the number of its frame.
-            unseen: for a Follow, how many of the latest changes in the feed may be news for it.
+            unseen: for a Follow, how many of the latest changes in the feed may match its prefix.
         """
         request = self._waiting.pop(number, None)
         if request is None:
             return
         self._all.remove((self, number), request)
         if isinstance(request, Follow) and self._all.feed is not None:
-            # No earlier change concerns it, or it would have ended then.
+            # No earlier change matches its prefix, or it would have fired then.
             request = request._replace(offset=self._all.feed.offset - unseen)
         self._due.append((number, request))
         self._idle.unpark()
 
     async def next(self) -> tuple[int, Watch | Follow]:
-        """Wait until a watch is to be answered, and return it with the number of its frame."""
+        """Wait until a watch has fired, and return it with the number of its frame."""
         while not self._due:
             await self._idle.park()
         self._all.count -= 1
         return self._due.popleft()
 
     def close(self) -> None:
-        """Forget all watches, for the connection has ended. Frames may still be under way."""
+        """Remove all watches when the connection ends, and refuse any that still arrive."""
         self._closed = True
         for number in [*self._waiting]:
-            self.end(number)
+            self.fire(number)
         self._all.count -= len(self._due)
         self._due.clear()

@@ -13,7 +13,7 @@ SYNC_BUCKETS: Final = (
     *(0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05),
     *(0.1, 0.25, 0.5, 1.0, 2.5, 5.0),
 )
-"""The upper bounds of the histogram of fsync latency, in seconds. A last bucket has the rest."""
+"""The upper bounds of the histogram of fsync latency, in seconds. One more bucket is unbounded."""
 
 
 class Reason(StrEnum):
@@ -28,14 +28,14 @@ class Reason(StrEnum):
 
 
 class Counters:
-    """What has happened at one acceptor since its process began.
+    """The event counts of one acceptor since its process started.
 
     Attributes:
         requests: how many requests it has received.
         conflicts: how many Prepares and Accepts it has refused.
         refusals: how many connections it has refused or closed, for each reason.
         syncs: how many syncs of the journal fell into each of ``SYNC_BUCKETS``, or above all.
-        sync_seconds: how long they took together.
+        sync_seconds: their total duration.
         failures: how often each background job has failed.
     """
 
@@ -49,12 +49,12 @@ class Counters:
 
     def add_answer(self, answer: Answer) -> None:
         """Count the requests of a frame."""
-        self.requests += answer.asked
+        self.requests += answer.request_count
         for _, reply in answer.replies:
             if type(reply) is Refusal:
                 self.conflicts += 1
 
     def add_sync(self, seconds: float) -> None:
-        """Count a sync of the journal that took so long."""
+        """Count an fsync of the journal, with its latency."""
         self.syncs[bisect_left(SYNC_BUCKETS, seconds)] += 1
         self.sync_seconds += seconds

@@ -1,8 +1,8 @@
 """Expiry: the acceptors delete the values that their owners have not renewed in time.
 
-Each acceptor counts the time by itself, so no clocks have to agree. When it is up, the acceptor
+Each acceptor runs its own timers, so clocks need not agree. When a timer runs out, the acceptor
 proposes a tombstone for exactly the next version, as any client could. If the owner renews the
-value at that moment, Paxos decides between the two.
+value at that moment, Paxos chooses one of the two proposals.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ logger: Final = logging.getLogger(__name__)
 
 
 async def expire(host: Host, client: Client, rng: Random) -> None:
-    """Delete what has expired, until cancelled.
+    """Delete expired values, until cancelled.
 
     Args:
         host: the acceptor.
@@ -42,17 +42,17 @@ async def expire(host: Host, client: Client, rng: Random) -> None:
 
 
 async def _scan(host: Host) -> None:
-    """Look on the disk for values that expire, if some may be there that have no timer."""
+    """Scan the store for expiring values, if some of them may have no timer."""
     expiring = host.expiring
     if expiring.complete or not host.membership.is_member:
         return
     began = trio.current_time()
-    expiring.complete = True  # unless there are too many again
+    expiring.complete = True  # unless the timers overflow again
     after: str | None = ""
     try:
-        while after is not None and expiring is host.expiring:  # else the disk was opened anew
-            after = expiring.look(after)
-            await trio.lowlevel.checkpoint()  # others are served in between
+        while after is not None and expiring is host.expiring:  # or the store was reopened
+            after = expiring.scan(after)
+            await trio.lowlevel.checkpoint()  # let other tasks run
     except BaseException:
         expiring.complete = False
         raise
@@ -69,8 +69,8 @@ async def _delete_expired(host: Host, client: Client, rng: Random) -> None:
 def _next_batch(host: Host, rng: Random) -> list[str]:
     """Return the expired keys to delete next.
 
-    The lock of a dead holder must not wait behind a backlog. So a batch takes the keys that
-    somebody watches and those that expired last, and the oldest too, so that none starves.
+    The lock of a dead holder must not wait behind a backlog. So a batch takes the watched keys and
+    those that expired last, and also the oldest, so that none starves.
     """
     expiring = host.expiring
     batch = [*islice(expiring.expired(), EXPIRY_BATCH)]

@@ -194,12 +194,13 @@ class Host:
             keys.begin_checkpoint()
             _checkpoint(keys, journal.number)
             journal.rotate()
-            answers.turn()
+            answers.record.on_rotation()
             self._durable = journal.number
         self.acceptor = acceptor
         self.expiring = expiring
         self.membership = membership
         self._keys, self._journal, self._answers = keys, journal, answers
+        self._record = answers.record
         self._saving = trio.Event()  # set while keys are to be saved
         self._refuse_at = math.inf  # when clients have waited for that long enough
         self._life = _Life()  # last, for this may run in a thread
@@ -262,9 +263,9 @@ class Host:
             StoreError: the disk has failed.
         """
         with self._reading():
-            answer = self._answers.to(sender, payload)
+            answer = self._answers.answer(sender, payload)
         if sender not in (self.own_client, self.identity.acceptor):
-            self._recent_requests += answer.asked - len(answer.later)
+            self._recent_requests += answer.request_count - len(answer.deferred)
         return answer
 
     def pieces(self, answer: Answer, sender: bytes) -> Iterator[bytes]:
@@ -352,8 +353,8 @@ class Host:
             return self._answers.reply(request, b"")
 
     def old_votes(self) -> Iterator[tuple[str, int]]:
-        """Yield the keys and versions of votes: see :meth:`.Answers.old_votes`."""
-        return self._answers.old_votes()
+        """Yield the keys and versions of votes: see :meth:`.CommitTracker.old_votes`."""
+        return self._answers.commits.old_votes()
 
     def matters(self, key: str, ver: int) -> bool:
         """Return whether somebody waits to hear what becomes of a vote, or it is one that expires.
@@ -388,7 +389,7 @@ class Host:
     @property
     def full(self) -> bool:
         """Whether no frame can be answered at the moment. Then await :meth:`room` first."""
-        return self._answers.size >= MAX_GROUP_COMMIT_BYTES or self._must_turn
+        return self._record.size >= MAX_GROUP_COMMIT_BYTES or self._must_turn
 
     async def room(self) -> None:
         """Wait until a frame can be answered.
@@ -398,7 +399,7 @@ class Host:
         """
         while self.full:
             self._life.check()
-            if self._answers.record:
+            if self._record.frames:
                 await self.durable()
             else:
                 await self._wait_for_checkpoint()
@@ -456,11 +457,11 @@ class Host:
         life = self._life
         life.check()
         if self._journal is None:
-            self._answers.drop_record()
+            self._record.clear()
             return
         self._alone = client == self._client
         self._client = client
-        number = self._journal.number + bool(self._answers.record)
+        number = self._journal.number + bool(self._record.frames)
         while self._durable < number:
             if self._writing:
                 await self._written.park()
@@ -475,7 +476,7 @@ class Host:
             if not self._alone:
                 # Tasks that have received frames by now answer them first, and share this record.
                 await trio.lowlevel.cancel_shielded_checkpoint()
-            journal.add(self._answers.take_record())
+            journal.add(self._record.take(self.acceptor.keep))
             number = journal.number
             self._turn()
             began = trio.current_time()
@@ -510,7 +511,8 @@ class Host:
     def _must_turn(self) -> bool:
         """Whether the files of the journal must turn before another record."""
         return self._journal is not None and (
-            self._journal.full or self._answers.unsaved >= self._journal.share * MAX_DIRTY_KEYS
+            self._journal.full
+            or self._record.requests_since_rotation >= self._journal.share * MAX_DIRTY_KEYS
         )
 
     def _turn(self, *, early: bool = False) -> None:
@@ -519,7 +521,7 @@ class Host:
             assert self._journal is not None
             self._journal.rotate()
             self._keys.begin_checkpoint()
-            self._answers.turn()
+            self._record.on_rotation()
             self._last = self._journal.number
             self._saving.set()
 
@@ -593,11 +595,11 @@ class Host:
         For each further change, two versions are saved: a change leaves no more than that to save.
         So saving keeps up with any writers.
         """
-        before = self._answers.unsaved
+        before = self._record.requests_since_rotation
         while self._keys.write_checkpoint(
-            CHECKPOINT_STEP_VERSIONS + 2 * (self._answers.unsaved - before)
+            CHECKPOINT_STEP_VERSIONS + 2 * (self._record.requests_since_rotation - before)
         ):
-            before = self._answers.unsaved
+            before = self._record.requests_since_rotation
             await trio.lowlevel.checkpoint()
         await self._in_thread(self._keys.flush_checkpoint, self._last)
 

@@ -19,7 +19,7 @@ import cbor2
 import trio
 from trio.testing import MockClock
 
-from paxoskv.acceptor import _answers, host
+from paxoskv.acceptor import _answers, _commits, host
 from paxoskv.acceptor.host import Host
 from paxoskv.errors import ProtocolError, StoreDamaged, StoreError
 from paxoskv.identity import Address, Identity, new_cluster
@@ -63,8 +63,8 @@ LIMITS: tuple[tuple[Any, str, float], ...] = (
     (host, "MAX_DIRTY_KEYS", 60),
     (host, "REPAIR_INTERVAL", 0.01),
     (host, "CHECKPOINT_STEP_VERSIONS", 1),
-    (_answers, "MAX_GROUP_COMMIT_BYTES", PAGE),
-    (_answers, "MAX_UNCOMMITTED_BYTES", 3000),
+    (_commits, "MAX_GROUP_COMMIT_BYTES", PAGE),
+    (_commits, "MAX_UNCOMMITTED_BYTES", 3000),
     (_answers, "MAX_BATCH_BYTES", 300),
     (keys, "MAX_HOT_BYTES", 2000),
 )
@@ -407,7 +407,7 @@ class History:
         self, acceptor: Host, me: bytes, requests: Sequence[Array], payload: bytes
     ) -> None:
         answer = acceptor.answer(me, payload)
-        late = {index for index, _ in answer.later}
+        late = {index for index, _ in answer.deferred}
         replies = dict(answer.replies)
         for index, request in enumerate(requests):
             if request[0] not in (FIND, SCAN) and index not in late and index not in replies:

@@ -15,7 +15,7 @@ import trio
 from trio.testing import MockClock
 
 from paxoskv import Entry, leases, open_kv
-from paxoskv.acceptor._answers import Answers
+from paxoskv.acceptor._records import RecordBuffer
 from paxoskv.acceptor.background import Background
 from paxoskv.client._rounds import Rounds
 from paxoskv.client.client import Client
@@ -261,7 +261,7 @@ async def test_r1_after_a_bug_in_the_middle_of_a_change_nothing_more_is_answered
 
     async with network(1) as (member,):
         with monkeypatch.context() as patch:
-            patch.setattr(Answers, "_note", fail)
+            patch.setattr(RecordBuffer, "add", fail)
             with pytest.raises(AssertionError) as caught:
                 await member.host.learn([commit("foo", 0, None)])
         assert isinstance(caught.value.__cause__, KeyError)

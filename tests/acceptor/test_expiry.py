@@ -12,7 +12,7 @@ import trio
 from trio.testing import MockClock
 
 from paxoskv import KV, Entry, VersionTaken, leases, open_kv
-from paxoskv.acceptor import _answers, _expiring, expiry
+from paxoskv.acceptor import _commits, _expiring, expiry
 from paxoskv.acceptor.background import Background
 from paxoskv.acceptor.catchup import catch_up
 from paxoskv.acceptor.host import Host
@@ -126,10 +126,12 @@ async def test_many_values_expire_together(autojump_clock: MockClock) -> None:
 async def test_without_a_quorum_a_value_stays_until_there_is_one(autojump_clock: MockClock) -> None:
     async with expiring() as (members, kv):
         await kv.put("foo", 5, ttl=10)
+        await trio.sleep(5)
+        assert await kv.get("foo") == Entry("foo", 0, 5, ttl=10)
         members[1].stop()
         members[2].stop()
         await trio.sleep(60)
-        assert members[0].host.known("foo") < 1
+        assert members[0].host.known("foo") == 0
         members[1].start()
         with trio.fail_after(10):
             await deleted(kv, "foo")
@@ -175,7 +177,7 @@ def commit(key: str, ver: int, ttl: float | None) -> Commit:
 def look_at_all(host: Host) -> None:
     after: str | None = ""
     while after is not None:
-        after = host.expiring.look(after)
+        after = host.expiring.scan(after)
 
 
 async def test_after_a_restart_the_time_begins_anew(autojump_clock: MockClock, disk: Disk) -> None:
@@ -340,7 +342,7 @@ async def test_expiry_goes_on_after_the_disk_has_failed(
 async def test_a_value_expires_though_its_frame_is_forgotten_and_no_commit_comes(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, task: Any
 ) -> None:
-    monkeypatch.setattr(_answers, "MAX_UNCOMMITTED_BYTES", 0)
+    monkeypatch.setattr(_commits, "MAX_UNCOMMITTED_BYTES", 0)
     async with expiring(1) as ((member,), kv), trio.open_nursery() as nursery:
         instance, _, proposal = commit("foo", 0, 1)
         await member.ask(Accept(instance, FAST, proposal))

@@ -14,6 +14,7 @@ from unittest.mock import patch
 import pytest
 
 from paxoskv.acceptor._answers import Answer, Answers
+from paxoskv.acceptor._records import RecordBuffer
 from paxoskv.acceptor.host import Host
 from paxoskv.errors import ProtocolError, StoreDamaged
 from paxoskv.storage.keys import Keys
@@ -43,17 +44,17 @@ def test_r1_nothing_that_was_told_is_ever_lost_or_changed() -> None:
 # --- Breaks -------------------------------------------------------------------------------
 
 
-async def _wait_only_for_nobody(self: Host, client: bytes = b"") -> None:
+async def _skip_the_sync_for_clients(self: Host, client: bytes = b"") -> None:
     if not client:
         await durable(self)
 
 
 def _lose_the_rest_of_a_bad_frame(self: Answers, sender: bytes, payload: bytes) -> Answer:
-    before = len(self.record)
+    before = len(self.record.frames)
     try:
-        return to(self, sender, payload)
+        return answer(self, sender, payload)
     except ProtocolError:
-        del self.record[before:]
+        del self.record.frames[before:]
         raise
 
 
@@ -62,11 +63,8 @@ def _sync_and_hope(self: disks.File) -> None:
         sync(self)
 
 
-def _forget_how_many_were_kept(self: Answers) -> bytes:
-    now, self._acceptor.keep = self._acceptor.keep, 99
-    body = take_record(self)
-    self._acceptor.keep = now
-    return body
+def _forget_how_many_were_kept(self: RecordBuffer, keep: int) -> bytes:
+    return take(self, 99)
 
 
 def _leave_out_the_first(self: Keys) -> None:
@@ -74,20 +72,22 @@ def _leave_out_the_first(self: Keys) -> None:
     next(self._unsaved, None)
 
 
-to, take_record, turn = Answers.to, Answers.take_record, Keys.begin_checkpoint
+answer, take, turn = Answers.answer, RecordBuffer.take, Keys.begin_checkpoint
 sync, durable = disks.File.sync, Host.durable
 
 BREAKS: dict[str, Callable[[], AbstractContextManager[object]]] = {
-    "the word comes before the disk": lambda: patch.object(Host, "durable", _wait_only_for_nobody),
+    "a reply is sent before the fsync": lambda: patch.object(
+        Host, "durable", _skip_the_sync_for_clients
+    ),
     "a failed sync goes unnoticed": lambda: patch.object(disks.File, "sync", _sync_and_hope),
     "a frame with a bad request is not recorded": lambda: patch.object(
-        Answers, "to", _lose_the_rest_of_a_bad_frame
+        Answers, "answer", _lose_the_rest_of_a_bad_frame
     ),
     "a record does not say how many versions were kept": lambda: patch.object(
-        Answers, "take_record", _forget_how_many_were_kept
+        RecordBuffer, "take", _forget_how_many_were_kept
     ),
-    "what is chosen is not named after a turn": lambda: patch.object(
-        Answers, "turn", lambda self: setattr(self, "unsaved", 0)
+    "what is chosen is not journaled after a rotation": lambda: patch.object(
+        RecordBuffer, "on_rotation", lambda self: setattr(self, "requests_since_rotation", 0)
     ),
     "a changed key is not saved": lambda: patch.object(
         Keys, "begin_checkpoint", _leave_out_the_first

@@ -15,7 +15,7 @@ import pytest
 import trio
 from trio.testing import MockClock, open_stream_to_socket_listener, wait_all_tasks_blocked
 
-from paxoskv.acceptor import _answers, server
+from paxoskv.acceptor import _answers, _commits, server
 from paxoskv.acceptor.host import Host
 from paxoskv.acceptor.server import Server
 from paxoskv.errors import StoreDamaged
@@ -244,7 +244,7 @@ async def test_r1_an_error_in_the_state_of_the_acceptor_stops_it(
             await client.send(READ)
             await wait_all_tasks_blocked()
 
-    monkeypatch.setattr(_answers.Answers, "to", fail)
+    monkeypatch.setattr(_answers.Answers, "answer", fail)
     with pytest.raises(BaseExceptionGroup) as stopped:
         await ask()
     assert [type(each) for each in leaves(stopped.value)] == [fatal]
@@ -576,7 +576,7 @@ async def test_r8_what_is_chosen_and_was_not_voted_for_is_looked_up() -> None:
 
 
 async def test_r12_frames_that_are_remembered_have_a_limit(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(_answers, "MAX_UNCOMMITTED_BYTES", 1000)
+    monkeypatch.setattr(_commits, "MAX_UNCOMMITTED_BYTES", 1000)
     async with serving() as acceptor:
         client = await acceptor.connect()
         first = await client.send(accept("foo"))

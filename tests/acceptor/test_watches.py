@@ -10,7 +10,7 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from paxoskv.acceptor._watches import News
+from paxoskv.acceptor._watches import ClientWatches
 from paxoskv.acceptor.host import Host
 from paxoskv.acceptor.server import Server
 from paxoskv.identity import Address, new_cluster
@@ -122,10 +122,10 @@ async def test_a_client_that_is_gone_watches_nothing(host: Host) -> None:
 
 
 async def test_a_frame_that_is_taken_while_its_connection_ends_leaves_no_watch(host: Host) -> None:
-    """The task that tells the news may end before the one that takes the frames."""
-    news = News(host.watches)
-    news.close()
-    assert not news.begin(0, Watch("foo", NO_TOP))
+    """The task that answers watches may end before the one that receives frames."""
+    watches = ClientWatches(host.watches)
+    watches.close()
+    assert not watches.add(0, Watch("foo", NO_TOP))
     assert host.watches.count == 0
 
 

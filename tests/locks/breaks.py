@@ -65,7 +65,7 @@ def _nothing_is_renewed_in_time(_: Any) -> Any:
 # --- what acceptors delete -----------------------------------------------------------------
 
 
-@_replaces(Expiring, "_count_time")
+@_replaces(Expiring, "_update_timer")
 def _acceptors_overlook_new_lease_bytes(right: Any) -> Any:
     def broken(self: Expiring, name: str, key: Any) -> bool:
         chosen = key.register(key.latest).chosen if name in self else None
@@ -74,7 +74,7 @@ def _acceptors_overlook_new_lease_bytes(right: Any) -> Any:
     return broken
 
 
-@_replaces(Expiring, "_count_time")
+@_replaces(Expiring, "_update_timer")
 def _acceptors_count_from_the_time_of_the_writer(right: Any) -> Any:
     def broken(self: Expiring, name: str, key: Any) -> bool:
         if right(self, name, key):

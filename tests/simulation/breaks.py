@@ -15,6 +15,8 @@ import trio
 from paxoskv import KV, Unavailable, VersionTaken, members
 from paxoskv.acceptor import _answers, background
 from paxoskv.acceptor._answers import Answers
+from paxoskv.acceptor._commits import CommitTracker
+from paxoskv.acceptor._records import RecordBuffer
 from paxoskv.acceptor._vote_log import VoteLog
 from paxoskv.acceptor.host import Host
 from paxoskv.client import cluster
@@ -89,11 +91,11 @@ def r1_the_word_comes_before_the_disk(right: Any) -> object:
     return broken
 
 
-@_breaks(Answers, "to", "kill", "power cut")
+@_breaks(Answers, "answer", "kill", "power cut")
 def r1_reads_rest_on_nothing(right: Any) -> object:
     def broken(self: Answers, sender: bytes, payload: bytes) -> Any:
         answer = right(self, sender, payload)
-        return answer._replace(needs_sync=(sender, payload) in self.record)
+        return answer._replace(needs_sync=(sender, payload) in self.record.frames)
 
     return broken
 
@@ -108,13 +110,13 @@ def r1_a_failed_write_counts(right: Any) -> object:
     return broken
 
 
-@_breaks(Answers, "to", "kill", "power cut", "nonsense")
+@_breaks(Answers, "answer", "kill", "power cut", "nonsense")
 def r1_what_comes_before_a_malformed_request_is_not_journaled(right: Any) -> object:
     def broken(self: Answers, sender: bytes, payload: bytes) -> Any:
         try:
             return right(self, sender, payload)
         except ProtocolError:
-            self.record.remove((sender, payload))
+            self.record.frames.remove((sender, payload))
             raise
 
     return broken
@@ -254,12 +256,12 @@ def r8_the_proposal_of_a_cancelled_call_counts_as_chosen(right: Any) -> object:
     return broken
 
 
-@_breaks(Answers, "_learn")
+@_breaks(CommitTracker, "learn")
 def r8_what_is_chosen_is_not_heard(right: Any) -> object:
     return lambda self, sender, chosen: None
 
 
-@_breaks(Answers, "turn", "kill", "power cut")
+@_breaks(RecordBuffer, "on_rotation", "kill", "power cut")
 def r8_what_is_chosen_is_forgotten_with_the_journal(right: Any) -> object:
     return lambda self: None
 
@@ -357,19 +359,19 @@ def r12_no_version_is_ever_dropped(right: Any) -> object:
 # --- R13, members; the second number is that of the part ------------------------------
 
 
-@_breaks(Answers, "to", "stall")
+@_breaks(Answers, "answer", "stall")
 def r13_1_a_frame_of_an_earlier_epoch_is_answered(right: Any) -> object:
     def broken(self: Answers, sender: bytes, payload: bytes) -> Any:
         now = self._acceptor.epoch
         self._acceptor.epoch, *frame = open_requests(payload)
-        answer = self._answer(sender, payload, *frame)
+        answer = self._dispatch(sender, payload, *frame)
         self._acceptor.epoch = now
         return answer._replace(epoch=now)
 
     return broken
 
 
-@_breaks(Answers, "_note", "kill", "power cut")
+@_breaks(RecordBuffer, "add", "kill", "power cut")
 def r13_1_the_epoch_is_not_in_the_journal(right: Any) -> object:
     return lambda self, sender, *rest: sender and right(self, sender, *rest)
 
@@ -410,7 +412,7 @@ def r13_4_votes_are_not_settled(right: Any) -> object:
     return broken
 
 
-@_breaks(VoteLog, "note")
+@_breaks(VoteLog, "add")
 def r13_4_the_trail_is_ignored(right: Any) -> object:
     # The choice of the change is on each trail. To lose that would be too easy to find.
     return lambda self, votes: right(self, [each for each in votes if each[0] == MEMBERS])

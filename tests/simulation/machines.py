@@ -7,7 +7,7 @@ from random import Random
 
 import trio
 
-from paxoskv.acceptor import _answers
+from paxoskv.acceptor import _commits
 from paxoskv.acceptor.background import Background
 from paxoskv.acceptor.host import Host
 from paxoskv.acceptor.server import Server
@@ -120,9 +120,10 @@ class Machine:
 
     def check_limits(self, keys: Iterable[str]) -> Iterator[str]:
         """Yield what the acceptor has too much of (rule R12)."""
-        heard = sum(len(requests) for _, requests in self.host._answers._heard.values())
-        if heard * _answers._REQUEST_BYTES > _answers.MAX_UNCOMMITTED_BYTES:
-            yield f"{self.name} remembers {heard} requests"
+        pending = self.host._answers.commits._pending
+        tracked = sum(len(requests) for _, requests in pending.values())
+        if tracked * _commits._REQUEST_BYTES > _commits.MAX_UNCOMMITTED_BYTES:
+            yield f"{self.name} tracks {tracked} requests"
         for key in keys:
             if (kept := len(self.host.acceptor.keys.get(key).chosen)) > max(self._keep):
                 yield f"{self.name} keeps {kept} versions of {key!r}"

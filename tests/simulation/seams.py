@@ -23,7 +23,7 @@ import trio
 
 import paxoskv.identity
 from paxoskv import leases
-from paxoskv.acceptor import _answers, _upkeep, _vote_log, _watches, host
+from paxoskv.acceptor import _commits, _upkeep, _vote_log, _watches, host
 from paxoskv.backup import online
 from paxoskv.client import _dial, _names, _watching, link
 from paxoskv.client._names import Endpoint
@@ -83,11 +83,11 @@ def simulated(network: Network, processes: Processes, seed: str, keep: int) -> I
             (_upkeep, "MAX_OBSOLETE_ROWS", 1),
             (keyspace, "MAX_SKIPPED_KEYS", 1 if few > 1 else keyspace.MAX_SKIPPED_KEYS),
             (host, "MAX_GROUP_COMMIT_BYTES", MAX_RECORD_BYTES // 2 // few),
-            (_answers, "MAX_GROUP_COMMIT_BYTES", MAX_RECORD_BYTES // 2 // few),
+            (_commits, "MAX_GROUP_COMMIT_BYTES", MAX_RECORD_BYTES // 2 // few),
             (
-                _answers,
+                _commits,
                 "MAX_UNCOMMITTED_BYTES",
-                _answers.MAX_UNCOMMITTED_BYTES if few == 1 else 4000,
+                _commits.MAX_UNCOMMITTED_BYTES if few == 1 else 4000,
             ),
             (keys, "MAX_HOT_BYTES", keys.MAX_HOT_BYTES if few == 1 else 4000),
             (journal, "MAX_RECORD_BYTES", MAX_RECORD_BYTES),
