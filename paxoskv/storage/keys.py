@@ -15,35 +15,37 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
 from heapq import merge
-from itertools import chain, islice
+from itertools import islice
 from operator import itemgetter
 from sys import getsizeof
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import cbor2
-from sortedcontainers import SortedDict, SortedList
+from sortedcontainers import SortedDict
 
-from ..errors import StoreDamaged
-from ..limits import CHECKPOINT_STEP_VERSIONS, KIB, MAX_HOT_BYTES
-from ..paxos.acceptor import Register
-from ..paxos.keyspace import FlatVote, Key, Registers
+from ..limits import CHECKPOINT_STEP_VERSIONS, MAX_HOT_BYTES
+from ..paxos.keyspace import Key
 from ..paxos.messages import NO_TOP
+from ._changed import ChangedKeys
+from ._stored import (
+    StoredRegisters,
+    damaged,
+    dump_key,
+    has_value,
+    is_counted,
+    is_dead,
+    load_key,
+    size_of_versions,
+    stored_top,
+)
 from .changelog import ChangeLog
 from .records import (
     DEAD,
     EXPIRING,
     SUMMARY,
-    dump_only,
-    dump_register,
-    dump_summary,
     expiring_name,
-    load_register,
     load_summary,
-    register_name,
-    register_of_only,
-    registers_prefix,
     summary_name,
-    version_of,
 )
 
 if TYPE_CHECKING:  # an acceptor in memory works without RocksDB
@@ -62,14 +64,8 @@ MIGRATED: Final = b"migrated"
 """The name of the row with the key up to which :meth:`Keys.migrate` has come; empty: it is done."""
 
 _KEY_BYTES: Final = 512  # what a key takes in memory besides its name and its values, roughly
-_NUMBER_BYTES: Final = 40  # what an integer takes in a tuple
 _FORGOTTEN: Final = 512  # so many keys are forgotten at a time: all at once would take too long
 _BEYOND: Final = b"\xff"  # sorts above every byte of UTF-8
-_FEW: Final = 64  # up to so many versions are deleted without a search for those that exist
-
-_SMALL: Final = KIB
-"""The largest value that shares a row with the summary of its key, in bytes. It comes into memory
-with the summary, and any change of the key keeps it there until the key is saved."""
 
 
 class _Row(NamedTuple):
@@ -77,94 +73,6 @@ class _Row(NamedTuple):
 
     data: bytes
     dead: bool
-
-
-class _StoredRegisters(Registers):
-    """The registers of a key that has rows. Those that changed since, and the newest, are here.
-
-    What is read from disk does not stay in memory, for it may be large.
-
-    Attributes:
-        floor: the floor of the key as it was saved last. Rows of versions below it are gone.
-        only: whether the key has a single version with a small value, and so a single row.
-        top: the top of the key as it was saved last.
-        dead: whether its summary is among those of the dead keys.
-    """
-
-    __slots__ = ("_name", "_rows", "dead", "floor", "only", "top")
-
-    def __init__(self, rows: Rows, name: str, key: Key, *, only: bool, dead: bool) -> None:
-        self._rows = rows
-        self._name = name
-        self.floor = key.floor
-        self.only = only
-        self.dead = dead
-        self.top = key.top
-
-    def __missing__(self, ver: int) -> Register | FlatVote:
-        """Read the register of a version that is not in memory."""
-        name = register_name(registers_prefix(self._name), ver)
-        (data,) = self._rows.get([name])
-        return super().__missing__(ver) if data is None else _load_register(name, data)
-
-    def below(self, ver: int) -> Iterator[int]:
-        """Yield the versions below ``ver`` that have a register, the highest first, some twice."""
-        return merge(super().below(ver), self._stored(ver), reverse=True)
-
-    def _stored(self, ver: int) -> Iterator[int]:
-        if ver <= 0 or self.only:
-            return
-        prefix = registers_prefix(self._name)
-        start = register_name(prefix, ver - 1)
-        for name, _ in self._rows.rows(start, backwards=True):
-            if not name.startswith(prefix):
-                break
-            yield version_of(name)
-
-
-class _Ordered(dict[str, Key]):
-    """Keys that are put in order when somebody asks for that, not before."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self._names: SortedList[str] = SortedList()  # of the keys that came first
-
-    def remove(self, name: str) -> None:
-        """Remove a key if it is here."""
-        if self.pop(name, None) is not None:
-            self._names.discard(name)
-
-    def after(self, prefix: str, after: str) -> Iterator[tuple[str, Key]]:
-        """Yield the keys that begin with ``prefix`` and sort after ``after``, in order."""
-        self._names.update([*islice(reversed(self), len(self) - len(self._names))])
-        start = max(prefix, after)
-        for name in self._names.irange(start, inclusive=(start != after, True)):
-            if not name.startswith(prefix):
-                break
-            yield name, self[name]
-
-
-class _Changed(_Ordered):
-    """Keys that have changed. Those marked while dead are in ``dead`` instead.
-
-    A key that has changed again since may be in both.
-    """
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.dead = _Ordered()
-
-    def __bool__(self) -> bool:
-        return len(self) + len(self.dead) > 0
-
-    def find(self, name: str) -> Key | None:
-        """Return a key, dead or not; None: it has not changed."""
-        return self.get(name) or self.dead.get(name)
-
-    def each(self) -> Iterator[tuple[str, Key]]:
-        """Iterate over all keys, dead or not."""
-        dead = ((name, key) for name, key in self.dead.items() if name not in self)
-        return chain(self.items(), dead)
 
 
 class Keys:
@@ -193,14 +101,14 @@ class Keys:
 
     def __init__(self, rows: Rows | None = None) -> None:
         self.hot: dict[str, Key] = {}
-        self.changed = _Changed()
+        self.changed = ChangedKeys()
         self.expiring: SortedDict[str, bool] = SortedDict()
         self.obsolete = 0
         self._far: dict[str, Key] = {}  # used before those in `hot`
         self._old: dict[str, Key] = {}  # used before those, and forgotten a few at a time
         self._size = 0  # of what came to `hot`, in bytes, roughly
         self._rows = rows
-        self._saving = _Changed()  # had changed when the files turned
+        self._saving = ChangedKeys()  # had changed when the files turned
         self._unsaved: Iterator[tuple[str, Key]] = iter(())  # those of them that are not saved yet
         self._saving_expiring: SortedDict[str, bool] = SortedDict()
         self._timers: dict[str, bytes] = {}  # only if there are no rows
@@ -214,7 +122,7 @@ class Keys:
         if rows is not None:
             count, recorded, self.membership = rows.get([COUNT, JOURNAL, MEMBERSHIP])
             if count is None or recorded is None:
-                raise _damaged(COUNT if count is None else JOURNAL)
+                raise damaged(COUNT if count is None else JOURNAL)
             self._count = cbor2.loads(count)
             self.checkpointed_record = int.from_bytes(recorded, "big")
             self._has_dead_rows = any(rows.rows(DEAD, DEAD + _BEYOND))
@@ -246,7 +154,7 @@ class Keys:
                 absent.append(name)
             else:
                 hot[name] = key
-                self._size += _KEY_BYTES + getsizeof(name) + _size_of_versions(key)
+                self._size += _KEY_BYTES + getsizeof(name) + size_of_versions(key)
         self._size += _KEY_BYTES * len(absent) + sum(map(getsizeof, absent))
         if absent and self._rows is not None:
             absent = self._bring_stored(absent, dead=False)
@@ -267,8 +175,8 @@ class Keys:
             if data is None:
                 absent.append(name)
             else:
-                self.hot[name] = key = self._load(name, data, dead=dead)
-                self._size += _size_of_versions(key)
+                self.hot[name] = key = load_key(self._rows, name, data, dead=dead)
+                self._size += size_of_versions(key)
         return absent
 
     def evict(self, size: int) -> None:
@@ -294,7 +202,7 @@ class Keys:
         """Iterate as :meth:`after` does, but without most dead keys. The others come as None."""
         unsaved = [keys.after(prefix, after) for keys in (self.changed, self._saving)]
         for name, key in self._merged(*unsaved, self._stored(prefix, after, dead=False)):
-            yield name, None if _is_dead(key) else key
+            yield name, None if is_dead(key) else key
 
     def _merged(self, *sources: Iterator[tuple[str, Key | _Row]]) -> Iterator[tuple[str, Key]]:
         """Merge keys and rows that are each in order. A key that has changed replaces its row."""
@@ -302,7 +210,8 @@ class Keys:
         for name, key in merge(*sources, key=itemgetter(0)):
             if name != last:
                 if isinstance(key, _Row):
-                    key = self._changed(name) or self._load(name, key.data, dead=key.dead)
+                    assert self._rows is not None
+                    key = self._changed(name) or load_key(self._rows, name, key.data, dead=key.dead)
                 yield name, key
             last = name
 
@@ -335,7 +244,7 @@ class Keys:
             try:
                 top, *_ = load_summary(data)
             except ValueError as error:
-                raise _damaged(summary_name(name, dead=dead)) from error
+                raise damaged(summary_name(name, dead=dead)) from error
             yield name, top
 
     def read_rows(self, start: bytes, most: int, most_bytes: int) -> bytes:
@@ -381,38 +290,24 @@ class Keys:
 
     def statistics(self) -> tuple[int, int]:
         """Return how many keys have more than promises, and how many bytes are on disk."""
-        new = [key for _, key in self.changed.each() if key.top != NO_TOP and not _is_counted(key)]
+        new = [key for _, key in self.changed.each() if key.top != NO_TOP and not is_counted(key)]
         new += [
             key
             for name, key in self._saving.each()
-            if key.top != NO_TOP and not _is_counted(key) and self.changed.find(name) is None
+            if key.top != NO_TOP and not is_counted(key) and self.changed.find(name) is None
         ]
         return self._count + len(new), 0 if self._rows is None else self._rows.size()
-
-    def _load(self, name: str, data: bytes, *, dead: bool) -> Key:
-        """Make a key from its row."""
-        assert self._rows is not None
-        key = Key()
-        try:
-            key.top, key.reach, key.floor, key.chosen = load_summary(data)
-        except ValueError as error:
-            raise _damaged(summary_name(name, dead=dead)) from error
-        only = register_of_only(data)
-        key.registers = _StoredRegisters(self._rows, name, key, only=only is not None, dead=dead)
-        if only is not None:
-            key.registers[key.reach] = _load_register(summary_name(name, dead=dead), only)
-        return key
 
     # --- Saving ------------------------------------------------------------------------
 
     def mark_changed(self, name: str, key: Key) -> None:
         """Take note that a key has changed. For a live one, setting ``changed`` does the same."""
-        if not _is_dead(key):
+        if not is_dead(key):
             self.changed[name] = key
             return
         self.changed.remove(name)
         self.changed.dead[name] = key
-        self.obsolete += isinstance(key.registers, _StoredRegisters) and not key.registers.dead
+        self.obsolete += isinstance(key.registers, StoredRegisters) and not key.registers.dead
 
     @property
     def next_checkpoint(self) -> int:
@@ -433,7 +328,7 @@ class Keys:
         """Begin to save all that has changed by now. What was to be saved before must be saved."""
         assert not self._saving, "the last turn must be saved"
         self.checkpoints += 1
-        self._saving, self.changed = self.changed, _Changed()
+        self._saving, self.changed = self.changed, ChangedKeys()
         self._saving_expiring, self.expiring = self.expiring, SortedDict()
         self.obsolete = 0
         self.restart_checkpoint()
@@ -452,23 +347,25 @@ class Keys:
 
         They are durable only after :meth:`flush_checkpoint`.
         """
+        assert self._rows is not None
         assert self.log is not None
         keys = []
-        for item in self._unsaved:
-            keys.append(item)
-            most -= len(item[1].registers) or 1
+        for name, key in self._unsaved:
+            keys.append((name, key))
+            most -= len(key.registers) or 1
             if most <= 0:
                 break
         if not keys:
             return False
         rows: list[tuple[bytes, bytes | None]] = []
-        kept = [self._dump(name, key, rows) for name, key in keys]
-        count = self._count + sum([key.top != NO_TOP and not _is_counted(key) for _, key in keys])
+        kept = [dump_key(self._rows, name, key, rows) for name, key in keys]
+        self._has_dead_rows = self._has_dead_rows or any(registers.dead for registers in kept)
+        count = self._count + sum([key.top != NO_TOP and not is_counted(key) for _, key in keys])
         # A key is saved as it is now. The journal may never get the commit that lets it expire.
         for news in filter(None, (self._saving_expiring, self.expiring)):
             rows += [(expiring_name(name), b"") for name, _ in keys if news.get(name)]
         rows += [(COUNT, cbor2.dumps(count)), (MEMBERSHIP, self.membership)]
-        self.log.write(rows, [(name, key, _saved_top(key)) for name, key in keys])
+        self.log.write(rows, [(name, key, stored_top(key)) for name, key in keys])
         self._count = count
         for (_, key), registers in zip(keys, kept, strict=True):
             key.registers = registers
@@ -495,57 +392,10 @@ class Keys:
 
     def end_checkpoint(self) -> None:
         """Take note that all that had changed at the last turn is durable."""
-        self._saving = _Changed()
+        self._saving = ChangedKeys()
         self._durable_checkpoint = self.checkpoints
         if self.log is not None:
             self.log.mark_durable()
-
-    def _dump(
-        self, name: str, key: Key, rows: list[tuple[bytes, bytes | None]]
-    ) -> _StoredRegisters:
-        """Add the rows of a key to those that are to be written.
-
-        Returns:
-            What the key keeps of its registers in memory once they are written.
-        """
-        assert self._rows is not None
-        before = key.registers
-        only = (
-            (not isinstance(before, _StoredRegisters) or before.only)
-            and len(before) == 1
-            and key.top == key.reach
-            and not key.floor
-            and _size_of(before[key.reach]) <= _SMALL
-        )
-        dead = _is_dead(key)
-        summary = summary_name(name, dead=dead)
-        self._has_dead_rows |= dead
-        if isinstance(before, _StoredRegisters) and before.dead != dead:
-            rows.append((summary_name(name, dead=before.dead), None))
-        kept = _StoredRegisters(self._rows, name, key, only=only, dead=dead)
-        if key.reach in before:
-            kept[key.reach] = before[key.reach]
-        if only:
-            ver = key.reach
-            known = bool(key.chosen)
-            rows.append((summary, dump_only(ver, known, dump_register(before[ver], known))))
-            return kept
-        rows.append((summary, dump_summary(key.top, key.reach, key.floor, key.chosen)))
-        prefix = registers_prefix(name)
-        chosen = key.chosen if isinstance(key.chosen, range) else {*key.chosen}
-        for ver, register in before.items():
-            if ver >= key.floor:
-                data = dump_register(register, ver in chosen)
-                rows.append((register_name(prefix, ver), data))
-        if isinstance(before, _StoredRegisters) and not before.only:
-            rows += [(register_name(prefix, ver), None) for ver in self._dropped(before, key)]
-        return kept
-
-    def _dropped(self, before: _StoredRegisters, key: Key) -> Iterable[int]:
-        """Return the versions to delete since the floor has risen, and some that do not exist."""
-        if key.floor - before.floor <= _FEW:
-            return range(before.floor, key.floor)
-        return [ver for ver in before.below(key.floor) if ver not in before]
 
     # --- Maintenance -------------------------------------------------------------------
 
@@ -565,8 +415,8 @@ class Keys:
         found = [*islice(self._stored("", self._migrated, dead=False), most)]
         dead = {}
         for name, (data, _) in found:
-            key = self._load(name, data, dead=False)
-            if key.top == key.latest and not _has_value(key):
+            key = load_key(self._rows, name, data, dead=False)
+            if key.top == key.latest and not has_value(key):
                 dead[name] = data
         last = None if len(found) < most else max(name for name, _ in found)
         rows: list[tuple[bytes, bytes | None]] = [(MIGRATED, (last or "").encode())]
@@ -579,72 +429,13 @@ class Keys:
         for name in dead:
             cached = self.hot.get(name) or self._far.get(name) or self._changed(name)
             if cached is not None:
-                assert isinstance(cached.registers, _StoredRegisters), "it has a row"
+                assert isinstance(cached.registers, StoredRegisters), "it has a row"
                 cached.registers.dead = True
         return last is not None
 
     def compact(self, start: bytes) -> bytes | None:
         """Free disk space, a part at a time: see :meth:`.Rows.compact`."""
         return None if self._rows is None else self._rows.compact(start)
-
-
-def _is_dead(key: Key) -> bool:
-    """Return whether a key is dead, without reading the disk.
-
-    The answer is False for a dead key that :meth:`Keys.migrate` has still to move.
-    """
-    top, registers = key.top, key.registers
-    if top in registers:
-        return _value_in(registers[top]) is None and top == key.latest
-    if top == NO_TOP:
-        return True
-    # The top has not changed since the key was saved, or its register would be in memory.
-    return isinstance(registers, _StoredRegisters) and registers.dead and top == key.latest
-
-
-def _has_value(key: Key) -> bool:
-    """Return whether the latest version that is known has a value. This may read the disk."""
-    _, proposal = key.latest_chosen()
-    return proposal is not None and proposal.value is not None
-
-
-def _size_of_versions(key: Key) -> int:
-    """Return how many bytes the values of a key and the numbers of its versions take in memory."""
-    numbers = 0 if isinstance(key.chosen, range) else len(key.chosen)
-    return _NUMBER_BYTES * numbers + sum(map(_size_of, key.registers.values()))
-
-
-def _size_of(register: Register | FlatVote) -> int:
-    """Return how many bytes the value in a register has."""
-    return len(_value_in(register) or b"")
-
-
-def _value_in(register: Register | FlatVote) -> bytes | None:
-    """Return the value that is chosen or voted for in a register, if any."""
-    if isinstance(register, Register):
-        proposal = register.chosen or (register.voted and register.voted.proposal)
-        return None if proposal is None else proposal.value
-    _, _, value, _, _ = register
-    return value
-
-
-def _is_counted(key: Key) -> bool:
-    return _saved_top(key) != NO_TOP
-
-
-def _saved_top(key: Key) -> int:
-    return key.registers.top if isinstance(key.registers, _StoredRegisters) else NO_TOP
-
-
-def _load_register(name: bytes, data: bytes) -> Register:
-    try:
-        return load_register(data)
-    except ValueError as error:
-        raise _damaged(name) from error
-
-
-def _damaged(name: bytes) -> StoreDamaged:
-    return StoreDamaged(f"the store is damaged: its row {name[:80]!r} is no such row")
 
 
 class Memory:

@@ -37,7 +37,7 @@ from paxoskv.paxos.quorums import Joint, Quorums
 from paxoskv.paxos.reader import Reader
 from paxoskv.paxos.round import Round
 from paxoskv.paxos.tops import Tops
-from paxoskv.storage import keys, membership
+from paxoskv.storage import _stored, membership
 from paxoskv.storage.journal import Journal
 from paxoskv.storage.keys import Keys
 from paxoskv.wire.frames import open_requests
@@ -266,7 +266,7 @@ def r8_what_is_chosen_is_forgotten_with_the_journal(right: Any) -> object:
     return lambda self: None
 
 
-@_breaks(keys, "dump_summary", "kill", "power cut")
+@_breaks(_stored, "dump_summary", "kill", "power cut")
 def r9_the_floor_is_not_saved(right: Any) -> object:
     return lambda top, reach, floor, chosen: right(top, reach, 0, chosen)
 

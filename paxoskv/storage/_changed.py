@@ -1,0 +1,55 @@
+"""The keys that have changed since a checkpoint began, with ordered iteration for scans."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import chain, islice
+
+from sortedcontainers import SortedList
+
+from ..paxos.keyspace import Key
+
+
+class _Ordered(dict[str, Key]):
+    """Keys that are put in order when somebody asks for that, not before."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._names: SortedList[str] = SortedList()  # of the keys that came first
+
+    def remove(self, name: str) -> None:
+        """Remove a key if it is here."""
+        if self.pop(name, None) is not None:
+            self._names.discard(name)
+
+    def after(self, prefix: str, after: str) -> Iterator[tuple[str, Key]]:
+        """Yield the keys that begin with ``prefix`` and sort after ``after``, in order."""
+        self._names.update([*islice(reversed(self), len(self) - len(self._names))])
+        start = max(prefix, after)
+        for name in self._names.irange(start, inclusive=(start != after, True)):
+            if not name.startswith(prefix):
+                break
+            yield name, self[name]
+
+
+class ChangedKeys(_Ordered):
+    """Keys that have changed. Those marked while dead are in ``dead`` instead.
+
+    A key that has changed again since may be in both.
+    """
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.dead = _Ordered()
+
+    def __bool__(self) -> bool:
+        return len(self) + len(self.dead) > 0
+
+    def find(self, name: str) -> Key | None:
+        """Return a key, dead or not; None: it has not changed."""
+        return self.get(name) or self.dead.get(name)
+
+    def each(self) -> Iterator[tuple[str, Key]]:
+        """Iterate over all keys, dead or not."""
+        dead = ((name, key) for name, key in self.dead.items() if name not in self)
+        return chain(self.items(), dead)

@@ -1,0 +1,201 @@
+"""One key and its rows in the store: how the key is loaded, and which rows a checkpoint writes.
+
+:mod:`.records` encodes the individual rows. :mod:`.keys` defines what a *dead* key is.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from heapq import merge
+from typing import TYPE_CHECKING, Final
+
+from ..errors import StoreDamaged
+from ..limits import KIB
+from ..paxos.acceptor import Register
+from ..paxos.keyspace import FlatVote, Key, Registers
+from ..paxos.messages import NO_TOP
+from .records import (
+    dump_only,
+    dump_register,
+    dump_summary,
+    load_register,
+    load_summary,
+    register_name,
+    register_of_only,
+    registers_prefix,
+    summary_name,
+    version_of,
+)
+
+if TYPE_CHECKING:  # an acceptor in memory works without RocksDB
+    from ._rocks import Rows
+
+_NUMBER_BYTES: Final = 40  # what an integer takes in a tuple
+_FEW: Final = 64  # up to so many versions are deleted without a search for those that exist
+
+_SMALL: Final = KIB
+"""The largest value that shares a row with the summary of its key, in bytes. It comes into memory
+with the summary, and any change of the key keeps it there until the key is saved."""
+
+
+class StoredRegisters(Registers):
+    """The registers of a key that has rows. Those that changed since, and the newest, are here.
+
+    What is read from disk does not stay in memory, for it may be large.
+
+    Attributes:
+        floor: the floor of the key as it was saved last. Rows of versions below it are gone.
+        only: whether the key has a single version with a small value, and so a single row.
+        top: the top of the key as it was saved last.
+        dead: whether its summary is among those of the dead keys.
+    """
+
+    __slots__ = ("_name", "_rows", "dead", "floor", "only", "top")
+
+    def __init__(self, rows: Rows, name: str, key: Key, *, only: bool, dead: bool) -> None:
+        self._rows = rows
+        self._name = name
+        self.floor = key.floor
+        self.only = only
+        self.dead = dead
+        self.top = key.top
+
+    def __missing__(self, ver: int) -> Register | FlatVote:
+        """Read the register of a version that is not in memory."""
+        name = register_name(registers_prefix(self._name), ver)
+        (data,) = self._rows.get([name])
+        return super().__missing__(ver) if data is None else _load_register(name, data)
+
+    def below(self, ver: int) -> Iterator[int]:
+        """Yield the versions below ``ver`` that have a register, the highest first, some twice."""
+        return merge(super().below(ver), self._stored(ver), reverse=True)
+
+    def _stored(self, ver: int) -> Iterator[int]:
+        if ver <= 0 or self.only:
+            return
+        prefix = registers_prefix(self._name)
+        start = register_name(prefix, ver - 1)
+        for name, _ in self._rows.rows(start, backwards=True):
+            if not name.startswith(prefix):
+                break
+            yield version_of(name)
+
+
+def load_key(rows: Rows, name: str, data: bytes, *, dead: bool) -> Key:
+    """Make a key from its row."""
+    key = Key()
+    try:
+        key.top, key.reach, key.floor, key.chosen = load_summary(data)
+    except ValueError as error:
+        raise damaged(summary_name(name, dead=dead)) from error
+    only = register_of_only(data)
+    key.registers = StoredRegisters(rows, name, key, only=only is not None, dead=dead)
+    if only is not None:
+        key.registers[key.reach] = _load_register(summary_name(name, dead=dead), only)
+    return key
+
+
+def dump_key(
+    rows: Rows, name: str, key: Key, batch: list[tuple[bytes, bytes | None]]
+) -> StoredRegisters:
+    """Add the rows of a key to those that are to be written.
+
+    Returns:
+        What the key keeps of its registers in memory once they are written.
+    """
+    before = key.registers
+    only = (
+        (not isinstance(before, StoredRegisters) or before.only)
+        and len(before) == 1
+        and key.top == key.reach
+        and not key.floor
+        and _size_of(before[key.reach]) <= _SMALL
+    )
+    dead = is_dead(key)
+    summary = summary_name(name, dead=dead)
+    if isinstance(before, StoredRegisters) and before.dead != dead:
+        batch.append((summary_name(name, dead=before.dead), None))
+    kept = StoredRegisters(rows, name, key, only=only, dead=dead)
+    if key.reach in before:
+        kept[key.reach] = before[key.reach]
+    if only:
+        ver = key.reach
+        known = bool(key.chosen)
+        batch.append((summary, dump_only(ver, known, dump_register(before[ver], known))))
+        return kept
+    batch.append((summary, dump_summary(key.top, key.reach, key.floor, key.chosen)))
+    prefix = registers_prefix(name)
+    chosen = key.chosen if isinstance(key.chosen, range) else {*key.chosen}
+    for ver, register in before.items():
+        if ver >= key.floor:
+            data = dump_register(register, ver in chosen)
+            batch.append((register_name(prefix, ver), data))
+    if isinstance(before, StoredRegisters) and not before.only:
+        batch += [(register_name(prefix, ver), None) for ver in _dropped(before, key)]
+    return kept
+
+
+def _dropped(before: StoredRegisters, key: Key) -> Iterable[int]:
+    """Return the versions to delete since the floor has risen, and some that do not exist."""
+    if key.floor - before.floor <= _FEW:
+        return range(before.floor, key.floor)
+    return [ver for ver in before.below(key.floor) if ver not in before]
+
+
+def is_dead(key: Key) -> bool:
+    """Return whether a key is dead, without reading the disk.
+
+    The answer is False for a dead key that :meth:`Keys.migrate` has still to move.
+    """
+    top, registers = key.top, key.registers
+    if top in registers:
+        return _value_in(registers[top]) is None and top == key.latest
+    if top == NO_TOP:
+        return True
+    # The top has not changed since the key was saved, or its register would be in memory.
+    return isinstance(registers, StoredRegisters) and registers.dead and top == key.latest
+
+
+def has_value(key: Key) -> bool:
+    """Return whether the latest version that is known has a value. This may read the disk."""
+    _, proposal = key.latest_chosen()
+    return proposal is not None and proposal.value is not None
+
+
+def size_of_versions(key: Key) -> int:
+    """Return how many bytes the values of a key and the numbers of its versions take in memory."""
+    numbers = 0 if isinstance(key.chosen, range) else len(key.chosen)
+    return _NUMBER_BYTES * numbers + sum(map(_size_of, key.registers.values()))
+
+
+def _size_of(register: Register | FlatVote) -> int:
+    """Return how many bytes the value in a register has."""
+    return len(_value_in(register) or b"")
+
+
+def _value_in(register: Register | FlatVote) -> bytes | None:
+    """Return the value that is chosen or voted for in a register, if any."""
+    if isinstance(register, Register):
+        proposal = register.chosen or (register.voted and register.voted.proposal)
+        return None if proposal is None else proposal.value
+    _, _, value, _, _ = register
+    return value
+
+
+def is_counted(key: Key) -> bool:
+    return stored_top(key) != NO_TOP
+
+
+def stored_top(key: Key) -> int:
+    return key.registers.top if isinstance(key.registers, StoredRegisters) else NO_TOP
+
+
+def _load_register(name: bytes, data: bytes) -> Register:
+    try:
+        return load_register(data)
+    except ValueError as error:
+        raise damaged(name) from error
+
+
+def damaged(name: bytes) -> StoreDamaged:
+    return StoreDamaged(f"the store is damaged: its row {name[:80]!r} is no such row")
