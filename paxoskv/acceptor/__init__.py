@@ -1,1 +1,1 @@
-"""An acceptor as a server: it answers clients, and catches up on what it has missed."""
+"""The acceptor server: it answers clients, and catches up on the writes that it has missed."""

@@ -1,6 +1,6 @@
 """Reads the change logs of all members, and learns the versions that they show to be missing.
 
-The acceptor's own log is one of them: it has the votes whose outcome the acceptor never heard.
+This includes the acceptor's own log, which has the votes whose outcome the acceptor never learned.
 """
 
 from __future__ import annotations
@@ -29,14 +29,14 @@ _FIRST_PROTOCOL: Final = 7  # earlier versions of the protocol have no change lo
 _START: Final = Cursor(0, 0, None)  # of every log in a new cluster
 _LINK_POLL: Final = 0.1  # seconds between two checks whether a link is still up
 _MAX_REST: Final = 10.0  # seconds
-_LEARNING_REST: Final = 10  # seconds of rest for each second of learning in a full comparison
+_LEARNING_REST: Final = 10  # seconds of pause for each second of learning in a full comparison
 
 
 async def yield_to_clients(host: Host, reading: float, learning: float) -> None:
-    """Rest after a step of a full comparison, so that clients lose under a tenth of their rate.
+    """Pause after a step of a full comparison, so that clients lose under 10% of their throughput.
 
     Args:
-        host: the acceptor. It does not rest if no clients use it.
+        host: the acceptor. There is no pause if no clients are active.
         reading: how many seconds it took to compare the keys. All members may do that at once.
         learning: how many seconds it took to learn what was missing.
     """
@@ -46,7 +46,7 @@ async def yield_to_clients(host: Host, reading: float, learning: float) -> None:
 
 @dataclass
 class _Progress:
-    """How far the current pass has come in one member's log.
+    """The progress of the current pass in one member's log.
 
     Attributes:
         checkpoint: the member's checkpoint that the pass waits for; None: not requested yet.
@@ -66,13 +66,13 @@ class _Progress:
 class LogReader:
     """Follows the change logs of the members of a stable epoch.
 
-    A *pass* asks each member for a checkpoint, and reads its log up to there. Once that is done for
-    a quorum, the acceptor knows the latest version of each key as of the start of the pass.
+    A *pass* asks each member for a checkpoint, and reads the member's log up to that checkpoint.
+    Once a quorum is read, the acceptor knows each key's latest version as of the start of the pass.
 
     Args:
         host: the acceptor.
-        client: its client.
-        learner: learns what is missing.
+        client: the acceptor's own client.
+        learner: learns the missing versions.
     """
 
     def __init__(self, host: Host, client: Client, learner: Learner) -> None:
@@ -85,7 +85,7 @@ class LogReader:
 
     @property
     def is_supported(self) -> bool:
-        """Whether to rely on logs: not if it takes a member without one to form a quorum now."""
+        """Whether logs can be used: not if a quorum currently needs a member that has no log."""
         if self._host.log is None:
             return False
         cluster = self._client.cluster
@@ -114,7 +114,7 @@ class LogReader:
         self._progress = {}
 
     async def read(self) -> bool:
-        """Learn from the next page of each member that answers. Return whether more are waiting."""
+        """Learn from the next page of each responding member. Return whether more pages remain."""
         epoch = self._host.membership.epoch
         if epoch.number != self._epoch:
             self._epoch = epoch.number
@@ -142,8 +142,8 @@ class LogReader:
         compared = trio.current_time()
         await self._learn(missing, settle_at=progress.since + SETTLE_DELAY)
         if page.cursor != cursor:
-            await host.durable()  # also the commits because of which an entry was skipped
-            if host.log is not log:  # the disk has failed, and these may be lost
+            await host.durable()  # including the commits that caused an entry to be skipped
+            if host.log is not log:  # the disk has failed, so those commits may be lost
                 return
             host.save_cursor(member, page.cursor)
         progress.checkpoint = page.checkpoint
@@ -155,15 +155,15 @@ class LogReader:
         if is_listing and page.cursor.offset == cursor.offset:
             await yield_to_clients(host, compared - began, trio.current_time() - compared)
         elif cursor.after is not None and not is_listing:
-            host.request_checkpoint()  # or a crash would make it list the keys again
+            host.request_checkpoint()  # otherwise a crash would repeat the listing
 
     async def _learn(self, missing: dict[str, int], settle_at: float) -> None:
         """Learn the latest versions of some keys, and settle the votes that are above them."""
-        missing.pop(MEMBERS, None)  # members learn of epochs by notices
+        missing.pop(MEMBERS, None)  # members learn of epochs through notices instead
         await self._learner.learn_keys(missing)
         if not self._host.missing(missing):
             return
-        # The entry is never read again, so a vote that is still in transit must not decide it.
+        # The entry is never read again, so settle the version: a vote may still be in flight.
         await trio.sleep_until(settle_at)
         undecided = self._host.missing(missing)
         await try_each(self._settle, undecided.items())

@@ -1,9 +1,9 @@
 """Serves an acceptor's change log to the members that catch up.
 
-If the log cannot tell a reader what it has missed, the reader gets a *listing* of all keys instead,
-and continues at what was the end of the log. That happens if the log was trimmed, if the store was
-upgraded from an earlier format, and in each new epoch: a log omits what the members of its epoch
-all voted for, and new members did not.
+If the log does not cover all that a reader has missed, the reader gets a *listing* of all keys, and
+then continues from where the log ended when the listing began. This happens if the log was trimmed,
+if the store was upgraded from an earlier format, and in each new epoch: a log omits the versions
+that all members of its epoch voted for, and new members did not vote for those.
 
 A listing reads a snapshot of the store, so it ends however fast clients add keys.
 """
@@ -22,7 +22,7 @@ from ..storage.keys import Keys
 from ..wire.changelog import encode_entries
 
 LISTED_KEYS: Final = 1024
-"""The most keys in a page of a listing."""
+"""The maximum number of keys in a page of a listing."""
 
 
 class _Snapshot(NamedTuple):
@@ -56,14 +56,14 @@ class LogServer:
         cursor, checkpoint = request
         if log is None:
             return LogPage(b"", cursor, cursor.offset, None, is_saved=False)
-        if checkpoint is None or checkpoint > keys.next_checkpoint:  # they count anew at a start
+        if checkpoint is None or checkpoint > keys.next_checkpoint:  # a restart resets the count
             checkpoint = keys.next_checkpoint
         is_saved = keys.request_checkpoint(checkpoint)
         entries = log.read(cursor.offset) if cursor.epoch == epoch else None
         if entries is None:
-            # Only saved keys are listed, and the log may omit those of the last epoch.
+            # Only checkpointed keys are listed, and the log may omit keys of the previous epoch.
             cursor = Cursor(epoch, log.end, "") if is_saved else cursor
-        elif entries:  # before the listing, or the log might be trimmed again meanwhile
+        elif entries:  # log entries go first, or the log might be trimmed again during the listing
             cursor = cursor._replace(offset=cursor.offset + len(entries))
         elif cursor.after is not None:
             entries, after = self._list(reader, cursor.after)
@@ -71,7 +71,7 @@ class LogServer:
         return LogPage(entries or b"", cursor, log.end, checkpoint, is_saved)
 
     def _list(self, reader: bytes, after: str) -> tuple[bytes, str | None]:
-        """Return a page of a listing, and the key after which it continues; None: it has ended."""
+        """Return a page of a listing, and the key after which to continue (None at the end)."""
         snapshot = self._snapshots.pop(reader, None)
         tops = snapshot.tops if snapshot and snapshot.after == after else self._keys.tops(after)
         page = [*islice(tops, LISTED_KEYS)]

@@ -1,4 +1,4 @@
-"""How an acceptor repeats its background work, and what it does when that fails."""
+"""Periodic background work of an acceptor, with retries and exponential backoff."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from .host import FATAL
 _ItemT = TypeVar("_ItemT")
 
 FAILURES: Final = ContextVar[dict[str, int]]("failures")
-"""Where :func:`repeat` counts failures, by the last part of its logger's name. Tasks inherit it."""
+"""The failure counts of :func:`repeat`, by the last part of the logger name. Tasks inherit them."""
 
 
 async def repeat(
@@ -29,20 +29,20 @@ async def repeat(
     logger: logging.Logger,
     rng: Random,
 ) -> NoReturn:
-    """Run a step again and again, until cancelled. If it fails, warn and retry with backoff.
+    """Run a step periodically, until cancelled. If the step fails, warn and retry with backoff.
 
-    A failure that lasts is logged once in ``WARNING_INTERVAL``, and so is its end. An error that
-    is not one of ours is logged with its traceback.
+    A persistent failure is logged once per ``WARNING_INTERVAL``, and the recovery is logged too.
+    An error that is not a :class:`.PaxosKVError` is logged with its traceback.
 
     Args:
-        step: does what is due.
-        interval: the longest wait between two steps that succeed, in seconds.
+        step: one iteration of the work.
+        interval: the longest wait after a successful step, in seconds.
         what: what the step does, as the end of a sentence that begins with "cannot".
         logger: receives the warnings.
-        rng: draws the jitter, so that the members do not all work at the same moment.
+        rng: the source of jitter, so that the members do not all work at the same moment.
 
     Raises:
-        StoreDamaged, AssertionError, MemoryError: see ``FATAL``. They come in an exception group.
+        StoreDamaged, AssertionError, MemoryError: see ``FATAL``. Raised in an exception group.
     """
     counts, name = FAILURES.get({}), logger.name.rpartition(".")[-1]
     counts.setdefault(name, 0)
@@ -74,20 +74,20 @@ async def repeat(
 async def try_each(
     function: Callable[[_ItemT], Awaitable[object]], items: Collection[_ItemT]
 ) -> None:
-    """Call a function with each item, for as many at a time as share a round.
+    """Call a function on each item, with as many concurrent calls as can share one round.
 
-    A failure ends one of the workers and no other. So one bad key does not hold up the rest, and
-    without a quorum this ends after a single timeout.
+    A failure ends only the worker in which it occurs. So one bad key does not block the rest, and
+    without a quorum this function ends after a single timeout.
 
     Raises:
         PaxosKVError: the first failure, once all workers have ended.
     """
-    left = iter(items)
+    remaining = iter(items)
     failures: list[PaxosKVError] = []
 
     async def work() -> None:
         try:
-            for item in left:
+            for item in remaining:
                 await function(item)
         except FATAL:
             raise

@@ -1,8 +1,8 @@
-"""Background work on the store, so that its cost follows the live data.
+"""Background maintenance of the store, which keeps its cost proportional to the live data.
 
-- Dead keys that an earlier format has left among the live ones are moved, once.
-- When saved keys are deleted, scans step over their rows until the next checkpoint, which an idle
-  acceptor would never reach. So it asks for one early.
+- Deleted keys that an earlier format stored among the live keys are migrated, once.
+- When checkpointed keys are deleted, scans must skip their rows until the next checkpoint, which an
+  idle acceptor would never reach. So the acceptor requests an early checkpoint.
 - After ``paxoskv compact`` has dropped versions, the store is compacted to free their space.
 """
 
@@ -20,24 +20,24 @@ from ..storage.keys import Keys
 logger: Final = logging.getLogger(__name__)
 
 MAX_OBSOLETE_ROWS: Final = 128
-"""If so many rows of live keys are obsolete, a checkpoint begins early."""
+"""Once this many rows of live keys are obsolete, a checkpoint begins early."""
 
 OBSOLETE_INTERVAL: Final = 4.0
-"""How often that is checked, in seconds. Each such checkpoint may cause a compaction."""
+"""Seconds between checks for obsolete rows. Each early checkpoint may cause a compaction."""
 
 MIGRATED_KEYS: Final = 64
-"""How many keys the migration looks at before others are served."""
+"""How many keys the migration examines before yielding to other tasks."""
 
 MIGRATION_REST: Final = 9.0
-"""While clients are active, the migration rests so many times as long as it works."""
+"""While clients are active, the migration pauses for this multiple of the time that it worked."""
 
 RECLAIM_TIMEOUT: Final = 60.0
-"""How many seconds the freeing of space waits for a checkpoint before it goes on without one."""
+"""How many seconds space reclamation waits for a checkpoint before it proceeds without one."""
 
-_POLL: Final = 0.1  # seconds between two looks at whether a checkpoint or a compaction has ended
+_POLL: Final = 0.1  # seconds between checks whether a checkpoint or a compaction has ended
 
 InThread: TypeAlias = Callable[[Callable[[], None]], Awaitable[None]]
-"""Runs a function in a thread, to its end."""
+"""Runs a function to completion in a thread."""
 
 
 class Upkeep:
@@ -99,7 +99,7 @@ class Upkeep:
         while True:
             await self._reclaiming.wait()
             self.has_garbage = False
-            await self._wait_for_checkpoint()  # it deletes the rows
+            await self._wait_for_checkpoint()  # the checkpoint deletes the rows
             try:
                 await self._compact(in_thread)
             except StoreDamaged:

@@ -1,10 +1,10 @@
-"""What an acceptor does as a client of its own cluster: catch-up, settling and expiry.
+"""The jobs that an acceptor runs as a client of its own cluster: catch-up, settling and expiry.
 
-All of it goes through one long-lived client, which is pinned to the acceptor's cluster. So whoever
-else answers at a member's address, the acceptor never reads from, learns from or writes to another
-cluster (rule R10). And while the members are connected, they need no name server.
+All jobs share one long-lived client, which is pinned to the acceptor's cluster. So even if a
+different server answers at a member's address, the acceptor never reads from, learns from or writes
+to another cluster (rule R10). And while the connections stay open, the jobs need no DNS.
 
-No failure here stops the acceptor, except those in ``FATAL``: see :func:`.repeat`.
+A failed job does not stop the acceptor, unless the error is in ``FATAL``: see :func:`.repeat`.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from .settling import settle
 logger: Final = logging.getLogger(__name__)
 
 Job: TypeAlias = Callable[[Host, Client, Random], Awaitable[object]]
-"""Works for an acceptor through its client, until cancelled."""
+"""A background job. It runs until cancelled, and reaches the cluster through the given client."""
 
 JOBS: Final[tuple[Job, ...]] = catch_up, settle, expire, report_peers, scrub
 
@@ -41,14 +41,14 @@ class Background:
 
     Args:
         host: the acceptor.
-        jobs: what to do, besides following the epochs.
+        jobs: the jobs to run, in addition to tracking the current epoch.
         rng: the source of jitter; a test may seed it.
-        encrypt: encrypts connections to the members; None: they are not encrypted.
+        encrypt: encrypts connections to the members; None means no encryption.
 
     Attributes:
-        removed: is set when the acceptor was removed, and a quorum of the members knows that.
-            Until then it must stay: perhaps only removed acceptors have heard that the change is
-            over, and the others would wait for them for ever.
+        removed: set once the acceptor has been removed and a quorum of the members knows that.
+            Until then the acceptor must keep running: if only removed acceptors know that the
+            reconfiguration is complete, the remaining members would wait for them forever.
     """
 
     def __init__(
@@ -66,11 +66,11 @@ class Background:
         self._encrypt = encrypt
 
     async def run(self) -> NoReturn:
-        """Work until cancelled. If the client itself fails, a new one takes its place.
+        """Run the jobs until cancelled. If the client itself fails, a new client replaces it.
 
         Raises:
-            StoreDamaged, AssertionError, MemoryError: see ``FATAL``. They come in an exception
-                group.
+            StoreDamaged, AssertionError, MemoryError: see ``FATAL``. The error comes in an
+                exception group.
         """
         FAILURES.set(self._host.counters.failures)
         await repeat(
@@ -86,16 +86,15 @@ class Background:
             ) as client,
             trio.open_nursery() as nursery,
         ):
-            client.cluster.connect_delay = (
-                CATCH_UP_CHECK_INTERVAL  # in a change, users are to connect first
-            )
+            # During a reconfiguration, let application clients connect first.
+            client.cluster.connect_delay = CATCH_UP_CHECK_INTERVAL
             for job in self._jobs:
                 nursery.start_soon(job, host, client, rng)
             step = partial(self._share_epochs, client)
             await repeat(step, CATCH_UP_CHECK_INTERVAL, "follow the change of members", logger, rng)
 
     async def _share_epochs(self, client: Client) -> None:
-        """Tell the acceptor of the epochs that its client hears of, and the other way round."""
+        """Bring the acceptor and its client to the latest epoch that either of them knows."""
         host, cluster = self._host, client.cluster
         cluster.enter(cluster.id, host.membership.epoch)
         if cluster.epoch.number > host.membership.epoch.number:

@@ -1,13 +1,15 @@
-"""An acceptor with its disk. Rule R1, disk before word.
+"""An acceptor with its storage. Enforces rule R1, fsync before reply.
 
-No answer may leave before what it rests on is on disk. What all clients brought meanwhile is one
-record of the journal, with one write and one sync: :meth:`Host.durable` waits for that. The rows
-follow later. When enough has changed, the files of the journal turn, and the keys that have changed
-by then are saved, a few at a time, while others are served.
+No reply is sent before the state that it depends on is durable. Writes use group commit: the
+requests of all clients since the last write form one record of the journal (the write-ahead log),
+with one write and one fsync. :meth:`Host.durable` waits for that fsync. The store is updated later:
+when enough has changed, the journal rotates, and a checkpoint writes the dirty keys in small steps,
+between which clients are served.
 
-A disk that fails ends a *life* of the acceptor. It forgets all, opens its storage anew, and goes on
-from what is there. A checkpoint that is merely late ends no life, since the compaction that it
-waits for would have to start again. Either way, log and clients are told the current reason.
+After a disk failure, the acceptor discards its in-memory state, reopens its storage, and recovers
+from what is on disk. A checkpoint that is merely late does not cause a reopen, because that would
+restart the RocksDB compaction that the checkpoint is waiting for. In both cases, the current reason
+is logged and reported to clients.
 """
 
 from __future__ import annotations
@@ -52,40 +54,40 @@ logger: Final = logging.getLogger(__name__)
 
 FATAL: Final = StoreDamaged, AssertionError, MemoryError
 """The errors after which an acceptor must stop, because its state cannot be trusted. Any other
-error ends only the connection or the piece of background work in which it is raised."""
+error ends only the connection or the background job in which it is raised."""
 
 CHECKPOINT_TIMEOUT: Final = 2.0
-"""How long a full journal holds up clients, in seconds, before they are refused with the reason.
-It is shorter than the silence after which a client gives up a connection."""
+"""How long a full journal blocks clients, in seconds, before they are refused with the reason.
+This is shorter than the timeout after which a client drops a silent connection."""
 
-_BACKLOG_POLL: Final = 0.1  # seconds between two looks at whether compaction has caught up
+_BACKLOG_POLL: Final = 0.1  # seconds between checks whether RocksDB compaction has caught up
 _NOT_SERVING: Final = "cannot serve"
-_NOT_SAVING: Final = "cannot save, and tries again"
+_NOT_CHECKPOINTING: Final = "cannot save, and tries again"
 _SLOW_CHECKPOINT: Final = "the journal waits for a checkpoint: the machine or its disk is too busy"
-_IDLE_REQUESTS: Final = 16  # in HINT_FLUSH_INTERVAL; the members' probes are fewer
-_SMOOTHING: Final = 0.1  # the weight of the latest write in the expected time of the next
+_IDLE_REQUESTS: Final = 16  # per HINT_FLUSH_INTERVAL; the members' probes stay below this
+_SMOOTHING: Final = 0.1  # the weight of the latest write in the moving average of write latency
 
 
 class Storage(Protocol):
-    """Where an acceptor keeps what it remembers."""
+    """The storage that holds an acceptor's state."""
 
     def open(self) -> tuple[Keys, Journal | None]:
-        """Open the keys, and the journal with what they lack. None: they are in memory only.
+        """Open the keys, and the journal of changes since their checkpoint (None if in memory).
 
-        After a failure, this is called again.
+        The host calls this again after a disk failure.
 
         Raises:
-            StoreDamaged: what is on disk is not what was written there.
-            StoreError: it cannot be opened at the moment.
+            StoreDamaged: the data on disk is corrupt.
+            StoreError: the storage cannot be opened at the moment.
         """
         ...
 
 
-class _Life:
-    """The time from one opening of the storage to its failure.
+class _StorageLifetime:
+    """The period from opening the storage until it fails or the host stops.
 
     Attributes:
-        why: why it has ended, and later why the next one cannot begin.
+        why: why the period ended; later, why the storage cannot be reopened.
     """
 
     def __init__(self) -> None:
@@ -97,20 +99,20 @@ class _Life:
         self.ended.set()
 
     def check(self) -> None:
-        """Raise :class:`StoreError` if it has ended."""
+        """Raise :class:`StoreError` if the period has ended."""
         if self.why:
             raise StoreError(self.why)
 
 
 class _Trouble:
-    """What is wrong with the disk. It is logged when it begins, has another cause, and ends."""
+    """The current disk problems. Logs when a problem begins, changes its cause, and ends."""
 
     def __init__(self) -> None:
         self._reasons: dict[str, str] = {}
 
     def note(self, effect: str, reason: str) -> None:
         before, self._reasons[effect] = self._reasons.get(effect, ""), reason
-        # The cause comes last. What precedes it, such as a table's name, differs at each attempt.
+        # Compare only the cause, which comes last. The prefix (a table's name, say) always differs.
         if reason.rpartition(": ")[2] != before.rpartition(": ")[2]:
             level = logging.ERROR if effect == _NOT_SERVING else logging.WARNING
             logger.log(level, "%s: %s", effect, reason)
@@ -125,7 +127,7 @@ class _Trouble:
 
 
 def _checkpoint(keys: Keys, number: int) -> None:
-    """Save all keys of the last turn at once. They contain the journal up to this record."""
+    """Finish the current checkpoint in one go. It covers the journal up to record ``number``."""
     while keys.write_checkpoint(CHECKPOINT_STEP_VERSIONS):
         pass
     keys.flush_checkpoint(number)
@@ -133,25 +135,25 @@ def _checkpoint(keys: Keys, number: int) -> None:
 
 
 class Host:
-    """An acceptor that answers frames, and makes durable what the answers rest on.
+    """An acceptor that answers frames, and makes the state that its replies depend on durable.
 
     Args:
         identity: the identity of the acceptor.
-        storage: where it keeps what it remembers. Only one host may use it.
+        storage: the storage for its state. Only one host may use a storage.
         keep: how many of the newest chosen versions of a key to keep (rule R9).
 
     Attributes:
-        identity: the argument.
-        acceptor: the pure algorithm, with what the acceptor remembers.
+        identity: the identity of the acceptor.
+        acceptor: the I/O-free Paxos algorithm, with the acceptor's state.
         writer_queues: the clients that wait for their turn to write a key.
         watches: the clients that wait for newer versions.
         expiring: the values that expire.
-        membership: its epoch.
-        counters: what has happened, for monitoring.
-        on_enter: what to call when it has entered an epoch.
-        unreachable: returns the ids of the members that it cannot reach, for its greeting.
-        own_client: the id of the client through which it catches up.
-        is_busy: whether other clients have used it in the last moments.
+        membership: the acceptor's membership state, including its epoch.
+        counters: event counters for monitoring.
+        on_enter: callbacks to run after the acceptor has entered a new epoch.
+        unreachable: returns the ids of the unreachable members, for the acceptor's greeting.
+        own_client: the id of the client that the acceptor uses for catch-up.
+        is_busy: whether other clients have been active recently.
 
     Raises:
         StoreDamaged, StoreError: as :meth:`Storage.open`.
@@ -166,22 +168,22 @@ class Host:
         self.unreachable: Callable[[], list[bytes]] = list
         self.own_client = b""
         self.is_busy = False
-        self._recent_requests = 0  # since `is_busy` was set
+        self._recent_requests = 0  # since `is_busy` was last updated
         self._storage = storage
         self._keep = keep
-        # For the journal, checkpoints and upkeep. Look-ups of names may use up trio's own.
+        # For the journal, checkpoints and upkeep. DNS lookups may exhaust trio's default limiter.
         self._threads = trio.CapacityLimiter(3)
         self._written = trio.lowlevel.ParkingLot()  # tasks that wait for the end of a write
-        self._room = trio.lowlevel.ParkingLot()  # tasks that wait until all keys are saved
-        self._write_time = QUICK_FLUSH  # what the next write is expected to take, in seconds
-        self._client = b""  # the last one that waited for a write
-        self._alone = False  # whether it was the one before, too
+        self._room = trio.lowlevel.ParkingLot()  # tasks that wait for the end of a checkpoint
+        self._write_time = QUICK_FLUSH  # the expected latency of the next write, in seconds
+        self._client = b""  # the last client that waited for a write
+        self._alone = False  # whether the same client waited twice in a row
         self._writing = False
         self._trouble = _Trouble()
         self._open()
 
     def _open(self) -> None:
-        """Open the storage, and bring the rows up to date with the journal."""
+        """Open the storage, replay the journal, and checkpoint the result."""
         keys, journal = self._storage.open()
         acceptor = Acceptor(keys, self._keep, __version__)
         expiring = Expiring(keys)
@@ -201,15 +203,15 @@ class Host:
         self.membership = membership
         self._keys, self._journal, self._answers = keys, journal, answers
         self._record = answers.record
-        self._saving = trio.Event()  # set while keys are to be saved
-        self._refuse_at = math.inf  # when clients have waited for that long enough
-        self._life = _Life()  # last, for this may run in a thread
+        self._checkpointing = trio.Event()  # set while a checkpoint is in progress
+        self._refuse_at = math.inf  # the deadline for clients that wait for the checkpoint
+        self._life = _StorageLifetime()  # assigned last, because this method may run in a thread
 
     def stop(self) -> None:
-        """Save all keys, and answer nothing more. No task may use the host any longer.
+        """Checkpoint all keys, and stop answering. No task may use the host any longer.
 
-        Then the store has every vote without the journal, which a tool that copies only changed
-        files may take for unchanged.
+        Afterwards the store holds every vote without the journal. This matters because a tool that
+        copies only changed files may mistake the journal for unchanged.
 
         Raises:
             StoreError: the disk has failed. Nothing is lost, but the journal is still needed.
@@ -218,23 +220,23 @@ class Host:
         self._life.end("it is stopping")
         if self._journal is None:
             return
-        if self._saving.is_set():
+        if self._checkpointing.is_set():
             self._keys.restart_checkpoint()
             _checkpoint(self._keys, self._last)
         self._keys.begin_checkpoint()
         _checkpoint(self._keys, self._journal.number)
 
-    # --- its epoch ---------------------------------------------------------------------
+    # --- membership --------------------------------------------------------------------
 
     @property
     def addresses(self) -> tuple[Address, ...]:
-        """Where to look for its cluster: the addresses of the members, and its own."""
+        """The addresses at which to look for the cluster: the members' and the acceptor's own."""
         return (
             *dict.fromkeys([*self.membership.epoch.all_members.values(), self.identity.address]),
         )
 
     def enter(self, epoch: Epoch) -> None:
-        """Enter an epoch if it is a later one, unless the host is full.
+        """Enter an epoch if it is later than the current one. The host must not be :attr:`full`.
 
         Raises:
             StoreError: the disk has failed.
@@ -242,24 +244,24 @@ class Host:
         with self._reading():
             entered = self._answers.enter(epoch)
         if entered:
-            self.writer_queues.clear()  # others keep them now
-            for tell in self.on_enter:
-                tell()
+            self.writer_queues.clear()  # in the new epoch, other members keep these queues
+            for callback in self.on_enter:
+                callback()
 
     # --- answering ---------------------------------------------------------------------
 
     def answer(self, sender: bytes, payload: bytes) -> Answer:
-        """Answer a frame, unless the host is full. The answer may leave only after :meth:`durable`.
+        """Answer a frame. The host must not be :attr:`full`. Await :meth:`durable` before sending.
 
-        The caller must not await anything between this call and that one, unless the answer rests
-        on nothing. Otherwise the disk might fail in between, and nobody would notice.
+        The caller must not await anything between this call and :meth:`durable`, unless the answer
+        needs no sync. Otherwise a disk failure in between could go unnoticed.
 
         Args:
             sender: the id of the client.
             payload: the payload of the frame.
 
         Raises:
-            ProtocolError: the frame is not as it should be.
+            ProtocolError: the frame is invalid.
             StoreError: the disk has failed.
         """
         with self._reading():
@@ -269,7 +271,7 @@ class Host:
         return answer
 
     def pieces(self, answer: Answer, sender: bytes) -> Iterator[bytes]:
-        """Yield the frames of an answer. Before each is sent, :meth:`durable` must be awaited.
+        """Yield the frames of an answer. The caller must await :meth:`durable` before sending each.
 
         Raises:
             StoreError: the disk has failed.
@@ -277,7 +279,7 @@ class Host:
         life = self._life
         pieces = self._answers.pieces(answer, sender)
         while True:
-            life.check()  # what was forgotten must not be told
+            life.check()  # never send state that was discarded after a disk failure
             with self._reading():
                 piece = next(pieces, None)
             if piece is None:
@@ -294,7 +296,7 @@ class Host:
             return self._keys.get(key).latest
 
     def missing(self, tops: Mapping[str, int]) -> dict[str, int]:
-        """Return those of these keys and versions that are above the latest version known here.
+        """Return the entries of ``tops`` whose version is above the latest known to be chosen here.
 
         Raises:
             StoreError: the disk has failed.
@@ -305,11 +307,11 @@ class Host:
 
     @property
     def log(self) -> ChangeLog | None:
-        """Its change log, a new object after each failure of the disk; None: it has no disk."""
+        """The change log, or None without a disk. Reopening the storage creates a new object."""
         return self._keys.log
 
     def save_cursor(self, member: AcceptorId, cursor: Cursor) -> None:
-        """Store how far it has read a member's log. What it learned there must be durable.
+        """Store the read position in a member's log. All that was learned up to it must be durable.
 
         Raises:
             StoreError: the disk has failed.
@@ -334,7 +336,7 @@ class Host:
             return self._keys.read_rows(start, most, most_bytes)
 
     def has_news(self, request: Watch | Follow) -> bool:
-        """Return whether there is something to tell already.
+        """Return whether a watch or follow request can be answered without waiting.
 
         Raises:
             StoreError: the disk has failed.
@@ -344,7 +346,7 @@ class Host:
         return self.watches.feed is None or self.watches.feed.since(request) != []
 
     def tell(self, request: Watch | Follow | ReadLog) -> Reply:
-        """Answer a request that had to wait. It needs no sync: see :class:`.LatestChosen`.
+        """Answer a deferred request. The reply needs no sync: see :class:`.LatestChosen`.
 
         Raises:
             StoreError: the disk has failed.
@@ -357,7 +359,7 @@ class Host:
         return self._answers.commits.old_votes()
 
     def matters(self, key: str, ver: int) -> bool:
-        """Return whether somebody waits to hear what becomes of a vote, or it is one that expires.
+        """Return whether a watcher or follower awaits a vote's outcome, or the voted value expires.
 
         Raises:
             StoreError: the disk has failed.
@@ -369,7 +371,7 @@ class Host:
         return voted is not None and lease_of(voted.proposal.value) is not None
 
     async def learn(self, commits: Sequence[Commit]) -> None:
-        """Learn what is chosen, as if a client had told it, and wait until it is on disk.
+        """Apply commits as if a client had sent them, and wait until they are durable.
 
         Raises:
             ProtocolError: another proposal is known to be chosen.
@@ -383,12 +385,12 @@ class Host:
 
     @property
     def is_refusing(self) -> bool:
-        """Whether it refuses requests, because its disk has failed or a checkpoint is overdue."""
+        """Whether requests are refused, because the disk has failed or a checkpoint is overdue."""
         return self._life.ended.is_set() or self._trouble.reason(_NOT_SERVING) is not None
 
     @property
     def full(self) -> bool:
-        """Whether no frame can be answered at the moment. Then await :meth:`room` first."""
+        """Whether no frame can be answered at the moment. If so, await :meth:`room` first."""
         return self._record.size >= MAX_GROUP_COMMIT_BYTES or self._must_turn
 
     async def room(self) -> None:
@@ -405,18 +407,18 @@ class Host:
                 await self._wait_for_checkpoint()
 
     async def _wait_for_checkpoint(self) -> None:
-        """Wait until the keys of the last turn are saved. All who wait share one deadline."""
+        """Wait until the current checkpoint is complete. All waiting tasks share one deadline."""
         self._refuse_at = min(self._refuse_at, trio.current_time() + CHECKPOINT_TIMEOUT)
         with trio.move_on_at(self._refuse_at):
             await self._room.park()
         if trio.current_time() >= self._refuse_at and not self._life.ended.is_set():
-            reason = self._trouble.reason(_NOT_SAVING) or _SLOW_CHECKPOINT
+            reason = self._trouble.reason(_NOT_CHECKPOINTING) or _SLOW_CHECKPOINT
             self._trouble.note(_NOT_SERVING, reason)
             raise StoreError(reason)
 
     @contextmanager
     def _reading(self) -> Iterator[None]:
-        """Use what the acceptor remembers, which may have to be read from disk."""
+        """Guard an access to the acceptor's state, which may have to be read from disk."""
         self._life.check()
         try:
             yield
@@ -424,18 +426,18 @@ class Host:
             raise self._fail(error) from None
         except PaxosKVError:
             raise
-        except Exception as error:  # noqa: BLE001 - raised again, as one that nobody contains
+        except Exception as error:  # noqa: BLE001 - re-raised as a FATAL error
             self._abort(error)
 
     def _abort(self, error: Exception) -> NoReturn:
-        """Answer nothing more and raise a ``FATAL`` error: a bug has left the state in doubt."""
+        """Stop answering and raise a ``FATAL`` error: a bug may have corrupted the state."""
         self._fail(StoreError(f"an internal error: {type(error).__name__}"))
         if isinstance(error, FATAL):
             raise error
         raise AssertionError("a change of the acceptor's state was cut off") from error
 
     def _fail(self, error: StoreError) -> StoreError:
-        """End this life, and return the error to raise."""
+        """Mark the storage as failed, wake all waiting tasks, and return the error to raise."""
         if not isinstance(error, StoreDamaged) and not self._life.ended.is_set():
             self._trouble.note(_NOT_SERVING, str(error))
         self._life.end(str(error))
@@ -446,10 +448,10 @@ class Host:
     # --- the disk ----------------------------------------------------------------------
 
     async def durable(self, client: bytes = b"") -> None:
-        """Wait until all that was answered before the call is on disk. One write serves all.
+        """Wait until the state behind all earlier answers is durable. Callers share a group commit.
 
         Args:
-            client: the id of the client that waits.
+            client: the id of the waiting client.
 
         Raises:
             StoreError: the disk has failed, and the answers must not be sent.
@@ -470,15 +472,15 @@ class Host:
             life.check()
 
     async def _write(self, journal: Journal) -> None:
-        """Write a record with all frames that were answered since the last one."""
+        """Write and fsync one record with all frames that were answered since the last record."""
         self._writing = True
         try:
             if not self._alone:
-                # Tasks that have received frames by now answer them first, and share this record.
+                # Yield, so that tasks that have already received frames join this group commit.
                 await trio.lowlevel.cancel_shielded_checkpoint()
             journal.add(self._record.take(self.acceptor.keep))
             number = journal.number
-            self._turn()
+            self._rotate()
             began = trio.current_time()
             if self._write_time < QUICK_FLUSH:
                 journal.sync()
@@ -488,19 +490,19 @@ class Host:
             took = trio.current_time() - began
             self.counters.add_sync(took)
             self._write_time += _SMOOTHING * (took - self._write_time)
-            # One quick write proves a quick disk. The slower ones may have waited for a CPU.
+            # One fast write proves that the disk is fast: slower ones may have waited for a CPU.
             self._write_time = min(self._write_time, took)
             self._durable = number
         except StoreError as error:
             self._fail(error)
-        except Exception as error:  # noqa: BLE001 - raised again, as one that nobody contains
+        except Exception as error:  # noqa: BLE001 - re-raised as a FATAL error
             self._abort(error)
         finally:
             self._writing = False
             self._written.unpark_all()
 
     async def _in_thread(self, function: Callable[..., None], *args: object) -> None:
-        """Run a function in a thread, to its end: other tasks wait for it, too."""
+        """Run a function in a thread, shielded from cancellation: other tasks wait for it, too."""
         with trio.CancelScope(shield=True):
             try:
                 await trio.to_thread.run_sync(function, *args, limiter=self._threads)
@@ -509,32 +511,32 @@ class Host:
 
     @property
     def _must_turn(self) -> bool:
-        """Whether the files of the journal must turn before another record."""
+        """Whether the journal must rotate before another record is written."""
         return self._journal is not None and (
             self._journal.full
             or self._record.requests_since_rotation >= self._journal.share * MAX_DIRTY_KEYS
         )
 
-    def _turn(self, *, early: bool = False) -> None:
-        """Let the files of the journal turn if they must or ``early``, once the last is saved."""
-        if (early or self._must_turn) and not self._saving.is_set():
+    def _rotate(self, *, early: bool = False) -> None:
+        """Rotate the journal if required or ``early``, unless a checkpoint is still in progress."""
+        if (early or self._must_turn) and not self._checkpointing.is_set():
             assert self._journal is not None
             self._journal.rotate()
             self._keys.begin_checkpoint()
             self._record.on_rotation()
             self._last = self._journal.number
-            self._saving.set()
+            self._checkpointing.set()
 
     async def run_maintenance(self) -> NoReturn:
-        """Save keys, and open the storage again after each failure, until cancelled.
+        """Write checkpoints, and reopen the storage after each failure, until cancelled.
 
         Raises:
-            StoreDamaged: what is on disk is not what was written there. The acceptor must not go
-                on. The error comes in an exception group.
+            StoreDamaged: the data on disk is corrupt, and the acceptor must stop. The error comes
+                in an exception group.
         """
         while True:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._save)
+                nursery.start_soon(self._run_checkpoints)
                 nursery.start_soon(self._write_hints)
                 nursery.start_soon(self._maintain_store)
                 try:
@@ -547,53 +549,53 @@ class Host:
             while self._life.ended.is_set():
                 await trio.sleep(REPAIR_INTERVAL)
                 try:
-                    await self._in_thread(self._open)  # meanwhile, clients hear why they must wait
+                    await self._in_thread(self._open)  # meanwhile, clients get the failure reason
                 except StoreDamaged:
                     raise
                 except StoreError as error:
                     self._life.why = str(error)
                     self._trouble.note(_NOT_SERVING, str(error))
             self._trouble.end()
-            # Nobody repeats what it was told of chosen proposals, so it has to catch up.
+            # Commits may have been lost, and clients do not resend them, so catch-up is needed.
             self.acceptor.missed_unknown = True
 
-    async def _save(self) -> None:
-        """Save the keys that had changed when the journal turned, after each turn.
+    async def _run_checkpoints(self) -> None:
+        """After each journal rotation, checkpoint the keys that were dirty at the rotation.
 
-        If that fails, because the disk is full for example, the journal has all that is not saved.
-        So the acceptor goes on until the journal is full as well.
+        If a checkpoint fails, for example because the disk is full, the journal still holds every
+        change. So the acceptor keeps serving until the journal is full as well.
         """
         while True:
-            await self._saving.wait()
+            await self._checkpointing.wait()
             try:
                 while reason := self._keys.backlog():
-                    self._trouble.note(_NOT_SAVING, reason)
+                    self._trouble.note(_NOT_CHECKPOINTING, reason)
                     await trio.sleep(_BACKLOG_POLL)
-                await self._save_all()
+                await self._write_checkpoint()
             except StoreDamaged as error:
                 raise self._fail(error) from None
             except StoreError as error:
                 if self.full:
                     self._fail(error)
                     return
-                self._trouble.note(_NOT_SAVING, str(error))
+                self._trouble.note(_NOT_CHECKPOINTING, str(error))
                 self._keys.restart_checkpoint()
                 await trio.sleep(REPAIR_INTERVAL)
                 continue
-            if self._trouble.reason(_NOT_SERVING):  # it has refused commits, too
+            if self._trouble.reason(_NOT_SERVING):  # commits were among the refused requests
                 self.acceptor.missed_unknown = True
             self._trouble.end()
             self._refuse_at = math.inf
             self._keys.end_checkpoint()
-            self._saving = trio.Event()
-            self._turn()
+            self._checkpointing = trio.Event()
+            self._rotate()
             self._room.unpark_all()
 
-    async def _save_all(self) -> None:
-        """Save the keys of the last turn, while others are served.
+    async def _write_checkpoint(self) -> None:
+        """Write the current checkpoint in steps, between which clients are served.
 
-        For each further change, two versions are saved: a change leaves no more than that to save.
-        So saving keeps up with any writers.
+        Each step writes two extra versions per request since the previous step. A request dirties
+        at most two versions, so checkpoints keep up with any write load.
         """
         before = self._record.requests_since_rotation
         while self._keys.write_checkpoint(
@@ -604,7 +606,7 @@ class Host:
         await self._in_thread(self._keys.flush_checkpoint, self._last)
 
     async def _maintain_store(self) -> None:
-        """Run the upkeep of the store. If the disk fails, checkpoints notice that and report it."""
+        """Run the upkeep of the store. Disk failures are left for checkpoints to report."""
         while self._journal is not None:
             try:
                 await self._answers.upkeep.run(self._in_thread, lambda: self.is_busy)
@@ -616,13 +618,13 @@ class Host:
                 await trio.sleep(REPAIR_INTERVAL)
 
     async def _write_hints(self) -> None:
-        """Write regularly what no client waits for, and forget unused queues and feeds."""
+        """Periodically flush changes that no client waits for, and drop unused queues and feeds."""
         while True:
             await trio.sleep(HINT_FLUSH_INTERVAL)
             self.writer_queues.sweep()
             self.watches.sweep()
             self._answers.sweep()
             self.is_busy, self._recent_requests = self._recent_requests > _IDLE_REQUESTS, 0
-            with suppress(StoreError):  # then the storage is opened anew
+            with suppress(StoreError):  # `run_maintenance` reopens the storage
                 await self.durable()
-                self._turn(early=self._keys.wants_checkpoint())
+                self._rotate(early=self._keys.wants_checkpoint())

@@ -1,4 +1,4 @@
-"""Where an acceptor listens."""
+"""Opens and closes the listening sockets of an acceptor."""
 
 from __future__ import annotations
 
@@ -16,18 +16,18 @@ from ..identity import Address
 
 logger: Final = logging.getLogger(__name__)
 
-_ABSENT: Final = errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT
-"""The errors of an address that the machine lacks, such as ``::1`` where IPv6 is turned off."""
+_ADDRESS_UNAVAILABLE: Final = errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT
+"""The errors for an address that this machine lacks, such as ``::1`` with IPv6 disabled."""
 
 
 async def listen(address: Address) -> list[trio.SocketListener]:
-    """Listen on an address: on all that its host has here, and at ``[::]`` for IPv4 as well.
+    """Listen on every local IP address that a host resolves to. ``[::]`` includes IPv4.
 
     Args:
-        address: the address. Port 0 stands for any free port.
+        address: the host and port. Port 0 means any free port.
 
     Returns:
-        At least one listener. All have the same port.
+        At least one listener. All listeners have the same port.
 
     Raises:
         OSError: the address cannot be listened on.
@@ -36,24 +36,24 @@ async def listen(address: Address) -> list[trio.SocketListener]:
     port = address.port
     listeners: list[trio.SocketListener] = []
     absent: list[OSError] = []
-    with ExitStack() as failing:
+    with ExitStack() as on_failure:
         for host in hosts:
             try:
                 opened = await trio.open_tcp_listeners(port, host=host)
             except OSError as error:
                 if error.errno == errno.EADDRINUSE and port != address.port:
-                    return await listen(address)  # this port was free only at the address before
-                if error.errno not in _ABSENT:
+                    return await listen(address)  # the picked port is taken on this IP: retry
+                if error.errno not in _ADDRESS_UNAVAILABLE:
                     raise
                 absent.append(error)
                 continue
             for each in opened:
-                failing.callback(each.socket.close)
+                on_failure.callback(each.socket.close)
             listeners += opened
-            port = listeners[0].socket.getsockname()[1]
+            _, port, *_ = listeners[0].socket.getsockname()
         if not listeners:
             raise absent[0]
-        failing.pop_all()
+        on_failure.pop_all()
     return listeners
 
 
@@ -68,13 +68,13 @@ def closed_at_the_end(listeners: Sequence[trio.SocketListener]) -> Iterator[None
 
 
 async def _look_up(host: str) -> list[str]:
-    """Return the addresses to listen on for a host. Warn if no other machine reaches them."""
+    """Resolve a host to the IP addresses to listen on. Warn if a name yields only loopback ones."""
     if host == "::":
-        return [host, "0.0.0.0"]  # noqa: S104 - as the user wants it
+        return [host, "0.0.0.0"]  # noqa: S104 - the user asked for all interfaces
     found = await trio.socket.getaddrinfo(
         host, None, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
     )
-    numeric = socket.NI_NUMERICHOST | socket.NI_NUMERICSERV  # so nothing is looked up
+    numeric = socket.NI_NUMERICHOST | socket.NI_NUMERICSERV  # no reverse DNS lookup
     hosts = list(dict.fromkeys(socket.getnameinfo(where, numeric)[0] for *_, where in found))
     named = host not in hosts and "localhost" not in host
     if named and all(ip_address(each).is_loopback for each in hosts):

@@ -1,4 +1,4 @@
-"""An acceptor keeps track of the members that it cannot reach, for its log and for ``status``."""
+"""Tracks the members that an acceptor cannot reach, for logging and for ``status``."""
 
 from __future__ import annotations
 
@@ -16,16 +16,16 @@ from .host import Host
 
 logger: Final = logging.getLogger(__name__)
 
-_CHECKS_UNTIL_LOST: Final = 3  # a connection that is opened again at once is not worth a warning
+_CHECKS_UNTIL_LOST: Final = 3  # an immediate reconnect is not worth a warning
 
 
 async def report_peers(host: Host, client: Client, _: Random) -> NoReturn:
-    """Log each change in which members the acceptor reaches, until cancelled.
+    """Log whenever a member becomes unreachable or reachable again, until cancelled.
 
-    A member counts as lost until it has answered again: one that only greets may still be hung.
+    A member counts as lost until it answers a request: one that only sends a greeting may be hung.
     """
-    checks: dict[Link, int] = {}  # at how many checks in a row each link had failed
-    reported: dict[Link, str] = {}  # with why the acceptor there is refused; "": it is not
+    checks: dict[Link, int] = {}  # the number of consecutive failed checks of each link
+    reported: dict[Link, str] = {}  # links logged as lost, with why the peer is refused, or ""
     host.unreachable = lambda: [link.acceptor for link in reported if link.acceptor and not link.up]
     while True:
         await trio.sleep(PEER_CHECK_INTERVAL)
@@ -37,7 +37,7 @@ async def report_peers(host: Host, client: Client, _: Random) -> NoReturn:
                 logger.info("reaches the member at %s again", link.reached)
         for link, count in checks.items():
             refusal = str(link.refused or "")
-            # One that has just greeted gets as long again to answer.
+            # A member that has just sent its greeting gets twice as long to answer.
             is_lost = count >= _CHECKS_UNTIL_LOST * (2 if link.up else 1)
             if is_lost and reported.get(link) != refusal:
                 reported[link] = refusal

@@ -1,7 +1,7 @@
 """Scrubbing: an acceptor slowly reads all its rows, to find damaged blocks before it needs them.
 
-The store verifies the checksum of each block that it reads. A damaged one stops the acceptor, while
-the other members still have the data.
+The store verifies the checksum of each block that it reads. A damaged block stops the acceptor
+early, while the other members still have the data.
 """
 
 from __future__ import annotations
@@ -20,20 +20,20 @@ from .host import Host
 logger: Final = logging.getLogger(__name__)
 
 SCRUB_INTERVAL: Final = 600.0
-"""The longest pause between two reads of all rows, in seconds."""
+"""The pause between two full scans, in seconds."""
 
 SCRUB_PAGE_INTERVAL: Final = 0.25
-"""The pause between two steps, in seconds."""
+"""The longest pause between two steps of a scan, in seconds."""
 
 SCRUB_ROWS: Final = 512
-"""The most rows in one step."""
+"""The maximum number of rows in one step."""
 
 SCRUB_BYTES: Final = 256 * KIB
-"""A step ends with the row that reaches this size."""
+"""A step ends once it has read this many bytes."""
 
 
 async def scrub(host: Host, _: Client, rng: Random) -> NoReturn:
-    """Read all rows again and again, until cancelled.
+    """Scan all rows periodically, until cancelled.
 
     Raises:
         StoreDamaged: a block is damaged. The error comes in an exception group.

@@ -1,12 +1,12 @@
-"""Settling: an acceptor finishes versions whose writers seem to be lost, if anybody cares.
+"""Settling: an acceptor finishes versions whose writers seem to have failed, where that matters.
 
-An acceptor that has voted soon hears what became of its vote. If it does not, the writer may be
-lost. Then nobody who watches the key would be told, and a value there would not expire. So the
-acceptor finishes that version itself, like a reader that finds it unfinished. It has nothing to
-propose, so perhaps nothing is chosen.
+An acceptor that has voted normally learns the outcome soon. If it does not, the writer may have
+failed. Watchers of the key would then not be notified, and an ephemeral value would not expire. So
+the acceptor finishes that version itself, as a reader would. The acceptor has no value of its own
+to propose, so it is possible that nothing is chosen.
 
-To read the version would not be enough. A vote that is on its way could still make a proposal
-chosen after all have looked. Phase 1 rules that out.
+Reading the version would not be enough: an accept request that is still in flight could get a
+proposal chosen after every acceptor has done its read. Phase 1 rules that out.
 """
 
 from __future__ import annotations
@@ -27,18 +27,18 @@ from .host import Host
 
 logger: Final = logging.getLogger(__name__)
 
-_VOTES: Final = 256  # that are looked at before others are served
+_VOTES_PER_STEP: Final = 256  # votes to examine before yielding to other tasks
 
 
 async def settle(host: Host, client: Client, rng: Random) -> NoReturn:
-    """Settle versions, again and again until cancelled.
+    """Settle unfinished versions periodically, until cancelled.
 
     Args:
         host: the acceptor.
-        client: its client.
-        rng: draws the jitter, so that the acceptors do not all begin at once.
+        client: the acceptor's own client.
+        rng: the source of jitter, so that the acceptors do not all begin at once.
     """
-    unsettled: dict[Instance, None] = {}  # a key may have several
+    unsettled: dict[Instance, None] = {}  # a key may have several unsettled versions
 
     async def step() -> None:
         if host.membership.is_member:
@@ -49,18 +49,18 @@ async def settle(host: Host, client: Client, rng: Random) -> NoReturn:
 
 
 async def _look(host: Host, unsettled: dict[Instance, None]) -> None:
-    """Find the versions that are unsettled by now."""
+    """Update ``unsettled`` to the versions whose outcome matters and is still unknown."""
     votes = chain([*unsettled], host.old_votes())
     unsettled.clear()
     for count, (key, ver) in enumerate(votes):
-        if count % _VOTES == 0:
+        if count % _VOTES_PER_STEP == 0:
             await trio.lowlevel.checkpoint()
         if host.known(key) >= ver or not host.matters(key, ver):
             continue
         if len(unsettled) < MAX_MISSED_KEYS:
             unsettled[Instance(key, ver)] = None
         else:
-            host.acceptor.missed_unknown = True  # catching up goes through all keys
+            host.acceptor.missed_unknown = True  # too many to track: leave the rest to catch-up
 
 
 async def _settle(
