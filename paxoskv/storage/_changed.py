@@ -11,14 +11,14 @@ from ..paxos.keyspace import Key
 
 
 class _Ordered(dict[str, Key]):
-    """Keys that are put in order when somebody asks for that, not before."""
+    """A dict of keys that is sorted lazily, when ordered iteration is requested."""
 
     def __init__(self) -> None:
         super().__init__()
-        self._names: SortedList[str] = SortedList()  # of the keys that came first
+        self._names: SortedList[str] = SortedList()  # sorted index of the earliest insertions
 
     def remove(self, name: str) -> None:
-        """Remove a key if it is here."""
+        """Remove a key if it is present."""
         if self.pop(name, None) is not None:
             self._names.discard(name)
 
@@ -33,7 +33,7 @@ class _Ordered(dict[str, Key]):
 
 
 class ChangedKeys(_Ordered):
-    """Keys that have changed. Those marked while dead are in ``dead`` instead.
+    """Changed keys. Those that were dead when marked are in ``dead`` instead.
 
     A key that has changed again since may be in both.
     """
@@ -46,7 +46,7 @@ class ChangedKeys(_Ordered):
         return len(self) + len(self.dead) > 0
 
     def find(self, name: str) -> Key | None:
-        """Return a key, dead or not; None: it has not changed."""
+        """Return a key, dead or live, or None if it has not changed."""
         return self.get(name) or self.dead.get(name)
 
     def each(self) -> Iterator[tuple[str, Key]]:

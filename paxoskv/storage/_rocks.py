@@ -1,9 +1,9 @@
-"""The store of rows: RocksDB without a log of its own, and our errors in place of its own.
+"""The row store: RocksDB with its write-ahead log disabled and its errors translated to ours.
 
-Rows are durable after a flush. What was written since the last one is in the journal, too.
+Rows are durable after a flush. Writes since the last flush are also in the journal.
 
-RocksDB never makes a write or a flush wait for compaction here: that wait has no limit, cannot be
-cancelled, and gives no reason. Writers ask :meth:`Rows.backlog` instead, and do their own waiting.
+RocksDB's write stalls for compaction are disabled: they are unbounded, cannot be cancelled, and
+give no reason. Writers check :meth:`Rows.backlog` instead and wait on their own.
 """
 
 from __future__ import annotations
@@ -52,60 +52,60 @@ from ..limits import (
 from .files import exists, read_error, sync_directory
 
 MAX_UNCOMPACTED_TABLES: Final = 20
-"""With so many tables in level 0, writers must wait for compaction. A look-up asks each of them."""
+"""With this many level-0 tables, writers must wait for compaction. A lookup checks each one."""
 
 _NEVER: Final = 2**20  # a number of tables in level 0 that is never reached
 
 _COMPACTION_BYTES: Final = 1024 * MIB
-"""About the most that one compaction writes before it deletes anything: all of level 0, and the
-level below it."""
+"""Roughly the most that one compaction writes before it deletes anything: all of level 0 and the
+one below."""
 
 _COMPACTION_NICENESS: Final = 10
-"""With this, compaction gets a tenth of the CPU time of a thread that competes with it."""
+"""At this niceness, compaction gets a tenth of the CPU time of a competing thread."""
 
 _COMPACTED_TABLES: Final = 8
 """How many tables a step of :meth:`Rows.compact` covers. A step cannot be cancelled."""
 
 _MARKER_WINDOW, _MARKERS = 512, 480
-"""A table is compacted at once if, among so many consecutive rows, so many are deletion markers.
-An iterator steps over each marker and the row that it hides, until compaction drops both. The
-markers of dropped versions alternate with new versions, and so trigger nothing."""
+"""A table is compacted at once if ``_MARKERS`` of any ``_MARKER_WINDOW`` consecutive rows are
+deletion markers. An iterator must skip each marker and the row it hides until compaction drops
+both. Markers of dropped versions alternate with new versions, so they do not trigger this."""
 
 Row = tuple[bytes, bytes]
 """The name and the content of a row."""
 
 
 class Rows(Protocol):
-    """A store of rows, in the order of their names.
+    """A store of rows, ordered by name.
 
-    After a crash it is as it was after some :meth:`write`, no earlier than the last one before the
-    last :meth:`flush` that succeeded.
+    After a crash, the store has the state left by some :meth:`write`, and includes every write
+    before the last successful :meth:`flush`.
 
-    All methods raise :class:`StoreError` if the disk fails, and :class:`StoreDamaged` if the store
-    is not what was written there. If the disk was full, :meth:`write` and :meth:`flush` succeed
-    again some seconds after there is room. After any other failure of these two, they fail until
-    the store is opened anew.
+    All methods raise :class:`StoreError` if the disk fails, and :class:`StoreDamaged` if the data
+    is corrupt. If the disk was full, :meth:`write` and :meth:`flush` succeed again a few seconds
+    after space is freed. After any other failure of these two, they fail until the store is
+    reopened.
     """
 
     def get(self, names: Sequence[bytes]) -> list[bytes | None]:
         """Return the rows with these names, in order, None for each that does not exist."""
 
     def write(self, rows: Iterable[tuple[bytes, bytes | None]]) -> None:
-        """Write rows, all or none of them. None deletes a row."""
+        """Write rows atomically. None deletes a row."""
 
     def flush(self) -> None:
-        """Make all durable that was written before. It may run in another thread."""
+        """Make all earlier writes durable. This may run in another thread."""
 
     def backlog(self) -> str | None:
         """Return why further writes should wait for compaction, or None if they need not."""
 
     def is_compacting(self) -> bool:
-        """Return whether so many new tables wait that an optional flush should not add one."""
+        """Return whether so many tables await compaction that optional flushes should wait."""
 
     def rows(
         self, start: bytes, end: bytes | None = None, *, backwards: bool = False
     ) -> Iterator[Row]:
-        """Yield the rows as they are now, from the name ``start`` on, or back from it.
+        """Yield a snapshot of the rows from the name ``start``, forwards or backwards.
 
         Only names below ``end`` are read, so rows that were deleted beyond it cost no time.
         """
@@ -116,7 +116,7 @@ class Rows(Protocol):
         This may run in another thread.
 
         Returns:
-            The name at which the next part starts; None: this was the last.
+            The name at which the next part starts, or None after the last part.
         """
 
     def size(self) -> int:
@@ -131,7 +131,7 @@ class Database:
 
     def __init__(self, path: Path, options: Options) -> None:
         self._path = path
-        # Without its own options, the column family takes some of those that it had before.
+        # Without explicit options, the column family keeps some of its previous ones.
         self._rocks = Rdict(str(path), options, {"default": options})
         without_log = WriteOptions()
         without_log.disable_wal = True  # type: ignore[method-assign, assignment]  # wrong stubs
@@ -139,15 +139,15 @@ class Database:
 
     @classmethod
     def create(cls, path: Path, rows: Iterable[Row]) -> None:
-        """Make a new store that has these rows, durably.
+        """Durably create a new store with these rows.
 
         Raises:
-            StoreError: it cannot be made. The caller may remove what there is of it.
+            StoreError: the store cannot be created. The caller may remove the partial store.
         """
         options = _options()
         options.create_if_missing(True)
         options.set_error_if_exists(True)
-        with _told(path):
+        with _translate_errors(path):
             database = cls(path, options)
             try:
                 database.write(rows)
@@ -162,11 +162,11 @@ class Database:
         """Open a store.
 
         Raises:
-            DirectoryError: it is gone, or in use.
-            StoreDamaged: what is on disk is not what was written there.
-            StoreError: it cannot be opened at the moment.
+            DirectoryError: the store is missing or in use.
+            StoreDamaged: the data on disk is corrupt.
+            StoreError: the store cannot be opened at the moment.
         """
-        with _told(path):
+        with _translate_errors(path):
             if not exists(path / "CURRENT"):
                 raise DirectoryError(
                     f"{path} has no store any more, and its acceptor has forgotten its promises; "
@@ -176,13 +176,13 @@ class Database:
 
     def get(self, names: Sequence[bytes]) -> list[bytes | None]:
         """Return the rows with these names, in order, None for each that does not exist."""
-        with _told(self._path):
+        with _translate_errors(self._path):
             return [*self._rocks.get([*names])]  # type: ignore[misc]  # a list for a list
 
     def write(self, rows: Iterable[tuple[bytes, bytes | None]]) -> None:
-        """Write rows, all or none of them. None deletes a row.
+        """Write rows atomically. None deletes a row.
 
-        No other thread of Python runs meanwhile, so a few hundred rows at a time are best.
+        This holds the GIL, so batches of a few hundred rows are best.
         """
         batch = WriteBatch(raw_mode=True)
         for name, data in rows:
@@ -190,21 +190,21 @@ class Database:
                 del batch[name]
             else:
                 batch[name] = data
-        with _told(self._path):
+        with _translate_errors(self._path):
             self._rocks.write(batch)
 
     def flush(self) -> None:
-        """Make all durable that was written before. It may run in another thread."""
-        with _told(self._path):
-            # After a failure, each flush would keep RocksDB from going on by itself. So ask first.
+        """Make all earlier writes durable. This may run in another thread."""
+        with _translate_errors(self._path):
+            # After a failure, a flush would block RocksDB's automatic recovery, so probe first.
             self._rocks.write(WriteBatch(raw_mode=True))
-            self._rocks.flush()  # it waits until the tables and the list of tables are synced
+            self._rocks.flush()  # waits until the tables and the manifest are synced
             if platform == "darwin":
                 sync_directory(self._path)
 
     def is_compacting(self) -> bool:
-        """Return whether so many new tables wait that an optional flush should not add one."""
-        with _told(self._path):
+        """Return whether so many tables await compaction that optional flushes should wait."""
+        with _translate_errors(self._path):
             return self._new_tables() >= COMPACTION_TRIGGER
 
     def _new_tables(self) -> int:
@@ -212,11 +212,11 @@ class Database:
 
     def backlog(self) -> str | None:
         """Return why further writes should wait for compaction, or None if they need not."""
-        with _told(self._path):
+        with _translate_errors(self._path):
             tables = self._new_tables()
             if tables < MAX_UNCOMPACTED_TABLES:
                 return None
-            self._rocks.write(WriteBatch(raw_mode=True))  # raises if compaction has failed for good
+            self._rocks.write(WriteBatch(raw_mode=True))  # raises after a fatal compaction error
             free = shutil.disk_usage(self._path).free
         needed = min(self.size(), _COMPACTION_BYTES) + WRITE_BUFFER_BYTES
         waiting = f"{self._path} has {tables} tables that wait for compaction"
@@ -230,13 +230,13 @@ class Database:
     def rows(
         self, start: bytes, end: bytes | None = None, *, backwards: bool = False
     ) -> Iterator[Row]:
-        """Yield the rows as they are now, from ``start`` to before ``end``, or back from it."""
+        """Yield a snapshot of the rows below ``end``, forwards or backwards from ``start``."""
         found: Any = None
         options = ReadOptions()
         if end is not None:
             options.set_iterate_upper_bound(end)
         try:
-            with _told(self._path):
+            with _translate_errors(self._path):
                 found = self._rocks.iter(options)
                 (found.seek_for_prev if backwards else found.seek)(start)
                 while found.valid():
@@ -244,15 +244,15 @@ class Database:
                     (found.prev if backwards else found.next)()
                 found.status()
         finally:
-            del found  # else a traceback may keep it, and it keeps RocksDB open
+            del found  # a traceback could keep the iterator alive, and with it RocksDB open
 
     def compact(self, start: bytes) -> bytes | None:
         """Compact the next ``_COMPACTED_TABLES`` tables, and return where the rest starts."""
         options = CompactOptions()
         options.set_exclusive_manual_compaction(False)
-        # A table may have reached the last level without a merge, and still have its markers.
+        # A table may have reached the last level by a trivial move, and still have its markers.
         options.set_bottommost_level_compaction(BottommostLevelCompaction.force_optimized())
-        with _told(self._path):
+        with _translate_errors(self._path):
             firsts = sorted(table["start_key"] for table in self._rocks.live_files())
             end = next(iter([name for name in firsts if name > start][_COMPACTED_TABLES:]), None)
             self._rocks.compact_range(start, end, options)
@@ -261,12 +261,12 @@ class Database:
 
     def size(self) -> int:
         """Return how many bytes there are on disk."""
-        with _told(self._path):
-            return sum(map(_size, self._path.glob("*")))  # nothing, if it was moved away
+        with _translate_errors(self._path):
+            return sum(map(_size, self._path.glob("*")))  # 0 if the directory was moved
 
     def close(self) -> None:
-        """Close the store. What was written before is durable then, unless this fails."""
-        with _told(self._path):
+        """Close the store. If this succeeds, all earlier writes are durable."""
+        with _translate_errors(self._path):
             self._rocks.close()
 
 
@@ -279,10 +279,10 @@ def _options() -> Options:
     options.set_level_zero_stop_writes_trigger(_NEVER)
     options.set_soft_pending_compaction_bytes_limit(0)  # none
     options.set_hard_pending_compaction_bytes_limit(0)
-    # A sync of the journal waits for whatever else the disk is doing, so that comes in small parts.
+    # A journal sync waits for other disk I/O, so keep that I/O in small pieces.
     options.set_target_file_size_base(TABLE_BYTES)
     options.set_bytes_per_sync(TABLE_SYNC_BYTES)
-    # New tables are merged with a level of about their size, so no row is written very often.
+    # New tables are compacted into a level of similar size, which limits write amplification.
     options.set_level_zero_file_num_compaction_trigger(COMPACTION_TRIGGER)
     options.set_max_bytes_for_level_base(COMPACTION_TRIGGER * TABLE_BYTES)
     options.add_compact_on_deletion_collector_factory(_MARKER_WINDOW, _MARKERS, 0.0)
@@ -307,8 +307,8 @@ def _options() -> Options:
     tables.set_cache_index_and_filter_blocks(True)
     tables.set_bloom_filter(BLOOM_BITS, False)
     tables.set_pin_l0_filter_and_index_blocks_in_cache(True)
-    # Indexes in parts, of which a look-up needs a few KiB in the cache. Filters stay whole: each
-    # new key asks one of each level, and in parts that takes twice as long.
+    # Partitioned indexes: a lookup needs only a few KiB of them in the cache. Filters stay whole:
+    # each new key checks one per level, which takes twice as long if they are partitioned.
     tables.set_index_type(BlockBasedIndexType.two_level_index_search())
     options.set_block_based_table_factory(tables)
     return options
@@ -316,12 +316,12 @@ def _options() -> Options:
 
 @cache
 def _start_compaction_thread() -> None:
-    """Start the thread in which all stores of this process compact, with a low priority.
+    """Start the low-priority compaction thread that all stores of this process share.
 
     A compaction can take most of a second, and requests should not wait for it. But RocksDB's own
-    low priority is ``SCHED_IDLE``: on a busy machine such a thread hardly runs, and holds up
-    whoever needs its locks or closes the store. On Linux, each thread has a niceness of its own,
-    and inherits it from the thread that starts it.
+    low priority is ``SCHED_IDLE``: on a busy machine such a thread starves, and blocks any thread
+    that needs its locks or closes the store. On Linux, niceness is per thread and is inherited from
+    the creating thread.
     """
 
     def start() -> None:
@@ -343,10 +343,10 @@ def _size(path: Path) -> int:
 
 
 @contextmanager
-def _told(path: Path) -> Iterator[None]:
-    """Turn errors of RocksDB and of the system into ours, which name the path of the store.
+def _translate_errors(path: Path) -> Iterator[None]:
+    """Translate RocksDB and OS errors into ours, which name the store's path.
 
-    Those of RocksDB differ only in their texts.
+    RocksDB's errors can be distinguished only by their messages.
     """
     try:
         yield

@@ -30,24 +30,24 @@ from .records import (
 if TYPE_CHECKING:  # an acceptor in memory works without RocksDB
     from ._rocks import Rows
 
-_NUMBER_BYTES: Final = 40  # what an integer takes in a tuple
-_FEW: Final = 64  # up to so many versions are deleted without a search for those that exist
+_NUMBER_BYTES: Final = 40  # memory per integer in a tuple
+_MAX_BLIND_DELETES: Final = 64  # up to this many versions are deleted without checking which exist
 
-_SMALL: Final = KIB
-"""The largest value that shares a row with the summary of its key, in bytes. It comes into memory
-with the summary, and any change of the key keeps it there until the key is saved."""
+_MAX_INLINE_BYTES: Final = KIB
+"""The largest value, in bytes, that shares a row with its key's summary. Such a value is loaded
+with the summary, and any change to the key pins it in memory until the key is checkpointed."""
 
 
 class StoredRegisters(Registers):
-    """The registers of a key that has rows. Those that changed since, and the newest, are here.
+    """The registers of a stored key. Only the newest and those changed since are in memory.
 
-    What is read from disk does not stay in memory, for it may be large.
+    Registers read from disk on demand are not cached, because they may be large.
 
     Attributes:
-        floor: the floor of the key as it was saved last. Rows of versions below it are gone.
+        floor: the key's floor as last written. Rows of versions below it are deleted.
         only: whether the key has a single version with a small value, and so a single row.
-        top: the top of the key as it was saved last.
-        dead: whether its summary is among those of the dead keys.
+        top: the key's top as last written.
+        dead: whether the summary is stored among the dead keys.
     """
 
     __slots__ = ("_name", "_rows", "dead", "floor", "only", "top")
@@ -67,7 +67,7 @@ class StoredRegisters(Registers):
         return super().__missing__(ver) if data is None else _load_register(name, data)
 
     def below(self, ver: int) -> Iterator[int]:
-        """Yield the versions below ``ver`` that have a register, the highest first, some twice."""
+        """Yield the versions below ``ver`` that have a register, descending; some may repeat."""
         return merge(super().below(ver), self._stored(ver), reverse=True)
 
     def _stored(self, ver: int) -> Iterator[int]:
@@ -82,7 +82,7 @@ class StoredRegisters(Registers):
 
 
 def load_key(rows: Rows, name: str, data: bytes, *, dead: bool) -> Key:
-    """Make a key from its row."""
+    """Build a key from its summary row."""
     key = Key()
     try:
         key.top, key.reach, key.floor, key.chosen = load_summary(data)
@@ -98,10 +98,10 @@ def load_key(rows: Rows, name: str, data: bytes, *, dead: bool) -> Key:
 def dump_key(
     rows: Rows, name: str, key: Key, batch: list[tuple[bytes, bytes | None]]
 ) -> StoredRegisters:
-    """Add the rows of a key to those that are to be written.
+    """Append a key's rows to ``batch``.
 
     Returns:
-        What the key keeps of its registers in memory once they are written.
+        The registers that the key keeps in memory once the batch is written.
     """
     before = key.registers
     only = (
@@ -109,7 +109,7 @@ def dump_key(
         and len(before) == 1
         and key.top == key.reach
         and not key.floor
-        and _size_of(before[key.reach]) <= _SMALL
+        and _size_of(before[key.reach]) <= _MAX_INLINE_BYTES
     )
     dead = is_dead(key)
     summary = summary_name(name, dead=dead)
@@ -136,8 +136,8 @@ def dump_key(
 
 
 def _dropped(before: StoredRegisters, key: Key) -> Iterable[int]:
-    """Return the versions to delete since the floor has risen, and some that do not exist."""
-    if key.floor - before.floor <= _FEW:
+    """Return the versions to delete because the floor has risen. Some may not exist."""
+    if key.floor - before.floor <= _MAX_BLIND_DELETES:
         return range(before.floor, key.floor)
     return [ver for ver in before.below(key.floor) if ver not in before]
 
@@ -145,31 +145,31 @@ def _dropped(before: StoredRegisters, key: Key) -> Iterable[int]:
 def is_dead(key: Key) -> bool:
     """Return whether a key is dead, without reading the disk.
 
-    The answer is False for a dead key that :meth:`Keys.migrate` has still to move.
+    Returns False for a dead key that :meth:`Keys.migrate` has not moved yet.
     """
     top, registers = key.top, key.registers
     if top in registers:
         return _value_in(registers[top]) is None and top == key.latest
     if top == NO_TOP:
         return True
-    # The top has not changed since the key was saved, or its register would be in memory.
+    # The top is unchanged since the key was written, or its register would be in memory.
     return isinstance(registers, StoredRegisters) and registers.dead and top == key.latest
 
 
 def has_value(key: Key) -> bool:
-    """Return whether the latest version that is known has a value. This may read the disk."""
+    """Return whether the latest known version has a value. This may read the disk."""
     _, proposal = key.latest_chosen()
     return proposal is not None and proposal.value is not None
 
 
 def size_of_versions(key: Key) -> int:
-    """Return how many bytes the values of a key and the numbers of its versions take in memory."""
+    """Return the bytes of memory used by a key's values and version numbers."""
     numbers = 0 if isinstance(key.chosen, range) else len(key.chosen)
     return _NUMBER_BYTES * numbers + sum(map(_size_of, key.registers.values()))
 
 
 def _size_of(register: Register | FlatVote) -> int:
-    """Return how many bytes the value in a register has."""
+    """Return the size in bytes of a register's value."""
     return len(_value_in(register) or b"")
 
 

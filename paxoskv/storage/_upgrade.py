@@ -1,11 +1,11 @@
 """The upgrade of a data directory from formats 4 and 5 to format 6.
 
-A directory of format 5 is a valid one of format 6, so it is only marked. The mark must be durable
-before any row of a new kind is written: release 0.2.0 would overlook such rows, and forget votes.
+A format 5 directory is valid in format 6, so only its format mark changes. The mark must be durable
+before any new kind of row is written: release 0.2.0 would ignore such rows and lose votes.
 
-Format 4 had no journal. Its store is a RocksDB with a write-ahead log of its own. Its rows of keys
-are those of format 5. But it may also have *bundles*: rows with the votes for many keys, each of
-which is not in the rows of its key yet.
+Format 4 had no journal; its store used RocksDB's own write-ahead log. Its key rows are the same as
+in format 5, but it may also have *bundles*: rows with votes for many keys, not yet applied to the
+rows of those keys.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ from .records import (
 
 logger: Final = logging.getLogger(__name__)
 
-_RELEASES: Final = {4: "0.1.0", 5: "0.2.0"}  # that wrote each of the earlier formats
+_RELEASES: Final = {4: "0.1.0", 5: "0.2.0"}  # the release that wrote each earlier format
 _CURRENT: Final = max(_RELEASES) + 1
 _WITHOUT_JOURNAL: Final = 4
 _IDENTITY: Final = b"identity"
@@ -53,19 +53,19 @@ _NO_SUMMARY: Final = dump_summary(NO_TOP, NO_TOP, 0, ())  # of a key that has no
 
 
 def upgrade(directory: Path, identity: Identity) -> None:
-    """Bring a data directory of an earlier format to the current one. Any other stays as it is.
+    """Upgrade a data directory of an earlier format. Any other directory is left unchanged.
 
-    The row with the identity changes last. Before, the directory still has its old format, and if
-    this is cut off, it can simply be done again. It must come before all else that opens the store:
-    on its own, RocksDB takes some damage in its log for the end of the log.
+    The identity row changes last. Until then the directory has its old format, so an interrupted
+    upgrade can simply be repeated. This must run before anything else opens the store, because
+    RocksDB mistakes some kinds of corruption in its log for the end of the log.
 
     Args:
         directory: the data directory. No other process may use it.
         identity: the identity of its acceptor.
 
     Raises:
-        DirectoryError: the store is gone, or another acceptor's.
-        StoreDamaged: what is on disk is not what was written there.
+        DirectoryError: the store is missing, or belongs to another acceptor.
+        StoreDamaged: the data on disk is corrupt.
         StoreError: the disk cannot be read or written at the moment.
     """
     store = directory / "store"
@@ -89,7 +89,7 @@ def upgrade(directory: Path, identity: Identity) -> None:
 
 
 def _add_journal(directory: Path, database: Database) -> None:
-    """Give a directory of format 4 all that one of format 5 has, except for the mark."""
+    """Convert a directory from format 4 to format 5, except for the format mark."""
     with suppress(PermissionError):  # the directory may have another owner
         directory.chmod(0o700)  # release 0.1.0 let others read it
     _unpack_bundles(database)
@@ -113,13 +113,13 @@ def _unpack_bundles(database: Database) -> None:
 
 
 def _votes(database: Database, bundle: bytes) -> Iterator[tuple[bytes, bytes]]:
-    """Yield the rows that the votes in a bundle change, as they are with these votes.
+    """Yield the rows that result from applying the votes in a bundle.
 
-    All are for appends at ballot 0. No key occurs twice, and each version is above all others of
-    its key.
+    All votes are for appends at ballot 0. No key occurs twice, and each version is above all other
+    versions of its key.
 
     Raises:
-        ValueError, TypeError, CBORDecodeError: this is no bundle.
+        ValueError, TypeError, CBORDecodeError: the data is not a bundle.
     """
     proposer, serials, keys, vers, values = cbor2.loads(bundle)
     summaries = database.get([*map(summary_name, keys)])
@@ -142,27 +142,27 @@ def _votes(database: Database, bundle: bytes) -> Iterator[tuple[bytes, bytes]]:
 
 # --- The write-ahead log ------------------------------------------------------------------
 #
-# A log is a sequence of blocks. A record is one frame within a block, or several frames: a first,
-# some in the middle, a last. RocksDB takes a frame that reaches beyond the end of the file for one
-# that was being written when the machine stopped, and a frame of zeros for the padding of a block.
-# So a flipped bit in a length, or a page of zeros, would make it lose promises silently.
+# A log is a sequence of blocks. A record is one frame within a block, or several frames: first,
+# middle and last. RocksDB treats a frame that extends past the end of the file as a torn write, and
+# a frame of zeros as block padding. So a flipped bit in a length, or a page of zeros, would make
+# RocksDB lose promises silently.
 
 _BLOCK: Final = 32768
 _HEAD: Final = Struct("<IHB")  # checksum of kind and payload, length of the payload, kind
 _FULL, _FIRST, _MIDDLE, _LAST = 1, 2, 3, 4
-_ENTRIES: Final = Struct("<QI")  # a record begins with the number of its first entry, and how many
+_ENTRIES: Final = Struct("<QI")  # a record's header: number of its first entry, entry count
 
 
 def _empty_logs(store: Path) -> None:
-    """Check the logs of a store, and let RocksDB move what is in them to tables.
+    """Check a store's logs, and let RocksDB flush their contents to tables.
 
     Raises:
-        StoreDamaged: a log is damaged, or the list of tables, which is a log, too.
+        StoreDamaged: a write-ahead log or the manifest, which has the same format, is damaged.
         StoreError: this cannot be done at the moment.
     """
     try:
         if not exists(store / "CURRENT") or not _check_logs(store):
-            return  # whoever opens the store tells what is gone
+            return  # a missing store is reported when it is opened
         _open(store, AccessType.read_write()).close()
     except StoreError:
         raise
@@ -183,14 +183,14 @@ def _open(store: Path, access: AccessType) -> Rdict:
 
 
 def _needs_log(store: Path) -> bool:
-    """Return whether a store may have had something in its log. From format 5 on it is empty."""
+    """Return whether the write-ahead log may have held data. From format 5 on it is empty."""
     with closing(_open(store, AccessType.read_only())) as rocks:  # or RocksDB would make a new one
         row = rocks.get(_IDENTITY)
     return row is None or cbor2.loads(row)[0] <= _WITHOUT_JOURNAL
 
 
 def _check_logs(store: Path) -> bool:
-    """Look for damage in the logs, and cut off a record that a crash left half written.
+    """Check the logs for damage, and truncate a record that a crash left half written.
 
     Returns:
         Whether there is anything in the write-ahead logs.
@@ -226,7 +226,7 @@ def _read(file: Path) -> bytes:
 
 
 def _check_log(log: Path, number: int | None, *, numbered: bool) -> tuple[int, int | None]:
-    """Check that a log is sound, but for a last record that a crash may have torn.
+    """Check that a log is intact, except for a final record that a crash may have torn.
 
     Args:
         log: the file.
@@ -234,14 +234,14 @@ def _check_log(log: Path, number: int | None, *, numbered: bool) -> tuple[int, i
         numbered: whether its entries have numbers, as in a write-ahead log.
 
     Returns:
-        Where its last whole record ends, and the number of the next entry.
+        The offset at which the last complete record ends, and the number of the next entry.
 
     Raises:
         StoreDamaged: the log is damaged.
     """
     data = _read(log)
     end = at = 0
-    begins: bytes | None = None  # how the current record begins; None between two records
+    begins: bytes | None = None  # the current record's first bytes; None between records
     while at < len(data):
         if _BLOCK - at % _BLOCK < _HEAD.size:  # padding
             at += _BLOCK - at % _BLOCK
@@ -280,7 +280,7 @@ class _Frame(NamedTuple):
 
 
 def _frame(data: bytes, at: int) -> _Frame | None:
-    """Return the frame that begins at an offset, or None if there is no sound one."""
+    """Return the frame that begins at an offset, or None if there is no valid one."""
     if len(data) - at < _HEAD.size:
         return None
     _, length, kind = _HEAD.unpack_from(data, at)
@@ -291,14 +291,14 @@ def _frame(data: bytes, at: int) -> _Frame | None:
 
 
 def _goes_on(data: bytes, bad: int, number: int | None) -> bool:
-    """Return whether a record begins somewhere behind the sound part of a log.
+    """Return whether a record begins anywhere after the valid part of a log.
 
     This tries each byte of the block where that part ends, and the first byte of each later block.
-    So it may find what only looks like a record, within a value. The number of the entry tells.
+    Bytes within a value may look like a record; the entry number distinguishes the two.
 
     Args:
         data: the log.
-        bad: where the sound part ends.
+        bad: the offset at which the valid part ends.
         number: the number of the next entry, or None if it is not known.
     """
     block = bad - bad % _BLOCK + _BLOCK

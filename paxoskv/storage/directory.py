@@ -1,8 +1,8 @@
-"""The data directory of an acceptor: made by ``init`` or ``join``, held by one ``serve`` at a time.
+"""An acceptor's data directory: created by ``init`` or ``join``, held by one ``serve`` at a time.
 
-Rule R10. The directory is the acceptor's identity. It says which acceptor of which
-cluster this is, and holds its store. ``serve --memory`` marks it, and then it can never be
-served again: the acceptor has forgotten the promises that it made in memory.
+Rule R10: the directory is the acceptor's identity. It names the acceptor and its cluster, and holds
+the store. ``serve --memory`` marks the directory so that it can never be served again, because the
+acceptor will have lost the promises that it made in memory.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ FORMAT: Final = 1
 IDENTITY_FILE: Final = "acceptor.toml"
 MEMORY_MARK: Final = "served-from-memory"
 
-_PRIVATE: Final = 0o700  # for others, the values in a directory may be secrets
+_PRIVATE: Final = 0o700  # stored values may be secret, so other users get no access
 
 _SETTINGS: Final = {"format", "cluster", "acceptor", "acceptors", "token_base", "members"}
 _MEMBER: Final = {"id", "address"}
@@ -46,10 +46,10 @@ in memory only, so it can never be started again: it would break its promises.
 
 
 class Directory:
-    """A data directory that this process holds, as :func:`hold_directory` yields it.
+    """A data directory locked by this process, as yielded by :func:`hold_directory`.
 
     Attributes:
-        path: where it is.
+        path: the directory's path.
         identity: the identity of its acceptor.
     """
 
@@ -58,16 +58,16 @@ class Directory:
         self.identity = identity
 
     def disk(self) -> Disk:
-        """Return what the acceptor has on disk, which is not open yet. The caller must close it."""
+        """Return the acceptor's on-disk storage, not yet opened. The caller must close it."""
         return Disk(self.path, self.identity)
 
     def copy_to(self, target: Path) -> None:
         """Copy the store and the journal into an empty directory, to be read and never served.
 
-        What is missing here is missing there: opening the copy tells.
+        Missing files are skipped; opening the copy reports them.
 
         Raises:
-            OSError: they cannot be copied.
+            OSError: the files cannot be copied.
         """
         if exists(self.path / STORE):
             copy_store(self.path, target)
@@ -86,11 +86,11 @@ class Directory:
                 os.utime(self.path / name)
 
     def mark_memory(self) -> Memory:
-        """Mark the directory, and return where the acceptor may then make promises in memory.
+        """Mark the directory as served from memory, and return the in-memory storage.
 
         Raises:
             DirectoryError: the acceptor has made promises on disk, which it would forget.
-            StoreError: the store cannot be read, to see whether there are any.
+            StoreError: the store cannot be read to check for promises.
             OSError: the mark cannot be written.
         """
         with closing(self.disk()) as disk:
@@ -112,10 +112,10 @@ class Directory:
 
 @contextmanager
 def hold_directory(path: Path, *, sync: bool = True) -> Iterator[Directory]:
-    """Hold a data directory, so that no other process can, and make all of it durable.
+    """Lock a data directory against other processes, and sync all of it.
 
-    It may be a copy that is only in the page cache so far. No answer may depend on that (R1).
-    Whoever only reads it needs no ``sync``.
+    The directory may be a fresh copy that is still only in the page cache, and no reply may depend
+    on unsynced data (R1). Read-only callers do not need ``sync``.
 
     Raises:
         DirectoryError: ``init`` did not make the directory, it is in use, its identity is damaged,
@@ -156,7 +156,7 @@ def hold_directory(path: Path, *, sync: bool = True) -> Iterator[Directory]:
 def _sync(path: Path) -> None:
     try:
         sync_all(path)
-        if (path / STORE).is_dir():  # opening it tells if it is gone
+        if (path / STORE).is_dir():  # a missing store is reported when it is opened
             sync_all(path / STORE)
     except OSError as error:
         raise StoreError(f"{error.filename} cannot be synced: {error.strerror}") from None
@@ -195,16 +195,16 @@ def init_cluster(
     token_base: int = 0,
     load: Callable[[Keys], None] | None = None,
 ) -> list[Path]:
-    """Make the data directories of a new cluster: ``base/1``, ``base/2``, and so on.
+    """Create the data directories of a new cluster: ``base/1``, ``base/2``, and so on.
 
-    It makes all of them or none, and changes nothing that exists.
+    Either all are created or none, and existing files are never changed.
 
     Args:
         base: where to make them: a path that does not exist yet, or an empty directory, which is
             filled and not replaced.
         addresses: where clients will find each acceptor.
         token_base: see :class:`.Identity`.
-        load: saves the keys that the cluster starts with, if it is restored from a backup.
+        load: writes the cluster's initial keys, if it is restored from a backup.
 
     Returns:
         The directories, in the order of the addresses.
@@ -230,14 +230,14 @@ def init_cluster(
 def init_newcomer(
     path: Path, address: Address, cluster: bytes, epoch: Epoch, token_base: int = 0
 ) -> None:
-    """Make the data directory of an acceptor that is to become a member of a cluster.
+    """Create the data directory of an acceptor that will join an existing cluster.
 
     Args:
         path: where to make it, as for :func:`init_cluster`.
         address: where clients will find the acceptor.
         cluster: the id of the cluster.
         epoch: an epoch of the cluster.
-        token_base: that of the cluster.
+        token_base: the cluster's token base.
 
     Raises:
         ValueError: clients could not find an acceptor at this address.
@@ -255,7 +255,7 @@ def init_newcomer(
 def _fill(
     directory: Path, identity: Identity, title: str, command: str, joins: Epoch | None = None
 ) -> None:
-    """Make a data directory of an empty one."""
+    """Initialize an empty directory as a data directory."""
     directory.chmod(_PRIVATE)
     _write_file(directory / IDENTITY_FILE, _identity_text(title, command, identity))
     Disk.create(directory, identity, joins)
@@ -265,13 +265,13 @@ def _fill(
 
 @contextmanager
 def _making(base: Path, command: str) -> Iterator[Path]:
-    """Yield an empty directory. If the block ends well, what it has made there is in ``base``.
+    """Yield an empty staging directory. If the block succeeds, move its contents to ``base``.
 
     Raises:
         DirectoryError: ``base`` is not empty, or the disk fails.
     """
     try:
-        # A new file system is empty but for lost+found.
+        # A new file system is empty except for lost+found.
         there = {each.name for each in base.iterdir()} - {"lost+found"} if base.is_dir() else set()
         into = base.is_dir() and not there
         if there and all(name.startswith(_aside(base)) for name in there):
@@ -284,8 +284,8 @@ def _making(base: Path, command: str) -> Iterator[Path]:
                 f"{base} exists already, and nothing was changed; choose another directory"
             )
         base.parent.mkdir(parents=True, exist_ok=True)
-        # Make all under another name, and then move them into place: in one step if `base` does
-        # not exist yet.
+        # Build everything under a temporary name, then move it into place. The move is atomic if
+        # `base` does not exist yet.
         where = base if into else base.parent
         aside = where / f"{_aside(base)}{secrets.token_hex(8)}"
         aside.mkdir()
@@ -307,12 +307,12 @@ def _making(base: Path, command: str) -> Iterator[Path]:
 
 
 def _aside(base: Path) -> str:
-    """Return what the temporary name of a new cluster's directory begins with."""
+    """Return the name prefix of the staging directory for ``base``."""
     return f".{base.name}.init-"
 
 
 def _move_into(aside: Path, base: Path) -> None:
-    """Move what was made into place, directories first. If that fails, remove those that were."""
+    """Move the staged entries into place, directories first. On failure, remove those moved."""
     moved: list[Path] = []
     try:
         for made in sorted(aside.iterdir(), key=lambda each: (each.is_file(), each)):
@@ -358,15 +358,15 @@ def _read_identity(file: Path, data: bytes) -> Identity:
     text = data.decode()
     table: dict[str, Any] = tomllib.loads(text)
 
-    def slip(name: str, value: object, what: str) -> DirectoryError:
-        """Return the error for a setting that somebody has probably edited."""
+    def setting_error(name: str, value: object, what: str) -> DirectoryError:
+        """Return the error for a setting that was probably edited by hand."""
         lines = enumerate(text.splitlines(), 1)
         at = [number for number, line in lines if name in line and str(value) in line]
         return DirectoryError(f"{file}, line {at[0]}: {what}" if at else f"{file}: {what}")
 
     version = table["format"]
     if type(version) is not int:
-        raise slip("format", version, f"the format is a number; write format = {FORMAT}")
+        raise setting_error("format", version, f"the format is a number; write format = {FORMAT}")
     if version != FORMAT:
         raise DirectoryError(
             f"{file} has format {version}, and this release of paxoskv reads {FORMAT}; "
@@ -374,7 +374,7 @@ def _read_identity(file: Path, data: bytes) -> Identity:
         )
     for settings, known in ((table, _SETTINGS), *((each, _MEMBER) for each in table["members"])):
         for name in {*settings} - known:
-            raise slip(
+            raise setting_error(
                 name,
                 settings[name],
                 f"there is no setting {name}; take it out (options of `paxoskv serve` are no "
@@ -385,13 +385,15 @@ def _read_identity(file: Path, data: bytes) -> Identity:
         try:
             address = parse_address(member["address"])
         except (TypeError, ValueError) as error:
-            raise slip("address", member["address"], str(error)) from None
+            raise setting_error("address", member["address"], str(error)) from None
         members.append(Member(_id(member["id"]), address))
     if table["acceptors"] != len(members):
         raise ValueError(f"it lists {len(members)} of {table['acceptors']} acceptors")
     token_base = table.get("token_base", 0)
     if type(token_base) is not int or not 0 <= token_base <= MAX_VERSION:
-        raise slip("token_base", token_base, "write the token_base that the other members have")
+        raise setting_error(
+            "token_base", token_base, "write the token_base that the other members have"
+        )
     identity = Identity(_id(table["cluster"]), _id(table["acceptor"]), (*members,), token_base)
     identity.check()
     return identity

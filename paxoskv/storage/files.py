@@ -1,4 +1,4 @@
-"""What the data directory and the store ask of the file system."""
+"""File system operations for the data directory and the store."""
 
 from __future__ import annotations
 
@@ -17,18 +17,18 @@ from ..limits import MIB
 _ZEROS: Final = bytes(MIB)
 
 _REREAD_PAUSES: Final = 0.0, 0.5, 0.5
-"""The seconds before each further attempt to read a file, until it counts as damaged."""
+"""Seconds to wait before each retry of a failed read. After the last, the file is damaged."""
 
 _UNSUPPORTED: Final = {errno.ENOTSUP, errno.EOPNOTSUPP, errno.EINVAL, errno.ENOTTY}
-"""How a file system says that it has no such operation."""
+"""The errno values with which a file system reports an unsupported operation."""
 
 
 class File:
-    """An open file whose size never changes. Its errors are those of the system, ``OSError``.
+    """An open file of fixed size. Its methods raise ``OSError``.
 
     Attributes:
-        path: where it is.
-        size: how many bytes it has.
+        path: the file's path.
+        size: the file's size in bytes.
     """
 
     def __init__(self, path: Path, descriptor: int) -> None:
@@ -43,11 +43,11 @@ class File:
 
     @classmethod
     def create(cls, path: Path, size: int) -> File:
-        """Make a file of zeros that only its owner may use.
+        """Create a zero-filled file that only its owner may access.
 
-        It gets its name once it is whole and on disk. The name is durable after the next
-        :func:`sync_directory`. The zeros are really written: if space were only reserved, the first
-        write to each block would change metadata, and the sync after it would take much longer.
+        The file gets its final name once it is complete and synced. The name is durable after the
+        next :func:`sync_directory`. The zeros are really written: if space were only reserved, the
+        first write to each block would change metadata, and make the following sync much slower.
         """
         unfinished = path.with_name(path.name + ".new")
         unfinished.unlink(missing_ok=True)
@@ -61,13 +61,13 @@ class File:
         except BaseException:
             os.close(descriptor)
             with suppress(OSError):
-                unfinished.unlink()  # it may be what fills the disk
+                unfinished.unlink()  # the partial file may be what filled the disk
             raise
 
     def read(self, offset: int, size: int) -> bytes:
-        """Return this many bytes from an offset on."""
+        """Read exactly ``size`` bytes at ``offset``."""
         data = os.pread(self._descriptor, size, offset)
-        while len(data) < size:  # it stops before what cannot be read, and only then fails
+        while len(data) < size:  # pread stops short of a bad block; only the next call fails
             more = os.pread(self._descriptor, size - len(data), offset + len(data))
             if not more:
                 raise OSError(errno.EIO, "it is shorter than it was", str(self.path))
@@ -79,22 +79,22 @@ class File:
         _write(self._descriptor, data, offset)
 
     def sync(self) -> None:
-        """Wait until all that was written is on disk.
+        """Wait until all written data is on disk.
 
-        If this fails, nobody knows what is there, and the next call may say nothing of it.
+        After a failure, the state on disk is unknown, and the next call may not report the error.
         """
         _sync(self._descriptor)
 
     def close(self) -> None:
-        """Close it."""
+        """Close the file."""
         os.close(self._descriptor)
 
 
 def exists(path: Path) -> bool:
-    """Return whether a file exists. ``Path.exists`` also says no if that cannot be told.
+    """Return whether a file exists. Unlike ``Path.exists``, never report an error as False.
 
     Raises:
-        OSError: it cannot be told.
+        OSError: whether the file exists cannot be determined.
     """
     try:
         path.stat()
@@ -106,8 +106,8 @@ def exists(path: Path) -> bool:
 def read_error(path: Path, reason: str) -> StoreError:
     """Return the error for a failed read: :class:`StoreDamaged` if the file stays unreadable.
 
-    That is no damage if the whole volume fails, for it may come back. This blocks while it reads
-    the file again, for about a second if that keeps failing.
+    A failure of the whole volume does not count as damage, because the volume may come back. This
+    blocks while it rereads the file, for about a second if the reads keep failing.
     """
     text = f"{path} cannot be read: {reason}"
     try:
@@ -133,9 +133,9 @@ def _is_readable(descriptor: int) -> bool:
 
 
 def sync_directory(path: Path) -> None:
-    """Sync a directory: make durable which files it has.
+    """Sync a directory, which makes its entries durable.
 
-    On macOS, this makes all durable that was synced in any other way on the same disk, too.
+    On macOS, this also makes durable everything that was otherwise synced on the same disk.
 
     Raises:
         OSError: the directory cannot be synced.
@@ -144,13 +144,13 @@ def sync_directory(path: Path) -> None:
 
 
 def sync_all(directory: Path) -> None:
-    """Make a directory durable, whoever wrote it: its files, their names, and the path to it.
+    """Sync a directory, whichever process wrote it: its files, their names, and the path to it.
 
-    Subdirectories are left out, and so is what cannot be opened or has no sync, such as the target
-    of a stray link: an acceptor does not use that.
+    Subdirectories are skipped. So are files that cannot be opened or do not support sync, such as
+    the target of a stray link: an acceptor does not use those.
 
     Raises:
-        OSError: something cannot be synced; ``filename`` says what.
+        OSError: a sync failed; ``filename`` names the file or directory.
     """
     directory = directory.resolve()
     device = directory.stat().st_dev
@@ -182,7 +182,7 @@ def _sync_path(path: Path, flags: int = 0) -> None:
 
 def _write(descriptor: int, data: bytes, offset: int) -> None:
     written = os.pwrite(descriptor, data, offset)
-    while written < len(data):  # the system may stop early, for example before a disk is full
+    while written < len(data):  # a write may be partial, for example on a nearly full disk
         written += os.pwrite(descriptor, memoryview(data)[written:], offset + written)
 
 
@@ -190,7 +190,7 @@ def _sync(descriptor: int, *, metadata: bool = False) -> None:
     """Sync a file or a directory; its owner, mode and times only if ``metadata`` is true."""
     if sys.platform == "darwin":
         try:
-            fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)  # fsync leaves it in the cache of the drive
+            fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)  # fsync leaves data in the drive's cache
         except OSError as error:
             if error.errno not in _UNSUPPORTED:  # a second sync would hide a failed one
                 raise

@@ -1,24 +1,25 @@
-"""The journal of an acceptor: all that changed, on disk before anybody hears of it (R1).
+"""An acceptor's journal (write-ahead log): changes are synced to disk before the reply (R1).
 
-It is two files of fixed size, which are written over in turn. They are filled with zeros once, so
-that a sync has nothing to write but the data: that is four times as fast as with a file that grows.
-Records are numbered. Each begins in a block of its own, behind the last one or at the start of the
-other file. Linux writes whole blocks, so a torn write damages nothing that was written before.
+The journal is two fixed-size files that are overwritten alternately. They are zero-filled once, so
+that a sync writes no metadata, which is four times as fast as syncing a growing file. Records are
+numbered. Each starts in a new block, after the previous record or at the start of the other file.
+Linux writes whole blocks, so a torn write cannot damage an earlier record.
 
-With each record, a *mark* goes to the last block of the other file: a record without a body, with
-the number before. It shows that records are missing if a file is wiped from some place on. Nobody
-waits for it, so after a power cut it may be an older one, or torn.
+With each record, a *mark* is written to the last block of the other file: an empty record with the
+previous record's number. It reveals missing records if a file is wiped from some offset on. The
+mark is not synced, so after a power failure it may be stale or torn.
 
-The life of a journal:
+Life cycle:
 
 1. :meth:`Journal.replay` yields all records that the store may lack.
-2. The caller saves what they changed to the store, durably, and with it the number of the last one.
-3. :meth:`Journal.rotate`. From now on the journal takes records.
-4. Once it is ``full``, the caller lets it turn again, and then saves what had changed before. Only
-   when that is durable, with the number of the last record before the turn, may it turn once more.
+2. The caller checkpoints their changes durably, together with the last record's number.
+3. After :meth:`Journal.rotate`, the journal accepts records.
+4. Once the journal is ``full``, the caller rotates it and checkpoints the earlier changes, with the
+   number of the last record before the rotation. The next rotation must wait until that checkpoint
+   is durable.
 
-After a crash, the store knows the number of the last record that it needs no more. The next one is
-always at the start of a file.
+After a crash, the store has the number of the last checkpointed record. The next record is always
+at the start of a file.
 """
 
 from __future__ import annotations
@@ -43,24 +44,24 @@ NAMES: Final = ("journal-1", "journal-2")
 
 _HEAD: Final = Struct(">QII")  # number, length of the body, checksum of both and of the body
 _NUMBERED: Final = Struct(">QI")
-_END_OF_NUMBERS: Final = 2**48  # no journal gets there, but most bytes that are no record look so
+_END_OF_NUMBERS: Final = 2**48  # never reached; rejects most garbage before the checksum
 
 
 class Journal:
-    """A journal. It must be replayed to its end, and turned, before it takes records.
+    """A journal. It must be fully replayed and then rotated before it accepts records.
 
-    Errors of the system become :class:`StoreError`. After one in :meth:`sync`, nobody knows what is
-    on disk: the journal refuses all further records, and the acceptor must start anew.
+    OS errors become :class:`StoreError`. After an error in :meth:`sync`, the state on disk is
+    unknown: the journal rejects all further records, and the acceptor must restart.
 
     Args:
         files: the two files.
-        seed: seeds the checksums, so that records of another journal do not count. No client may
-            know it, or a value could pass for a record.
-        rng: draws how far each file is filled, so that acceptors do not all save at a time.
+        seed: seeds the checksums, so that another journal's records are invalid here. It must be
+            secret from clients, or a crafted value could pass for a record.
+        rng: randomizes how far each file is filled, so that acceptors do not checkpoint together.
 
     Attributes:
         number: the number of the last record.
-        share: how much of its room the present file is to use, up to 1.
+        share: the fraction of the current file's capacity to fill, at most 1.
     """
 
     def __init__(self, files: tuple[File, File], seed: bytes, rng: Random) -> None:
@@ -68,7 +69,7 @@ class Journal:
         self.share = 1.0
         self._file, self._other = files
         self._end = self._file.size  # of the last record
-        self._most = -1  # how far the file is filled before the journal turns
+        self._most = -1  # the journal is full beyond this offset
         self._seed = crc32(seed)
         self._rng = rng
         self._waiting: tuple[File, int, bytes, File] | None = None  # see `sync`
@@ -76,11 +77,11 @@ class Journal:
 
     @staticmethod
     def create(directory: Path) -> None:
-        """Make the files of a journal, durably. Those that are there stay as they are.
+        """Create the journal files durably. Existing files are left unchanged.
 
         Raises:
-            StoreDamaged: one is there and was used. So the store is an old copy.
-            StoreError: they cannot be made. This may be tried again.
+            StoreDamaged: an existing file has records, so the store is an outdated copy.
+            StoreError: the files cannot be created. The call may be retried.
         """
         for name in NAMES:
             path = directory / name
@@ -100,8 +101,8 @@ class Journal:
         """Open the journal in a data directory.
 
         Raises:
-            DirectoryError: a file is gone.
-            StoreDamaged: a file does not have its size.
+            DirectoryError: a file is missing.
+            StoreDamaged: a file has the wrong size.
             StoreError: a file cannot be opened at the moment.
         """
         files = list[File]()
@@ -116,10 +117,10 @@ class Journal:
         return cls((first, second), seed, Random())  # noqa: S311 - no secret
 
     def replay(self, after: int) -> Iterator[bytes]:
-        """Yield the bodies of all records after the one with this number, in order.
+        """Yield, in order, the bodies of all records numbered above ``after``.
 
-        A torn record at the end was never acknowledged, and is left out. What is yielded is on
-        disk, unless a sync failed in an earlier life: only the store is sure to keep it.
+        A torn final record was never acknowledged and is skipped. Yielded records are on disk,
+        unless a sync failed in an earlier incarnation: only a checkpoint makes them surely durable.
 
         Raises:
             StoreDamaged: a record is missing, or a file cannot be read.
@@ -127,11 +128,11 @@ class Journal:
         """
         files = self._file, self._other
         for file in files:
-            _sync(file)  # after a kill, some of it may be in the page cache only
+            _sync(file)  # after a kill, some data may be only in the page cache
         self.number = after
         while True:
-            places = (self._file, self._end), (files[0], 0), (files[1], 0)
-            for file, start in places:
+            candidates = (self._file, self._end), (files[0], 0), (files[1], 0)
+            for file, start in candidates:
                 record = self._newer(file, start)
                 if record is not None and record[0] == self.number + 1:
                     break
@@ -144,7 +145,7 @@ class Journal:
         self._check_end()
 
     def _check_end(self) -> None:
-        """Raise an error if there is any newer record or mark than the last, wherever it is."""
+        """Raise if either file has a record or mark newer than the last replayed record."""
         for file in (self._file, self._other):
             for start in range(0, file.size - BLOCK, BLOCK):
                 if record := self._newer(file, start):
@@ -160,7 +161,7 @@ class Journal:
                 )
 
     def _newer(self, file: File, start: int) -> tuple[int, bytes] | None:
-        """Return the number and the body of a record, if a newer one than the last begins there."""
+        """Return the number and body of the record at ``start``, if it is valid and newer."""
         try:
             if start >= file.size:
                 return None
@@ -181,28 +182,28 @@ class Journal:
 
     @property
     def full(self) -> bool:
-        """Whether the journal must turn before it takes another record."""
+        """Whether the journal must rotate before it accepts another record."""
         return self._end > self._most
 
     def rotate(self) -> None:
-        """Go on at the start of the other file, which nobody may need any more.
+        """Continue at the start of the other file, whose records must all be checkpointed.
 
-        The last record may still be on its way to the disk.
+        The last record's sync may still be in progress.
         """
         self._file, self._other = self._other, self._file
         self._end = 0
-        # The last block is for marks, and no replay may take one for the next record.
+        # The last block is reserved for marks; replay must never mistake one for the next record.
         room = self._file.size - 2 * BLOCK - _next_block(_HEAD.size + MAX_RECORD_BYTES)
         self.share = self._rng.uniform(MIN_JOURNAL_FILL, 1.0)
         self._most = int(room * self.share)
 
     def add(self, body: bytes) -> None:
-        """Give the next record its number and its place, without any access to the disk.
+        """Assign the next record its number and offset, without any disk I/O.
 
-        The one before it must be on disk, and the journal must not be full.
+        The previous record must be synced, and the journal must not be full.
 
         Args:
-            body: what the record holds, at most ``MAX_RECORD_BYTES``.
+            body: the record's payload, at most ``MAX_RECORD_BYTES``.
 
         Raises:
             StoreError: an earlier record may not be on disk.
@@ -218,23 +219,23 @@ class Journal:
 
     def _record(self, number: int, body: bytes) -> bytes:
         head = _HEAD.pack(number, len(body), self._checksum(number, body))
-        # With the rest of its last block, the system need not read that first.
+        # Pad to a whole block, so that the kernel need not read the last block first.
         return b"".join((head, body, bytes(-(len(head) + len(body)) % BLOCK)))
 
     def sync(self) -> None:
         """Write the record that was added, and wait until it is on disk.
 
-        This may run in another thread, even while the journal turns.
+        This may run in another thread, even during :meth:`rotate`.
 
         Raises:
-            StoreError: it may not be on disk, or an earlier record may not.
+            StoreError: this record or an earlier one may not be on disk.
         """
         self._check()
         assert self._waiting is not None, "a record was added"
         file, start, record, other = self._waiting
         try:
             file.write(record, start)
-            with suppress(OSError):  # no answer rests on a mark
+            with suppress(OSError):  # no reply depends on a mark
                 other.write(self._record(self.number - 1, b""), other.size - BLOCK)
             file.sync()
         except OSError as error:
@@ -247,9 +248,9 @@ class Journal:
             raise StoreError(self._failure)
 
     def close(self) -> None:
-        """Close the files. It must not run at the same time as :meth:`sync`."""
+        """Close the files. This must not run concurrently with :meth:`sync`."""
         for file in (self._file, self._other):
-            with suppress(OSError):  # all that matters was synced
+            with suppress(OSError):  # all acknowledged records are already synced
                 file.close()
 
 
@@ -277,5 +278,5 @@ def _sync(file: File) -> None:
 
 
 def _next_block(offset: int) -> int:
-    """Return the first multiple of the block size that is not below an offset."""
+    """Round an offset up to a multiple of the block size."""
     return -(-offset // BLOCK) * BLOCK

@@ -1,14 +1,14 @@
-"""The keys of an acceptor: what changed or was used lately is in memory, and all else on disk.
+"""An acceptor's keys: recently changed or used keys are in memory, the rest are on disk.
 
-A key in memory is one object, which is changed in place. The journal has the changes; the rows on
-disk follow later. When the files of the journal turn, all keys that have changed by then are
-*saved*: a few at a time, between requests. A key that changes often is saved once a turn.
+A key in memory is a single object, mutated in place. Changes go to the journal first and to the
+rows on disk later. When the journal rotates, a *checkpoint* writes all keys changed so far, a few
+at a time, between requests. A frequently changed key is written once per checkpoint.
 
-A key is *dead* if its top is a tombstone that is known to be chosen, or if it has only promises.
-Dead keys are kept apart from the others, in memory and on disk, so that a scan need not step over
-them. They are never forgotten: versions and fencing tokens must go on from where they were.
+A key is *dead* if its top is a tombstone known to be chosen, or if it has only promises. Dead keys
+are kept apart from live ones, in memory and on disk, so that scans need not skip them. They are
+never dropped, because versions and fencing tokens must continue from where they were.
 
-An acceptor without a disk has no rows. All its keys have changed and are never saved, so they stay.
+An in-memory acceptor has no rows and no checkpoints, so its keys stay in ``changed`` forever.
 """
 
 from __future__ import annotations
@@ -52,24 +52,24 @@ if TYPE_CHECKING:  # an acceptor in memory works without RocksDB
     from ._rocks import Rows
 
 COUNT: Final = b"keys"
-"""The name of the row that says how many keys on disk have more than promises."""
+"""Name of the row that counts the keys on disk that have more than promises."""
 
 JOURNAL: Final = b"journal"
-"""The name of the row with the number of the last record of the journal that the rows contain."""
+"""Name of the row with the number of the last checkpointed journal record."""
 
 MEMBERSHIP: Final = b"members"
-"""The name of the row with the epoch. The first members of a cluster have none in epoch 0."""
+"""Name of the row with the epoch. A cluster's initial members have no such row in epoch 0."""
 
 MIGRATED: Final = b"migrated"
-"""The name of the row with the key up to which :meth:`Keys.migrate` has come; empty: it is done."""
+"""Name of the row with the last key that :meth:`Keys.migrate` examined; empty when finished."""
 
-_KEY_BYTES: Final = 512  # what a key takes in memory besides its name and its values, roughly
-_FORGOTTEN: Final = 512  # so many keys are forgotten at a time: all at once would take too long
+_KEY_BYTES: Final = 512  # approximate memory per key, excluding its name and values
+_EVICT_STEP: Final = 512  # keys evicted per step: freeing all at once would take too long
 _BEYOND: Final = b"\xff"  # sorts above every byte of UTF-8
 
 
 class _Row(NamedTuple):
-    """The summary of a key as it is on disk, and whether it is among those of the dead keys."""
+    """A key's summary as stored on disk, and whether it is stored among the dead keys."""
 
     data: bytes
     dead: bool
@@ -79,24 +79,25 @@ class Keys:
     """The keys of one acceptor.
 
     Args:
-        rows: where they are on disk; None: they stay in memory.
+        rows: the store on disk, or None to keep all keys in memory.
 
     Attributes:
-        hot: keys that were used lately. Whoever answers requests may look here first.
-        changed: the keys with changes since the files of the journal turned last.
-        expiring: the keys of which it is new since then that their latest value expires (True), or
-            that it no longer does (False).
-        obsolete: about how many rows of live keys have become obsolete since then, because these
-            keys are dead. Scans step over them until after the next checkpoint.
-        recorded: the number of the last record of the journal that the rows contained at first.
-        membership: the row with the epoch, or None. It is saved with any keys, so that none of
-            them is ever found with a vote of a later epoch.
-        log: the change log; None: there are no rows.
+        hot: recently used keys. Request handlers may look here before calling :meth:`get`.
+        changed: the keys changed since the last journal rotation.
+        expiring: the keys whose latest value has started (True) or stopped (False) having a TTL
+            since that rotation.
+        obsolete: roughly how many live-key rows have become obsolete since that rotation because
+            their keys died. Scans must skip these rows until after the next checkpoint.
+        checkpointed_record: the number of the last journal record in the rows when they were
+        opened.
+        membership: the row with the epoch, or None. It is written with every batch of keys, so that
+            no stored key has a vote from a later epoch than the stored one.
+        log: the change log, or None if there are no rows.
         checkpoints: how many checkpoints have begun since the rows were opened.
 
     Raises:
-        StoreDamaged: what is on disk is not what was written there.
-        StoreError: the disk cannot be read. So may all methods.
+        StoreDamaged: the data on disk is corrupt.
+        StoreError: the disk cannot be read. Any method may raise these errors.
     """
 
     def __init__(self, rows: Rows | None = None) -> None:
@@ -104,12 +105,12 @@ class Keys:
         self.changed = ChangedKeys()
         self.expiring: SortedDict[str, bool] = SortedDict()
         self.obsolete = 0
-        self._far: dict[str, Key] = {}  # used before those in `hot`
-        self._old: dict[str, Key] = {}  # used before those, and forgotten a few at a time
-        self._size = 0  # of what came to `hot`, in bytes, roughly
+        self._warm: dict[str, Key] = {}  # used before those in `hot`
+        self._old: dict[str, Key] = {}  # older still; evicted a few at a time
+        self._size = 0  # approximate bytes added to `hot`
         self._rows = rows
-        self._saving = ChangedKeys()  # had changed when the files turned
-        self._unsaved: Iterator[tuple[str, Key]] = iter(())  # those of them that are not saved yet
+        self._saving = ChangedKeys()  # the keys of the current checkpoint
+        self._unsaved: Iterator[tuple[str, Key]] = iter(())  # those not written yet
         self._saving_expiring: SortedDict[str, bool] = SortedDict()
         self._timers: dict[str, bytes] = {}  # only if there are no rows
         self._count = self.checkpointed_record = 0
@@ -117,8 +118,8 @@ class Keys:
         self.log = None if rows is None else ChangeLog(rows)
         self.checkpoints = 0
         self._durable_checkpoint = self._requested_checkpoint = 0
-        self._has_dead_rows = False  # until it has, a new key takes one look-up instead of two
-        self._migrated: str | None = None  # the key after which `migrate` goes on; None: it is done
+        self._has_dead_rows = False  # while false, a new key needs one lookup instead of two
+        self._migrated: str | None = None  # `migrate` resumes after this key; None: finished
         if rows is not None:
             count, recorded, self.membership = rows.get([COUNT, JOURNAL, MEMBERSHIP])
             if count is None or recorded is None:
@@ -133,18 +134,18 @@ class Keys:
     # --- Reading -----------------------------------------------------------------------
 
     def get(self, name: str) -> Key:
-        """Return what is remembered of a key. A key that nobody wrote is a blank one."""
+        """Return a key's state, which is blank if the key was never written."""
         if name not in self.hot:
             self.prefetch([name])
         return self.hot[name]
 
     def prefetch(self, names: Iterable[str]) -> None:
-        """Bring keys near, with one look-up for all that are only on disk."""
+        """Load keys into ``hot``, with one batched lookup for those that are only on disk."""
         hot, changed, saving = self.hot, self.changed, self._saving
         absent = []
         for name in names:
             key = (
-                self._far.pop(name, None)
+                self._warm.pop(name, None)
                 or changed.get(name)
                 or saving.get(name)
                 or changed.dead.get(name)
@@ -164,7 +165,7 @@ class Keys:
             hot[name] = Key()
 
     def _bring_stored(self, names: list[str], *, dead: bool) -> list[str]:
-        """Bring keys near from the live or the dead ones on disk. Return the missing ones."""
+        """Load live or dead keys from disk into ``hot``. Return the names not found."""
         assert self._rows is not None
         kind = DEAD if dead else SUMMARY
         found = self._rows.get([kind + name.encode() for name in names])
@@ -180,16 +181,16 @@ class Keys:
         return absent
 
     def evict(self, size: int) -> None:
-        """Forget the keys that were not used lately, if there are too many in memory.
+        """Evict keys that were not used recently, if the cache is over its limit.
 
         Args:
-            size: how many bytes are about to come.
+            size: the number of bytes about to be added.
         """
         self._size += size
         if self._size > MAX_HOT_BYTES:
             self._size = size
-            self._old, self._far, self.hot = self._far, self.hot, {}
-        for _ in range(min(len(self._old), _FORGOTTEN)):
+            self._old, self._warm, self.hot = self._warm, self.hot, {}
+        for _ in range(min(len(self._old), _EVICT_STEP)):
             self._old.popitem()
 
     def after(self, prefix: str, after: str) -> Iterator[tuple[str, Key]]:
@@ -199,13 +200,13 @@ class Keys:
         return self._merged(*(keys.after(prefix, after) for keys in unsaved), *stored)
 
     def live(self, prefix: str, after: str) -> Iterator[tuple[str, Key | None]]:
-        """Iterate as :meth:`after` does, but without most dead keys. The others come as None."""
+        """Iterate like :meth:`after`, skipping most dead keys and yielding None for the rest."""
         unsaved = [keys.after(prefix, after) for keys in (self.changed, self._saving)]
         for name, key in self._merged(*unsaved, self._stored(prefix, after, dead=False)):
             yield name, None if is_dead(key) else key
 
     def _merged(self, *sources: Iterator[tuple[str, Key | _Row]]) -> Iterator[tuple[str, Key]]:
-        """Merge keys and rows that are each in order. A key that has changed replaces its row."""
+        """Merge sorted streams of keys and rows. A changed key takes precedence over its row."""
         last = None
         for name, key in merge(*sources, key=itemgetter(0)):
             if name != last:
@@ -230,15 +231,15 @@ class Keys:
                 yield name[1:].decode(), _Row(data, dead)
 
     def missing(self, tops: Mapping[str, int]) -> dict[str, int]:
-        """Return those of these keys and versions that are above the latest version known here."""
+        """Return the entries of ``tops`` whose version is above the latest one known here."""
         tops = tops if self.log is None else self.log.without_recent(tops)
-        hot, far, changed = self.hot, self._far, self.changed
-        found = {name: hot.get(name) or far.get(name) or changed.get(name) for name in tops}
+        hot, warm, changed = self.hot, self._warm, self.changed
+        found = {name: hot.get(name) or warm.get(name) or changed.get(name) for name in tops}
         self.prefetch([name for name, key in found.items() if key is None])
         return {name: top for name, top in tops.items() if (found[name] or hot[name]).latest < top}
 
     def tops(self, after: str) -> Iterator[tuple[str, int]]:
-        """Iterate in order over a snapshot of the saved keys after ``after``, with their tops."""
+        """Iterate in order over a snapshot of the stored keys after ``after``, with their tops."""
         stored = [self._stored("", after, dead=dead) for dead in (False, True)]
         for name, (data, dead) in merge(*stored, key=itemgetter(0)):
             try:
@@ -256,10 +257,10 @@ class Keys:
         return b""
 
     def may_expire(self, after: str, most: int) -> list[str]:
-        """Return some of the keys behind ``after`` whose latest value expires, in order.
+        """Return, in order, up to ``most`` keys after ``after`` whose latest value expires.
 
-        With them come keys of which this was so before. At most ``most`` keys are returned, and
-        none only if there are no more.
+        The result may include keys whose value no longer has a TTL. It is empty only if there are
+        no more keys.
         """
         unsaved = [
             names.irange(after, inclusive=(False, True))
@@ -282,7 +283,7 @@ class Keys:
         return self._rows.get([expiring_name(name) for name in names])
 
     def save_timers(self, timers: dict[str, bytes]) -> None:
-        """Note something in the rows that say that values expire. It may get lost at any time."""
+        """Store timer state in the keys' expiry rows. Best effort: it may be lost at any time."""
         if self._rows is None:
             self._timers |= timers
         elif timers:
@@ -298,10 +299,10 @@ class Keys:
         ]
         return self._count + len(new), 0 if self._rows is None else self._rows.size()
 
-    # --- Saving ------------------------------------------------------------------------
+    # --- Checkpoints -------------------------------------------------------------------
 
     def mark_changed(self, name: str, key: Key) -> None:
-        """Take note that a key has changed. For a live one, setting ``changed`` does the same."""
+        """Record that a key has changed. For a live key, adding it to ``changed`` is equivalent."""
         if not is_dead(key):
             self.changed[name] = key
             return
@@ -325,7 +326,7 @@ class Keys:
         return is_requested and self._rows is not None and not self._rows.is_compacting()
 
     def begin_checkpoint(self) -> None:
-        """Begin to save all that has changed by now. What was to be saved before must be saved."""
+        """Begin a checkpoint of all changes so far. The previous checkpoint must have ended."""
         assert not self._saving, "the last turn must be saved"
         self.checkpoints += 1
         self._saving, self.changed = self.changed, ChangedKeys()
@@ -334,16 +335,16 @@ class Keys:
         self.restart_checkpoint()
 
     def backlog(self) -> str | None:
-        """Return why saving should wait for compaction of the store, or None if it need not."""
+        """Return why the checkpoint should wait for RocksDB compaction, or None if it need not."""
         assert self._rows is not None
         return self._rows.backlog()
 
     def restart_checkpoint(self) -> None:
-        """Begin to save the same keys from the start, after that has failed."""
+        """Restart the current checkpoint from its first key, after a failure."""
         self._unsaved = self._saving.each()
 
     def write_checkpoint(self, most: int) -> bool:
-        """Save further keys, until they have ``most`` versions. Return False if none was left.
+        """Write the next keys, about ``most`` versions in all. Return False if none was left.
 
         They are durable only after :meth:`flush_checkpoint`.
         """
@@ -361,7 +362,8 @@ class Keys:
         kept = [dump_key(self._rows, name, key, rows) for name, key in keys]
         self._has_dead_rows = self._has_dead_rows or any(registers.dead for registers in kept)
         count = self._count + sum([key.top != NO_TOP and not is_counted(key) for _, key in keys])
-        # A key is saved as it is now. The journal may never get the commit that lets it expire.
+        # A key is written in its current state, so its expiry row must go with it: the commit that
+        # makes it expire may never reach the journal.
         for news in filter(None, (self._saving_expiring, self.expiring)):
             rows += [(expiring_name(name), b"") for name, _ in keys if news.get(name)]
         rows += [(COUNT, cbor2.dumps(count)), (MEMBERSHIP, self.membership)]
@@ -372,17 +374,17 @@ class Keys:
         return True
 
     def flush_checkpoint(self, number: int) -> None:
-        """Make durable what was saved. This may run in another thread.
+        """Make the checkpoint durable. This may run in another thread.
 
         Args:
-            number: of the last record of the journal before the turn. The rows contain all that it
-                and the records before it have.
+            number: the number of the last journal record before the rotation. The rows contain all
+                changes up to and including that record.
         """
         assert self._rows is not None
         expiring = (
             (expiring_name(name), b"" if expires else None)
             for name, expires in self._saving_expiring.items()
-            if expires or name not in self.expiring  # or it may be saved with a later value
+            if expires or name not in self.expiring  # else a later value may be stored
         )
         while some := [*islice(expiring, CHECKPOINT_STEP_VERSIONS)]:
             self._rows.write(some)
@@ -391,7 +393,7 @@ class Keys:
         self._rows.flush()
 
     def end_checkpoint(self) -> None:
-        """Take note that all that had changed at the last turn is durable."""
+        """Record that all changes from before the last journal rotation are durable."""
         self._saving = ChangedKeys()
         self._durable_checkpoint = self.checkpoints
         if self.log is not None:
@@ -400,15 +402,15 @@ class Keys:
     # --- Maintenance -------------------------------------------------------------------
 
     def migrate(self, most: int) -> bool:
-        """Move dead keys that an earlier format has left among the live ones, on disk.
+        """Move dead keys that an earlier format stored among the live ones to their own range.
 
-        Scans are correct without this, but slow. It resumes after a restart.
+        Scans are correct without this, but slow. The migration resumes after a restart.
 
         Args:
-            most: how many keys to look at.
+            most: how many keys to examine.
 
         Returns:
-            Whether there are more.
+            Whether more keys remain.
         """
         if self._rows is None or self._migrated is None:
             return False
@@ -427,19 +429,19 @@ class Keys:
         self._has_dead_rows |= bool(dead)
         self.obsolete += len(dead)
         for name in dead:
-            cached = self.hot.get(name) or self._far.get(name) or self._changed(name)
+            cached = self.hot.get(name) or self._warm.get(name) or self._changed(name)
             if cached is not None:
                 assert isinstance(cached.registers, StoredRegisters), "it has a row"
                 cached.registers.dead = True
         return last is not None
 
     def compact(self, start: bytes) -> bytes | None:
-        """Free disk space, a part at a time: see :meth:`.Rows.compact`."""
+        """Free disk space incrementally: see :meth:`.Rows.compact`."""
         return None if self._rows is None else self._rows.compact(start)
 
 
 class Memory:
-    """Where an acceptor without a disk keeps what it remembers, from one start to the next."""
+    """The storage of an in-memory acceptor. It keeps the keys from one ``open`` to the next."""
 
     def __init__(self, membership: bytes | None = None) -> None:
         self._keys = Keys()
@@ -450,4 +452,4 @@ class Memory:
         return self._keys, None
 
     def close(self) -> None:
-        """Do nothing, for there is no file to close."""
+        """Do nothing: there is no file to close."""

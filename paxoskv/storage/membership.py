@@ -1,4 +1,4 @@
-"""Where an acceptor stands: its epoch, and whether it is a member there, was one, or is new."""
+"""An acceptor's membership state: its epoch, and whether it is a member, removed, or joining."""
 
 from __future__ import annotations
 
@@ -10,30 +10,30 @@ from .keys import Keys
 
 
 def membership_row(epoch: Epoch, *, has_served: bool, is_first: bool = False) -> bytes:
-    """Return the row of an acceptor in an epoch.
+    """Encode an acceptor's membership row.
 
     Args:
         epoch: the epoch.
-        has_served: whether the acceptor was a member in an earlier one.
-        is_first: whether it is one of the first members of its cluster.
+        has_served: whether the acceptor was a member in an earlier epoch.
+        is_first: whether the acceptor is one of the cluster's initial members.
     """
     return cbor2.dumps([epoch_array(epoch), has_served, is_first])
 
 
 class MembershipState:
-    """The epoch of an acceptor. It only goes forward (rule R13).
+    """An acceptor's epoch, whose number never decreases (rule R13).
 
     Args:
-        identity: the identity of the acceptor. The first members are moved by editing the addresses
-            in it, so these count more than those in an epoch.
-        keys: what the acceptor remembers.
+        identity: the acceptor's identity. Initial members are moved by editing the addresses in it,
+            so those addresses override the ones in an epoch.
+        keys: the acceptor's state, which holds the membership row.
 
     Attributes:
         epoch: the epoch.
-        is_member: whether the acceptor is in one of its lists.
-        is_removed: whether it is not, and was before.
-        moved_from: the address at which members that joined later look for this acceptor, if its
-            identity was edited to have another one.
+        is_member: whether the acceptor is in either of the epoch's member lists.
+        is_removed: whether the acceptor was a member and no longer is.
+        moved_from: the old address, which members that joined later still use for this acceptor, if
+            its identity was edited to a different one; otherwise None.
     """
 
     def __init__(self, identity: Identity, keys: Keys) -> None:
@@ -47,7 +47,7 @@ class MembershipState:
             self._take(read_epoch(array), has_served=has_served)
 
     def enter(self, epoch: Epoch) -> bool:
-        """Enter an epoch if it is a later one, and return whether it is."""
+        """Enter ``epoch`` if it is later than the current one. Return whether it was entered."""
         if epoch.number <= self.epoch.number:
             return False
         has_served = self.is_member or self.is_removed

@@ -1,6 +1,6 @@
-"""The rows of keys: summaries and registers as bytes, and the names under which they are kept.
+"""The encoding of a key's rows (summaries and registers) and of their names.
 
-They are packed, not CBOR: that takes less than half the time, and very many are written.
+Rows are packed structs: very many are written, and packing takes less than half the time of CBOR.
 ``docs/storage.md`` has the layout.
 """
 
@@ -18,7 +18,7 @@ from ..paxos.acceptor import Register
 from ..paxos.keyspace import FlatVote
 from ..paxos.messages import FAST, Ballot, Proposal, ProposalId, Vote
 
-# The first byte of a name says what it is.
+# The first byte of a row's name gives its type.
 REGISTER: Final = b"r"
 SUMMARY: Final = b"s"
 EXPIRING: Final = b"t"
@@ -36,23 +36,23 @@ _CHOSEN: Final = struct.Struct(f">c{_PROPOSAL}")
 
 
 def summary_name(key: str, *, dead: bool = False) -> bytes:
-    """Return the name of a key's summary. Live and dead keys each sort as the keys do."""
+    """Return the name of a key's summary row. Live and dead rows each sort in key order."""
     return (DEAD if dead else SUMMARY) + key.encode()
 
 
 def expiring_name(key: str) -> bytes:
-    """Return the name of the row that says that the latest value of a key expires."""
+    """Return the name of the row that marks a key's latest value as expiring."""
     return EXPIRING + key.encode()
 
 
 def registers_prefix(key: str) -> bytes:
-    """Return what the names of a key's registers begin with, and no other names."""
+    """Return the prefix shared by a key's register rows, and by no other rows."""
     data = key.encode()
     return REGISTER + len(data).to_bytes(2, "big") + data
 
 
 def register_name(prefix: bytes, ver: int) -> bytes:
-    """Return the name of a version's register. The names of a key sort as its versions do.
+    """Return the name of a version's register row. A key's rows sort in version order.
 
     Args:
         prefix: what :func:`registers_prefix` returns for the key.
@@ -67,7 +67,7 @@ def version_of(name: bytes) -> int:
 
 
 def dump_summary(top: int, reach: int, floor: int, chosen: Sequence[int]) -> bytes:
-    """Return as bytes what is remembered of a key as a whole; see :class:`~.keyspace.Key`."""
+    """Encode the per-key state; see :class:`~.keyspace.Key`."""
     if not chosen:
         return _NONE.pack(b"s", top, reach, floor)
     if len(chosen) <= MAX_KEEP and chosen[-1] - chosen[0] == len(chosen) - 1:
@@ -76,18 +76,18 @@ def dump_summary(top: int, reach: int, floor: int, chosen: Sequence[int]) -> byt
 
 
 def dump_only(ver: int, chosen: bool, register: bytes) -> bytes:
-    """Return the summary of a key with a single version, and its register, as one record.
+    """Encode the summary and the register of a single-version key as one row.
 
     Args:
         ver: the version.
-        chosen: whether it is known as chosen.
-        register: its register, as bytes.
+        chosen: whether the version is known to be chosen.
+        register: the encoded register.
     """
     return _ONLY.pack(b"o", ver, chosen) + register
 
 
 def register_of_only(data: bytes) -> bytes | None:
-    """Return the register in the record of a summary, or None if the record has none."""
+    """Return the register embedded in a summary row, or None if there is none."""
     return data[_ONLY.size :] if data[0] == _O else None
 
 
@@ -98,7 +98,7 @@ def load_summary(data: bytes) -> tuple[int, int, int, Sequence[int]]:
     """Return the top, the reach, the floor and the chosen versions of a key from its row.
 
     Raises:
-        ValueError: the data is no summary.
+        ValueError: the data is not a summary.
     """
     try:
         match data[:1]:
@@ -118,7 +118,7 @@ def load_summary(data: bytes) -> tuple[int, int, int, Sequence[int]]:
 
 
 def dump_register(register: Register | FlatVote, known: bool) -> bytes:
-    """Return a register as bytes.
+    """Encode a register.
 
     Args:
         register: the register.
@@ -128,8 +128,8 @@ def dump_register(register: Register | FlatVote, known: bool) -> bytes:
         proposer, serial, value, append, zero = register
         assert len(proposer) == ID_BYTES, "what is shorter would come back longer"
         if known or (append and not zero):
-            there = b"\0" if value is None else b"\1" + value
-            return (b"c" if known else b"f") + proposer + serial.to_bytes(8, "big") + there
+            tail = b"\0" if value is None else b"\1" + value
+            return (b"c" if known else b"f") + proposer + serial.to_bytes(8, "big") + tail
         proposal = Proposal(ProposalId(proposer, serial), value)
         register = Register(FAST, Vote(FAST, proposal, append)).numbered(zero)
     (n, owner), vote, chosen = register
@@ -148,10 +148,10 @@ def dump_register(register: Register | FlatVote, known: bool) -> bytes:
 
 
 def load_register(data: bytes) -> Register:
-    """Return the register that these bytes are.
+    """Decode a register.
 
     Raises:
-        ValueError: the data is no register.
+        ValueError: the data is not a register.
     """
     try:
         match data[:1]:
@@ -159,16 +159,16 @@ def load_register(data: bytes) -> Register:
                 _, n, owner = _PROMISE.unpack(data)
                 return Register(_ballot(n, owner))
             case b"f":
-                _, proposer, serial, there = _FIRST.unpack_from(data)
-                proposal = _proposal(proposer, serial, there, data[_FIRST.size :])
+                _, proposer, serial, has_value = _FIRST.unpack_from(data)
+                proposal = _proposal(proposer, serial, has_value, data[_FIRST.size :])
                 return Register(FAST, Vote(FAST, proposal, append=True))
             case b"v":
-                _, n, owner, m, voter, append, proposer, serial, there = _VOTE.unpack_from(data)
-                proposal = _proposal(proposer, serial, there, data[_VOTE.size :])
+                _, n, owner, m, voter, append, proposer, serial, has_value = _VOTE.unpack_from(data)
+                proposal = _proposal(proposer, serial, has_value, data[_VOTE.size :])
                 return Register(_ballot(n, owner), Vote(_ballot(m, voter), proposal, append))
             case b"c":
-                _, proposer, serial, there = _CHOSEN.unpack_from(data)
-                return Register(chosen=_proposal(proposer, serial, there, data[_CHOSEN.size :]))
+                _, proposer, serial, has_value = _CHOSEN.unpack_from(data)
+                return Register(chosen=_proposal(proposer, serial, has_value, data[_CHOSEN.size :]))
     except struct.error as error:
         raise ValueError(f"no register: {error}") from None
     raise ValueError("no register: it begins with none of its letters")
@@ -178,8 +178,8 @@ def _ballot(n: int, proposer: bytes) -> Ballot:
     return Ballot(n, proposer) if n else FAST
 
 
-def _proposal(proposer: bytes, serial: int, there: bool, value: bytes) -> Proposal:
-    return Proposal(ProposalId(proposer, serial), value if there else None)
+def _proposal(proposer: bytes, serial: int, has_value: bool, value: bytes) -> Proposal:
+    return Proposal(ProposalId(proposer, serial), value if has_value else None)
 
 
 def owner_row(identity: Identity, version: int) -> bytes:
