@@ -2,7 +2,7 @@
 
 - :mod:`.file`: the format, and how a file is replaced atomically.
 - :mod:`.online`: a backup of a running cluster.
-- :mod:`.survivors`: a backup from the data directories that are left of a cluster.
+- :mod:`.survivors`: a backup from the surviving data directories of a cluster.
 - :mod:`.restore`: the data directories of a new cluster, from a backup.
 
 Progress and warnings go to the logger ``paxoskv.backup``.

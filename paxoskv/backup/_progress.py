@@ -12,12 +12,12 @@ _INTERVAL: Final = 2.0  # seconds between two reports
 
 
 class Progress:
-    """Logs what begins, and then at intervals how much of it is done.
+    """Logs the start of a task, and then its progress at intervals.
 
     Args:
         what: the work, such as "reading the keys".
-        total: about how many entries there are; 0 if that is not known.
-        quiet: whether to say nothing unless it takes a while.
+        total: the approximate number of entries; 0 if unknown.
+        quiet: whether to log nothing unless the task takes a while.
     """
 
     def __init__(self, what: str, total: int = 0, *, quiet: bool = False) -> None:

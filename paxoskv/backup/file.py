@@ -1,7 +1,7 @@
 """The backup file. ``docs/storage.md`` specifies the format.
 
 A file is one line of text and a sequence of blocks. Each block ends with the SHA-256 of everything
-before it, so a reader can trust a block before it has seen the rest, and notices missing ones.
+before it, so a reader can trust a block before it has seen the rest, and detects missing blocks.
 """
 
 from __future__ import annotations
@@ -31,8 +31,8 @@ MAX_BLOCK_BYTES: Final = 4 * MIB
 """The longest block that is read."""
 
 _FULL_BLOCK: Final = 256 * KIB  # a block ends with the item that reaches this size
-_ITEM_BYTES: Final = 32  # what an item counts besides its key and its value
-_DEPTH: Final = 3  # of the arrays in a block
+_ITEM_BYTES: Final = 32  # the overhead of an item, besides its key and its value
+_DEPTH: Final = 3  # the nesting depth of the arrays in a block
 _LENGTH_BYTES: Final = 4
 _MAGIC: Final = b"paxoskv backup, format %d\n"
 _ANY_MAGIC: Final = re.compile(rb"paxoskv backup, format ([0-9]{1,6})\n")
@@ -57,7 +57,7 @@ class Guarantee(StrEnum):
     """Every write that was acknowledged before the backup began, or a later version of its key."""
 
     SURVIVORS = "survivors"
-    """The latest version that any of some acceptors had. Uncertain keys rest on votes alone."""
+    """The latest version on any surviving acceptor. Uncertain keys are based only on votes."""
 
 
 class Header(NamedTuple):
@@ -78,7 +78,7 @@ class Summary(NamedTuple):
     """What a complete backup contains.
 
     Attributes:
-        guarantee: what is known about it.
+        guarantee: the consistency guarantee of the backup.
         entries: the number of entries. A key may have several, of which the highest version counts.
         uncertain: the number of keys that are listed as uncertain; see :class:`Guarantee`.
     """
@@ -116,7 +116,7 @@ class Writer:
         """Begin the backup of a cluster. Whatever was written before is discarded.
 
         Raises:
-            BackupError: it would replace the backup of an unrelated cluster.
+            BackupError: this backup would replace the backup of an unrelated cluster.
         """
         # Otherwise a nightly job overwrites the last backup of a lost cluster with that of the
         # empty one which `init` made in its place. A cluster restored since is its successor.
@@ -176,15 +176,15 @@ class Reader:
 
     Args:
         file: the open file.
-        name: what error messages call it.
+        name: the name of the file in error messages.
 
     Attributes:
         header: where the backup comes from.
         summary: what it contains; None until :meth:`batches` has read and checked all of it.
 
     Raises:
-        BackupError: it is no backup, has another format, is truncated or damaged, or cannot be
-            read. So may :meth:`batches`.
+        BackupError: the file is not a backup, has another format, is truncated or damaged, or
+            cannot be read. :meth:`batches` raises it too.
     """
 
     def __init__(self, file: IO[bytes], name: str) -> None:
@@ -262,7 +262,7 @@ class Reader:
 
     @contextmanager
     def _checking(self) -> Iterator[None]:
-        """Turn whatever is wrong with the file into a :class:`BackupError`."""
+        """Convert any error in reading or decoding the file to a :class:`BackupError`."""
         advice = "use another copy of it, or an earlier backup"
         try:
             yield
@@ -292,7 +292,7 @@ def _entries(items: Iterable[Any]) -> Iterator[Item]:
 
 @contextmanager
 def reading(path: Path) -> Iterator[Reader]:
-    """Open a backup for the time of a block.
+    """Open a backup for the duration of a ``with`` block.
 
     Raises:
         BackupError: as :class:`Reader`.
@@ -309,8 +309,8 @@ def _earlier_backup(path: Path) -> Header | None:
     """Return the header of the backup at ``path``; None: there is none, or it cannot be decoded.
 
     Raises:
-        BackupError: something else is there, which must not be replaced. An empty file may be.
-        OSError: it cannot be read.
+        BackupError: ``path`` is neither a backup nor an empty file, and must not be replaced.
+        OSError: the file cannot be read.
     """
     if not path.exists():
         return None
@@ -334,14 +334,14 @@ def _earlier_backup(path: Path) -> Header | None:
 def writing(path: Path) -> Iterator[Writer]:
     """Yield a writer for a new file that only its owner may read.
 
-    If the block ends well, the file is durable and replaces what was at ``path``. Otherwise that
-    stays as it was, and nothing is left behind.
+    If the ``with`` block succeeds, the file is durable and atomically replaces ``path``. Otherwise
+    ``path`` is unchanged, and no temporary file is left behind.
 
     Raises:
         BackupError: the file cannot be written, or what is at ``path`` is not a backup.
     """
     try:
-        target = Path(os.path.realpath(path))  # a symbolic link stays one
+        target = Path(os.path.realpath(path))  # preserve a symbolic link
         earlier = _earlier_backup(path)
         descriptor, name = tempfile.mkstemp(".partial", ".paxoskv-backup-", target.parent)
         try:
@@ -349,7 +349,7 @@ def writing(path: Path) -> Iterator[Writer]:
                 yield Writer(file, earlier)
                 file.flush()
                 os.fsync(descriptor)
-            sync_directory(target.parent)  # on macOS, only this empties the drive's cache
+            sync_directory(target.parent)  # on macOS, only this flushes the drive's cache
             Path(name).replace(target)
         except BaseException:
             with suppress(OSError):

@@ -1,13 +1,13 @@
-"""A backup of a running cluster, made by a client. Protocol 6 is enough for it.
+"""A backup of a running cluster, made by a client. It needs only protocol 6.
 
-One fixed quorum, the *witnesses*, is asked for everything. Whatever is chosen has the vote of a
-witness. If that vote was cast before the witness listed the key, the backup sees it and settles it,
-so that it cannot help to choose anything later. Otherwise it is in the witness's trail (its log of
-recent votes), and the key is read again. So once the trails name no further key, the file is a
-snapshot of the moment at which they were last asked.
+All requests go to one fixed quorum, the *witnesses*. Every chosen value has the vote of a witness.
+If that vote was cast before the witness listed the key, the backup sees the vote and settles it, so
+that it cannot help to choose a value later. Otherwise the vote is in the witness's vote log, and
+the key is read again. So once the vote logs contain no further key, the file is a snapshot of the
+moment at which they were last read.
 
-If a witness fails or the members change, the backup starts over. If that happens again, it goes on
-as an ordinary scan, which still sees all that was chosen before it began (rule R6).
+If a witness fails or the members change, the backup starts over. If that happens again, it falls
+back to an ordinary scan, which still sees everything that was chosen before it began (rule R6).
 """
 
 from __future__ import annotations
@@ -48,26 +48,30 @@ from .file import Guarantee, Summary, Writer
 logger: Final = logging.getLogger(__name__)
 
 MAX_ATTEMPTS: Final = 2
-"""How often a snapshot is attempted, before the backup goes on as an ordinary scan."""
+"""How many times a snapshot is attempted before the backup falls back to an ordinary scan."""
 
 MAX_PASSES: Final = 8
-"""How often the keys that were written meanwhile are read again."""
+"""The most passes that re-read the keys written during the backup."""
 
 MAX_CHANGED_BYTES: Final = 64 * MIB
-"""How much memory the names of these keys may take. With more, there is no snapshot."""
+"""The memory limit for the names of those keys. Above it, the backup is not a snapshot."""
 
-_NAME_BYTES: Final = 128  # what a key takes in a set besides its characters
-_LOOK_UPS: Final = 64  # replies that are awaited at a time; each may have a value of 1 MiB
-_FEW: Final = 256  # so many keys are worth another pass even if the last one had no more
-_TRAIL_INTERVAL: Final = 0.2  # seconds between two readings of the trails
+_NAME_BYTES: Final = 128  # the memory overhead of a key in a set
+_CONCURRENT_LOOKUPS: Final = (
+    64  # replies that are awaited at a time; each may have a value of 1 MiB
+)
+_FEW_KEYS: Final = (
+    256  # fewer changed keys justify another pass even if their number did not shrink
+)
+_TRAIL_INTERVAL: Final = 0.2  # seconds between two reads of the vote logs
 
 
 class _WitnessLostError(Exception):
-    """A witness has failed or lost its trail, or the epoch is over. The message says which."""
+    """A witness has failed or lost its vote log, or the epoch is over. The message says which."""
 
 
 async def back_up(client: Client, writer: Writer) -> Summary:
-    """Write the latest version of every key, tombstones included, while other clients go on.
+    """Write the latest version of every key, tombstones included, while other clients keep writing.
 
     Raises:
         Unavailable: there is no quorum. Other errors are those of any call, and of the writer.
@@ -76,7 +80,7 @@ async def back_up(client: Client, writer: Writer) -> Summary:
     for _ in range(MAX_ATTEMPTS):
         epoch = await current_epoch(client)
         writer.begin(client.cluster.id, client.cluster.token_base)
-        if epoch.coming:  # trails are kept in stable epochs only
+        if epoch.coming:  # vote logs are kept in stable epochs only
             logger.warning("the members are changing, so this backup cannot be a snapshot")
             after = ""
             break
@@ -110,13 +114,13 @@ class _Snapshot:
         self._writer = writer
         self._links = client.cluster.links
         self._quorums = client.cluster.quorums
-        self._witnesses: dict[AcceptorId, Trace] = {}  # each with how far its trail was read
+        self._witnesses: dict[AcceptorId, Trace] = {}  # each with its vote log position
         self._changed: set[str] = set()  # keys that may have changed since they were read
         self._changed_bytes = 0
-        self._trails_read = -math.inf  # when that was last done
+        self._vote_logs_read_at = -math.inf  # the time of the last read
 
     async def take(self) -> Guarantee:
-        """Write all keys, and return what holds for them.
+        """Write all keys, and return the guarantee that holds for them.
 
         Raises:
             _WitnessLostError: this attempt has failed.
@@ -124,25 +128,25 @@ class _Snapshot:
         progress = Progress("reading the keys", await self._choose_witnesses())
         while self.after is not None:
             progress.advance(await self._copy_page(self.after))
-            await self._read_trails(every=_TRAIL_INTERVAL)
-        await self._read_trails()
+            await self._read_vote_logs(every=_TRAIL_INTERVAL)
+        await self._read_vote_logs()
         before = math.inf
         for _ in range(MAX_PASSES):
-            if self._is_outrun or not 0 < len(self._changed) < max(before, _FEW):
+            if self._has_overflowed or not 0 < len(self._changed) < max(before, _FEW_KEYS):
                 break
             before = len(self._changed)
             await self._copy_changed()
-        if self._is_outrun:
+        if self._has_overflowed:
             logger.warning("clients write too many keys for this backup to be a snapshot")
             return Guarantee.ACKNOWLEDGED
         for key in sorted(self._changed):
             self._writer.add_uncertain(key)
         return Guarantee.SNAPSHOT
 
-    # --- witnesses and their trails ----------------------------------------------------
+    # --- witnesses and their vote logs -------------------------------------------------
 
     async def _choose_witnesses(self) -> int:
-        """Start the trails of the first quorum that answers. Return about how many keys it has."""
+        """Start the vote logs of the first quorum to reply. Return its approximate key count."""
         keys = 0
         failures = []
 
@@ -191,17 +195,17 @@ class _Snapshot:
         ]
 
     @property
-    def _is_outrun(self) -> bool:
+    def _has_overflowed(self) -> bool:
         return self._changed_bytes > MAX_CHANGED_BYTES
 
-    async def _read_trails(self, every: float = 0.0) -> None:
-        """Read all trails to their ends, unless that was done within so many seconds."""
-        if trio.current_time() >= self._trails_read + every:
-            await map_concurrently(self._read_trail, [*self._witnesses])
-            self._trails_read = trio.current_time()
+    async def _read_vote_logs(self, every: float = 0.0) -> None:
+        """Read all vote logs to the end, unless they were read in the last ``every`` seconds."""
+        if trio.current_time() >= self._vote_logs_read_at + every:
+            await map_concurrently(self._read_vote_log, [*self._witnesses])
+            self._vote_logs_read_at = trio.current_time()
 
-    async def _read_trail(self, acceptor: AcceptorId) -> None:
-        while not self._is_outrun:
+    async def _read_vote_log(self, acceptor: AcceptorId) -> None:
+        while not self._has_overflowed:
             trace = self._witnesses[acceptor]
             traced: Traced
             (traced,) = await self._ask(acceptor, [trace])
@@ -220,7 +224,7 @@ class _Snapshot:
     # --- copying -----------------------------------------------------------------------
 
     async def _copy_page(self, after: str) -> int:
-        """Copy the keys that the next pages of all witnesses cover. Return how many these are."""
+        """Copy the keys that the next pages of all witnesses cover. Return their number."""
         pages: dict[AcceptorId, Page]
         (pages,) = await self._ask_all([Scan("", after)])
         end = min((page.after for page in pages.values() if page.after is not None), default=None)
@@ -247,17 +251,17 @@ class _Snapshot:
         return len(tops)
 
     async def _copy_changed(self) -> None:
-        """Copy the keys that have changed, and find out which change meanwhile."""
+        """Copy the keys that have changed, and collect those that change in the meantime."""
         keys, self._changed, self._changed_bytes = sorted(self._changed), set(), 0
         progress = Progress("reading again what was written meanwhile", len(keys), quiet=True)
         for batch in self._batches(keys):
             await self._copy_keys(batch)
-            await self._read_trails(every=_TRAIL_INTERVAL)
+            await self._read_vote_logs(every=_TRAIL_INTERVAL)
             progress.advance(len(batch))
-        await self._read_trails()
+        await self._read_vote_logs()
 
     def _batches(self, keys: list[str]) -> list[list[str]]:
-        size = _LOOK_UPS // len(self._witnesses)
+        size = _CONCURRENT_LOOKUPS // len(self._witnesses)
         return [keys[start : start + size] for start in range(0, len(keys), size)]
 
     async def _copy_keys(self, keys: list[str]) -> None:
@@ -273,7 +277,7 @@ class _Snapshot:
     ) -> Latest | None:
         """Return the latest version of a key, and settle all votes of the witnesses above it.
 
-        A read would not do: it passes over a vote that has chosen nothing so far, but still may.
+        A read is not enough: it ignores a vote that has not chosen a value yet, but still could.
         """
         while True:
             found = {}
@@ -285,8 +289,8 @@ class _Snapshot:
             if top == NO_TOP:
                 return None
             observations = {
-                who: observation
-                for who, (ver, observation, _) in found.items()
+                acceptor: observation
+                for acceptor, (ver, observation, _) in found.items()
                 if ver == top and observation
             }
             decision = self._quorums.chosen(observations) or await self._client.settle(

@@ -1,9 +1,9 @@
 """Restore: the data directories of a new cluster that starts with the entries of a backup.
 
-This works offline, so no client ever meets a half-restored cluster. Every entry is chosen at all
+This works offline, so no client ever sees a half-restored cluster. Every entry is chosen at all
 members and is the floor of its key: older versions are ``Compacted``.
 
-The old cluster may have issued fencing tokens that the backup knows nothing of. So the new one gets
+The old cluster may have issued fencing tokens that are not in the backup. So the new cluster gets
 the current time in microseconds as its token base. Versions grow more slowly than that clock.
 """
 
@@ -26,13 +26,13 @@ from ._progress import Progress
 from .file import BackupError, Header, Item, Reader, Summary, now
 
 CHECKPOINT_BYTES: Final = 24 * MIB
-"""About how much memory the entries take that are saved to the store at a time."""
+"""The approximate memory that restored entries may take before a checkpoint writes them out."""
 
 COMPACTION_TIMEOUT: Final = 120.0
-"""How many seconds a restore waits for compaction to catch up, before it fails."""
+"""How many seconds a restore waits for RocksDB compaction to catch up, before it fails."""
 
-_KEY_BYTES: Final = 512  # what a key takes in memory besides its name and its value, roughly
-_BACKLOG_POLL: Final = 0.1  # seconds between two looks at whether compaction has caught up
+_KEY_BYTES: Final = 512  # the approximate memory overhead of a key, besides its name and its value
+_BACKLOG_POLL: Final = 0.1  # seconds between checks of whether RocksDB compaction has caught up
 
 
 class Restored(NamedTuple):
@@ -50,7 +50,7 @@ class Restored(NamedTuple):
 
 
 def restore(reader: Reader, base: Path, addresses: Sequence[Address]) -> Restored:
-    """Make the data directories of a new cluster from a backup: all of them, or none.
+    """Create the data directories of a new cluster from a backup: all of them, or none.
 
     Raises:
         BackupError: the file is truncated or damaged, or this machine's clock is wrong.
@@ -63,7 +63,7 @@ def restore(reader: Reader, base: Path, addresses: Sequence[Address]) -> Restore
 
 
 def as_text(microseconds: int) -> str:
-    """Return a time, given in microseconds since 1970, for people."""
+    """Format a time, given in microseconds since 1970, for display."""
     return f"{datetime.fromtimestamp(microseconds // 10**6, UTC):%Y-%m-%d %H:%M:%S} UTC"
 
 
@@ -93,7 +93,7 @@ def _load(reader: Reader, keys: Keys) -> None:
 
 
 def _learn(keys: Keys, batch: list[Item], proposer: bytes) -> int:
-    """Make entries chosen, unless their keys have later ones. Return how much memory they take."""
+    """Learn entries as chosen, unless their keys have later versions. Return their memory use."""
     keys.prefetch({name: None for name, _, _ in batch if name not in keys.hot})
     size = 0
     for name, ver, value in batch:
@@ -114,7 +114,7 @@ def _checkpoint(keys: Keys) -> None:
         pass
     keys.flush_checkpoint(0)  # there is no journal yet
     keys.end_checkpoint()
-    keys.hot.clear()  # few keys come twice
+    keys.hot.clear()  # few keys occur twice in a backup
     deadline = time.monotonic() + COMPACTION_TIMEOUT
     while reason := keys.backlog():
         if time.monotonic() > deadline:

@@ -1,10 +1,10 @@
-"""A backup from the data directories that are left of a cluster which has lost its majority.
+"""A backup from the surviving data directories of a cluster that has lost its majority.
 
 Opening a directory replays its journal and may upgrade its format, so each is opened as a copy. Its
 keys go to a temporary file in order, and these files are merged: only one store is open at a time.
 
-Votes count, not only what is known to be chosen: an acceptor hears that a write is chosen after the
-writer does, so the last acknowledged writes are only votes there.
+Votes count, not only what is known to be chosen: an acceptor learns that a write is chosen after
+the writer does, so the last acknowledged writes exist on the acceptor only as votes.
 """
 
 from __future__ import annotations
@@ -34,10 +34,10 @@ from .file import BackupError, Guarantee, Summary, Writer
 logger: Final = logging.getLogger(__name__)
 
 MAX_NAMED_KEYS: Final = 100
-"""How many of the keys that rest on votes alone are logged. The file lists all of them."""
+"""How many of the keys that are based only on votes are logged. The file lists all of them."""
 
 _BATCH_BYTES: Final = 256 * KIB  # of the tops that are written to a temporary file at a time
-_TOP_BYTES: Final = 128  # what a top counts besides its key and its value
+_TOP_BYTES: Final = 128  # the overhead of a top, besides its key and its value
 
 
 class _Top(NamedTuple):
@@ -52,11 +52,11 @@ class _Top(NamedTuple):
 
 
 def back_up_directories(paths: Sequence[Path], writer: Writer) -> Summary:
-    """Write the latest version of every key that any of these directories has. They stay untouched.
+    """Write the latest version of every key in these directories, without changing them.
 
     Raises:
-        BackupError: they belong to different clusters, or one is no data directory, is damaged or
-            cannot be copied.
+        BackupError: the directories belong to different clusters, or one is not a data directory,
+            is damaged or cannot be copied.
         DirectoryError: one of them is in use, or its identity cannot be read.
     """
     with ExitStack() as stack:
@@ -90,7 +90,7 @@ def back_up_directories(paths: Sequence[Path], writer: Writer) -> Summary:
 
 
 def _hold(path: Path) -> AbstractContextManager[Directory]:
-    # `hold_directory` would advise to serve or to create one, which is wrong for survivors.
+    # `hold_directory` would suggest serving or creating a directory, which is wrong here.
     with suppress(OSError):  # which `hold_directory` reports
         if not (path / IDENTITY_FILE).exists():
             raise BackupError(
@@ -101,7 +101,7 @@ def _hold(path: Path) -> AbstractContextManager[Directory]:
 
 
 def _likeliest(tops: list[_Top]) -> _Top:
-    """Return of the highest version what is chosen, or else what is likeliest to be (rule R4)."""
+    """Return the highest version's chosen value, or else the likeliest to be chosen (rule R4)."""
     # Only ballot 0 can have votes for several proposals. Then the most frequent one wins.
     return max(tops, key=lambda top: (top.ver, top.is_chosen, top.ballot, tops.count(top)))
 
@@ -146,7 +146,7 @@ def _batches(host: Host) -> Iterator[list[tuple[Any, ...]]]:
     for name, key in host.acceptor.keys.after("", ""):
         ver = key.top_from(zero)
         if ver == NO_TOP:
-            continue  # it has only promises, or void votes
+            continue  # the key has only promises, or void votes
         _, vote, proposal = key.register(ver)  # as stored, so the ballots of later eras are higher
         if proposal is not None:
             batch.append((name, ver, True, (), (), proposal.value))

@@ -2,12 +2,12 @@
 
 1. Check that all new acceptors respond, and a majority of both the old and the new members.
 2. Pre-copy the data to the new members, so that the joint epoch is short.
-3. Choose the new membership in an ordinary Paxos instance. That starts the *change*: a joint epoch,
+3. Choose the new membership in an ordinary Paxos instance. That starts the joint epoch,
    in which a quorum needs a majority of both lists.
 4. Copy the remaining data, and start the next stable epoch.
 
 Any client can coordinate this, and it holds no essential state. If it dies, the cluster keeps
-working in its current epoch, and the next coordinator completes the change.
+working in its current epoch, and the next coordinator completes the reconfiguration.
 """
 
 from __future__ import annotations
@@ -46,11 +46,11 @@ async def change_members(
         The stable epoch with the requested members.
 
     Raises:
-        ChangeRefused: the change is not possible, and has not started.
-        Unavailable: too few acceptors respond. The change may have started.
+        ChangeRefused: the reconfiguration is not possible, and has not started.
+        Unavailable: too few acceptors respond. The reconfiguration may have started.
     """
     first = await current_epoch(client)
-    while True:  # repeats in a later epoch, or with a change that another client got chosen
+    while True:  # repeats in a later epoch, or if another client's reconfiguration was chosen
         epoch = client.cluster.epoch
         with suppress(EpochOver), ExitStack() as visits:
             change = epoch if epoch.coming else await _chosen_after(client, epoch)
@@ -78,7 +78,7 @@ async def change_members(
                 return Epoch(change.number + 1, change.coming)
 
 
-# --- Before a change -------------------------------------------------------------------
+# --- Planning --------------------------------------------------------------------------
 
 
 async def _identify(
@@ -143,17 +143,17 @@ def _plan(epoch: Epoch, added: Sequence[Member], remove: Sequence[Address]) -> E
 async def _chosen_after(client: Client, epoch: Epoch) -> Epoch | None:
     """Return the joint epoch that was chosen to follow a stable epoch, or None."""
     decision = await client.read(MEMBERS, epoch.number)
-    return None if decision is None else _decode_change(decision, epoch.number)
+    return None if decision is None else _decode_joint_epoch(decision, epoch.number)
 
 
 async def _choose(client: Client, change: Epoch) -> Epoch:
-    """Propose a change, and return the chosen one. Paxos gives each epoch a single successor."""
+    """Propose a joint epoch, and return the chosen one. Paxos gives each epoch one successor."""
     stable = change.number - 1
     proposal = client.proposal(encode_value(epoch_array(change)))
-    return _decode_change(await client.settle(MEMBERS, stable, proposal), stable)
+    return _decode_joint_epoch(await client.settle(MEMBERS, stable, proposal), stable)
 
 
-def _decode_change(decision: object, stable: int) -> Epoch:
+def _decode_joint_epoch(decision: object, stable: int) -> Epoch:
     if not isinstance(decision, Proposal):
         raise EpochOver  # so long ago that the version was compacted
     change = read_epoch(decision.value and decode_value(decision.value))
@@ -162,11 +162,11 @@ def _decode_change(decision: object, stable: int) -> Epoch:
     return change
 
 
-# --- The change ------------------------------------------------------------------------
+# --- Execution -------------------------------------------------------------------------
 
 
 async def _execute(client: Client, participants: Participants, *, is_chosen: bool) -> None:
-    """Execute a change, unless another one is chosen first. Safe to cancel at any point."""
+    """Execute a reconfiguration, unless another is chosen first. Safe to cancel at any point."""
     cluster, change = client.cluster, participants.change
     what = f"the change from {addresses_of(change.members)} to {addresses_of(change.coming)}"
     if not is_chosen:
@@ -178,7 +178,7 @@ async def _execute(client: Client, participants: Participants, *, is_chosen: boo
         if participants.epoch < change.number:
             await copier.precopy()
             await copier.check_participants()  # check again that enough participants respond
-            is_chosen = True  # from here on, it may be
+            is_chosen = True  # from here on, the joint epoch may be chosen
             if await _choose(client, change) != change:
                 return
             participants.enter(change)

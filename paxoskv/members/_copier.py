@@ -2,7 +2,7 @@
 
 Rule R13 requires every instance to be read from a majority of the old members *during the joint
 epoch*. Done literally, that epoch would last minutes. So everything is pre-copied, while the old
-members record the instances that they vote on in a vote log (the *trail*). An instance that is in
+members record the instances that they vote on in a vote log. An instance that is in
 no log when the joint epoch starts has not changed since it was copied.
 """
 

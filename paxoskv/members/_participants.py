@@ -87,12 +87,12 @@ class Participants:
 
     @property
     def old(self) -> list[AcceptorId]:
-        """The participants that are members before the change."""
+        """The participants that are members before the reconfiguration."""
         return [id_ for id_, _ in self.change.members if id_ in self.links]
 
     @property
     def new(self) -> list[AcceptorId]:
-        """The participants that are members after the change."""
+        """The participants that are members after the reconfiguration."""
         return [id_ for id_, _ in self.change.coming if id_ in self.links]
 
     def enter(self, epoch: Epoch) -> None:
@@ -104,8 +104,8 @@ class Participants:
         """Return an acceptor's reply to the last request; None: it no longer participates.
 
         Raises:
-            Unavailable: it does not respond, and the change cannot proceed without it.
-            EpochOver: it is in a later epoch.
+            Unavailable: the acceptor does not respond, and the reconfiguration needs it.
+            EpochOver: the acceptor is in a later epoch.
         """
         link = self.links.get(acceptor)
         if link is None:
@@ -139,7 +139,7 @@ class Participants:
         return {id_: each for id_, each in zip(asked, replies, strict=True) if each is not None}
 
     async def confirm_epoch(self) -> None:
-        """Wait until all have the epoch on disk. Removed members confirm with a rejection."""
+        """Wait until the epoch is durable on all participants. Removed ones reply by rejecting."""
 
         async def confirm(acceptor: AcceptorId) -> None:
             with suppress(EpochOver):

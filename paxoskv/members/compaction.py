@@ -80,10 +80,10 @@ class _Compaction:
                 return
 
     async def _reclaim(self, member: AcceptorId) -> None:
-        """Wait until a member has freed its space. One of protocol 6 does so later."""
+        """Wait until a member has freed its space. A member on protocol 6 frees it later."""
         link = self._links[member]
         if link.protocol < _WITH_RECLAIM:
-            await self._ask(member, Status())  # it may not have greeted yet
+            await self._ask(member, Status())  # the handshake may not be complete yet
         while member in self._links and link.protocol >= _WITH_RECLAIM:
             if await self._ask(member, Reclaim()) != Reclaimed(done=False):
                 return

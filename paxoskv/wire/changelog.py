@@ -1,4 +1,4 @@
-"""The entries of a change log as bytes. They are the same on disk and on the wire.
+"""The encoding of change log entries, which is the same on disk and on the wire.
 
 An entry is a key in UTF-8 and a version in decimal, each followed by the byte 0xFF, which UTF-8
 never uses. Blocks of entries can be concatenated, so an acceptor serves them without decoding them.

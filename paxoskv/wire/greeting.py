@@ -1,12 +1,12 @@
-"""Greetings: how an acceptor and a client introduce themselves.
+"""Greetings: the handshake between an acceptor and a client.
 
-The acceptor speaks first. Each side says the lowest and the highest version of the protocol that it
-speaks, and both use the highest that they have in common. So neighbouring releases work together,
+The acceptor sends first. Each side states the lowest and the highest protocol version that it
+supports, and both use the highest common version. So adjacent releases are compatible,
 and a cluster can be upgraded one member at a time. Later versions may add items to a greeting;
 those are ignored.
 
 A cluster that was restored from a backup has a token base, which clients add to every fencing
-token. A client of protocol 6 would ignore it, so such a cluster does not speak that version.
+token. A client of protocol 6 would ignore it, so such a cluster does not support that version.
 """
 
 from __future__ import annotations
@@ -25,25 +25,25 @@ from .messages import identifier, integer, shown, text
 PROTOCOL: Final = "paxoskv"
 LOWEST: Final = 6
 HIGHEST: Final = 7
-"""The versions of the protocol that this release speaks."""
+"""The range of protocol versions that this release supports."""
 
 _WITH_TOKEN_BASE: Final = 7
-"""The lowest version that a cluster with a token base speaks."""
+"""The lowest version that a cluster with a token base supports."""
 
 UPGRADE_NOTICE: Final = encode_one(
     ["this cluster was restored from a backup; upgrade paxoskv on this client to use it"]
 )
-"""The payload that precedes the greeting of a cluster with a token base. Clients of protocol 6 take
-it for a farewell and show its text; later ones skip it."""
+"""The payload that precedes the greeting of a cluster with a token base. Clients of protocol 6
+parse it as a farewell (a final error message) and show its text; later clients skip it."""
 
 
 class Greeting(NamedTuple):
-    """How an acceptor introduces itself.
+    """An acceptor's side of the handshake.
 
     Attributes:
         cluster: the id of its cluster.
         acceptor: its own id.
-        epoch: its epoch. It need not be a member there.
+        epoch: its epoch. The acceptor need not be a member in that epoch.
         unreachable: the ids of the members that it cannot reach.
         token_base: what the cluster's clients add to a version to get a fencing token.
         protocol: the version of the protocol that both sides use on this connection.
@@ -58,7 +58,7 @@ class Greeting(NamedTuple):
 
 
 class Hello(NamedTuple):
-    """How a client introduces itself: its id, and the version of the protocol that both use."""
+    """A client's side of the handshake: its id, and the negotiated protocol version."""
 
     client: bytes
     protocol: int
@@ -79,8 +79,8 @@ def decode_greeting(payload: bytes) -> Greeting:
     """Decode the greeting of an acceptor.
 
     Raises:
-        ProtocolError: it is no greeting of this protocol, or there is no common version; or it is a
-            farewell, and the message is what the acceptor says.
+        ProtocolError: the payload is not a valid greeting, or there is no common version; or the
+            payload is a farewell, and the error message is the acceptor's reason.
     """
     protocol, items = _open(payload, "acceptor", LOWEST)
     if protocol < _WITH_TOKEN_BASE:
@@ -111,7 +111,7 @@ def decode_hello(payload: bytes, token_base: int = 0) -> Hello:
     """Decode the greeting of a client. ``token_base``: that of the acceptor's cluster.
 
     Raises:
-        ProtocolError: it is no greeting of this protocol, or there is no common version.
+        ProtocolError: the payload is not a valid greeting, or there is no common version.
     """
     match _open(payload, "client", _lowest(token_base)):
         case protocol, [client, *_]:
@@ -123,21 +123,21 @@ def _lowest(token_base: int) -> int:
     return _WITH_TOKEN_BASE if token_base else LOWEST
 
 
-def _open(payload: bytes, who: str, our_lowest: int) -> tuple[int, list[Any]]:
-    """Check how a greeting begins. Return the version that both sides use, and the other items."""
+def _open(payload: bytes, peer: str, our_lowest: int) -> tuple[int, list[Any]]:
+    """Validate the start of a greeting. Return the negotiated version and the remaining items."""
     match decode_one(payload, NO_TAGS, MAX_ENVELOPE_DEPTH):
         case [protocol, versions, *rest] if protocol == PROTOCOL:
             match versions:
                 case [int(lowest), int(highest)] if lowest <= HIGHEST and highest >= our_lowest:
                     return min(highest, HIGHEST), rest
                 case [int(lowest), int(highest)]:
-                    spoken = f"{lowest} to {highest}" if lowest < highest else f"{lowest}"
+                    offered = f"{lowest} to {highest}" if lowest < highest else f"{lowest}"
                 case _:
-                    spoken = shown(versions)
+                    offered = shown(versions)
             raise ProtocolError(
-                f"it speaks version {spoken} of the protocol, and this release {our_lowest} to "
+                f"it speaks version {offered} of the protocol, and this release {our_lowest} to "
                 f"{HIGHEST}; run neighbouring releases of paxoskv on both sides"
             )
-        case [farewell] if who == "acceptor":
+        case [farewell] if peer == "acceptor":
             raise ProtocolError(text(farewell, MAX_REASON_LENGTH))
-    raise ProtocolError(f"it does not greet as a paxoskv {who}")
+    raise ProtocolError(f"it does not greet as a paxoskv {peer}")

@@ -1,9 +1,9 @@
-"""Messages as arrays of plain values, and back, with every field checked.
+"""Conversion between messages and arrays of plain values, with validation of every field.
 
 A message is an array that begins with a small integer, its kind; ``docs/protocol.md`` lists them.
-Requests are described in :mod:`paxoskv.paxos.requests`. The functions that read messages trust
-nothing. They raise :class:`ProtocolError` for everything that is not exactly one of these arrays,
-with each number in its range.
+Requests are described in :mod:`paxoskv.paxos.requests`. The functions that read messages treat
+their input as untrusted. They raise :class:`ProtocolError` for anything that is not exactly one of
+these arrays, with each number in its range.
 """
 
 from __future__ import annotations
@@ -86,14 +86,14 @@ _Kinds: TypeAlias = Sequence[tuple[range, Callable[..., _MessageT]]]
 
 
 def read_request(array: Any, sender: bytes) -> Request:
-    """Return the request that an array from a stranger stands for.
+    """Validate an untrusted array, and return the request that it encodes.
 
     Args:
         array: the array.
         sender: the id of the client that sent it.
 
     Raises:
-        ProtocolError: it stands for none.
+        ProtocolError: the array is not a valid request.
     """
     return _message(array, _REQUESTS, sender)
 
@@ -200,13 +200,13 @@ def reply_array(reply: Reply) -> tuple[object, ...]:
             return (2, *reply)
         case Found():
             ver, observation, top = reply
-            return (7, ver, _sight_array(observation), top)
+            return (7, ver, _observation_array(observation), top)
         case Report(voted, top):
-            return (0, _sight_array(voted), top)
+            return (0, _observation_array(voted), top)
         case Promise(voted, top):
-            return (1, _sight_array(voted), top)
+            return (1, _observation_array(voted), top)
         case Refusal((n, proposer), voted, top):
-            return (3, n, proposer, _sight_array(voted), top)
+            return (3, n, proposer, _observation_array(voted), top)
         case Chosen(((owner, serial), value), top):
             return (4, owner, serial, value, top)
         case Compacted(latest, ((owner, serial), value), top):
@@ -216,18 +216,20 @@ def reply_array(reply: Reply) -> tuple[object, ...]:
         case Page(items, after):
             return (
                 8,
-                [(key, ver, _sight_array(observation)) for key, ver, observation in items],
+                [(key, ver, _observation_array(observation)) for key, ver, observation in items],
                 after,
             )
         case State(release, keys, size):
             return (9, release, keys, size)
         case LatestChosen(ver, proposal):
-            return (10, ver, _sight_array(proposal))
+            return (10, ver, _observation_array(proposal))
         case Changes(incarnation, offset, items):
-            shown = (
-                None if items is None else [(*each[:2], _sight_array(each[2])) for each in items]
+            changed = (
+                None
+                if items is None
+                else [(key, ver, _observation_array(chosen)) for key, ver, chosen in items]
             )
-            return (11, incarnation, offset, shown)
+            return (11, incarnation, offset, changed)
         case Inventory(inventory, end):
             return (12, [(key, ver, int(has)) for key, ver, has in inventory], end)
         case Fetched(copies):
@@ -247,7 +249,7 @@ def _copy_array(copy: Copy) -> tuple[object, ...]:
     return ver, owner, serial, value, is_floor
 
 
-def _sight_array(observation: Observation | None) -> tuple[object, ...] | None:
+def _observation_array(observation: Observation | None) -> tuple[object, ...] | None:
     match observation:
         case None:
             return None
@@ -260,10 +262,10 @@ def _sight_array(observation: Observation | None) -> tuple[object, ...] | None:
 
 
 def read_reply(array: Any) -> Reply:
-    """Return the reply that an array stands for.
+    """Validate an untrusted array, and return the reply that it encodes.
 
     Raises:
-        ProtocolError: it stands for none.
+        ProtocolError: the array is not a valid reply.
     """
     return _message(array, _REPLIES)
 
@@ -298,7 +300,7 @@ def _noted() -> Noted:
 
 
 def _found(ver: Any, observation: Any, top: Any) -> Found:
-    return Found(_top(ver), _sight(observation), _top(top))
+    return Found(_top(ver), _observation(observation), _top(top))
 
 
 def _page(items: Any, after: Any) -> Page:
@@ -310,10 +312,11 @@ def _page(items: Any, after: Any) -> Page:
 def _page_item(item: Any) -> tuple[str, int, Observation]:
     if type(item) is not list or len(item) != 3:
         raise ProtocolError(f"expected [key, version, sight], not {shown(item)}")
-    observation = _sight(item[2])
+    key, ver, encoded = item
+    observation = _observation(encoded)
     if observation is None:
         raise ProtocolError("a page shows only what there is")
-    return _key(item[0]), integer(item[1], 0, MAX_VERSION), observation
+    return _key(key), integer(ver, 0, MAX_VERSION), observation
 
 
 def _state(release: Any, keys: Any, size: Any) -> State:
@@ -325,7 +328,7 @@ def _state(release: Any, keys: Any, size: Any) -> State:
 
 
 def _told(ver: Any, proposal: Any) -> LatestChosen:
-    observation = _sight(proposal)
+    observation = _observation(proposal)
     if isinstance(observation, Vote):
         raise ProtocolError("a vote is nothing that can be told")
     return LatestChosen(_top(ver), observation)
@@ -338,17 +341,21 @@ def _changes(incarnation: Any, offset: Any, items: Any) -> Changes:
     return Changes(_incarnation(incarnation), integer(offset, 0, MAX_NUMBER), changed)  # type: ignore[arg-type]
 
 
-def _stock(items: Any, end: Any) -> Inventory:
-    inventory = (*map(_stock_item, array_of(items, 0, MAX_PAGE_KEYS)),)
+def _inventory(items: Any, end: Any) -> Inventory:
+    inventory = (*map(_inventory_item, array_of(items, 0, MAX_PAGE_KEYS)),)
     return Inventory(inventory, None if end is None else _instance(*array_of(end, 2, 2)))
 
 
-_HAS: Final = tuple(Knowledge)
+_KNOWLEDGE: Final = tuple(Knowledge)
 
 
-def _stock_item(item: Any) -> tuple[str, int, Knowledge]:
+def _inventory_item(item: Any) -> tuple[str, int, Knowledge]:
     key, ver, has = array_of(item, 3, 3)
-    return _name(key), integer(ver, 0, MAX_VERSION), _HAS[integer(has, 0, len(_HAS) - 1)]
+    return (
+        _name(key),
+        integer(ver, 0, MAX_VERSION),
+        _KNOWLEDGE[integer(has, 0, len(_KNOWLEDGE) - 1)],
+    )
 
 
 def _fetched(items: Any) -> Fetched:
@@ -384,7 +391,7 @@ def _reclaimed(done: Any) -> Reclaimed:
 
 
 def _by_kind(*functions: Callable[..., _MessageT], given: int = 0) -> _Kinds[_MessageT]:
-    """Return these functions, each with the lengths that an array for it may have.
+    """Pair each decoder function with the array lengths that it accepts.
 
     Args:
         *functions: take the items of the array after the first, which is the kind.
@@ -399,7 +406,7 @@ def _by_kind(*functions: Callable[..., _MessageT], given: int = 0) -> _Kinds[_Me
     return kinds
 
 
-# The index is the kind of the message. Each function checks the fields, and makes the message.
+# The index is the kind of the message. Each function validates the fields and builds the message.
 _REQUESTS: Final[_Kinds[Request]] = _by_kind(
     _read,
     _prepare,
@@ -434,7 +441,7 @@ _REPLIES: Final[_Kinds[Reply]] = _by_kind(
     _state,
     _told,
     _changes,
-    _stock,
+    _inventory,
     _fetched,
     _traced,
     _log_page,
@@ -445,21 +452,21 @@ _REPLIES: Final[_Kinds[Reply]] = _by_kind(
 
 
 def integer(item: Any, low: int, high: int) -> int:
-    """Return an integer, or raise :class:`ProtocolError` if it is none in this range."""
+    """Return ``item`` if it is an integer in this range, or raise :class:`ProtocolError`."""
     if type(item) is int and low <= item <= high:
         return item
     raise ProtocolError(f"expected an integer from {low} to {high}, not {shown(item)}")
 
 
 def array_of(item: Any, least: int, most: int) -> list[Any]:
-    """Return an array, or raise :class:`ProtocolError` if it is none with so many items."""
+    """Return ``item`` if it is an array with a length in range, or raise :class:`ProtocolError`."""
     if type(item) is list and least <= len(item) <= most:
         return item
     raise ProtocolError(f"expected an array of {least} to {most} items, not {shown(item)}")
 
 
 def identifier(item: Any) -> bytes:
-    """Return an id, or raise :class:`ProtocolError` if it is none."""
+    """Return ``item`` if it is a valid id, or raise :class:`ProtocolError`."""
     if type(item) is bytes and len(item) == ID_BYTES:
         return item
     raise ProtocolError(f"expected an id of {ID_BYTES} bytes, not {shown(item)}")
@@ -476,7 +483,7 @@ def _bool(item: Any) -> bool:
 
 
 def text(item: Any, limit: int) -> str:
-    """Return a text, or raise :class:`ProtocolError` if it is none, or has more characters."""
+    """Return ``item`` if it is a string of at most this length, or raise :class:`ProtocolError`."""
     # The text is shown in a terminal, so control characters are refused.
     if type(item) is str and len(item) <= limit and item.isprintable():
         return item
@@ -488,7 +495,7 @@ def _top(item: Any) -> int:
 
 
 def _name(item: Any) -> str:
-    """Return a key or "", which is the shortest prefix, and the key of the members."""
+    """Return a key or "", which is both the empty prefix and the key that stores the membership."""
     if type(item) is not str or _is_long(item):
         raise ProtocolError(f"expected at most {MAX_KEY_BYTES} bytes, not {shown(item)}")
     return item
@@ -496,7 +503,7 @@ def _name(item: Any) -> str:
 
 def _is_long(text: str) -> bool:
     """Return whether a text is too long for a key."""
-    # No character takes more than four bytes, so most keys need not be encoded to know it.
+    # No character takes more than four bytes, so most keys need not be encoded for this check.
     return 4 * len(text) > MAX_KEY_BYTES and len(text.encode()) > MAX_KEY_BYTES
 
 
@@ -552,14 +559,14 @@ def _vote(item: Any) -> Vote | None:
     return Vote(_ballot(n, proposer), _proposal(owner, serial, value), _bool(append))
 
 
-def _sight(item: Any) -> Observation | None:
+def _observation(item: Any) -> Observation | None:
     if type(item) is list and len(item) == 3:
         return _proposal(*item)
     return _vote(item)
 
 
 def shown(item: object) -> str:
-    """Describe an item that a stranger sent, in a few words that are safe to log."""
+    """Return a short description of an untrusted item that is safe to log."""
     match item:
         case str() | bytes() | list() | dict():
             return f"a {type(item).__name__} of length {len(item)}"
@@ -573,7 +580,7 @@ def shown(item: object) -> str:
 
 
 def size_of(reply: Reply) -> int:
-    """Return about how many bytes a reply takes in a frame."""
+    """Return the approximate size of a reply in a frame, in bytes."""
     match reply:
         case (
             Found(_, observation)
@@ -581,15 +588,15 @@ def size_of(reply: Reply) -> int:
             | Report(observation)
             | Refusal(_, observation)
         ):
-            return _size_of_sight(observation)
+            return _size_of_observation(observation)
         case Chosen(observation) | Compacted(_, observation) | LatestChosen(_, observation):
-            return _size_of_sight(observation)
+            return _size_of_observation(observation)
         case Page(items) | Changes(_, _, tuple(items)):
             return sum(
-                [4 * len(key) + _size_of_sight(observation) for key, _, observation in items]
+                [4 * len(key) + _size_of_observation(observation) for key, _, observation in items]
             )
         case Inventory() | Fetched() | Traced() | LogPage():
-            return MAX_BATCH_BYTES  # so each ends its frame
+            return MAX_BATCH_BYTES  # so that such a reply ends its frame
         case _:
             return _FIXED_BYTES
 
@@ -597,6 +604,6 @@ def size_of(reply: Reply) -> int:
 _FIXED_BYTES: Final = 128  # of all fields but the value
 
 
-def _size_of_sight(observation: Observation | None) -> int:
+def _size_of_observation(observation: Observation | None) -> int:
     proposal = observation.proposal if isinstance(observation, Vote) else observation
     return _FIXED_BYTES + (0 if proposal is None else len(proposal.value or b""))
