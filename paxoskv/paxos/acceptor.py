@@ -29,12 +29,12 @@ from .messages import (
 
 
 class Register(NamedTuple):
-    """What an acceptor remembers of one instance.
+    """An acceptor's state for one instance.
 
     Attributes:
-        promised: the highest ballot that it promised.
-        voted: its latest vote, or None.
-        chosen: the proposal that it knows to be chosen, or None.
+        promised: the highest ballot that the acceptor has promised.
+        voted: the acceptor's latest vote, or None.
+        chosen: the proposal that the acceptor knows to be chosen, or None.
     """
 
     promised: Ballot = FAST
@@ -43,18 +43,18 @@ class Register(NamedTuple):
 
     @property
     def observation(self) -> Observation | None:
-        """What the acceptor shows of the instance in reply to a Find or a Scan."""
+        """The chosen proposal, or else the vote: what is reported in reply to a Find or a Scan."""
         return self.chosen or self.voted
 
     def seen_from(self, zero: int) -> Register:
-        """Return the register as it counts where ballot 0 has this number; see :func:`.zero_of`."""
+        """Return the register as seen when ballot 0 is numbered ``zero``; see :func:`.zero_of`."""
         promised, voted, chosen = self
         if voted is not None and voted.ballot.n <= zero:
             voted = voted._replace(ballot=FAST) if voted.ballot.n == zero else None
         return Register(FAST if promised.n <= zero else promised, voted, chosen)
 
     def numbered(self, zero: int) -> Register:
-        """Return the register as it is kept: a vote at ballot 0 has the number of that ballot."""
+        """Return the register in stored form: a vote at ballot 0 gets the number ``zero``."""
         if not zero or self.voted is None or self.voted.ballot != FAST:
             return self
         ballot = Ballot(zero, bytes(ID_BYTES))
@@ -62,7 +62,7 @@ class Register(NamedTuple):
 
 
 BLANK: Final = Register()
-"""The register of an instance of which an acceptor remembers nothing."""
+"""The register of an instance for which an acceptor has no state."""
 
 
 def answer(
@@ -71,13 +71,13 @@ def answer(
     """Answer one request about an instance (Lamport, *Paxos Made Simple*, section 2.2).
 
     Args:
-        register: what the acceptor remembers of the instance.
+        register: the acceptor's state for the instance.
         top: the highest version of the key that the acceptor voted for or knows to be chosen.
         request: the request, which is about this instance.
 
     Returns:
-        The new register, and the reply. The reply may be sent only once the register is on
-        disk (rule R1).
+        The new register, and the reply. The reply may be sent only once the register is synced
+        to disk (rule R1).
     """
     promised, voted, chosen = register
     if chosen is not None:

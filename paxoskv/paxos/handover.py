@@ -1,7 +1,8 @@
-"""The handover: what the new members of a cluster must learn before a change is over (rule R13).
+"""The handover: what the new members must learn before a reconfiguration completes (rule R13).
 
-Whatever was chosen before a change has left its mark on each majority of the old members: a vote,
-the proposal known as chosen, or a floor above it. So their stock shows all that there is to learn.
+Every majority of the old members has evidence of each proposal chosen before the reconfiguration:
+a vote, the proposal known as chosen, or a floor above its version. The inventories of such a
+majority therefore list everything that the new members must learn.
 """
 
 from __future__ import annotations
@@ -13,13 +14,13 @@ from .messages import AcceptorId, Instance, Inventory, Knowledge
 
 
 class Gap(NamedTuple):
-    """An instance of which some new members know too little.
+    """An instance that some new members still have to learn.
 
     Attributes:
         instance: the instance.
-        source: an acceptor that knows enough. None: there are only votes, so it has to be
+        source: an acceptor to copy from. None: there are only votes, so the instance has to be
             settled first.
-        learners: those who must learn what is chosen there, if anything is.
+        learners: the members that must learn the chosen proposal, if there is one.
     """
 
     instance: Instance
@@ -32,16 +33,16 @@ def compare(
     learners: Collection[AcceptorId],
     newcomers: Collection[AcceptorId] = (),
 ) -> tuple[list[Gap], Instance | None]:
-    """Compare the answers to one Survey, as far as all of them reach.
+    """Compare the replies to one Survey, over the range that all of them cover.
 
     Args:
-        inventories: the answers of a majority of the old members, and of the pupils.
-        learners: the new members that shall know all.
-        newcomers: those that are no old members. They may keep fewer versions, and that must not
-            make the others drop theirs.
+        inventories: the replies of a majority of the old members, and of the learners.
+        learners: the new members that must learn everything.
+        newcomers: the acceptors that are not old members. They may keep fewer versions, and their
+            floors must not make the other members drop versions.
 
     Returns:
-        What they lack, in order; and where the next Survey starts, or None if this was the last.
+        The learners' gaps, in order; and where the next Survey starts, or None after the last one.
     """
     end = min(
         (inventory.end for inventory in inventories.values() if inventory.end is not None),
@@ -56,12 +57,12 @@ def compare(
                 if has is Knowledge.FLOOR and acceptor not in newcomers:
                     floors[key] = max(floors.get(key, 0), ver)
     gaps = []
-    for (key, ver), who in sorted(shown.items()):
+    for (key, ver), knowledge in sorted(shown.items()):
         floor = floors.get(key, 0)
         enough = Knowledge.FLOOR if 0 < ver == floor else Knowledge.CHOSEN
-        behind = [each for each in learners if who.get(each, Knowledge.VOTE) < enough]
+        behind = [each for each in learners if knowledge.get(each, Knowledge.VOTE) < enough]
         if behind and ver >= floor:
-            sources = [each for each, has in who.items() if has >= enough]
+            sources = [each for each, has in knowledge.items() if has >= enough]
             source = min(sources, key=newcomers.__contains__, default=None)
             gaps.append(Gap(Instance(key, ver), source, behind))
     return gaps, end

@@ -61,21 +61,21 @@ from .messages import (
 )
 
 MAX_SKIPPED_KEYS: Final = 2048
-"""The most dead keys that an acceptor steps over for one page of a live scan."""
+"""The maximum number of dead keys that an acceptor skips for one page of a live scan."""
 
 
 FlatVote: TypeAlias = tuple[bytes, int, bytes | None, bool, int]
 """A vote at ballot 0 as a flat tuple: proposer, serial, value, whether it was for an append, and
 the number of that ballot.
 
-If the version is known to be chosen, it stands for the chosen proposal. The garbage collector does
-not track such tuples, and an acceptor keeps very many."""
+If the version is known to be chosen, the tuple represents the chosen proposal. The garbage
+collector does not track such tuples, which matters because an acceptor keeps very many."""
 
 
 class Registers(dict[int, Register | FlatVote]):
     """The registers of a key, by version. A version that has none is :data:`BLANK`.
 
-    A subclass may have more registers elsewhere. It reads them when they are asked for.
+    A subclass may store more registers elsewhere, and load them on demand.
     """
 
     __slots__ = ()
@@ -90,18 +90,18 @@ class Registers(dict[int, Register | FlatVote]):
 
 
 class Key:
-    """What an acceptor remembers of a key. It is changed in place.
+    """An acceptor's state for one key, mutated in place.
 
-    Methods that take ``zero`` overlook the votes that are void: see :func:`.zero_of`.
+    Methods that take ``zero`` ignore void votes: see :func:`.zero_of`.
 
     Attributes:
-        top: the highest version that it voted for or knows to be chosen, or ``NO_TOP``.
+        top: the highest version that the acceptor voted for or knows to be chosen, or ``NO_TOP``.
         reach: the highest version that has a register, or ``NO_TOP``. It may be above the top,
-            for the acceptor may have promised something there.
+            because a promise alone also creates a register.
         floor: versions below it were dropped (rule R9).
-        chosen: the versions that it knows to be chosen and still keeps, in ascending order. Mostly
-            they have no gaps, and are a ``range``: that is small and quick however many there are.
-        registers: what it remembers of each version from the floor on.
+        chosen: the retained versions that are known to be chosen, in ascending order. Usually they
+            are contiguous and stored as a ``range``, which takes constant space and lookup time.
+        registers: the register of each version from the floor on.
     """
 
     __slots__ = ("chosen", "floor", "reach", "registers", "top")
@@ -114,23 +114,23 @@ class Key:
 
     @property
     def latest(self) -> int:
-        """The latest version that it knows to be chosen, or ``NO_TOP``."""
+        """The latest version that is known to be chosen, or ``NO_TOP``."""
         return self.chosen[-1] if self.chosen else NO_TOP
 
     def top_from(self, zero: int) -> int:
-        """Return the top, without the votes that are void."""
+        """Return the top, ignoring void votes."""
         top = self.top
         if not zero or top == self.latest or self.register(top, zero).observation:
             return top
         return self._highest(top, zero)
 
     def _highest(self, below: int, zero: int) -> int:
-        """Return the highest version below ``below`` that has something to show, or ``NO_TOP``."""
+        """Return the highest version below ``below`` that has an observation, or ``NO_TOP``."""
         versions = (each for each in self.registers.below(below) if each >= self.floor)
         return next((each for each in versions if self.register(each, zero).observation), NO_TOP)
 
     def register(self, ver: int, zero: int = 0) -> Register:
-        """Return what is remembered of a version."""
+        """Return the register of a version."""
         if zero:
             return self.register(ver).seen_from(zero)
         kept = self.registers[ver] if ver <= self.reach else BLANK
@@ -145,10 +145,10 @@ class Key:
         return Register(FAST, Vote(FAST, proposal, append)).numbered(n)
 
     def vote(self, ver: int, first: FlatVote) -> bool:
-        """Cast the usual vote: for the first proposal at ballot 0 for a version above all others.
+        """Fast path: vote at ballot 0 for the first proposal for a version above all others.
 
         Returns:
-            Whether it was cast. If so, :meth:`answer` would have done and said the same.
+            Whether the vote was cast. If so, :meth:`answer` would give the same state and reply.
         """
         if ver <= self.reach:
             return False
@@ -177,12 +177,12 @@ class Key:
         Args:
             ver: the version.
             id_: the id of the proposal.
-            proposal: the proposal itself, or None if only its id was told.
+            proposal: the proposal itself, or None if only its id was sent.
             keep: how many of the newest chosen versions to keep.
 
         Returns:
-            Whether it is known now. It is not if only the id was told, and the acceptor has not
-            voted for that proposal.
+            False if the commit cannot be used: only the id was sent, and the acceptor has not
+            voted for that proposal. Otherwise True.
 
         Raises:
             ProtocolError: another proposal is known to be chosen.
@@ -202,7 +202,7 @@ class Key:
         return True
 
     def learn(self, ver: int, proposal: FlatVote, keep: int) -> None:
-        """Remember a proposal that is chosen, and drop the versions that are too old (R9).
+        """Record a chosen proposal, and drop the versions that are too old (R9).
 
         Args:
             ver: the version. It is not below the floor, and not known to be chosen yet.
@@ -230,10 +230,10 @@ class Key:
             self._drop(ver)
 
     def _drop(self, floor: int) -> None:
-        """Raise the floor, and forget the registers below it."""
+        """Raise the floor, and delete the registers below it."""
         assert floor >= self.floor, "the floor never sinks"
         registers = self.registers
-        if floor - self.floor <= len(registers):  # mostly it rises by one
+        if floor - self.floor <= len(registers):  # the floor usually rises by one
             for ver in range(self.floor, floor):
                 registers.pop(ver, None)
         else:
@@ -243,7 +243,7 @@ class Key:
 
     def find(self, below: int, zero: int = 0) -> Found | Compacted:
         """Find the highest version below ``below`` with a vote, or known to be chosen."""
-        ver = top = self.top_from(zero)  # above it are only promises, perhaps many: no search there
+        ver = top = self.top_from(zero)  # skip the versions above the top: they have only promises
         if below <= ver:
             if below <= self.floor:
                 return self._compacted(zero)
@@ -251,9 +251,9 @@ class Key:
         return Found(ver, None if ver == NO_TOP else self.register(ver, zero).observation, top)
 
     def inventory(self, start: int, zero: int) -> Iterator[tuple[int, Knowledge | None]]:
-        """Yield the versions from ``start`` on that have a register, each with what is in it."""
+        """Yield the versions from ``start`` on that have a register, each with its knowledge."""
         versions = chosen = {*self.chosen}
-        if len(chosen) <= self.top - self.floor:  # there may be others between them
+        if len(chosen) <= self.top - self.floor:  # some retained versions are not known as chosen
             versions = {*self.registers.below(self.top + 1)}
         for ver in sorted(versions):
             if ver < start or ver < self.floor:
@@ -264,13 +264,13 @@ class Key:
                 yield ver, Knowledge.VOTE if self.register(ver, zero).voted else None
 
     def copy(self, ver: int) -> Copy | None:
-        """Return what is known to be chosen for a version; if it was dropped, for the floor."""
+        """Return a copy of a version (of the floor, if it was dropped), if known to be chosen."""
         ver = max(ver, self.floor)
         chosen = self.register(ver).chosen
         return None if chosen is None else Copy(ver, chosen, 0 < ver == self.floor)
 
     def latest_chosen(self) -> LatestChosen:
-        """Return the latest version that is known to be chosen, and what is chosen there."""
+        """Return the latest version that is known to be chosen, and its proposal."""
         latest = self.latest
         return LatestChosen(latest, None if latest == NO_TOP else self.register(latest).chosen)
 
@@ -281,14 +281,14 @@ class Key:
 
 
 class Keys(Protocol):
-    """The keys of an acceptor. ``paxoskv.storage.keys`` has them, in memory and on disk."""
+    """An acceptor's key store. ``paxoskv.storage.keys`` implements it, in memory and on disk."""
 
     def get(self, name: str) -> Key:
-        """Return what is remembered of a key. A key that nobody wrote is a blank one."""
+        """Return the state of a key; a blank state if the key was never written."""
         ...
 
     def mark_changed(self, name: str, key: Key) -> None:
-        """Take note that a key has changed."""
+        """Record that a key has changed."""
         ...
 
     def after(self, prefix: str, after: str) -> Iterator[tuple[str, Key]]:
@@ -296,7 +296,7 @@ class Keys(Protocol):
         ...
 
     def live(self, prefix: str, after: str) -> Iterator[tuple[str, Key | None]]:
-        """Iterate as :meth:`after` does, but dead keys may be left out, or come as None.
+        """Iterate as :meth:`after` does, but dead keys may be omitted, or yielded as None.
 
         A key is dead if its top is a tombstone that is known to be chosen, or ``NO_TOP``.
         """
@@ -308,10 +308,10 @@ class Keys(Protocol):
 
 
 class Acceptor:
-    """One acceptor: answers requests, and keeps what it promised.
+    """One acceptor: answers requests, and records its promises and votes.
 
     Args:
-        keys: what it remembers.
+        keys: the acceptor's key store.
         keep: how many of the newest chosen versions of a key it keeps (rule R9).
         release: the release of paxoskv that it reports in reply to a :class:`~.messages.Status`.
 
@@ -319,9 +319,9 @@ class Acceptor:
         keys, keep: the arguments.
         epoch: the number of its epoch. It must be given requests of that epoch alone (R13).
         missed: keys of commits that the acceptor could not use, because it had not voted for
-            the proposal; the oldest first. Catching up looks them up and removes them.
-        missed_unknown: whether it also missed commits of keys that it does not know: there were
-            more than ``MAX_MISSED_KEYS``, or they were told in short.
+            the proposal; the oldest first. Catch-up looks them up and removes them.
+        missed_unknown: whether the acceptor may have missed commits of keys not in ``missed``: for
+            example, ``missed`` was full, or a commit notice referred to an unknown frame.
     """
 
     __slots__ = ("_release", "epoch", "keep", "keys", "missed", "missed_unknown")
@@ -339,8 +339,8 @@ class Acceptor:
         """Answer a request.
 
         Raises:
-            ProtocolError: two proposals are said to be chosen for a version, or a ballot is not
-                one of this epoch.
+            ProtocolError: two proposals are reported as chosen for a version, or a ballot does not
+                belong to this epoch.
         """
         zero = zero_of(self.epoch)
         match request:
@@ -366,12 +366,12 @@ class Acceptor:
             case Turn(name):
                 return self.keys.get(name).latest_chosen()
             case Watch(name, known):
-                told = self.keys.get(name).latest_chosen()
-                return told if told.ver > known else LatestChosen(NO_TOP, None)
+                latest = self.keys.get(name).latest_chosen()
+                return latest if latest.ver > known else LatestChosen(NO_TOP, None)
             case Follow():
-                return Changes(b"", 0, None)  # whoever keeps a feed answers otherwise
+                return Changes(b"", 0, None)  # the feed is kept outside the Paxos core
             case Pass() | Forget():
-                return Noted()  # whoever keeps the lines, and the watches, has done it
+                return Noted()  # writer queues and watches are handled outside the Paxos core
             case Status():
                 count, size = self.keys.statistics()
                 return State(self._release, count - (self.keys.get(MEMBERS).top != NO_TOP), size)
@@ -385,11 +385,11 @@ class Acceptor:
                 self.keys.mark_changed(name, key)
                 return Noted()
             case Reclaim():
-                return Reclaimed(done=True)  # whoever has a disk answers otherwise
+                return Reclaimed(done=True)  # the Paxos core has no disk space to free
             case Trace():
-                return Traced(b"", 0, None)  # whoever keeps a trail answers otherwise
+                return Traced(b"", 0, None)  # the vote log is kept outside the Paxos core
             case ReadLog(cursor):
-                return LogPage(b"", cursor, 0, None, is_saved=False)  # the same for a log
+                return LogPage(b"", cursor, 0, None, is_saved=False)  # so is the change log
             case _:
                 assert_never(request)
 
@@ -399,14 +399,14 @@ class Acceptor:
             raise ProtocolError(f"there is no ballot {ballot.n} in epoch {self.epoch}")
 
     def miss(self, name: str) -> None:
-        """Take note of a key for which something was chosen that is not known here."""
+        """Record a key for which this acceptor has missed a chosen proposal."""
         if len(self.missed) < MAX_MISSED_KEYS:
             self.missed[name] = None
         else:
             self.missed_unknown = True
 
     def _scan(self, scan: Scan, zero: int) -> Page:
-        """Return one page of keys: as many as its limits allow."""
+        """Return one page of keys: as many as the page limits allow."""
         items: list[tuple[str, int, Observation]] = []
         prefix, after, live = scan
         looked = skipped = size = 0
@@ -420,7 +420,7 @@ class Acceptor:
             looked += 1
             top = key.top_from(zero)
             if top == NO_TOP:
-                continue  # it has only promises
+                continue  # the key has only promises
             observation = key.register(top, zero).observation
             assert observation is not None, "the top has a vote, or is known as chosen"
             items.append((name, top, observation))
@@ -429,7 +429,7 @@ class Acceptor:
         return Page(tuple(items), None)
 
     def _survey(self, start: Instance, some: tuple[Instance, ...], zero: int) -> Inventory:
-        """Return one page of instances, of these keys or else of all."""
+        """Return one page of instances, of the keys in ``some``, or of all keys if it is empty."""
         firsts = dict(max(each, start) for each in some or [start] if each.key >= start.key)
         keys = chain(
             ((name, self.keys.get(name)) for name in firsts),

@@ -1,7 +1,7 @@
-"""The words of Paxos as types: ballots, proposals, votes, requests and replies.
+"""The Paxos message types: ballots, proposals, votes, requests and replies.
 
-All of them are immutable tuples: they can be compared, hashed, sent and kept.
-The words are those of Lamport, *Paxos Made Simple* (2001), section 2, and, for
+All of them are immutable tuples: they can be compared, hashed, sent and stored.
+The terms are those of Lamport, *Paxos Made Simple* (2001), section 2, and, for
 ballot 0, of his *Fast Paxos* (2006).
 """
 
@@ -16,20 +16,20 @@ from .._proposal import ProposalId as ProposalId
 from ..limits import MAX_VERSION
 
 AcceptorId: TypeAlias = bytes
-"""The identity of one acceptor: 16 random bytes, drawn when it is made (rule R10)."""
+"""The identity of one acceptor: 16 random bytes, generated when it is created (rule R10)."""
 
 NO_TOP: Final = -1
-"""The ``top`` of a key of which an acceptor has no vote, and knows no chosen version."""
+"""The ``top`` of a key for which an acceptor has no vote and knows no chosen version."""
 
 END: Final = MAX_VERSION + 1
 """A number above every version: a :class:`Find` below it finds the highest version of all."""
 
 MEMBERS: Final = ""
-"""The key that no user can name. Version E of it has the members that follow those of epoch E."""
+"""The reserved membership key. Its version E holds the members that succeed those of epoch E."""
 
 
 class Instance(NamedTuple):
-    """One single-decree Paxos: one version of one key."""
+    """One instance of single-decree Paxos: one version of one key."""
 
     key: str
     ver: int
@@ -53,8 +53,8 @@ class Vote(NamedTuple):
     """A vote of one acceptor: for this proposal, at this ballot.
 
     ``append``: the vote was cast on condition that the key had no higher version. Other
-    proposers adopt such a proposal only if R4 obliges them to: its own proposer may have given
-    it up (R7).
+    proposers adopt such a proposal only if R4 obliges them to: the original proposer may have
+    abandoned it (R7).
     """
 
     ballot: Ballot
@@ -63,7 +63,7 @@ class Vote(NamedTuple):
 
 
 Observation: TypeAlias = Vote | Proposal
-"""What an acceptor shows of an instance: the proposal that it knows to be chosen, or else its
+"""What an acceptor reports for an instance: the proposal that it knows to be chosen, or else its
 vote."""
 
 
@@ -96,7 +96,7 @@ class Accept(NamedTuple):
 
 
 class Commit(NamedTuple):
-    """Tell an acceptor that the proposal with this id is chosen (rule R8).
+    """Notify an acceptor that the proposal with this id is chosen (rule R8).
 
     If ``proposal`` is None, only an acceptor that voted for that proposal can use the message.
     """
@@ -116,7 +116,7 @@ class Find(NamedTuple):
 class Scan(NamedTuple):
     """Ask for a page of the keys that begin with ``prefix`` and come after ``after``.
 
-    ``live``: the acceptor may leave out keys whose top is a tombstone that it knows to be chosen.
+    ``live``: the acceptor may omit keys whose top is a tombstone that it knows to be chosen.
     """
 
     prefix: str
@@ -125,17 +125,17 @@ class Scan(NamedTuple):
 
 
 class Turn(NamedTuple):
-    """Ask for the turn to write a key. Clients get it in the order in which they asked.
+    """Ask for the write turn of a key. Turns are granted in the order of the requests.
 
-    The reply comes with the turn. No rule rests on turns: the reply may also come earlier, and
-    a client may write the key without one.
+    The reply is sent when the turn is granted. Safety does not depend on turns: the reply may also
+    come earlier, and a client may write the key without a turn.
     """
 
     key: str
 
 
 class Pass(NamedTuple):
-    """Pass the turn to write a key to the next client in line. See :class:`Turn`."""
+    """Pass the write turn of a key to the next client in the writer queue. See :class:`Turn`."""
 
     key: str
 
@@ -148,7 +148,7 @@ class Watch(NamedTuple):
 
 
 class Forget(NamedTuple):
-    """Say that the client awaits no answer to the Watch or Follow in its frame with this number."""
+    """Cancel the Watch or Follow that the client sent in the frame with this number."""
 
     number: int
 
@@ -156,8 +156,8 @@ class Forget(NamedTuple):
 class Follow(NamedTuple):
     """Ask which keys that begin with ``prefix`` have changed. The reply comes once there are some.
 
-    An acceptor numbers the changes of its keys: these numbers are *places* in its feed. A feed does
-    not last for ever, and ``incarnation`` is its id. Who knows none yet asks for life ``b""``.
+    An acceptor numbers the changes of its keys: these numbers are *offsets* in its feed. A feed is
+    not permanent, and ``incarnation`` identifies it. A client that knows no feed yet sends ``b""``.
     """
 
     prefix: str
@@ -172,7 +172,7 @@ class Status(NamedTuple):
 class Survey(NamedTuple):
     """Ask which instances from ``start`` on have a vote, or are known to be chosen.
 
-    ``keys``: only those of these keys, in order, each from this version on; none: of all keys.
+    ``keys``: survey only these keys, in order, each from the given version on; empty: all keys.
     """
 
     start: Instance
@@ -186,24 +186,24 @@ class Fetch(NamedTuple):
 
 
 class Drop(NamedTuple):
-    """Tell an acceptor to drop all versions below this one, if it knows what is chosen for it."""
+    """Ask an acceptor to drop all versions below this one, if it knows this one to be chosen."""
 
     instance: Instance
 
 
 class Trace(NamedTuple):
-    """Ask for which keys votes were asked since a place. Lives and places are as for a Follow."""
+    """Ask for the keys in the vote log since an offset. The fields are as in a :class:`Follow`."""
 
     incarnation: bytes
     offset: int
 
 
 class Cursor(NamedTuple):
-    """How far a reader has come in the change log of an acceptor.
+    """A reader's position in the change log of an acceptor.
 
     Attributes:
-        epoch: the number of the epoch in which it is valid.
-        offset: where the next entries are.
+        epoch: the number of the epoch in which the cursor is valid.
+        offset: the offset of the next entries.
         after: the key after which a listing of all keys continues; None: there is no listing.
     """
 
@@ -215,7 +215,7 @@ class Cursor(NamedTuple):
 class ReadLog(NamedTuple):
     """Ask for the next page of an acceptor's change log, and for a checkpoint.
 
-    ``checkpoint``: its number, as in the last reply; None: one with all changes so far.
+    ``checkpoint``: the number from the last reply; None: a checkpoint of all changes so far.
     """
 
     cursor: Cursor
@@ -251,7 +251,7 @@ Request: TypeAlias = (
 
 
 class Report(NamedTuple):
-    """The answer to a :class:`Read`, if the acceptor does not know what is chosen."""
+    """The reply to a :class:`Read`, if the acceptor does not know what is chosen."""
 
     voted: Vote | None
     top: int
@@ -267,7 +267,7 @@ class Promise(NamedTuple):
 class Voted(NamedTuple):
     """Phase 2b: the acceptor has voted for the proposal.
 
-    ``contended``: other clients have or await the turn to write the key; see :class:`Turn`.
+    ``contended``: other clients hold or await the write turn of the key; see :class:`Turn`.
     """
 
     top: int
@@ -296,8 +296,8 @@ class Chosen(NamedTuple):
 class Compacted(NamedTuple):
     """The acceptor has dropped the version that it was asked about (R9).
 
-    ``latest`` is the latest version that it knows to be chosen, and ``proposal`` what is chosen
-    there.
+    ``latest`` is the latest version that the acceptor knows to be chosen, and ``proposal`` is the
+    proposal chosen for that version.
     """
 
     latest: int
@@ -306,14 +306,14 @@ class Compacted(NamedTuple):
 
 
 class Noted(NamedTuple):
-    """The answer to what only has to arrive: a Commit, a Pass, a Forget, a Drop.
+    """The acknowledgement of a Commit, a Pass, a Forget or a Drop.
 
-    A commit may still be forgotten (rule R8).
+    An acknowledged commit need not be durable (rule R8).
     """
 
 
 class Found(NamedTuple):
-    """The answer to a :class:`Find`: the version, and what the acceptor shows of it.
+    """The reply to a :class:`Find`: the version, and the acceptor's observation of it.
 
     If there is no such version, ``ver`` is :data:`NO_TOP` and ``observation`` is None.
     """
@@ -324,13 +324,13 @@ class Found(NamedTuple):
 
 
 class LatestChosen(NamedTuple):
-    """The answer to a :class:`Turn`: the latest version that the acceptor knows to be chosen.
+    """The reply to a :class:`Turn`: the latest version that the acceptor knows to be chosen.
 
-    If it knows none, ``ver`` is :data:`NO_TOP` and ``proposal`` is None. To a :class:`Watch`, it
-    answers so if it knows nothing newer, and will not wait until it does.
+    If it knows none, ``ver`` is :data:`NO_TOP` and ``proposal`` is None. A :class:`Watch` gets
+    that empty reply if the acceptor knows no newer version and will not wait for one.
 
-    This reply need not wait for the acceptor's disk. The choice rests on the votes of a quorum,
-    which are on the disks of that quorum, and it stands even if this acceptor forgets it.
+    This reply need not wait for an fsync. The choice depends only on the votes of a quorum, which
+    are already durable, so it holds even if this acceptor loses its record of the choice.
     """
 
     ver: int
@@ -338,12 +338,12 @@ class LatestChosen(NamedTuple):
 
 
 class Changes(NamedTuple):
-    """The answer to a :class:`Follow`: the keys that have changed up to this place, in that order.
+    """The reply to a :class:`Follow`: the keys that have changed up to ``offset``, in feed order.
 
-    Each comes with the latest version that the acceptor knows to be chosen, and what is chosen
-    there. ``items`` is None if the acceptor cannot tell what has changed since the place that the
-    client knows. Then the client must read all keys, and can follow from the place in this reply.
-    Like :class:`LatestChosen`, this need not wait for the acceptor's disk.
+    Each key comes with the latest version that the acceptor knows to be chosen, and its proposal.
+    ``items`` is None if the acceptor cannot determine what has changed since the client's offset.
+    The client must then read all keys, and can follow from the offset in this reply.
+    Like :class:`LatestChosen`, this reply need not wait for an fsync.
     """
 
     incarnation: bytes
@@ -352,10 +352,10 @@ class Changes(NamedTuple):
 
 
 class Page(NamedTuple):
-    """The answer to a :class:`Scan`: keys in order, each with its top version and its sight.
+    """The reply to a :class:`Scan`: keys in order, each with its top version and its observation.
 
-    ``after``: the key after which others may follow, or None. It may be above the last of these:
-    the acceptor looks at a bounded number of keys, and some may be left out.
+    ``after``: the key after which the next page begins, or None on the last page. It may be above
+    the last item, because the acceptor examines a bounded number of keys and may omit some.
     """
 
     items: tuple[tuple[str, int, Observation], ...]
@@ -363,7 +363,7 @@ class Page(NamedTuple):
 
 
 class State(NamedTuple):
-    """The answer to a :class:`Status`: release, number of keys, bytes on disk."""
+    """The reply to a :class:`Status`: release, number of keys, bytes on disk."""
 
     release: str
     keys: int
@@ -371,17 +371,17 @@ class State(NamedTuple):
 
 
 class Knowledge(IntEnum):
-    """What an acceptor has of an instance. Each is more than the one before."""
+    """How much an acceptor knows about an instance, in increasing order."""
 
     VOTE = 0
     CHOSEN = 1
-    FLOOR = 2  # it knows what is chosen, and has dropped all versions below
+    FLOOR = 2  # the acceptor knows what is chosen, and has dropped all versions below
 
 
 class Inventory(NamedTuple):
-    """The answer to a :class:`Survey`: keys and versions in order, each with what it has of it.
+    """The reply to a :class:`Survey`: keys and versions in order, each with a :class:`Knowledge`.
 
-    ``end``: the first instance that the acceptor has not looked at; None: there are no more.
+    ``end``: the first instance that the acceptor has not examined; None: there are no more.
     """
 
     items: tuple[tuple[str, int, Knowledge], ...]
@@ -389,7 +389,7 @@ class Inventory(NamedTuple):
 
 
 class Copy(NamedTuple):
-    """A version and what is chosen there. ``is_floor``: all versions below it were dropped."""
+    """A version and its chosen proposal. ``is_floor``: all versions below it were dropped."""
 
     ver: int
     proposal: Proposal
@@ -397,18 +397,18 @@ class Copy(NamedTuple):
 
 
 class Fetched(NamedTuple):
-    """The answer to a :class:`Fetch`: an item for each of its first instances, one at least.
+    """The reply to a :class:`Fetch`: one item per instance, for a non-empty prefix of the request.
 
-    For a version that was dropped, the item is the floor. None: the acceptor does not know.
+    For a version that was dropped, the item is the floor. None: not known to be chosen.
     """
 
     items: tuple[Copy | None, ...]
 
 
 class Traced(NamedTuple):
-    """The answer to a :class:`Trace`: the keys up to this place, each with its lowest version.
+    """The reply to a :class:`Trace`: the keys up to ``offset``, each with its lowest version.
 
-    ``keys`` is None if the acceptor cannot tell.
+    ``keys`` is None if the acceptor's vote log does not cover the requested offset.
     """
 
     incarnation: bytes
@@ -417,11 +417,11 @@ class Traced(NamedTuple):
 
 
 class LogPage(NamedTuple):
-    """The answer to a :class:`ReadLog`.
+    """The reply to a :class:`ReadLog`.
 
     Attributes:
         entries: keys with their tops, as :mod:`paxoskv.wire.changelog` encodes them.
-        cursor: where the reader continues once it has learned these.
+        cursor: where the reader continues once it has learned these entries.
         end: the offset at which the log ends.
         checkpoint: the number of the requested checkpoint; None: the acceptor keeps no log.
         is_saved: whether that checkpoint is durable, so that its entries are before ``end``.
@@ -435,7 +435,7 @@ class LogPage(NamedTuple):
 
 
 class Reclaimed(NamedTuple):
-    """The answer to a :class:`Reclaim`. Unless ``done``, the work goes on in the background."""
+    """The reply to a :class:`Reclaim`. Unless ``done``, the work continues in the background."""
 
     done: bool
 
@@ -458,7 +458,7 @@ Reply: TypeAlias = (
 
 
 def answers(reply: Reply, request: Request) -> bool:
-    """Return whether an acceptor that keeps the rules may give this reply to this request."""
+    """Return whether an acceptor that follows the protocol may give this reply to this request."""
     match request:
         case Accept() if isinstance(reply, Voted):
             return True
@@ -501,12 +501,12 @@ def answers(reply: Reply, request: Request) -> bool:
                     return changed is None or (
                         same == incarnation
                         and until >= offset
-                        and all(item[0].startswith(prefix) for item in changed)
+                        and all(key.startswith(prefix) for key, _, _ in changed)
                     )
         case Scan(prefix, after):
             match reply:
                 case Page(items, last):
-                    keys = [item[0] for item in items]
+                    keys = [key for key, _, _ in items]
                     return (
                         all(key.startswith(prefix) for key in keys)
                         and all(low < high for low, high in pairwise((after, *keys)))

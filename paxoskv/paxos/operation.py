@@ -26,7 +26,7 @@ class Done(NamedTuple, Generic[ResultT]):
 class Backoff(NamedTuple):
     """Wait for a random time between ``low`` and ``high`` round trips, then ``ask`` again.
 
-    Replies that arrive meanwhile still count, and may end it. The driver waits at most
+    Replies that arrive meanwhile still count, and may end the backoff. The driver waits at most
     ``MAX_BACKOFF`` seconds, even if the bounds are infinite.
     """
 
@@ -39,7 +39,7 @@ Outcome: TypeAlias = Request | Backoff | Done[ResultT]
 
 
 class Latest(NamedTuple):
-    """The highest chosen version of a key when it was looked up, and what is chosen there."""
+    """The highest chosen version of a key when it was looked up, and its proposal."""
 
     ver: int
     proposal: Proposal
@@ -50,7 +50,7 @@ Known: TypeAlias = tuple[int, bytes, int, bytes | None]
 
 The garbage collector does not track such tuples, and a client may keep many thousands."""
 
-# The indexes of its fields.
+# The indexes of the fields of a Known.
 VERSION: Final = 0
 PROPOSER: Final = 1
 SERIAL: Final = 2
@@ -75,7 +75,7 @@ def to_known(ver: int, proposal: Proposal) -> Known:
 
 
 class Indeterminate(NamedTuple):
-    """The result of an append that cannot tell whether its own proposal is written (rule R7).
+    """The result of an append that cannot determine whether its proposal was written (rule R7).
 
     Attributes:
         latest: the latest version of the key, or None if none was found.
@@ -93,11 +93,11 @@ class Operation(Protocol[ResultT]):
 
     @property
     def quorums(self) -> Quorums:
-        """The quorums of its epoch. It must get replies of that epoch only."""
+        """The quorums of the operation's epoch. Only replies of that epoch may be delivered."""
         ...
 
     def enter(self, quorums: Quorums) -> None:
-        """Start again in a later epoch (rule R13). The driver calls :meth:`ask` next."""
+        """Restart in a later epoch (rule R13). The driver calls :meth:`ask` next."""
         ...
 
     @property
@@ -117,13 +117,13 @@ class Operation(Protocol[ResultT]):
     def receive(
         self, acceptor: AcceptorId, reply: Reply, again: bool = False
     ) -> Outcome[ResultT] | None:
-        """Take an acceptor's reply to the current request. A reply may come twice.
+        """Process an acceptor's reply to the current request. A reply may be duplicated.
 
         Args:
             acceptor: the acceptor that replied.
             reply: its reply.
-            again: whether the request was sent to it more than once, so that it may have
-                handled it before.
+            again: whether the request was resent, so that the acceptor may have handled it
+                before.
 
         Returns:
             What to do next; None: wait for more replies. By the time a quorum has replied, at

@@ -44,18 +44,18 @@ class Quorums:
         return len(acceptors) >= self.quorum
 
     def needed(self, acceptors: Collection[AcceptorId]) -> int:
-        """Return how many members a quorum takes, if it begins with these."""
+        """Return the size of a quorum that is built up from these members."""
         return self.quorum
 
     def chosen(self, observations: Mapping[AcceptorId, Observation]) -> Proposal | None:
-        """Return the proposal that these sights show to be chosen, or None if they show none.
+        """Return the proposal that these observations prove to be chosen, or None.
 
         A proposal is chosen if an acceptor knows that it is, or if it has the votes of a quorum at
         one ballot (at ballot 0, of a fast quorum). The votes may have been seen at different
-        times: a vote that was cast stays cast.
+        times: a vote is never retracted.
 
         Args:
-            observations: what acceptors show of one instance.
+            observations: the acceptors' observations of one instance.
 
         Raises:
             ProtocolError: two acceptors know different proposals to be chosen.
@@ -92,7 +92,7 @@ class Quorums:
             promises: the latest vote, or None, of each acceptor of the quorum Q when it promised.
 
         Raises:
-            ProtocolError: a ballot above 0 has two proposals, so a proposer broke R5.
+            ProtocolError: a ballot above 0 has two proposals, so a proposer violated R5.
         """
         assert len(promises) >= self.quorum, "choosing without a quorum of promises"
         votes = [vote for vote in promises.values() if vote is not None]
@@ -122,11 +122,11 @@ class Joint(Quorums):
         self.fast_quorum = self.n + 1
 
     def reached(self, acceptors: Collection[AcceptorId]) -> bool:
-        """Return whether these members are a majority of each list."""
+        """Return whether these members include a majority of both the old and the new members."""
         return len(acceptors) >= self.needed(acceptors)
 
     def needed(self, acceptors: Collection[AcceptorId]) -> int:
-        """Return how many members a quorum takes at least, if it begins with these."""
+        """Return the minimum size of a quorum that is built up from these members."""
         lists = self._old, self._new
         missing = [len(each) // 2 + 1 - len(each.intersection(acceptors)) for each in lists]
         return len(acceptors) + max(missing)
@@ -135,11 +135,11 @@ class Joint(Quorums):
         """Return what is chosen, before or during this epoch; see :meth:`Quorums.chosen`."""
         before: dict[AcceptorId, Observation] = {}
         since: dict[Ballot, dict[AcceptorId, Proposal]] = {}
-        for who, observation in observations.items():
+        for acceptor, observation in observations.items():
             if isinstance(observation, Vote) and observation.ballot.n in ballots_of(self.epoch):
-                since.setdefault(observation.ballot, {})[who] = observation.proposal
+                since.setdefault(observation.ballot, {})[acceptor] = observation.proposal
             else:
-                before[who] = observation
+                before[acceptor] = observation
         for votes in since.values():
             if self.reached(votes):
                 return _only(votes.values())
@@ -150,15 +150,15 @@ class Joint(Quorums):
         assert self.reached(promises), "choosing without a quorum of promises"
         # A new member without a vote says nothing about ballot 0, because it was never asked there.
         return self._before.choose(
-            {who: vote for who, vote in promises.items() if vote or who in self._old}
+            {acceptor: vote for acceptor, vote in promises.items() if vote or acceptor in self._old}
         )
 
 
 def _only(proposals: Iterable[Proposal]) -> Proposal | None:
-    """Return the proposal that all of these are, or None if there are none.
+    """Return the single distinct proposal among these, or None if there are none.
 
     Raises:
-        ProtocolError: they differ.
+        ProtocolError: the proposals differ.
     """
     only: Proposal | None = None
     for proposal in proposals:

@@ -1,4 +1,4 @@
-"""The readers: find out what is chosen, mostly in one round trip and without a disk write.
+"""The readers: find out what is chosen, usually in one round trip and without a disk write.
 
 Rule R6. :class:`Reader` reads one version, :class:`Finder` looks for the highest one.
 If the replies of a quorum do not show whether a proposal is chosen, one more reply may. Otherwise
@@ -54,11 +54,11 @@ class _Lookup(Generic[_SeenT]):
 
     @property
     def commit(self) -> Commit | None:
-        """The notice for the acceptors if it had to finish an instance, or None."""
+        """The commit to send if the reader had to finish an instance, or None."""
         return None if self._finisher is None else self._finisher.commit
 
     def enter(self, quorums: Quorums) -> None:
-        """Start again in a later epoch."""
+        """Restart in a later epoch."""
         self.quorums = quorums
         self._reset()
 
@@ -97,7 +97,7 @@ class Reader(_Lookup["Vote | None"]):
     def receive(
         self, acceptor: AcceptorId, reply: Reply, again: bool = False
     ) -> Outcome[Decision] | None:
-        """Take a reply, and return what to do next; see :meth:`.Operation.receive`."""
+        """Process a reply, and return what to do next; see :meth:`.Operation.receive`."""
         if self._finisher is not None:
             return self._finisher.receive(acceptor, reply)
         match reply:
@@ -111,7 +111,7 @@ class Reader(_Lookup["Vote | None"]):
                 raise AssertionError(f"a reader never asks for a {type(reply).__name__}")
         if not self.quorums.reached(self._seen):
             return None
-        votes = {who: vote for who, vote in self._seen.items() if vote is not None}
+        votes = {voter: vote for voter, vote in self._seen.items() if vote is not None}
         chosen = self.quorums.chosen(votes)
         if chosen is not None or self.quorums.reached(self._seen.keys() - votes):
             return Done(chosen)
@@ -130,7 +130,7 @@ class Finder(_Lookup[Found]):
         tops: for the lookup of a put (rule R7), receives the tops that acceptors report. The
             highest version with a vote is then finished even if nothing can be chosen there yet,
             with a proposal that an acceptor voted for: as long as that vote is above the latest
-            version, the tops allow no put. The vote for an append is no such obstacle: it is for
+            version, the tops block every put. A vote for an append does not block a put: it is for
             the version right after the latest, which the put will write.
     """
 
@@ -147,11 +147,11 @@ class Finder(_Lookup[Found]):
         self._key = key
         self._start = self._below = below
         self._tops = tops
-        self._highest = NO_TOP  # the highest version shown, once a quorum has replied
-        self._orphan: Proposal | None = None  # what to propose there if the choice is free
+        self._highest = NO_TOP  # the highest version reported, once a quorum has replied
+        self._orphan: Proposal | None = None  # proposed for that version if the choice is free
 
     def enter(self, quorums: Quorums) -> None:
-        """Start again in a later epoch."""
+        """Restart in a later epoch."""
         super().enter(quorums)
         self._below = self._start
 
@@ -166,7 +166,7 @@ class Finder(_Lookup[Found]):
     def receive(
         self, acceptor: AcceptorId, reply: Reply, again: bool = False
     ) -> Outcome[Latest | Compacted | None] | None:
-        """Take a reply, and return what to do next; see :meth:`.Operation.receive`."""
+        """Process a reply, and return what to do next; see :meth:`.Operation.receive`."""
         assert isinstance(reply, WithTop)
         if self._tops is not None:
             self._tops.record(acceptor, reply.top)
@@ -180,15 +180,15 @@ class Finder(_Lookup[Found]):
         return self._evaluate() if self.quorums.reached(self._seen) else None
 
     def _evaluate(self) -> Outcome[Latest | Compacted | None] | None:
-        """Evaluate the replies of a quorum: only the highest version that they show counts."""
+        """Evaluate the replies of a quorum: only the highest version that they report counts."""
         seen = self._seen.values()
         self._highest = highest = max([ver for ver, _, _ in seen])
-        self._orphan = None  # of another version, if a repeated reply shows a higher one
+        self._orphan = None  # stale if a repeated reply reports a higher version
         if highest == NO_TOP:
             return Done(None)
         observations = {
-            who: observation
-            for who, (ver, observation, _) in self._seen.items()
+            acceptor: observation
+            for acceptor, (ver, observation, _) in self._seen.items()
             if ver == highest and observation
         }
         chosen = self.quorums.chosen(observations)
@@ -215,7 +215,7 @@ class Finder(_Lookup[Found]):
                 return self._find(below=self._highest)
 
     def _compacted(self, reply: Compacted) -> Outcome[Latest | Compacted | None]:
-        """Look for the latest version again. If only lower ones were wanted, end: they are gone."""
+        """Search for the latest version again; end a bounded search, whose versions are gone."""
         return self._find(below=END) if self._start == END else Done(reply)
 
     def _find(self, below: int) -> Outcome[Latest | Compacted | None]:

@@ -1,8 +1,8 @@
-"""Requests as arrays: as a round has them, and as they travel.
+"""Requests as arrays: the form that they have in a round and on the wire.
 
-An array begins with the kind of the request. It is written from the side of its sender: ballots
-above 0 are the sender's own, and so is a proposal whose owner is None. So most of it is plain
-numbers and text, and is neither made into objects nor looked at one by one.
+An array begins with the kind of the request. It is relative to its sender: ballots above 0 are the
+sender's own, and so is a proposal whose owner is None. An array is therefore mostly plain numbers
+and text, which need no conversion to objects and no item-by-item processing.
 
 A response omits the replies that the client can predict: see :func:`implicit_reply`.
 """
@@ -52,10 +52,13 @@ Array: TypeAlias = tuple[Any, ...]
 KIND: Final = 0
 """The index of the kind in an array."""
 
+_VERSION: Final = 2
+"""The index of the version in a Read, Prepare or Accept array."""
+
 READ: Final = 0  # key, version
 PREPARE: Final = 1  # key, version, number of the ballot
 ACCEPT: Final = 2  # key, version, number of the ballot, owner or None, serial, value, append
-COMMIT: Final = 3  # key, version, owner or None, serial; and the value, if it is told as well
+COMMIT: Final = 3  # key, version, owner or None, serial; optionally the value
 FIND: Final = 4  # key, below, the version that the sender knows to be chosen or -1
 SCAN: Final = 5  # prefix, after; and True, if only live keys are wanted
 STATUS: Final = 6
@@ -63,17 +66,17 @@ TURN: Final = 7  # key
 PASS: Final = 8  # key
 WATCH: Final = 9  # key, the version that the sender knows
 FORGET: Final = 10  # number of a frame
-FOLLOW: Final = 11  # prefix, life, place
+FOLLOW: Final = 11  # prefix, incarnation, offset
 SURVEY: Final = 12  # key, version, keys
 FETCH: Final = 13  # pairs of a key and a version
 DROP: Final = 14  # key, version
-TRACE: Final = 15  # life, place
+TRACE: Final = 15  # incarnation, offset
 READ_LOG: Final = 16  # epoch, offset, after or None, checkpoint or None
 RECLAIM: Final = 17
 
 
 def to_array(request: Request, sender: bytes) -> Array:
-    """Return a request as its sender writes it."""
+    """Return the array for a request, relative to its sender."""
     match request:
         case Accept((key, ver), ballot, ((owner, serial), value), append):
             assert ballot.proposer == sender or ballot == FAST, "a ballot is its proposer's own"
@@ -120,7 +123,7 @@ def to_array(request: Request, sender: bytes) -> Array:
 
 
 def to_request(array: Array, sender: bytes) -> Request:
-    """Return the request that an array stands for. The array must be one that a sender made."""
+    """Return the request that an array represents. The array must be well-formed."""
     match array:
         case 2, key, ver, n, owner, serial, value, append:
             proposal = Proposal(ProposalId(owner or sender, serial), value)
@@ -164,7 +167,7 @@ def to_request(array: Array, sender: bytes) -> Request:
 
 
 def in_protocol_6(array: Array) -> Array:
-    """Return what to ask an acceptor of protocol 6 instead. Its reply also fits the request."""
+    """Return the request to send to a protocol 6 acceptor. Its reply is valid for the original."""
     match array:
         case 5, prefix, after, _:
             return SCAN, prefix, after
@@ -172,22 +175,22 @@ def in_protocol_6(array: Array) -> Array:
 
 
 def implicit_reply(array: Array) -> Reply | None:
-    """Return what the usual answer to a request means; None: the request has no usual answer.
+    """Return the reply that a response implies by omitting it, or None if the request has none.
 
     - Accept: the acceptor has voted, and knows no higher version.
-    - Prepare, Read: it has no vote, and the version before is the top.
-    - Find: it has nothing above the version that the sender knows to be chosen. This comes out as
-      "there is no version". Only the highest version that anybody shows counts, and if any other
-      answer shows one, that is above the known one.
-    - Commit, Pass, Forget, Drop: it has arrived.
+    - Prepare, Read: the acceptor has no vote, and the previous version is the top.
+    - Find: the acceptor has nothing above the version that the sender knows to be chosen. This is
+      returned as "there is no version", which is safe: only the highest reported version counts,
+      and any version that another reply reports is above the known one.
+    - Commit, Pass, Forget, Drop: the request has arrived.
     """
     kind = array[KIND]
     if kind == ACCEPT:
-        return Voted(array[2])
+        return Voted(array[_VERSION])
     if kind == FIND:
         return Found(NO_TOP, None, NO_TOP)
     if kind == PREPARE:
-        return Promise(None, array[2] - 1)
+        return Promise(None, array[_VERSION] - 1)
     if kind == READ:
-        return Report(None, array[2] - 1)
+        return Report(None, array[_VERSION] - 1)
     return Noted() if kind in {COMMIT, PASS, FORGET, DROP} else None

@@ -1,10 +1,10 @@
-"""A round: one fan-out of what many calls ask, decided without I/O. Messages in, messages out.
+"""A round: one batched fan-out of the requests of many calls, evaluated without I/O.
 
-All calls that wait at a moment ask together, in one frame to all acceptors. Each request has a
-predictable reply (:func:`.requests.implicit_reply`). A call that gets only those is done once
-enough acceptors have answered the round: nobody looks at it one by one. Any other answer, or one
-that does not come in time, makes the call an *operation*: the state machine that would have asked
-the same. It hears the answers so far, and goes on alone.
+The requests of all ready calls are sent together, in one frame to all acceptors. Each request has a
+predictable reply (:func:`.requests.implicit_reply`). A call that gets only implicit replies is done
+once enough acceptors have responded to the round, with no per-reply processing. Any other reply, or
+a late one, moves the call to the slow path. There it gets an *operation*: the state machine that
+would have sent the same request. The operation receives the replies so far, and continues alone.
 """
 
 from __future__ import annotations
@@ -20,22 +20,22 @@ from .operation import Backoff, Known, Operation, Outcome
 from .proposer import Proposer
 from .quorums import Quorums
 from .reader import Finder, Reader
-from .requests import ACCEPT, FIND, READ, Array, implicit_reply
+from .requests import ACCEPT, FIND, KIND, READ, Array, implicit_reply
 
 
 class Call:
     """A call, as the acceptors see it.
 
     Args:
-        request: what it asks first, or its operation, if it needs one from the start.
-        known: for a write, its own proposal; for a look-up, the latest version that the client
-            knows to be chosen, or None. If all answers are usual, this is what the call finds.
+        request: the call's first request.
+        known: for a write, its own proposal; for a lookup, the latest version that the client
+            knows to be chosen, or None. If all replies are implicit, this is the call's result.
 
     Attributes:
-        request: what it asks now; None once it has ended. A call waits in a round for as long as
-            its request is the very one that the round has sent.
+        request: the current request; None once the call has ended. A call waits in a round for as
+            long as its request is the same object that the round has sent.
         known: the argument.
-        operation: its state machine, or None while all is as usual.
+        operation: the call's state machine, or None while the call is on the fast path.
     """
 
     __slots__ = ("known", "operation", "request")
@@ -47,7 +47,7 @@ class Call:
 
 
 Step: TypeAlias = Outcome[Any] | ProtocolError | None
-"""What a call does next. None: it is done, and all answers were the usual ones."""
+"""What a call does next. None: the call is done, and all replies were implicit."""
 
 Steps: TypeAlias = dict[Call, Step]
 
@@ -55,13 +55,13 @@ Steps: TypeAlias = dict[Call, Step]
 def operation_of(
     array: Array, me: bytes, quorums: Quorums, ballots: Ballots, *, fast: bool = True
 ) -> Operation[Any]:
-    """Return the state machine that asks the same as a call does with its first request.
+    """Return the state machine whose first request is the same as a call's first request.
 
     Args:
         array: the request.
         me: the id of the client.
         quorums: the quorums of the cluster.
-        ballots: makes the ballots of the client.
+        ballots: generates the ballots of the client.
         fast: whether a write begins at ballot 0; if not, it begins with phase 1.
     """
     kind, key, ver, *rest = array
@@ -78,19 +78,19 @@ def operation_of(
 
 
 class Round:
-    """The requests of one frame, and what has come back.
+    """The requests of one frame, and the responses received so far.
 
     Args:
-        calls: the calls that ask.
+        calls: the calls whose requests are in the frame.
         me: the id of the client.
         quorums: the quorums of the cluster.
-        ballots: makes the ballots of the client.
+        ballots: generates the ballots of the client.
 
     Attributes:
         calls, quorums: the arguments.
         requests: the requests of the calls, in their order.
         responded: the acceptors that have responded, each with whether the frame was resent.
-        slow_path: the indexes of the calls that became operations.
+        slow_path: the indexes of the calls that are on the slow path.
     """
 
     __slots__ = ("_ballots", "_me", "calls", "quorums", "requests", "responded", "slow_path")
@@ -108,17 +108,17 @@ class Round:
 
     @property
     def waiting(self) -> bool:
-        """Whether any call still waits for an answer to what it asked here."""
+        """Whether any call still waits for a reply to its request in this round."""
         pairs = zip(self.calls, self.requests, strict=True)
         return any(call.request is request for call, request in pairs)
 
     def on_response(self, acceptor: AcceptorId, replies: Mapping[int, Reply], again: bool) -> Steps:
-        """Take the answer of an acceptor, and return what calls do next.
+        """Process an acceptor's response, and return the next steps of the calls.
 
         Args:
             acceptor: the acceptor.
-            replies: its replies that are not the usual ones, by index.
-            again: whether it may have received the frame before.
+            replies: the acceptor's explicit replies, by request index.
+            again: whether the acceptor may have received the frame before.
         """
         steps: Steps = {}
         if acceptor in self.responded:
@@ -130,14 +130,14 @@ class Round:
         self.responded[acceptor] = again
         if len(self.responded) == self.quorums.fast_quorum:
             steps.update(dict.fromkeys([self.calls[index] for index in self._implicit()]))
-        elif self.quorums.reached(self.responded):  # enough for all but votes at ballot 0
+        elif self.quorums.reached(self.responded):  # suffices except for votes at ballot 0
             for index in self._implicit():
-                if self.requests[index][0] != ACCEPT:
+                if self.requests[index][KIND] != ACCEPT:
                     steps[self.calls[index]] = None
         return steps
 
     def wait_no_longer(self) -> Steps:
-        """Make operations of the calls that only wait for acceptors which are late."""
+        """If a quorum has responded, move the calls that wait for the others to the slow path."""
         steps: Steps = {}
         if self.quorums.reached(self.responded):
             for index in self._implicit():
@@ -145,11 +145,11 @@ class Round:
         return steps
 
     def leave(self, quorums: Quorums, missed: Collection[AcceptorId]) -> Steps:
-        """Let the calls that still wait here begin again in a later epoch (rule R13).
+        """Restart the calls that still wait in this round in a later epoch (rule R13).
 
         Args:
             quorums: the quorums of that epoch.
-            missed: the acceptors that have not taken the frame, and never will.
+            missed: the acceptors that have not processed the frame, and never will.
         """
         steps: Steps = {}
         for index, call in enumerate(self.calls):
@@ -166,13 +166,13 @@ class Round:
         return steps
 
     def part(self, call: Call) -> None:
-        """Make an operation of a call that is about to end, to see what became of it."""
+        """Move a call that is about to end to the slow path, so its outcome can be determined."""
         for index, each in enumerate(self.calls):
             if each is call:
                 self._to_slow_path(index, {})
 
     def _implicit(self) -> list[int]:
-        """Return the indexes of the calls that wait here, and have had only usual answers."""
+        """Return the indexes of the waiting calls that have had only implicit replies."""
         pairs = zip(self.calls, self.requests, strict=True)
         return [
             index
@@ -181,21 +181,21 @@ class Round:
         ]
 
     def _to_slow_path(self, index: int, steps: Steps) -> None:
-        """Let a call go on alone, with the usual answers that came so far."""
+        """Give a call its own operation, and replay the implicit replies received so far."""
         if index in self.slow_path:
             return
-        self.slow_path.add(index)  # also if it has ended: its proposal may not be chosen
+        self.slow_path.add(index)  # even if the call has ended: its proposal may not be chosen
         call, request = self.calls[index], self.requests[index]
         if call.request is request:
             call.operation = operation_of(request, self._me, self.quorums, self._ballots)
-            call.operation.ask()  # what it has asked already
+            call.operation.ask()  # the round has already sent this request
             for acceptor, again in self.responded.items():
                 self._deliver(index, acceptor, None, again, steps)
 
     def _deliver(
         self, index: int, acceptor: AcceptorId, reply: Reply | None, again: bool, steps: Steps
     ) -> None:
-        """Give a reply (None: the usual one) to an operation, unless it has gone on already."""
+        """Deliver a reply (None: the implicit one) to an operation, unless it has moved on."""
         call, request = self.calls[index], self.requests[index]
         if call.request is not request or not isinstance(steps.get(call), Backoff | None):
             return

@@ -2,12 +2,12 @@
 
 Rule R6 for many keys at once. The pages of the acceptors may end at different keys. What an
 acceptor has beyond the end of its page is unknown, unless that page was its last. So the merged
-page ends at the first of these ends.
+page ends at the lowest of these end keys.
 
-In a *live* scan, acceptors may leave out a key that they know to be deleted. Then a page no longer
-shows that its acceptor has nothing, and the value in another page may be older than a tombstone.
-So a key that only some pages list is looked up. One that no page lists has no value: the latest
-version has left its mark on one of these acceptors, which knows a tombstone there or above.
+In a *live* scan, acceptors may omit a key that they know to be deleted. A key's absence from a page
+then no longer proves that the acceptor has nothing, and the value in another page may be older than
+a tombstone. So a key that only some pages list is looked up. A key that no page lists has no value:
+one acceptor of the quorum has seen the latest version, and knows a tombstone at or above it.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ class Merged(NamedTuple):
 class Scanner:
     """Reads one page of the keys that begin with ``prefix`` and come after ``after``.
 
-    If ``live``, the page may lack keys that are deleted.
+    If ``live``, the page may omit deleted keys.
     """
 
     commit: Commit | None = None
@@ -59,7 +59,7 @@ class Scanner:
         return self._pages.keys()
 
     def enter(self, quorums: Quorums) -> None:
-        """Begin again in a later epoch."""
+        """Restart in a later epoch."""
         self.quorums = quorums
         self._pages = {}
 
@@ -70,7 +70,7 @@ class Scanner:
     def receive(
         self, acceptor: AcceptorId, reply: Reply, again: bool = False
     ) -> Done[Merged] | None:
-        """Take an acceptor's page, and return the merged page once a quorum has replied."""
+        """Record an acceptor's page, and return the merged page once a quorum has replied."""
         assert isinstance(reply, Page)
         self._pages[acceptor] = reply
         return Done(self._merge()) if self.quorums.reached(self._pages) else None
@@ -87,7 +87,7 @@ class Scanner:
         unsettled: list[str] = []
         for key in sorted(shown):
             if self._scan.live and all(map(_is_deleted, shown[key].values())):
-                continue  # listed by an acceptor that does not leave out deleted keys
+                continue  # listed by an acceptor that does not omit deleted keys
             outcome = self._judge(key, shown[key]) if self._is_complete(shown[key]) else None
             if outcome is None:
                 unsettled.append(key)
@@ -96,11 +96,11 @@ class Scanner:
         return Merged(settled, unsettled, after)
 
     def _is_complete(self, shown: dict[AcceptorId, Found]) -> bool:
-        """Return whether no acceptor can have left out a tombstone of a key."""
+        """Return whether no acceptor can have omitted a tombstone of a key."""
         return not self._scan.live or len(shown) == len(self._pages)
 
     def _judge(self, key: str, shown: dict[AcceptorId, Found]) -> Latest | None:
-        """Return the latest version of a key, if a Finder sees it from these replies alone."""
+        """Return the latest version of a key, if these replies suffice for a Finder to decide."""
         finder = Finder(key, self.quorums, self._ballots)
         finder.ask()
         for acceptor in self._pages:
@@ -108,7 +108,7 @@ class Scanner:
             try:
                 outcome = finder.receive(acceptor, found)
             except ProtocolError:
-                return None  # whoever looks up this key is told
+                return None  # the separate lookup of this key reports the error
             match outcome:
                 case Done(Latest() as latest):
                     return latest
@@ -116,5 +116,5 @@ class Scanner:
 
 
 def _is_deleted(found: Found) -> bool:
-    """Return whether an acceptor shows a tombstone that it knows to be chosen."""
+    """Return whether an acceptor reports a tombstone that it knows to be chosen."""
     return isinstance(found.observation, Proposal) and found.observation.value is None
