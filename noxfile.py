@@ -68,7 +68,7 @@ def slow(session: nox.Session) -> None:
 
 @nox.session(python=_running_pythons()[0])
 def lowest(session: nox.Session) -> None:
-    """Run the tests that dependencies matter to, with the lowest version of each."""
+    """Run the dependency-sensitive tests with the lowest supported version of each dependency."""
     needed = nox.project.load_toml("pyproject.toml")["project"]["dependencies"]
     lowest = [re.sub(r">= *([0-9.]+)[^;]*", r"== \1", each) for each in needed]
     session.install(".[test]", *lowest)
@@ -140,7 +140,7 @@ def deployment(session: nox.Session) -> None:
 
 @nox.session
 def chaos(session: nox.Session) -> None:
-    """Test processes that are killed, stopped and cut off; after ``--``: ``--seconds 60``."""
+    """Run the chaos test on real processes; options after ``--``: ``--seconds 60``."""
     session.install(".[test]")
     session.run("python", "-m", "tests.chaos", *session.posargs)
 

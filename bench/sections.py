@@ -136,6 +136,14 @@ SECTIONS: Final = {
         "Python client. For `update`, etcd runs a compare-and-set loop in Go, which calls all "
         "members.",
         {"throughput": _processes(THROUGHPUT), LATENCY: _processes(MEDIAN)},
+        "Such a process is limited by wake-ups. With no leader, the client itself sends to three "
+        "acceptors and waits for each in a task of its own, where etcd's client talks to one "
+        "member. A `set` costs six frames and about twelve task steps, and no single function "
+        "dominates the profile. Callers in one process share these costs; processes cannot.\n\n"
+        "Puts to one key are sequential: each version needs its own round and an fsync on each "
+        "acceptor, while etcd's leader orders many puts in one fsync. Combining the puts of "
+        "different clients would leave them unsure of their versions if the combining client "
+        "failed (R7).",
     ),
     "distance": Section(
         "Distance",

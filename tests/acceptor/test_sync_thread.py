@@ -13,7 +13,7 @@ from paxoskv.limits import QUICK_FLUSH
 from paxoskv.storage.journal import Journal
 
 from .serving import IDENTITY, SlowDisk
-from .test_disk_before_word import vote
+from .test_fsync_before_reply import vote
 
 
 async def test_a_slow_disk_syncs_in_a_thread_until_one_sync_is_quick(

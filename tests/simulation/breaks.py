@@ -77,7 +77,7 @@ def _breaks(owner: Any, name: str, *faults: str) -> Callable[[Callable[[Any], ob
     return register
 
 
-# --- R1, disk before word -------------------------------------------------------------
+# --- R1, fsync before reply ----------------------------------------------------------
 
 
 @_breaks(Host, "durable", "kill", "power cut")
