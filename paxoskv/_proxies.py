@@ -101,12 +101,12 @@ class ClientProxy(Proxy[KV]):
 
     @property
     def rounds(self) -> int:
-        """How many rounds this client has begun. Each sends one frame to all acceptors."""
+        """How many rounds this client has started. Each sends one frame to every acceptor."""
         return self._inner.rounds
 
     @property
     def attempts(self) -> int:
-        """How many ballots the operations of this client have begun, ballot 0 included."""
+        """How many ballots this client's calls have started, including ballot 0."""
         return self._inner.attempts
 
     @property

@@ -113,7 +113,7 @@ class _Trouble:
     def note(self, effect: str, reason: str) -> None:
         before, self._reasons[effect] = self._reasons.get(effect, ""), reason
         # Compare only the cause, which comes last. The prefix (a table's name, say) always differs.
-        if reason.rpartition(": ")[2] != before.rpartition(": ")[2]:
+        if reason.split(": ")[-1] != before.split(": ")[-1]:
             level = logging.ERROR if effect == _NOT_SERVING else logging.WARNING
             logger.log(level, "%s: %s", effect, reason)
 

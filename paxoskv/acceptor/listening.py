@@ -75,7 +75,8 @@ async def _look_up(host: str) -> list[str]:
         host, None, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
     )
     numeric = socket.NI_NUMERICHOST | socket.NI_NUMERICSERV  # no reverse DNS lookup
-    hosts = list(dict.fromkeys(socket.getnameinfo(where, numeric)[0] for *_, where in found))
+    names = [socket.getnameinfo(where, numeric) for *_, where in found]
+    hosts = list(dict.fromkeys(name for name, _port in names))
     named = host not in hosts and "localhost" not in host
     if named and all(ip_address(each).is_loopback for each in hosts):
         logger.warning(

@@ -186,7 +186,10 @@ def _needs_log(store: Path) -> bool:
     """Return whether the write-ahead log may have held data. From format 5 on it is empty."""
     with closing(_open(store, AccessType.read_only())) as rocks:  # or RocksDB would make a new one
         row = rocks.get(_IDENTITY)
-    return row is None or cbor2.loads(row)[0] <= _WITHOUT_JOURNAL
+    if row is None:
+        return True
+    stored_format, *_ = cbor2.loads(row)
+    return bool(stored_format <= _WITHOUT_JOURNAL)
 
 
 def _check_logs(store: Path) -> bool:
@@ -324,8 +327,8 @@ def _matches(data: bytes, at: int, end: int) -> bool:
     for byte in data[at + 6 : end]:
         crc = _CRC32C[(crc ^ byte) & 0xFF] ^ (crc >> 8)
     crc ^= 0xFFFFFFFF
-    masked: int = _HEAD.unpack_from(data, at)[0]
-    return masked == ((crc >> 15 | crc << 17) + 0xA282EAD8) & 0xFFFFFFFF
+    masked, *_ = _HEAD.unpack_from(data, at)
+    return bool(masked == ((crc >> 15 | crc << 17) + 0xA282EAD8) & 0xFFFFFFFF)
 
 
 def _crc32c_table() -> Iterator[int]:

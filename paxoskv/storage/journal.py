@@ -29,7 +29,7 @@ from contextlib import closing, suppress
 from pathlib import Path
 from random import Random
 from struct import Struct
-from typing import Final
+from typing import Final, NamedTuple
 from zlib import crc32
 
 from ..errors import DirectoryError, StoreDamaged, StoreError
@@ -45,6 +45,11 @@ NAMES: Final = ("journal-1", "journal-2")
 _HEAD: Final = Struct(">QII")  # number, length of the body, checksum of both and of the body
 _NUMBERED: Final = Struct(">QI")
 _END_OF_NUMBERS: Final = 2**48  # never reached; rejects most garbage before the checksum
+
+
+class _Record(NamedTuple):
+    number: int
+    body: bytes
 
 
 class Journal:
@@ -134,7 +139,7 @@ class Journal:
             candidates = (self._file, self._end), (files[0], 0), (files[1], 0)
             for file, start in candidates:
                 record = self._newer(file, start)
-                if record is not None and record[0] == self.number + 1:
+                if record is not None and record.number == self.number + 1:
                     break
             else:
                 break
@@ -150,17 +155,17 @@ class Journal:
             for start in range(0, file.size - BLOCK, BLOCK):
                 if record := self._newer(file, start):
                     raise StoreDamaged(
-                        f"{file.path} has record {record[0]}, but record {self.number + 1} "
+                        f"{file.path} has record {record.number}, but record {self.number + 1} "
                         "before it is missing"
                     )
         for file, other in (self._file, self._other), (self._other, self._file):
             if mark := self._newer(other, other.size - BLOCK):
                 raise StoreDamaged(
                     f"{file.path} is damaged: the journal ends with record {self.number}, "
-                    f"but record {mark[0]} was on disk"
+                    f"but record {mark.number} was on disk"
                 )
 
-    def _newer(self, file: File, start: int) -> tuple[int, bytes] | None:
+    def _newer(self, file: File, start: int) -> _Record | None:
         """Return the number and body of the record at ``start``, if it is valid and newer."""
         try:
             if start >= file.size:
@@ -175,7 +180,7 @@ class Journal:
             body = file.read(start, length)
         except OSError as error:
             raise StoreDamaged(f"{file.path} cannot be read: {error.strerror}") from None
-        return (number, body) if checksum == self._checksum(number, body) else None
+        return _Record(number, body) if checksum == self._checksum(number, body) else None
 
     def _checksum(self, number: int, body: bytes) -> int:
         return crc32(body, crc32(_NUMBERED.pack(number, len(body)), self._seed))

@@ -78,6 +78,7 @@ from ..paxos.messages import (
     Voted,
     Watch,
 )
+from ..paxos.requests import KIND
 
 _MessageT = TypeVar("_MessageT")
 _Kinds: TypeAlias = Sequence[tuple[range, Callable[..., _MessageT]]]
@@ -101,7 +102,7 @@ def read_request(array: Any, sender: bytes) -> Request:
 def _message(array: Any, kinds: _Kinds[_MessageT], *given: bytes) -> _MessageT:
     if type(array) is not list or not array:
         raise ProtocolError("a message is an array that begins with its kind")
-    kind = array[0]
+    kind = array[KIND]
     if type(kind) is not int or not 0 <= kind < len(kinds):
         raise ProtocolError(f"there is no message of kind {shown(kind)} here")
     fields, build = kinds[kind]

@@ -53,7 +53,7 @@ class Member:
         if after < KEY:
             yield KEY, self.key
 
-    def note(self, name: str, key: Key) -> None:
+    def mark_changed(self, name: str, key: Key) -> None:
         """Take note that the key has changed, as the ``Keys`` of an acceptor do."""
 
     def enter(self, epoch: int) -> bool:

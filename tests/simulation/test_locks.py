@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import pytest
+import trio
 
+from paxoskv.acceptor.catchup import CatchUp
 from tests.locks.breaks import BREAKS
 
 from .run import simulate
@@ -30,9 +32,15 @@ def test_the_same_seed_is_the_same_run() -> None:
     assert len({simulate(1, 3.0, work="locks").trace.digest() for _ in range(2)}) == 1
 
 
+async def _learn_nothing(self: CatchUp) -> None:
+    await trio.lowlevel.checkpoint()
+
+
 @pytest.mark.parametrize("name", FOUND)
 def test_what_is_broken_is_found(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     faults, wrong = FOUND[name]
     BREAKS[name].apply(monkeypatch)
+    if "not settled" in name:  # catch-up would settle these votes too, and hide the bug
+        monkeypatch.setattr(CatchUp, "learn_all", _learn_nothing)
     reports = (simulate(seed, 5.0, faults, "locks") for seed in range(MAX_SEEDS))
     assert any(each.startswith(wrong) for report in reports for each in report.violations)
