@@ -20,11 +20,11 @@ from paxoskv.acceptor.host import Host
 from paxoskv.cli import main
 from paxoskv.errors import StoreDamaged
 
-async def tend(self):
+async def run_maintenance(self):
     await trio.sleep(0.01)
     raise {}("planted")
 
-Host.tend = tend
+Host.run_maintenance = run_maintenance
 main()
 """
 

@@ -94,17 +94,17 @@ class Acceptors:
     def _take(self, acceptor: int, frame: int) -> tuple[int, int]:
         """Let an acceptor take a frame. Return its next state and its answer."""
         key, now, cast, role = self._states[acceptor]
-        sender, requests, parted, epoch = self.frames[frame]
+        sender, requests, slow_path, epoch = self.frames[frame]
         if not self.asks(acceptor, frame):
             return acceptor, UNASKED
         if now > epoch and not role[now]:
             return acceptor, AWAY
         member = Member(copied(key), self._config.keep, now)
-        if parted is None:
+        if slow_path is None:
             replies = member.answer(epoch, sender, 0, requests)
         else:
             member.responded[sender, 0] = requests
-            replies = member.answer(epoch, sender, 1, (), [(0, *parted)])
+            replies = member.answer(epoch, sender, 1, (), [(0, *slow_path)])
         key = member.key if role[member.epoch] else Key()  # nobody asks who was removed
         after = self._number(Acceptor(key, member.epoch, cast | member.cast, role))
         if replies is None:
@@ -126,8 +126,8 @@ class Acceptors:
         except WRONG:
             return True, True  # taking it is a step of the world, which raises again
         key = self._states[acceptor].key
-        _, requests, parted, _ = self.frames[frame]
-        told = [each[2] for each in requests if each[0] == COMMIT or parted is not None]
+        _, requests, slow_path, _ = self.frames[frame]
+        told = [each[2] for each in requests if each[0] == COMMIT or slow_path is not None]
         return now, now or any(ver >= key.floor and ver not in key.chosen for ver in told)
 
     def ways(self, answer: int, took: bool) -> frozenset[Answer]:

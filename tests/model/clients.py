@@ -190,10 +190,10 @@ class Clients:
         epoch = live.quorums.epoch
         if self._config.commits:
             frames = [Frame(live.me, (commit,), None, epoch) for commit in live.commits]
-            for number, *parted in live.chosen:
+            for number, *slow_path in live.chosen:
                 if _proposes(live.rounds[number]):
                     requests = tuple(live.rounds[number].requests)
-                    frames.append(Frame(live.me, requests, tuple(parted), epoch))
+                    frames.append(Frame(live.me, requests, tuple(slow_path), epoch))
         if live.next:
             frames.append(_frame(live, live.rounds[live.begin_round()[0]]))
         returned = live.returned
@@ -263,4 +263,4 @@ def _frame(live: Client, round_: Round) -> Frame:
 def _proposes(round_: Round) -> bool:
     """Return whether a round has proposals that are chosen if nobody objects."""
     requests = enumerate(round_.requests)
-    return any(each[0] == ACCEPT and at not in round_.parted for at, each in requests)
+    return any(each[0] == ACCEPT and at not in round_.slow_path for at, each in requests)

@@ -26,14 +26,14 @@ class Frame(NamedTuple):
     Attributes:
         sender: the id of the client.
         requests: its requests.
-        parted: None for a frame that asks. Otherwise the frame says that the proposals of such a
+        slow_path: None for a frame that asks. Otherwise the frame says that the proposals of such a
             frame are chosen, but for those at these indexes.
         epoch: the number of its epoch. A frame without requests is a notice of that.
     """
 
     sender: bytes
     requests: tuple[Array, ...]
-    parted: tuple[int, ...] | None = None
+    slow_path: tuple[int, ...] | None = None
     epoch: int = 0
 
 

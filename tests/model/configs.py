@@ -111,7 +111,7 @@ TINY: Final[Mapping[str, Config]] = {
         keep=1,
         cast=[(0, "AB"), (1, "AB")],
         known=[(0, "A")],
-        sent=[before(1)._replace(parted=())],
+        sent=[before(1)._replace(slow_path=())],
     ),
     "A to B: a fast set": Config([[Set(0)]], acceptors=1, then=["B"], in_step=False, settles=0),
 }

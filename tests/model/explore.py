@@ -129,9 +129,9 @@ def _frame(frame: Frame) -> str:
     requests = ", ".join([_text(to_request(each, frame.sender)) for each in frame.requests])
     if frame.epoch:
         requests = f"{requests or 'a notice'} in epoch {frame.epoch}"
-    if frame.parted is None:
+    if frame.slow_path is None:
         return requests
-    return f"chosen, except {list(frame.parted)}: {requests}"
+    return f"chosen, except {list(frame.slow_path)}: {requests}"
 
 
 def _text(thing: Any) -> str:

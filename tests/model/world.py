@@ -92,10 +92,10 @@ class World:
         """Return the first state: only what the configuration says has happened."""
         config, frames = self.config, self.acceptors.frames
         nodes = [self._node(blank, ()) for blank in self.acceptors.blank]
-        for parted, cast in ((None, config.cast), ((), config.known)):
+        for slow_path, cast in ((None, config.cast), ((), config.known)):
             for ver, places in cast:
                 for k in map(ACCEPTORS.index, places):
-                    frame = before(ver)._replace(parted=parted)
+                    frame = before(ver)._replace(slow_path=slow_path)
                     nodes[k] = self._arrive(nodes[k], frames.number(frame))
         sent = frozenset([frames.number(each) for each in config.sent])
         return self._canonical(sent, nodes, self.clients.new())

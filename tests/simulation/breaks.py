@@ -305,7 +305,7 @@ def r10_an_acceptor_that_has_forgotten_its_journal_votes(right: Any) -> object:
 
 @_breaks(Round, "on_response")
 def r10_votes_are_counted_by_their_order(right: Any) -> object:
-    return lambda self, who, *rest: right(self, bytes([len(self.heard)]), *rest)
+    return lambda self, who, *rest: right(self, bytes([len(self.responded)]), *rest)
 
 
 @_breaks(background, "open_client", "stray")
