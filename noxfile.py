@@ -61,7 +61,7 @@ def tests(session: nox.Session) -> None:
 
 @nox.session
 def slow(session: nox.Session) -> None:
-    """Run the tests marked ``slow``: longer variants of tests that ``tests`` runs."""
+    """Run the tests marked ``slow``, which ``tests`` leaves out."""
     session.install(".[test,bench]")
     _pytest(session, "-m", "slow", *session.posargs)
 

@@ -205,6 +205,7 @@ async def test_a_relay_without_a_server_closes_the_connection() -> None:
 
 
 @needs_rocksdict
+@pytest.mark.slow
 def test_json_lines_with_a_delay_and_a_key_each(tmp_path: Path) -> None:
     done = duel("--proposers 2 --strategy backoff --keys 2 --delay 25 --seconds 0.5 --json")
     assert done.exit_code == 0, done.output

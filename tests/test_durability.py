@@ -105,7 +105,7 @@ main()
 """
 
 
-@pytest.mark.parametrize("always_saving", [False, True])
+@pytest.mark.parametrize("always_saving", [pytest.param(False, marks=pytest.mark.slow), True])
 async def test_r1_what_was_acknowledged_survives_kill_9_of_any_and_of_all(
     always_saving: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -295,7 +295,9 @@ async def test_a_long_copy_shows_its_progress(autojump_clock, caplog):
 # --- what goes wrong -----------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("dies", ["", "a", "d", "abcd"])
+@pytest.mark.parametrize(
+    "dies", ["a", "abcd", *(pytest.param(each, marks=pytest.mark.slow) for each in ("", "d"))]
+)
 async def test_r13_a_change_that_is_cut_off_at_any_moment_is_finished_by_the_same_call(
     autojump_clock, dies
 ):

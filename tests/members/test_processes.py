@@ -95,6 +95,7 @@ async def test_r13_only_the_removed_member_has_heard_that_the_change_is_over(mon
             assert await kv.members() == [a.address]
 
 
+@pytest.mark.slow
 async def test_a_cluster_of_format_4_changes_its_members(tmp_path):
     expected = unpack("killed", tmp_path)["reads"]
     *old, new = map(str, free_addresses(4))

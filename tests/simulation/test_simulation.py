@@ -66,6 +66,7 @@ def test_a_seed(seed: int) -> None:
     assert report.outcomes
 
 
+@pytest.mark.slow
 def test_the_members_change_in_every_way() -> None:
     missing = {*CHANGES, "two at once", "repeated"}
     for seed in range(2, MAX_SEEDS):
