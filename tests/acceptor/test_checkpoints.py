@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterator
 from itertools import count
 
 import pytest
@@ -15,32 +14,18 @@ from paxoskv.errors import StoreError
 from paxoskv.limits import REPAIR_INTERVAL
 from paxoskv.paxos.messages import Voted
 from paxoskv.paxos.requests import to_array
-from paxoskv.storage import journal
 from paxoskv.storage.keys import Keys
 from paxoskv.wire.frames import encode_requests
-from tests.storage.disks import PAGE
 
-from .serving import IDENTITY, ME, Serving, SlowDisk, accept, serving
+from .serving import IDENTITY, ME, Serving, SlowDisk, accept
 
 CHANGES = 5
 """After so many changes, the journal rotates."""
 
 
-@pytest.fixture
-def disk(monkeypatch: pytest.MonkeyPatch) -> Iterator[SlowDisk]:
-    monkeypatch.setattr(journal, "MAX_RECORD_BYTES", 15 * PAGE)
-    monkeypatch.setattr(journal, "MIN_JOURNAL_FILL", 1.0)
+@pytest.fixture(autouse=True)
+def _frequent_rotations(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "MAX_DIRTY_KEYS", CHANGES)
-    disk = SlowDisk()
-    with disk.used():
-        yield disk
-
-
-@pytest.fixture
-async def acceptor(disk: SlowDisk) -> AsyncIterator[Serving]:
-    async with serving(disk) as acceptor:
-        yield acceptor
-        disk.go_on()
 
 
 async def refusal(acceptor: Serving) -> str:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import AsyncIterator, Iterator, Sequence
+from collections.abc import Sequence
 from contextlib import closing
 from pathlib import Path
 from unittest.mock import patch
@@ -56,7 +56,6 @@ from paxoskv.storage.disk import Disk
 from paxoskv.storage.journal import Journal
 from paxoskv.tasks import unwrapped
 from paxoskv.wire.frames import encode_requests, open_replies
-from tests.storage.disks import PAGE
 
 from .serving import IDENTITY, ME, Serving, SlowDisk, accept, serving
 
@@ -66,25 +65,7 @@ P = ACCEPT.proposal
 VOTE = Vote(ACCEPT.ballot, P)
 COMMIT = Commit(FOO, P.id, None)
 
-
-@pytest.fixture(autouse=True)
-def _small_records(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(journal, "MAX_RECORD_BYTES", 15 * PAGE)
-    monkeypatch.setattr(journal, "MIN_JOURNAL_FILL", 1.0)  # so tests know when the files turn
-
-
-@pytest.fixture
-def disk() -> Iterator[SlowDisk]:
-    disk = SlowDisk()
-    with disk.used():
-        yield disk
-
-
-@pytest.fixture
-async def acceptor(disk: SlowDisk) -> AsyncIterator[Serving]:
-    async with serving(disk) as acceptor:
-        yield acceptor
-        disk.go_on()
+pytestmark = pytest.mark.usefixtures("small_journal")
 
 
 async def test_a_vote_is_not_told_before_it_is_on_disk(disk: SlowDisk, acceptor: Serving) -> None:

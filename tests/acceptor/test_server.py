@@ -51,13 +51,11 @@ from paxoskv.paxos.messages import (
     Watch,
 )
 from paxoskv.paxos.requests import to_array
-from paxoskv.storage import journal
 from paxoskv.storage.keys import Memory
 from paxoskv.tasks import leaves
 from paxoskv.wire.frames import encode_requests, frame
 from paxoskv.wire.greeting import decode_greeting, encode_hello
 from paxoskv.wire.stream import Stream
-from tests.storage.disks import PAGE
 from tests.waiting import eventually
 
 from .serving import IDENTITY, ME, Peer, SlowDisk, accept, serving
@@ -273,29 +271,26 @@ async def test_a_server_goes_on_after_it_could_not_accept(
 
 
 async def test_a_connection_that_is_closed_during_a_write_leaves_no_watch(
-    monkeypatch: pytest.MonkeyPatch,
+    disk: SlowDisk, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The write cannot be cancelled, so the frames behind it are still taken."""
-    monkeypatch.setattr(journal, "MAX_RECORD_BYTES", 15 * PAGE)
     monkeypatch.setattr("paxoskv.acceptor.host.MAX_GROUP_COMMIT_BYTES", 1)
     requests = Watch("one", -1), accept("foo"), Watch("two", -1)
     frames = [encode_requests(at, [to_array(each, ME)]) for at, each in enumerate(requests)]
-    disk = SlowDisk()
-    with disk.used():
-        async with serving(disk) as acceptor:
-            client, other = await acceptor.connect(socket=True), await acceptor.connect(b"o" * 16)
-            disk.hold()
-            await client.stream.send_all(b"".join(frames))
-            await eventually(lambda: acceptor.server.statistics().watches == 1)
-            await wait_all_tasks_blocked()
-            monkeypatch.setattr(server, "MAX_HELD_BYTES", acceptor.server.statistics().held_bytes)
-            await other.stream.send_all(GOOD[:3])  # over the limit: the writer has held for longer
-            await wait_all_tasks_blocked()
-            assert acceptor.server.statistics().connections == 1
-            disk.go_on()
-            await wait_all_tasks_blocked()
-            assert acceptor.server.statistics().watches == 0
-            await client.stream.aclose()
+    async with serving(disk) as acceptor:
+        client, other = await acceptor.connect(socket=True), await acceptor.connect(b"o" * 16)
+        disk.hold()
+        await client.stream.send_all(b"".join(frames))
+        await eventually(lambda: acceptor.server.statistics().watches == 1)
+        await wait_all_tasks_blocked()
+        monkeypatch.setattr(server, "MAX_HELD_BYTES", acceptor.server.statistics().held_bytes)
+        await other.stream.send_all(GOOD[:3])  # over the limit: the writer has held for longer
+        await wait_all_tasks_blocked()
+        assert acceptor.server.statistics().connections == 1
+        disk.go_on()
+        await wait_all_tasks_blocked()
+        assert acceptor.server.statistics().watches == 0
+        await client.stream.aclose()
 
 
 # --- Time ----------------------------------------------------------------------------------
@@ -459,19 +454,16 @@ async def test_r12_connections_have_a_limit(
 
 
 async def test_r12_who_waits_for_the_disk_makes_no_room(
-    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+    disk: SlowDisk, autojump_clock: MockClock
 ) -> None:
-    monkeypatch.setattr(journal, "MAX_RECORD_BYTES", 15 * PAGE)
-    disk = SlowDisk()
-    with disk.used():
-        async with serving(disk, connections=1) as acceptor:
-            client = await acceptor.connect()
-            disk.hold()
-            await client.send(accept("foo"))
-            await trio.sleep(2 * MIN_IDLE_TIME)
-            assert await Peer(acceptor.open(), ME).is_dropped()
-            disk.go_on()
-            assert await client.replies(accept("foo")) == [Voted(0)]
+    async with serving(disk, connections=1) as acceptor:
+        client = await acceptor.connect()
+        disk.hold()
+        await client.send(accept("foo"))
+        await trio.sleep(2 * MIN_IDLE_TIME)
+        assert await Peer(acceptor.open(), ME).is_dropped()
+        disk.go_on()
+        assert await client.replies(accept("foo")) == [Voted(0)]
 
 
 async def test_r12_what_connections_hold_has_a_limit(

@@ -17,7 +17,7 @@ from paxoskv.storage._upgrade import upgrade
 
 from .format5 import unpack
 from .format5.make import SMALL_JOURNAL, remembered
-from .test_upgrade import after_each_call, files_of, identity_of, put_back, served
+from .test_upgrade import crash_states, identity_of, put_back, served
 
 
 @pytest.fixture
@@ -63,14 +63,7 @@ def test_killed_at_any_point_it_is_whole_and_marked_before_any_other_change(
 ) -> None:
     directory = tmp_path / "2"
     before = rows_of(directory)
-    left = [files_of(directory)]
-
-    def look(_: str) -> None:
-        files = files_of(directory)
-        if files != left[-1]:
-            left.append(files)
-
-    with after_each_call(look):
+    with crash_states(directory) as left:
         remembered(directory)
     formats = set()
     for files in left:

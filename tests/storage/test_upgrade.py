@@ -257,15 +257,22 @@ def after_each_call(then: Callable[[str], None]) -> Iterator[None]:
         sys.setprofile(None)
 
 
-def test_killed_after_any_call_it_can_be_done_again(bundled: Path, expected: Any) -> None:
-    left = [files_of(bundled)]
+@contextmanager
+def crash_states(directory: Path) -> Iterator[list[Files]]:
+    """Collect each state in which a kill during the block could leave a directory."""
+    left = [files_of(directory)]
 
     def look(_: str) -> None:
-        files = files_of(bundled)
+        files = files_of(directory)
         if files != left[-1]:
             left.append(files)
 
     with after_each_call(look):
+        yield left
+
+
+def test_killed_after_any_call_it_can_be_done_again(bundled: Path, expected: Any) -> None:
+    with crash_states(bundled) as left:
         upgrade(bundled, identity_of(bundled))
     assert len(left) > 8
     for files in left:
