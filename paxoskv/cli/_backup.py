@@ -25,8 +25,18 @@ from ._output import ignoring_stderr_errors
 from ._process import check_rocksdb
 
 
+def _file_to_write(_: click.Context, __: click.Parameter, name: str) -> Path:
+    """Check the name as typed, because ``Path`` drops a trailing slash. A callback for click."""
+    if name == "-":
+        raise click.UsageError("a backup cannot go to standard output; give the name of a file")
+    if name.endswith(("/", "/.")):
+        example = Path(name, "paxoskv.backup")
+        raise click.UsageError(f"{name} names a directory; give a file, such as {example}")
+    return Path(name)
+
+
 @click.command()
-@click.argument("file", type=click.Path(path_type=Path, readable=False))
+@click.argument("file", type=click.Path(readable=False), callback=_file_to_write)
 @click.option(
     "--from",
     "directories",
@@ -46,8 +56,6 @@ def backup(file: Path, directories: tuple[Path, ...], client: Client) -> None:
     If the majority of the members is lost for good, stop the others and give each of their data
     directories with --from. They are only read.
     """
-    if str(file) == "-":
-        raise click.UsageError("a backup cannot go to standard output; give the name of a file")
     if directories:
         _check_offline(file, directories)
         with _as_long_job(signal.SIGINT), writing(file) as writer:

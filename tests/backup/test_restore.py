@@ -150,6 +150,9 @@ def test_a_backup_needs_a_source_and_a_place(tmp_path):
         ([f"{tmp_path}/file", f"--cluster={nobody}", "--timeout=0.01"], 4, "no backup was made"),
         ([str(tmp_path), "--from", "old"], 6, "not a regular file"),
         ([f"{tmp_path}/missing/file", "--from", "old"], 6, "cannot write"),
+        ([f"{tmp_path}/new/", "--from", "old"], 2, "new/ names a directory; give a file"),
+        ([f"{tmp_path}/new/.", "--from", "old"], 2, "names a directory"),
+        (["-", "--from", "old"], 2, "cannot go to standard output"),
     ]:
         done = command("backup", *args)
         assert (done.code, said in done.error) == (code, True)
