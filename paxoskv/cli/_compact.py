@@ -6,6 +6,7 @@ import logging
 
 import click
 
+from ..errors import Unavailable
 from ._client import Client, with_client
 from ._params import PREFIX
 
@@ -17,9 +18,13 @@ def compact(prefix: str, client: Client) -> None:
     """Drop old versions, and free their disk space.
 
     Retains only the latest version of each key that begins with PREFIX, or its tombstone if it is
-    deleted. Clients keep working. Progress is printed on standard error, as are members that were
-    down: run the command again when they are back.
+    deleted. Clients keep working. Progress is printed on standard error.
+
+    Exits with 4 if a member is down. The others are compacted: run it again when all are up.
     """
     logging.basicConfig(format="%(message)s", level=logging.INFO)
-    for address in client.call(lambda kv: kv.compact(prefix)):
-        click.echo(f"{address} was away: run `paxoskv compact` again when it is back", err=True)
+    if missed := client.call(lambda kv: kv.compact(prefix)):
+        raise Unavailable(
+            f"compaction is incomplete: old versions may remain on {', '.join(missed)}, which did "
+            "not respond; run this command again when `paxoskv status --all` succeeds"
+        )

@@ -104,3 +104,18 @@ def test_the_command(paxoskv_cluster):
         assert len(kv.history("b")) == 1
         with pytest.raises(TypeError):
             kv.compact(None)
+
+
+def test_the_command_fails_until_every_member_has_taken_part(paxoskv_cluster):
+    addresses = paxoskv_cluster.addresses
+    *_, last = addresses
+    with sync.open_kv(addresses, timeout=60) as kv:
+        kv.put("a", 0)
+        kv.put("a", 1)
+        paxoskv_cluster.stop(2)
+        done = command("compact", "--timeout", "60", cluster=addresses)
+        assert done.code == 4
+        assert f"old versions may remain on {last}, which did not respond; run" in done.error
+        assert len(kv.history("a")) == 1, "the others are compacted"
+    paxoskv_cluster.start(2)
+    assert command("compact", "--timeout", "60", cluster=addresses).code == 0
