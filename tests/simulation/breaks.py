@@ -28,20 +28,19 @@ from paxoskv.members._copier import Copier
 from paxoskv.paxos import acceptor, keyspace
 from paxoskv.paxos.acceptor import BLANK, Register
 from paxoskv.paxos.appender import Appender
-from paxoskv.paxos.ballots import Ballots
 from paxoskv.paxos.keyspace import Key
-from paxoskv.paxos.messages import FAST, MEMBERS, Accept, Pass, Prepare, Promise, Report
+from paxoskv.paxos.messages import FAST, MEMBERS, Accept, Pass, Prepare, Report
 from paxoskv.paxos.operation import Done
 from paxoskv.paxos.proposer import Proposer
 from paxoskv.paxos.quorums import Joint, Quorums
 from paxoskv.paxos.reader import Reader
 from paxoskv.paxos.round import Round
-from paxoskv.paxos.tops import Tops
 from paxoskv.storage import _stored, membership
 from paxoskv.storage.journal import Journal
 from paxoskv.storage.keys import Keys
 from paxoskv.wire.frames import open_requests
 
+from ..paxos import breaks as pure
 from .processes import HERE
 from .seams import replaced
 
@@ -67,14 +66,23 @@ def _breaks(owner: Any, name: str, *faults: str) -> Callable[[Callable[[Any], ob
     """
 
     def register(make: Callable[[Any], object]) -> None:
-        @contextmanager
-        def broken() -> Iterator[None]:
-            with replaced(owner, name, make(vars(owner)[name])):
-                yield
-
-        BREAKS[make.__name__] = Break(broken, faults)
+        _add(make.__name__, pure.Break(owner, name, make), faults)
 
     return register
+
+
+def _shared(name: str, *faults: str) -> None:
+    """Add the break of the model checker that has this name."""
+    _add(name.replace(" ", "_"), pure.BREAKS[name], faults)
+
+
+def _add(name: str, change: pure.Break, faults: tuple[str, ...]) -> None:
+    @contextmanager
+    def broken() -> Iterator[None]:
+        with replaced(change.owner, change.name, change.make(vars(change.owner)[change.name])):
+            yield
+
+    BREAKS[name] = Break(broken, faults)
 
 
 # --- R1, fsync before reply ----------------------------------------------------------
@@ -130,22 +138,10 @@ def r1_rows_claim_a_record_too_many(right: Any) -> object:
 # --- R2, promise, and R3, vote --------------------------------------------------------
 
 
-@_breaks(keyspace, "answer", "kill", "power cut")
-def r2_a_promise_is_forgotten(right: Any) -> object:
-    def broken(register: Register, top: int, request: object) -> object:
-        after, reply = right(register, top, request)
-        return (register if isinstance(request, Prepare) else after), reply
-
-    return broken
+_shared("r2 a promise is forgotten", "kill", "power cut")
 
 
-@_breaks(keyspace, "answer")
-def r2_a_promise_conceals_the_vote(right: Any) -> object:
-    def broken(register: Register, top: int, request: object) -> object:
-        after, reply = right(register, top, request)
-        return after, Promise(None, top) if isinstance(reply, Promise) else reply
-
-    return broken
+_shared("r2 a promise does not tell the vote")
 
 
 @_breaks(keyspace, "answer")
@@ -159,43 +155,28 @@ def r3_a_vote_below_the_promise(right: Any) -> object:
     return broken
 
 
-@_breaks(acceptor, "_taken")
-def r3_two_votes_at_one_ballot(right: Any) -> object:
-    return lambda voted, vote: False
+_shared("r3 two proposals get a vote at one ballot")
 
 
 # --- R4, choose, and R5, one ballot, one proposal -------------------------------------
 
 
-@_breaks(Quorums, "choose")
-def r4_the_own_value_though_another_may_be_chosen(right: Any) -> object:
-    return lambda self, promises: None
-
-
-def _with(change: Callable[[Quorums], None]) -> Callable[[Any], object]:
-    def make(right: Any) -> object:
-        def broken(self: Quorums, *args: int) -> None:
-            right(self, *args)
-            change(self)
-
-        return broken
-
-    return make
+_shared("r4 nothing obliges")
 
 
 @_breaks(Quorums, "__init__")
 def r4_one_acceptor_is_a_quorum(right: Any) -> object:
-    return _with(lambda quorums: setattr(quorums, "quorum", 1))(right)
+    def broken(self: Quorums, *args: int) -> None:
+        right(self, *args)
+        self.quorum = 1
+
+    return broken
 
 
-@_breaks(Quorums, "__init__")
-def r4_a_majority_is_a_fast_quorum(right: Any) -> object:
-    return _with(lambda quorums: setattr(quorums, "fast_quorum", quorums.quorum))(right)
+_shared("r4 a majority is enough at ballot 0")
 
 
-@_breaks(Ballots, "serial")
-def r5_two_proposals_have_one_id(right: Any) -> object:
-    return lambda self: 1
+_shared("r5 proposals of one client have the same id")
 
 
 @_breaks(cluster, "new_id")
@@ -225,9 +206,7 @@ def r6_a_get_from_memory(right: Any) -> object:
     return broken
 
 
-@_breaks(Tops, "allow")
-def r7_a_put_ignores_the_tops(right: Any) -> object:
-    return lambda self, ver: True
+_shared("r7 a put ignores the tops")
 
 
 @_breaks(Proposer, "maybe")
