@@ -23,8 +23,11 @@ ON_DEVICES = ["ext4", "xfs", "btrfs"]
 LARGE = bytes(MIB // 2)
 
 
-async def write_until_refused(kv: KV, key: str) -> tuple[int, str]:
+async def write_until_refused(kv: KV, key: str, reason: str = "") -> tuple[int, str]:
     """Put large values until the acceptor says why it cannot serve. ``key`` may have a ``{}``.
+
+    Refusals without ``reason`` are ignored. For example, a compaction that is bound to fail takes
+    all free space for a moment, and a checkpoint that runs just then fails too.
 
     Returns:
         How many were acknowledged, and what the error says.
@@ -36,7 +39,7 @@ async def write_until_refused(kv: KV, key: str) -> tuple[int, str]:
                 await kv.put(key.format(done), LARGE)
                 done += 1
             except Unavailable as error:
-                if "cannot serve now" in str(error):
+                if "cannot serve now" in str(error) and reason in str(error):
                     return done, str(error)
 
 
@@ -108,18 +111,17 @@ async def test_r12_too_little_room_for_compaction_is_explained_and_waited_out(
 ) -> None:
     async with member_on("tmpfs", tmp_path, security) as (member, volume), member.client() as kv:
         acceptor = await member.start()
-        for number in range(200):
+        for number in range(110):  # few enough for one level, which each compaction must rewrite
             await kv.put(f"key {number}", LARGE)
-        assert await acceptor.end() == 0  # so that all of it is in tables
-        acceptor = await member.start()
-        volume.fill(leave=60 * MIB)  # for many small tables, but not to merge them with the others
-        _, reason = await write_until_refused(kv, "key 50")
+        await kv.compact()  # so that no compaction is under way when the disk is filled
+        volume.fill(leave=40 * MIB)  # for many small tables, but not to merge them with the others
+        backlog = "MiB are free: the disk is too full"
+        await write_until_refused(kv, "key 50", backlog)
         if restart:
             with trio.fail_after(30):
                 assert await acceptor.end() == 0
             await member.start()
-            _, reason = await write_until_refused(kv, "key 50")
-        assert "MiB are free: the disk is too full" in reason
+            await write_until_refused(kv, "key 50", backlog)
         assert "wait for compaction" in member.log()
         volume.make_room()
         await until_served(kv)
