@@ -20,6 +20,8 @@ def test_json_if_it_is_json(paxoskv_cluster: LocalCluster) -> None:
         "-5": -5,
         '{"a": [1, null, "b"]}': {"a": [1, None, "b"]},
         "1.5": 1.5,
+        "[1.10]": [1.1],
+        '{"$bytes": 1, "more": 2}': {"$bytes": 1, "more": 2},
         "7" + "0" * 5000: 7 * 10**5000,
         "plain text": "plain text",
         "[draft] a title": "[draft] a title",
@@ -116,6 +118,24 @@ def test_a_warning_for_json_in_another_encoding(
     assert (done.code, done.error.count("\n")) == (0, 1)
     assert "save it as UTF-8" in done.error
     assert latest(paxoskv_cluster) == (0, data)
+
+
+@pytest.mark.parametrize(
+    ("data", "options", "warns"),
+    [
+        ("plain text".encode("utf-16"), [], True),  # with a byte order mark
+        (b"\xff\x00\xfe\x00", [], False),  # binary, but valid UTF-16
+        (b"\x89PNG\r\n", [], False),
+        ("[1]".encode("utf-16-le"), ["--string"], False),
+    ],
+)
+def test_an_encoding_is_named_only_if_it_is_evident(
+    paxoskv_cluster: LocalCluster, data: bytes, options: list[str], warns: bool
+) -> None:
+    cluster = paxoskv_cluster.addresses
+    done = command("put", "foo", "--file", "-", *options, cluster=cluster, given=data)
+    assert done.code == 0
+    assert "is in UTF-16" in done.error if warns else not done.error
 
 
 def test_a_warning_for_an_empty_file(paxoskv_cluster: LocalCluster, tmp_path: Path) -> None:
