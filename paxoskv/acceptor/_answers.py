@@ -15,6 +15,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import suppress
 from itertools import chain
+from types import NoneType
 from typing import Any, Final, NamedTuple
 
 from ..errors import PaxosKVError, ProtocolError
@@ -71,7 +72,9 @@ from ._watches import Watches
 from ._writer_queues import WriterQueues
 
 _KEY: Final = 1  # the index of the key in the array of a request
-_ACCEPT_TYPES: Final = [int, str, int, int, type(None), int, bytes, bool]
+_ACCEPT_TYPES: Final = [  # with a value, or with a tombstone
+    [int, str, int, int, NoneType, int, value, bool] for value in (bytes, NoneType)
+]
 _FIND_TYPES: Final = [int, str, int, int]
 _CHANGES: Final = Prepare, Commit, Drop  # these change the state, as votes do
 _NEED_NO_SYNC: Final = Commit, Pass, Turn, Watch, Forget, Follow, ReadLog
@@ -206,7 +209,7 @@ class Answers:
             hot, changed = self._prefetch(requests), keys.changed
             for index, request in enumerate(requests):
                 types = [*map(type, request)] if type(request) is list else []
-                if types == _ACCEPT_TYPES:
+                if types in _ACCEPT_TYPES:
                     needs_sync = has_accepts = True
                     kind, name, ver, ballot, _, serial, value, append = request
                     if (
@@ -217,7 +220,7 @@ class Answers:
                         and 0 < len(name) <= MAX_KEY_BYTES // 4
                         and ver <= MAX_VERSION
                         and 0 < serial <= MAX_BALLOT
-                        and len(value) <= MAX_ENCODED_VALUE_BYTES
+                        and len(value or b"") <= MAX_ENCODED_VALUE_BYTES
                         and not queues.is_contended(name, sender)
                     ):
                         # Fast path: cast the vote. This succeeds if the version is new.

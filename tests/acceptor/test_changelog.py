@@ -168,6 +168,8 @@ async def test_three_healthy_members_log_nothing_and_read_no_keys(
         cluster.take_requests()
         for number in range(20):
             await kv.set(f"key {number}", 0, 1)
+            if number % 2:
+                await kv.delete(f"key {number}", 1)
         await trio.sleep(7)
         assert not cluster.take_requests(FIND, SCAN)
         page = cluster.members[0].host.tell(ReadLog(START, None))
