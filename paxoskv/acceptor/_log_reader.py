@@ -14,7 +14,7 @@ import trio
 from ..client.client import Client
 from ..client.link import Link
 from ..errors import ProtocolError
-from ..limits import CATCH_UP_REST
+from ..limits import CATCH_UP_REST, FEED_TIME
 from ..paxos.messages import MEMBERS, AcceptorId, Cursor, LogPage, ReadLog
 from ..paxos.requests import to_array
 from ..wire.changelog import decode_entries
@@ -29,6 +29,8 @@ _FIRST_PROTOCOL: Final = 7  # earlier versions of the protocol have no change lo
 _START: Final = Cursor(0, 0, None)  # of every log in a new cluster
 _LINK_POLL: Final = 0.1  # seconds between two checks whether a link is still up
 _MAX_REST: Final = 10.0  # seconds
+assert _MAX_REST < FEED_TIME / 2, "a listing's snapshot must outlast the pause between its pages"
+_LISTING_COST: Final = 1.5  # of a page for both members, relative to the reader's comparison
 _LEARNING_REST: Final = 10  # seconds of pause for each second of learning in a full comparison
 
 
@@ -61,6 +63,14 @@ class _Progress:
     is_done: bool = False
     has_more: bool = False
     since: float = 0.0
+
+
+@dataclass
+class _Work:
+    """The seconds that pages of listings have cost. See :func:`yield_to_clients`."""
+
+    reading: float = 0.0
+    learning: float = 0.0
 
 
 class LogReader:
@@ -120,16 +130,18 @@ class LogReader:
             self._epoch = epoch.number
             self._in_memory &= {member for member, _ in epoch.members}
             self.begin_pass()
+        work = _Work()
         for member, _ in epoch.members:
-            await self._read_page(member, self._progress.setdefault(member, _Progress()))
+            await self._read_page(member, self._progress.setdefault(member, _Progress()), work)
+        # One pause for all members: the more there are, the longer each snapshot would be unread.
+        await yield_to_clients(self._host, work.reading, work.learning)
         return any(each.has_more for each in self._progress.values())
 
-    async def _read_page(self, member: AcceptorId, progress: _Progress) -> None:
+    async def _read_page(self, member: AcceptorId, progress: _Progress, work: _Work) -> None:
         host, log = self._host, self._host.log
         assert log is not None
-        began = trio.current_time()
         if not progress.has_more:
-            progress.since = began
+            progress.since = trio.current_time()
         progress.has_more = False
         cursor = log.cursors.get(member, _START)
         page = await self._ask(member, ReadLog(cursor, progress.checkpoint))
@@ -138,6 +150,7 @@ class LogReader:
         if page.checkpoint is None:
             self._in_memory.add(member)
             return
+        received = trio.current_time()  # the wait for a distant member costs clients nothing
         missing = host.missing(decode_entries(page.entries))
         compared = trio.current_time()
         await self._learn(missing, settle_at=progress.since + SETTLE_DELAY)
@@ -153,7 +166,8 @@ class LogReader:
         progress.is_done = is_valid and not is_listing and page.cursor.offset >= progress.goal
         progress.has_more = page.cursor != cursor and (is_listing or page.cursor.offset < page.end)
         if is_listing and page.cursor.offset == cursor.offset:
-            await yield_to_clients(host, compared - began, trio.current_time() - compared)
+            work.reading += _LISTING_COST * (compared - received)
+            work.learning += trio.current_time() - compared
         elif cursor.after is not None and not is_listing:
             host.request_checkpoint()  # otherwise a crash would repeat the listing
 

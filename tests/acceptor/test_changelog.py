@@ -14,7 +14,7 @@ import trio
 from trio.testing import MockClock
 
 from paxoskv import KV, ProtocolError, Unavailable, open_kv
-from paxoskv.acceptor import _log_server
+from paxoskv.acceptor import _log_reader, _log_server
 from paxoskv.acceptor.background import Background
 from paxoskv.acceptor.catchup import catch_up
 from paxoskv.acceptor.host import Host
@@ -254,12 +254,23 @@ async def test_stores_of_an_earlier_format_are_compared_once(autojump_clock: Moc
         assert not cluster.listed()
 
 
+def slow_pages(monkeypatch: pytest.MonkeyPatch, clock: MockClock, seconds: float) -> None:
+    """Make each page of a listing one key long, and let comparing it take so many seconds."""
+
+    def decode(page: bytes) -> dict[str, int]:
+        clock.jump(seconds if page else 0)
+        return decode_entries(page)
+
+    monkeypatch.setattr(_log_server, "LISTED_KEYS", 1)
+    monkeypatch.setattr(_log_reader, "decode_entries", decode)
+
+
 @small_disks
 @pytest.mark.parametrize("is_busy", [False, True])
 async def test_a_listing_yields_to_clients(
     is_busy: bool, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(_log_server, "LISTED_KEYS", 1)
+    slow_pages(monkeypatch, autojump_clock, 0.001)
     disks = await unlogged_disks([f"key {number:02}" for number in range(60)])
     async with running(disks) as (cluster, kv):
         for member in cluster.members.values():
@@ -269,6 +280,25 @@ async def test_a_listing_yields_to_clients(
                 await kv.get("other")
             await trio.sleep_forever()
         assert (cluster.members[2].host.known("key 59") < 0) == is_busy
+
+
+@small_disks
+async def test_a_listing_does_not_pause_for_the_time_that_its_pages_travel(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    slow_pages(monkeypatch, autojump_clock, 0)
+    keys = [f"key {number:03}" for number in range(200)]
+    complete = [(await unlogged_disks(keys))[0] for _ in range(3)]  # learning would cause pauses
+    async with running(complete) as (cluster, kv):
+        for member in cluster.members.values():
+            member.delay = 0.02
+        for _ in range(2):  # the members are still comparing, and have found clients active
+            cluster.listed()
+            with trio.move_on_after(1.5):
+                while True:
+                    await kv.get("other")
+        assert cluster.members[1].host.is_busy
+        assert cluster.listed() > 20
 
 
 def read(host: Host, cursor: Cursor) -> LogPage:
