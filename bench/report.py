@@ -102,6 +102,8 @@ COLUMNS: Final[dict[str, tuple[Column, ...]]] = {
         Column("before", "throughput before a restart, writes/s"),
         Column("after", "throughput after it, writes/s"),
         Column("percent", "after against before, %"),
+        Column("comparing", "throughput during a full comparison, writes/s"),
+        Column("comparing_percent", "during against before, %"),
         Column("idle", "CPU use of the idle cluster, cores", 3),
     ),
     "growth": (

@@ -1,16 +1,22 @@
 """The background work that follows filling a cluster, and restarting one of its members.
 
-Only public behaviour is observed: the CPU time of the members, and their status.
+Only public behaviour is observed: the CPU time of the members, their status, and throughput.
 """
 
 from __future__ import annotations
 
 import math
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Callable, Sequence
-from typing import Any, Final, NamedTuple
+from contextlib import closing
+from statistics import median
+from typing import Any, Final, NamedTuple, TypeAlias
 
 import trio
+
+from paxoskv.paxos.messages import AcceptorId, Cursor
+from paxoskv.storage.directory import hold_directory
+from paxoskv.tasks import map_concurrently
 
 from .cluster import Acceptor
 from .growth import key, until_caught_up, write
@@ -37,6 +43,11 @@ MISSED: Final = 10_000
 
 CALLERS: Final = 64
 """How many callers write new keys before and after a restart."""
+
+Cursors: TypeAlias = dict[AcceptorId, Cursor]
+"""How far a member has read the change log of each member."""
+
+_UNKNOWN: Final = Cursor(0, 2**48, None)
 
 
 class Sample(NamedTuple):
@@ -98,19 +109,18 @@ async def measure_fill(acceptors: Sequence[Acceptor], keys: int, order: str) -> 
 
 
 async def measure_restart(acceptors: list[Acceptor], keys: int, seconds: float) -> dict[str, Any]:
-    """Stop the last member of an idle cluster cleanly and start it again, three times.
+    """Stop the last member of an idle cluster cleanly and start it again, twice.
 
     Args:
         acceptors: the members. The last one is replaced in this list.
         keys: how many scattered keys they have.
-        seconds: how long the idle cluster, and the throughput, are measured.
+        seconds: how long the idle cluster is measured.
 
     Returns:
         ``keys``, and the cores that the cluster uses when ``idle``. For a member that missed
         nothing: the seconds to ``start``, the seconds for which the cluster is ``busy`` from when
         it listens, and the ``cpu`` seconds of these. For one that ``missed`` so many writes: the
         seconds from when it listens until it has ``caught_up``, ``missed_busy`` and ``missed_cpu``.
-        The writes per second ``before`` and ``after`` a restart, and their ratio in ``percent``.
     """
 
     async def restart(missed: range) -> tuple[float, Sample]:
@@ -121,10 +131,6 @@ async def measure_restart(acceptors: list[Acceptor], keys: int, seconds: float) 
         began = trio.current_time()
         acceptors[-1] = await acceptors[-1].start_again()
         return trio.current_time() - began, _now(acceptors)
-
-    async def throughput(name: str) -> float:
-        measured = await run(PaxosKVCluster(acceptors), Load("set", CALLERS, seconds, name=name))
-        return len(measured.completed) / seconds
 
     used = _cpu(acceptors)
     await trio.sleep(seconds)
@@ -139,13 +145,66 @@ async def measure_restart(acceptors: list[Acceptor], keys: int, seconds: float) 
     await until_caught_up(acceptors, missed.stop)
     record |= {"missed": len(missed), "caught_up": trio.current_time() - listening.time}
     idle = await until_idle(lambda: _cpu(acceptors))
-    record |= {"missed_busy": idle.time - listening.time, "missed_cpu": idle.cpu - listening.cpu}
-
-    before = await throughput("before")
-    await restart(range(0))
-    after = await throughput("after")
     return record | {
-        "before": before,
-        "after": after,
-        "percent": 100 * after / (before or math.nan),
+        "missed_busy": idle.time - listening.time,
+        "missed_cpu": idle.cpu - listening.cpu,
     }
+
+
+async def measure_throughput(
+    acceptors: list[Acceptor], seconds: float, repetitions: int
+) -> dict[str, float]:
+    """Measure what a restart, and a full comparison of all keys by all members, cost the writers.
+
+    Args:
+        acceptors: the members. They are replaced in this list.
+        seconds: how long each throughput is measured.
+        repetitions: how often the three are measured, in turn.
+
+    Returns:
+        The median writes per second ``before`` a restart, ``after`` it, and while ``comparing``.
+        The last two are also given as ``percent`` and ``comparing_percent`` of the first.
+    """
+    rates: dict[str, list[float]] = defaultdict(list)
+
+    async def measure(phase: str, warm_up: float) -> None:
+        load = Load("set", CALLERS, seconds, warm_up=warm_up, name=f"{phase}{len(rates[phase])}")
+        rates[phase].append(len((await run(PaxosKVCluster(acceptors), load)).completed) / seconds)
+
+    # A phase leaves writes for the next one to checkpoint, unless the members were stopped. A long
+    # warm-up makes up for that.
+    for _ in range(repetitions):
+        await measure("before", warm_up=seconds / 2)
+        await acceptors[-1].end()
+        acceptors[-1] = await acceptors[-1].start_again()
+        await measure("after", warm_up=0)
+        valid = await _restart_with(acceptors, [None] * len(acceptors))
+        await measure("comparing", warm_up=seconds / 2)
+        await _restart_with(acceptors, valid)
+    record = {phase: median(each) for phase, each in rates.items()}
+    before = record["before"] or math.nan
+    return record | {
+        "percent": 100 * record["after"] / before,
+        "comparing_percent": 100 * record["comparing"] / before,
+    }
+
+
+async def _restart_with(
+    acceptors: list[Acceptor], cursors: Sequence[Cursors | None]
+) -> list[Cursors]:
+    """Restart all members with other cursors in the change logs. Return those that they had.
+
+    None stands for cursors that no log knows, as after it was trimmed.
+    """
+    await map_concurrently(Acceptor.end, acceptors)
+    previous = []
+    for acceptor, own in zip(acceptors, cursors, strict=True):
+        with hold_directory(acceptor.directory) as directory, closing(directory.disk()) as disk:
+            keys, _ = disk.open()
+            assert keys.log is not None
+            previous.append(keys.log.cursors)
+            unknown = {member.id: _UNKNOWN for member in directory.identity.members}
+            keys.log.save_cursors(unknown if own is None else own)
+    for index, acceptor in enumerate(acceptors):
+        acceptors[index] = await acceptor.start_again()
+    return previous

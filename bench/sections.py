@@ -259,7 +259,8 @@ SECTIONS: Final = {
         "One member is stopped cleanly and started again. Times after the start count from when "
         "it listens, and CPU time is that of all members. The cluster counts as busy until they "
         "together use less than 5 % of a core for 2 s. Throughput is that of 64 callers that "
-        "write new keys for {seconds:g} s.",
+        "write new keys for {seconds:g} s. In a full comparison, every member compares all its "
+        "keys with those of every member, as after a reconfiguration or an upgrade.",
     ),
     "growth": Section(
         "With many keys",

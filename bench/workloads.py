@@ -82,7 +82,7 @@ class Scale:
     Attributes:
         peers: which systems besides paxoskv.
         seconds: how long each load of `calls` is measured; those of `duel` and `lock` take longer.
-        repetitions: how often each figure in these and in `failover` is measured.
+        repetitions: how often each figure in these, `failover` and `restart` is measured.
         callers: the numbers of callers, in `calls`.
         proposers: the numbers of callers that write one key, in `duel`.
         holders: the numbers of callers that want one lock, in `lock`.
@@ -401,17 +401,20 @@ class Filled:
         order: in which order: an item of ``restart.ORDERS``.
         workloads: what is reported: `fill`, `restart` or both.
         window: for how many seconds `restart` measures each rate.
+        repetitions: how often it measures each throughput.
     """
 
     keys: int
     order: str
     workloads: Sequence[str]
     window: float
+    repetitions: int = 1
 
     @property
     def seconds(self) -> float:
         """About how long it takes."""
-        restarts = 3 * self.window + 20 if "restart" in self.workloads else 0
+        each = 4 * self.window + 12
+        restarts = self.window + 15 + self.repetitions * each if "restart" in self.workloads else 0
         return START + self.keys / 20_000 + restart.IDLE_SECONDS + restarts
 
     async def measure(self, emit: Emit) -> None:
@@ -422,6 +425,7 @@ class Filled:
                 emit({"workload": "fill", "system": "paxoskv", **record})
             if "restart" in self.workloads:
                 record = await restart.measure_restart(acceptors, self.keys, self.window)
+                record |= await restart.measure_throughput(acceptors, self.window, self.repetitions)
                 emit({"workload": "restart", "system": "paxoskv", **record})
 
 
@@ -576,7 +580,8 @@ def _fill(scale: Scale, _: Sequence[System]) -> Sequence[Part]:
 
 
 def _restart(scale: Scale, _: Sequence[System]) -> Sequence[Part]:
-    return [Filled(max(scale.keys), "scattered", ["restart", *scale.workloads], scale.window)]
+    reported = ["restart", *scale.workloads]
+    return [Filled(max(scale.keys), "scattered", reported, scale.window, scale.repetitions)]
 
 
 def _growth(scale: Scale, _: Sequence[System]) -> Sequence[Part]:

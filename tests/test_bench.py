@@ -459,7 +459,7 @@ def test_results_of_earlier_releases_are_read(tmp_path: Path) -> None:
 def test_one_workload_runs_by_itself(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(restart, "IDLE_SECONDS", 0.1)
     monkeypatch.setattr(restart, "IDLE_CORES", 1.0)
-    monkeypatch.setattr(cli, "QUICK", Scale(peers=(), keys=(20,), window=0.1))
+    monkeypatch.setattr(cli, "QUICK", Scale(peers=(), keys=(20,), window=0.1, repetitions=1))
     monkeypatch.setattr(report, "RESULTS", tmp_path)
     done = bench("quick", "--only", "restart")
     assert done.exit_code == 0, done.output
@@ -468,6 +468,7 @@ def test_one_workload_runs_by_itself(tmp_path: Path, monkeypatch: pytest.MonkeyP
     (result,) = tmp_path.glob("*.json")
     _, (record,) = report.load(result)
     assert record["missed_busy"] >= record["caught_up"] > 0
+    assert {"before", "after", "comparing"} <= record.keys()
 
 
 @pytest.mark.parametrize(
