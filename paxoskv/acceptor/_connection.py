@@ -195,9 +195,7 @@ class Connection:
                 earned = STALLED_FRAME_TIMEOUT * len(data) / PROGRESS_BYTES
                 self._began = min(self._began + earned, trio.current_time())
                 return data
-            data = await self._stream.receive()
-            self._began = trio.current_time()
-            return data
+            return await self._stream.receive()
         finally:
             self.idle_since = math.inf
 
@@ -216,11 +214,11 @@ class Connection:
         answers = bytearray()
         needs_sync = False  # whether any of these answers may depend on unsynced state
         work = 0  # requests and frames since this task last yielded
-        complete = False  # whether any frame was complete
+        is_next_frame = bool(self._client) and not self._buffer  # whether the rest begins a frame
         frames = self._feed(data)
         data = b""
         for payload in frames:
-            complete = True
+            is_next_frame = True
             if not self._client:
                 self._client, self.protocol = decode_hello(payload, host.identity.token_base)
                 self._buffer.limit = MAX_FRAME_BYTES
@@ -265,7 +263,7 @@ class Connection:
                 for _ in range(2):  # trio runs the tasks of one pass in any order
                     await trio.lowlevel.checkpoint()
             await self._send(answers, needs_sync)
-        if complete:  # the time spent answering does not count against the next frame
+        if is_next_frame and self._buffer:  # the time spent answering does not count against it
             self._began = trio.current_time()
         return True
 

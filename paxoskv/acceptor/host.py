@@ -264,8 +264,11 @@ class Host:
             ProtocolError: the frame is invalid.
             StoreError: the disk has failed.
         """
-        with self._reading():
+        self._life.check()
+        try:  # as `_reading` does, without the cost of a context manager for every frame
             answer = self._answers.answer(sender, payload)
+        except Exception as error:  # noqa: BLE001 - always raised again
+            self._raise_from_state(error)
         if sender not in (self.own_client, self.identity.acceptor):
             self._recent_requests += answer.request_count - len(answer.deferred)
         return answer
@@ -422,12 +425,16 @@ class Host:
         self._life.check()
         try:
             yield
-        except StoreError as error:
+        except Exception as error:  # noqa: BLE001 - always raised again
+            self._raise_from_state(error)
+
+    def _raise_from_state(self, error: Exception) -> NoReturn:
+        """Raise an error of an access to the state. Unless a client is at fault, stop answering."""
+        if isinstance(error, StoreError):
             raise self._fail(error) from None
-        except PaxosKVError:
-            raise
-        except Exception as error:  # noqa: BLE001 - re-raised as a FATAL error
-            self._abort(error)
+        if isinstance(error, PaxosKVError):
+            raise error
+        self._abort(error)
 
     def _abort(self, error: Exception) -> NoReturn:
         """Stop answering and raise a ``FATAL`` error: a bug may have corrupted the state."""

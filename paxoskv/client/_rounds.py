@@ -277,6 +277,7 @@ class Rounds:
             if self._ready:
                 self._idle.unpark()
             if not calls:
+                self._set_timer()
                 continue
             self.count += 1
             round_ = _OpenRound(calls, self._cluster, self._ballots, self.notices)
@@ -286,7 +287,8 @@ class Rounds:
                 await round_.fan_out.until_quorum(partial(self._on_response, round_))
             finally:
                 del self._open[round_]
-            self._set_timer()
+            if round_.overdue or not self._ready:  # otherwise the next round sets it
+                self._set_timer()
             if round_.overdue:
                 return  # another task has replaced this one
 
@@ -332,6 +334,7 @@ class Rounds:
         if round_.fan_out.links is not self._cluster.links:
             self._move_to_new_epoch(round_)
         if not round_.waiting:
+            round_.due = math.inf
             return True
         if not round_.fan_out.has_arrived():
             self._set_timer()
@@ -339,12 +342,12 @@ class Rounds:
 
     def _count(self, round_: _OpenRound, acceptor: AcceptorId, response: Pending) -> None:
         """Count the replies of an acceptor. Each call continues once it has its own quorum."""
-        size = len(round_.requests)  # the requests after these are commit notices
-        replies = {index: reply for index, reply in response.replies.items() if index < size}
-        for index, reply in replies.items():
-            call = round_.calls[index]
-            assert isinstance(call, Call)
-            call.top = max(call.top, getattr(reply, "top", NO_TOP))
+        replies = {}
+        for index, reply in response.replies.items():
+            if index < len(round_.requests):  # the requests after these are commit notices
+                call, replies[index] = round_.calls[index], reply
+                assert isinstance(call, Call)
+                call.top = max(call.top, getattr(reply, "top", NO_TOP))
         quorums = round_.quorums
         had_quorum = quorums.reached(round_.responded)
         self._advance(round_.on_response(acceptor, replies, response.resent))

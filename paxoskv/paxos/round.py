@@ -10,7 +10,8 @@ would have sent the same request. The operation receives the replies so far, and
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
-from typing import Any, TypeAlias
+from operator import attrgetter, is_
+from typing import Any, Final, TypeAlias
 
 from ..errors import ProtocolError
 from .appender import Appender
@@ -45,6 +46,8 @@ class Call:
         self.known = known
         self.operation: Operation[Any] | None = None
 
+
+_current_request: Final = attrgetter("request")
 
 Step: TypeAlias = Outcome[Any] | ProtocolError | None
 """What a call does next. None: the call is done, and all replies were implicit."""
@@ -109,8 +112,7 @@ class Round:
     @property
     def waiting(self) -> bool:
         """Whether any call still waits for a reply to its request in this round."""
-        pairs = zip(self.calls, self.requests, strict=True)
-        return any(call.request is request for call, request in pairs)
+        return any(map(is_, map(_current_request, self.calls), self.requests))
 
     def on_response(self, acceptor: AcceptorId, replies: Mapping[int, Reply], again: bool) -> Steps:
         """Process an acceptor's response, and return the next steps of the calls.

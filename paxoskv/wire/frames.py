@@ -11,7 +11,8 @@ The decoders treat their input as untrusted, and raise :class:`ProtocolError` if
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+import re
+from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
 from ..errors import ProtocolError, StoreError
@@ -30,15 +31,19 @@ from .messages import integer, read_reply, reply_array, shown, text
 
 _HEADER_BYTES: Final = 4
 
+_ACKNOWLEDGEMENT: Final = b"\x83%b\x80\xf4"
+"""The CBOR of ``[number, [], false]``: all replies are implicit. Nearly every response is this, and
+the general codec would take a tenth of the CPU time of a call for it."""
+
+_match_acknowledgement: Final = re.compile(
+    _ACKNOWLEDGEMENT % rb"(?:\x18(.)|\x19(.{2})|\x1a(.{4}))", re.DOTALL
+).fullmatch
+
 
 def frame(payload: bytes) -> bytes:
     """Return the frame that carries a payload."""
     assert len(payload) <= MAX_FRAME_BYTES
-    return _header(len(payload)) + payload
-
-
-def _header(length: int) -> bytes:
-    return length.to_bytes(_HEADER_BYTES, "big")
+    return len(payload).to_bytes(_HEADER_BYTES, "big") + payload
 
 
 class FrameBuffer:
@@ -69,8 +74,8 @@ class FrameBuffer:
             ProtocolError: a frame announces more bytes than the limit. The iterator raises this
                 after yielding the preceding payloads.
         """
-        length = len(data) - _HEADER_BYTES
-        if not self._data and 0 <= length <= self.limit and data.startswith(_header(length)):
+        length = int.from_bytes(data[:_HEADER_BYTES], "big")
+        if not self._data and len(data) - _HEADER_BYTES == length <= self.limit:
             return iter((bytes(data[_HEADER_BYTES:]),))  # the common case: one whole frame
         return self._feed(data)
 
@@ -124,7 +129,7 @@ def open_requests(payload: bytes) -> tuple[int, int, list[Any], list[list[int]]]
         ProtocolError: the frame is malformed.
     """
     match decode_one(payload, NO_TAGS, MAX_ENVELOPE_DEPTH):
-        case [epoch, number, list(requests), list(chosen)]:
+        case [epoch, number, requests, chosen] if type(requests) is type(chosen) is list:
             integer(epoch, 0, MAX_EPOCH)
             integer(number, 0, MAX_NUMBER)
             if len(requests) > MAX_FRAME_REQUESTS or len(chosen) > MAX_FRAME_REQUESTS:
@@ -139,7 +144,7 @@ def open_requests(payload: bytes) -> tuple[int, int, list[Any], list[list[int]]]
 # --- From an acceptor to a client ----------------------------------------------------
 
 
-def encode_replies(number: int, replies: Iterable[tuple[int, Reply]], *, more: bool) -> bytes:
+def encode_replies(number: int, replies: Sequence[tuple[int, Reply]], *, more: bool) -> bytes:
     """Encode a response to a frame, or one part of that response.
 
     Args:
@@ -147,6 +152,8 @@ def encode_replies(number: int, replies: Iterable[tuple[int, Reply]], *, more: b
         replies: the explicit replies, each with the index of its request.
         more: whether another part follows.
     """
+    if not (replies or more):
+        return frame(_ACKNOWLEDGEMENT % encode_one(number))
     arrays = [(index, reply_array(reply)) for index, reply in replies]
     return frame(encode_one((number, arrays, more)))
 
@@ -162,8 +169,10 @@ def open_replies(payload: bytes) -> tuple[int, dict[int, Reply], bool]:
         StoreError: the acceptor reports that it cannot serve now, and why.
         ProtocolError: the frame is malformed.
     """
+    if found := _match_acknowledgement(payload):
+        return int.from_bytes(b"".join(found.groups(b"")), "big"), {}, False
     match decode_one(payload, NO_TAGS, MAX_ENVELOPE_DEPTH):
-        case [number, list(pairs), bool(more)]:
+        case [number, pairs, more] if type(pairs) is list and type(more) is bool:
             replies: dict[int, Reply] = {}
             for pair in pairs:
                 if type(pair) is not list or len(pair) != 2:

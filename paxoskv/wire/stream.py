@@ -141,11 +141,11 @@ class _TCPStream(Stream):
                 self._check_open()
                 try:
                     await trio.lowlevel.wait_writable(self._socket)
-                    self._check_open()  # it may have been closed after this task was woken
                     sent += self._socket.send(view[sent:])
                 except BlockingIOError:
                     continue
                 except OSError as error:
+                    self._check_open()  # it may have been closed after this task was woken
                     raise trio.BrokenResourceError("the connection broke") from error
 
     async def receive(self) -> bytes:
@@ -153,11 +153,11 @@ class _TCPStream(Stream):
             self._check_open()
             try:
                 await trio.lowlevel.wait_readable(self._socket)
-                self._check_open()  # it may have been closed after this task was woken
                 return self._socket.recv(RECEIVE_BYTES)
             except BlockingIOError:
                 continue
             except OSError as error:
+                self._check_open()  # it may have been closed after this task was woken
                 raise trio.BrokenResourceError("the connection broke") from error
 
     def _check_open(self) -> None:

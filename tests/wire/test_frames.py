@@ -168,6 +168,16 @@ def test_replies_survive_the_way(number: int, messages: list[Reply], more: bool)
     assert open_replies(payload) == (number, dict(pairs), more)
 
 
+@pytest.mark.parametrize("number", [0, 10, 23, 24, 255, 256, 0x80F4, 0x0A0A0A, 2**32 - 1, 2**32])
+def test_an_acknowledgement_is_plain_cbor(number: int) -> None:
+    payload = cbor2.dumps([number, [], False])
+    assert encode_replies(number, [], more=False) == frame(payload)
+    assert open_replies(payload) == (number, {}, False)
+    for damaged in payload + b"\n", payload[:-1], b"\x84" + payload[1:]:
+        with pytest.raises(ProtocolError):
+            open_replies(damaged)
+
+
 def test_a_farewell_says_why() -> None:
     with pytest.raises(StoreError, match="the disk is full"):
         open_replies(payload_of(encode_farewell("the disk is full")))
