@@ -18,6 +18,7 @@ from .records import (
     dump_only,
     dump_register,
     dump_summary,
+    load_chosen,
     load_register,
     load_summary,
     register_name,
@@ -91,7 +92,8 @@ def load_key(rows: Rows, name: str, data: bytes, *, dead: bool) -> Key:
     only = register_of_only(data)
     key.registers = StoredRegisters(rows, name, key, only=only is not None, dead=dead)
     if only is not None:
-        key.registers[key.reach] = _load_register(summary_name(name, dead=dead), only)
+        flat = load_chosen(only) if key.chosen else None  # as `Key.learn` keeps it
+        key.registers[key.reach] = flat or _load_register(summary_name(name, dead=dead), only)
     return key
 
 

@@ -174,6 +174,14 @@ def load_register(data: bytes) -> Register:
     raise ValueError("no register: it begins with none of its letters")
 
 
+def load_chosen(data: bytes) -> FlatVote | None:
+    """Decode the register of a chosen version to its flat form. Return None for other data."""
+    if len(data) < _CHOSEN.size or not data.startswith(b"c"):
+        return None
+    _, proposer, serial, has_value = _CHOSEN.unpack_from(data)
+    return proposer, serial, data[_CHOSEN.size :] if has_value else None, False, 0
+
+
 def _ballot(n: int, proposer: bytes) -> Ballot:
     return Ballot(n, proposer) if n else FAST
 
