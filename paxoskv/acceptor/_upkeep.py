@@ -22,8 +22,9 @@ logger: Final = logging.getLogger(__name__)
 MAX_OBSOLETE_ROWS: Final = 128
 """Once this many rows of live keys are obsolete, a checkpoint begins early."""
 
-OBSOLETE_INTERVAL: Final = 4.0
-"""Seconds between checks for obsolete rows. Each early checkpoint may cause a compaction."""
+OBSOLETE_INTERVAL: Final = 6.0
+"""An early checkpoint for obsolete rows follows one to two such intervals without any checkpoint,
+in seconds. Each may cause a compaction."""
 
 MIGRATED_KEYS: Final = 64
 """How many keys the migration examines before yielding to other tasks."""
@@ -91,8 +92,9 @@ class Upkeep:
     async def _save_deletions(self) -> None:
         keys = self._keys
         while True:
+            before = keys.checkpoints
             await trio.sleep(OBSOLETE_INTERVAL)
-            if keys.obsolete >= MAX_OBSOLETE_ROWS:
+            if keys.obsolete >= MAX_OBSOLETE_ROWS and keys.checkpoints == before:
                 keys.request_checkpoint(keys.checkpoints + 1)
 
     async def _reclaim_on_request(self, in_thread: InThread) -> None:

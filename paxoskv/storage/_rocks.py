@@ -71,6 +71,11 @@ _MARKER_WINDOW, _MARKERS = 512, 480
 deletion markers. An iterator must skip each marker and the row it hides until compaction drops
 both. Markers of dropped versions alternate with new versions, so they do not trigger this."""
 
+_OVERLAPPED_TABLES: Final = 3
+"""Compaction ends a table before it overlaps more than this many in the next level. A checkpoint
+has rows of every type, so its table spans the store: left whole, its deletion markers would cause
+all history to be rewritten."""
+
 Row = tuple[bytes, bytes]
 """The name and the content of a row."""
 
@@ -290,6 +295,7 @@ def _options() -> Options:
     options.set_level_zero_file_num_compaction_trigger(COMPACTION_TRIGGER)
     options.set_max_bytes_for_level_base(COMPACTION_TRIGGER * TABLE_BYTES)
     options.add_compact_on_deletion_collector_factory(_MARKER_WINDOW, _MARKERS, 0.0)
+    options.set_max_compaction_bytes(_OVERLAPPED_TABLES * TABLE_BYTES)
     options.set_paranoid_checks(True)
     options.set_write_buffer_size(WRITE_BUFFER_BYTES)
     # Most votes are for new keys, so most look-ups are for rows that do not exist.
