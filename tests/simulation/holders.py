@@ -25,6 +25,10 @@ from .processes import HERE, Processes
 TTLS = 0.5, 1.0, 3.0
 """In seconds. Many faults last longer than these, and many do not."""
 
+SHORT_BLOCKS = [([1.0], 0.02), ([3.0], 0.01)]
+SCENES = [(TTLS, 1.0), (TTLS, 1.0), *SHORT_BLOCKS]
+"""The ttls and the pace of all holders. Short blocks with equal ttls pass the lock on by offers."""
+
 
 class Holders:
     """The hosts on which holders run. How they behave is drawn from the seed.
@@ -51,8 +55,7 @@ class Holders:
         self._processes = processes
         self._names = (f"h{number}" for number in count(1))
         self._timeout = rng.choice((0.1, 0.5, 5.0, math.inf))
-        # Short blocks with equal ttls pass the lock on by offers; the others mostly do not.
-        self._ttls, self._pace = rng.choice([(TTLS, 1.0), ([rng.choice(TTLS)], 0.1)])
+        self._ttls, self._pace = rng.choice(SCENES)
 
     async def run(self, nursery: trio.Nursery, until: float) -> None:
         """Start processes in a nursery, kill and replace them until a time, and then kill all."""

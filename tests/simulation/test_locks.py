@@ -8,6 +8,7 @@ import trio
 from paxoskv.acceptor.catchup import CatchUp
 from tests.locks.breaks import BREAKS
 
+from . import holders
 from .run import simulate
 
 MAX_SEEDS = 60
@@ -25,7 +26,18 @@ def test_some_seeds() -> None:
     reports = [simulate(seed, work="locks") for seed in range(5)]
     assert not [each for report in reports for each in report.violations]
     assert sum(report.outcomes["held"] for report in reports) > 10
-    assert sum(report.outcomes["handed off"] for report in reports) > 10
+
+
+def test_many_handoffs_while_processes_stop(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(holders, "SCENES", holders.SHORT_BLOCKS[:1])
+    handoffs = 0
+    for seed in range(6, MAX_SEEDS):  # the first seeds have slow networks, and few handoffs
+        report = simulate(seed, 3.0, ["stop"], "locks")
+        assert not report.violations
+        handoffs += report.outcomes["handed off"]
+        if handoffs > 30:
+            return
+    pytest.fail(f"only {handoffs} handoffs")
 
 
 def test_the_same_seed_is_the_same_run() -> None:
