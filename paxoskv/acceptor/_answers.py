@@ -52,6 +52,7 @@ from ..paxos.messages import (
     Survey,
     Trace,
     Turn,
+    Unanimous,
     Voted,
     Watch,
 )
@@ -59,6 +60,7 @@ from ..paxos.quorums import Quorums
 from ..paxos.requests import ACCEPT, FIND, KIND, implicit_reply
 from ..storage.keys import Keys
 from ..storage.membership import MembershipState
+from ..wire.changelog import decode_entries
 from ..wire.epochs import NOTICE, encode_notice, open_notice
 from ..wire.frames import encode_replies, encode_requests, open_requests
 from ..wire.messages import read_request, size_of
@@ -77,7 +79,7 @@ _ACCEPT_TYPES: Final = [  # with a value, or with a tombstone
 ]
 _FIND_TYPES: Final = [int, str, int, int]
 _CHANGES: Final = Prepare, Commit, Drop  # these change the state, as votes do
-_NEED_NO_SYNC: Final = Commit, Pass, Turn, Watch, Forget, Follow, ReadLog
+_NEED_NO_SYNC: Final = Commit, Pass, Turn, Watch, Forget, Follow, ReadLog, Unanimous
 _DEFERRED: Final = Reclaim, Scan, Status, Turn, Watch, Forget, Follow, Survey, Fetch, Trace, ReadLog
 
 
@@ -353,6 +355,8 @@ class Answers:
             return self.log_server.read(message, sender, self._acceptor.epoch)
         if isinstance(message, Reclaim):
             return Reclaimed(self.upkeep.reclaim())
+        if isinstance(message, Unanimous):
+            self._keys.changed.mark_unanimous(decode_entries(message.entries))
         if isinstance(message, Drop):
             self.upkeep.has_garbage = True
         if isinstance(message, Fetch):

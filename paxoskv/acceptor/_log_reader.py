@@ -17,7 +17,7 @@ from ..errors import ProtocolError
 from ..limits import CATCH_UP_REST, FEED_TIME
 from ..paxos.messages import MEMBERS, AcceptorId, Cursor, LogPage, ReadLog
 from ..paxos.requests import to_array
-from ..wire.changelog import decode_entries
+from ..wire.changelog import FIRST_PROTOCOL, decode_entries
 from ._learner import Learner, logger
 from ._retry import try_each
 from .host import Host
@@ -25,7 +25,6 @@ from .host import Host
 SETTLE_DELAY: Final = 2.0
 """How long an undecided vote is left to its proposer before catch-up settles it, in seconds."""
 
-_FIRST_PROTOCOL: Final = 7  # earlier versions of the protocol have no change log
 _START: Final = Cursor(0, 0, None)  # of every log in a new cluster
 _LINK_POLL: Final = 0.1  # seconds between two checks whether a link is still up
 _MAX_REST: Final = 10.0  # seconds
@@ -105,7 +104,7 @@ class LogReader:
         return not without or cluster.quorums.reached(with_log)
 
     def _lacks_log(self, member: AcceptorId, link: Link) -> bool:
-        is_old = link.greeting is not None and link.protocol < _FIRST_PROTOCOL
+        is_old = link.greeting is not None and link.protocol < FIRST_PROTOCOL
         return is_old or member in self._in_memory
 
     @property
@@ -203,7 +202,7 @@ class LogReader:
         return await self._ask_over(cluster.links[member], request)
 
     async def _ask_over(self, link: Link, request: ReadLog) -> LogPage | None:
-        if not link.up or link.failed or link.protocol < _FIRST_PROTOCOL:
+        if not link.up or link.failed or link.protocol < FIRST_PROTOCOL:
             return None
         cluster = self._client.cluster
         with (

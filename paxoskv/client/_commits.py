@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterable, Sequence
-from itertools import count
 from typing import Final
 
 import trio
@@ -17,7 +16,6 @@ import trio
 from ..limits import (
     COMMIT_DELAY,
     COMMIT_TIMEOUT,
-    FIRST_ONE_WAY,
     MAX_FRAME_REQUESTS,
     MAX_PENDING_COMMITS,
     QUEUED_COMMIT_DELAY,
@@ -44,7 +42,6 @@ class CommitNotices:
     def __init__(self, cluster: Cluster, due_changed: Callable[[], None]) -> None:
         self.due = math.inf
         self._cluster = cluster
-        self._one_way_numbers = count(FIRST_ONE_WAY)
         self._due_changed = due_changed
         self._frames: list[tuple[int, ...]] = []  # from the fast path; see `add_frame`
         self._commits: list[Array] = []  # from the slow path
@@ -84,11 +81,7 @@ class CommitNotices:
         """
         room = MAX_FRAME_REQUESTS - len(requests)
         requests = [*requests, *self._commits[:room]]
-        if one_way:
-            number, epoch = next(self._one_way_numbers), self._cluster.quorums.epoch
-            frame = Frame(number, requests, self._frames, epoch)
-        else:
-            frame = self._cluster.frame(requests, self._frames)
+        frame = self._cluster.frame(requests, self._frames, one_way=one_way)
         del self._commits[:room]
         self._frames = []
         self.due, self._only_key = math.inf, None

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final
 
 import trio
@@ -90,6 +90,7 @@ class Pending:
     """
 
     __slots__ = (
+        "_callback",
         "answered",
         "frame",
         "position",
@@ -109,6 +110,20 @@ class Pending:
         self.replies: dict[int, Reply] = {}
         self.answered = trio.Event()
         self.turned_away = False
+        self._callback: Callable[[Pending], None] | None = None
+
+    def when_answered(self, callback: Callable[[Pending], None]) -> None:
+        """Call one function with this object once it is answered: now, later or never."""
+        if self.answered.is_set():
+            callback(self)
+        else:
+            self._callback = callback
+
+    def complete(self) -> None:
+        """Record that the whole response, or the rejection, has arrived."""
+        self.answered.set()
+        if self._callback is not None:
+            self._callback(self)
 
     @property
     def last_reply(self) -> Reply | None:

@@ -37,6 +37,7 @@ from ..tasks import process_ready_io
 from ._call import CONFIRMED, UNFINISHED, Call, Outcome
 from ._commits import LAST_CHANCE, CommitNotices
 from ._pending import Pending
+from ._unanimity import Unanimity
 from .cluster import Cluster
 from .fanout import FanOut
 
@@ -109,6 +110,7 @@ class Rounds:
         self._fast_allowed = fast
         self._fast_path = fast  # whether it is allowed, and a fast quorum is responsive
         self._cluster = cluster
+        self._unanimity = Unanimity(cluster)
         self._ballots = ballots
         self._rng = rng
         self._timeout = timeout
@@ -287,6 +289,8 @@ class Rounds:
                 await round_.fan_out.until_quorum(partial(self._on_response, round_))
             finally:
                 del self._open[round_]
+            if round_.writes and round_.quorums.fast_quorum < round_.quorums.n:
+                self._unanimity.track(round_, round_.fan_out)
             if round_.overdue or not self._ready:  # otherwise the next round sets it
                 self._set_timer()
             if round_.overdue:

@@ -15,6 +15,7 @@ import trio
 
 from ..errors import PaxosKVError, WrongCluster
 from ..identity import Address, Epoch, new_id
+from ..limits import FIRST_ONE_WAY
 from ..paxos.messages import AcceptorId, Reply
 from ..paxos.quorums import Quorums
 from ..paxos.requests import Array
@@ -54,6 +55,7 @@ class Cluster:
         self.me = new_id()
         self.connect_delay = 0.0
         self._frame_numbers = count()
+        self._one_way_numbers = count(FIRST_ONE_WAY)
         self._nursery = nursery
         self._rng = rng
         self._on_change = changed
@@ -124,9 +126,16 @@ class Cluster:
 
     # --- frames, and requests to a single acceptor ---------------------------------------
 
-    def frame(self, requests: Sequence[Array], chosen: Sequence[Sequence[int]] = ()) -> Frame:
-        """Create the client's next frame. The arguments are those of :class:`.Frame`."""
-        return Frame(next(self._frame_numbers), requests, chosen, self.quorums.epoch)
+    def frame(
+        self,
+        requests: Sequence[Array],
+        chosen: Sequence[Sequence[int]] = (),
+        *,
+        one_way: bool = False,
+    ) -> Frame:
+        """Create the client's next :class:`.Frame`. A ``one_way`` frame gets no response."""
+        numbers = self._one_way_numbers if one_way else self._frame_numbers
+        return Frame(next(numbers), requests, chosen, self.quorums.epoch)
 
     @contextmanager
     def asking(self, link: Link, requests: Sequence[Array], epoch: int) -> Iterator[Pending]:

@@ -553,7 +553,7 @@ class Link:
             self._unanswered -= 1
             self._unanswered_bytes -= len(pending.frame.data)
         self._pending.pop(number, None)
-        pending.answered.set()
+        pending.complete()
         if was_congested and not self._congested:
             self._send_queued()
         was_probe = self._subscriptions.answered(pending)

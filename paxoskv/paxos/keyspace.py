@@ -56,6 +56,7 @@ from .messages import (
     Trace,
     Traced,
     Turn,
+    Unanimous,
     Vote,
     Watch,
 )
@@ -370,8 +371,8 @@ class Acceptor:
                 return latest if latest.ver > known else LatestChosen(NO_TOP, None)
             case Follow():
                 return Changes(b"", 0, None)  # the feed is kept outside the Paxos core
-            case Pass() | Forget():
-                return Noted()  # writer queues and watches are handled outside the Paxos core
+            case Pass() | Forget() | Unanimous():
+                return Noted()  # writer queues, watches and the change log are outside the core
             case Status():
                 count, size = self.keys.statistics()
                 return State(self._release, count - (self.keys.get(MEMBERS).top != NO_TOP), size)

@@ -226,6 +226,15 @@ class Reclaim(NamedTuple):
     """Ask an acceptor to free the disk space of dropped versions, and whether it has done so."""
 
 
+class Unanimous(NamedTuple):
+    """A hint: every member of the epoch has voted for these versions at ballot 0.
+
+    ``entries`` has keys with versions, as :mod:`paxoskv.wire.changelog` encodes them.
+    """
+
+    entries: bytes
+
+
 Request: TypeAlias = (
     Read
     | Prepare
@@ -245,6 +254,7 @@ Request: TypeAlias = (
     | Trace
     | Reclaim
     | ReadLog
+    | Unanimous
 )
 
 # --- Replies. Most replies about one key carry the acceptor's ``top`` of that key -----
@@ -306,7 +316,7 @@ class Compacted(NamedTuple):
 
 
 class Noted(NamedTuple):
-    """The acknowledgement of a Commit, a Pass, a Forget or a Drop.
+    """The acknowledgement of a Commit, a Pass, a Forget, a Drop or a Unanimous.
 
     An acknowledged commit need not be durable (rule R8).
     """
@@ -485,7 +495,7 @@ def answers(reply: Reply, request: Request) -> bool:
                     return True
                 case Compacted(latest):
                     return latest > instance.ver
-        case Commit() | Pass() | Forget() | Drop():
+        case Commit() | Pass() | Forget() | Drop() | Unanimous():
             return isinstance(reply, Noted)
         case Turn():
             match reply:

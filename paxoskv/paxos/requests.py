@@ -42,6 +42,7 @@ from .messages import (
     Survey,
     Trace,
     Turn,
+    Unanimous,
     Voted,
     Watch,
 )
@@ -73,6 +74,7 @@ DROP: Final = 14  # key, version
 TRACE: Final = 15  # incarnation, offset
 READ_LOG: Final = 16  # epoch, offset, after or None, checkpoint or None
 RECLAIM: Final = 17
+UNANIMOUS: Final = 18  # entries
 
 
 def to_array(request: Request, sender: bytes) -> Array:
@@ -118,6 +120,8 @@ def to_array(request: Request, sender: bytes) -> Array:
             return READ_LOG, *cursor, checkpoint
         case Reclaim():
             return (RECLAIM,)
+        case Unanimous(entries):
+            return UNANIMOUS, entries
         case _:
             assert_never(request)
 
@@ -163,6 +167,8 @@ def to_request(array: Array, sender: bytes) -> Request:
             return ReadLog(Cursor(epoch, offset, after), checkpoint)
         case (17,):
             return Reclaim()
+        case 18, entries:
+            return Unanimous(entries)
     raise AssertionError(f"{array!r:.100} is no request")
 
 
@@ -182,7 +188,7 @@ def implicit_reply(array: Array) -> Reply | None:
     - Find: the acceptor has nothing above the version that the sender knows to be chosen. This is
       returned as "there is no version", which is safe: only the highest reported version counts,
       and any version that another reply reports is above the known one.
-    - Commit, Pass, Forget, Drop: the request has arrived.
+    - Commit, Pass, Forget, Drop, Unanimous: the request has arrived.
     """
     kind = array[KIND]
     if kind == ACCEPT:
@@ -193,4 +199,4 @@ def implicit_reply(array: Array) -> Reply | None:
         return Promise(None, array[_VERSION] - 1)
     if kind == READ:
         return Report(None, array[_VERSION] - 1)
-    return Noted() if kind in {COMMIT, PASS, FORGET, DROP} else None
+    return Noted() if kind in {COMMIT, PASS, FORGET, DROP, UNANIMOUS} else None

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from itertools import chain, islice
 
 from sortedcontainers import SortedList
@@ -36,11 +36,15 @@ class ChangedKeys(_Ordered):
     """Changed keys. Those that were dead when marked are in ``dead`` instead.
 
     A key that has changed again since may be in both.
+
+    Attributes:
+        unanimous: for some of the keys, a version that has the vote of every member.
     """
 
     def __init__(self) -> None:
         super().__init__()
         self.dead = _Ordered()
+        self.unanimous: dict[str, int] = {}
 
     def __bool__(self) -> bool:
         return len(self) + len(self.dead) > 0
@@ -48,6 +52,11 @@ class ChangedKeys(_Ordered):
     def find(self, name: str) -> Key | None:
         """Return a key, dead or live, or None if it has not changed."""
         return self.get(name) or self.dead.get(name)
+
+    def mark_unanimous(self, versions: Mapping[str, int]) -> None:
+        """Record versions for which every member has voted. Keys that are not here are ignored."""
+        dead = self.dead
+        self.unanimous |= {key: ver for key, ver in versions.items() if key in self or key in dead}
 
     def each(self) -> Iterator[tuple[str, Key]]:
         """Iterate over all keys, dead or not."""

@@ -7,9 +7,9 @@ on the log: it only tells catch-up where to look.
 A version is chosen in one of two ways, and each leaves the entries that catch-up needs:
 
 - On the slow path, by a majority. Each voter logs the key, and any quorum of logs includes one.
-- On the fast path. With up to three members that takes every vote, so only a member that has not
-  heard the outcome logs the key, and a healthy cluster logs almost nothing. With more members,
-  every voter logs it.
+- On the fast path. If every member has voted, only one that has not heard the outcome logs the key,
+  so a healthy cluster logs almost nothing. With up to three members, the fast path takes every
+  vote. With more, a voter logs the key unless the client has reported that all have voted.
 
 Promises are not logged. Catch-up causes them when it settles a vote, and would never end.
 """
@@ -87,20 +87,27 @@ class ChangeLog:
         self.cursors: dict[AcceptorId, Cursor] = {id_: Cursor(*at) for id_, at in stored.items()}
 
     def write(
-        self, rows: list[tuple[bytes, bytes | None]], keys: list[tuple[str, Key, int]]
+        self,
+        rows: list[tuple[bytes, bytes | None]],
+        keys: list[tuple[str, Key, int]],
+        unanimous: Mapping[str, int],
     ) -> None:
         """Write the rows of some keys and their log entries in one batch, and trim the log.
 
         Args:
             rows: the rows of the keys.
             keys: the name of each, its state, and its top when it was last saved.
+            unanimous: for some keys, a version for which every member is reported to have voted.
         """
-        slow_votes, is_unanimous = self.slow_votes, self.is_unanimous
+        slow_votes, always = self.slow_votes, self.is_unanimous
         logged = [
             (name, key)
             for name, key, saved_top in keys
             if name in slow_votes
-            or (key.top > saved_top and not (is_unanimous and key.top in key.chosen))
+            or (
+                key.top > saved_top
+                and not (key.top in key.chosen and (always or unanimous.get(name) == key.top))
+            )
         ]
         entries = [(name, key.top) for name, key in logged]
         start, end = self._start, self._next

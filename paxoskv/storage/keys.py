@@ -367,7 +367,8 @@ class Keys:
         for news in filter(None, (self._saving_expiring, self.expiring)):
             rows += [(expiring_name(name), b"") for name, _ in keys if news.get(name)]
         rows += [(COUNT, cbor2.dumps(count)), (MEMBERSHIP, self.membership)]
-        self.log.write(rows, [(name, key, stored_top(key)) for name, key in keys])
+        saved = [(name, key, stored_top(key)) for name, key in keys]
+        self.log.write(rows, saved, self._saving.unanimous)
         self._count = count
         for (_, key), registers in zip(keys, kept, strict=True):
             key.registers = registers

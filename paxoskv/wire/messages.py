@@ -74,6 +74,7 @@ from ..paxos.messages import (
     Trace,
     Traced,
     Turn,
+    Unanimous,
     Vote,
     Voted,
     Watch,
@@ -189,6 +190,12 @@ def _read_log(_: bytes, epoch: Any, offset: Any, after: Any, checkpoint: Any) ->
 
 def _reclaim(_: bytes) -> Reclaim:
     return Reclaim()
+
+
+def _unanimous(_: bytes, entries: Any) -> Unanimous:
+    if type(entries) is not bytes or len(entries) > MAX_BATCH_BYTES:
+        raise ProtocolError(f"expected at most {MAX_BATCH_BYTES} bytes, not {shown(entries)}")
+    return Unanimous(entries)
 
 
 # --- Replies -----------------------------------------------------------------------
@@ -427,6 +434,7 @@ _REQUESTS: Final[_Kinds[Request]] = _by_kind(
     _trace,
     _read_log,
     _reclaim,
+    _unanimous,
     given=1,
 )
 _REPLIES: Final[_Kinds[Reply]] = _by_kind(

@@ -19,21 +19,24 @@ from paxoskv.acceptor.background import Background
 from paxoskv.acceptor.catchup import catch_up
 from paxoskv.acceptor.host import Host
 from paxoskv.acceptor.scrubbing import scrub
+from paxoskv.client import _unanimity
 from paxoskv.errors import StoreDamaged
 from paxoskv.identity import Address, Identity, new_cluster
 from paxoskv.limits import MAX_KEY_BYTES, MAX_VERSION
 from paxoskv.paxos.messages import (
     FAST,
     Accept,
+    Ballot,
     Commit,
     Cursor,
     Instance,
     LogPage,
+    Prepare,
     Proposal,
     ProposalId,
     ReadLog,
 )
-from paxoskv.paxos.requests import FIND, PREPARE, READ_LOG, SCAN
+from paxoskv.paxos.requests import FIND, PREPARE, READ_LOG, SCAN, UNANIMOUS
 from paxoskv.storage import changelog
 from paxoskv.storage.changelog import NEW_LOG
 from paxoskv.storage.disk import STORE, Disk
@@ -41,7 +44,7 @@ from paxoskv.storage.keys import Memory
 from paxoskv.tasks import unwrapped
 from paxoskv.wire.changelog import decode_entries, encode_entries
 
-from ..client.network import Member, Network, in_memory
+from ..client.network import STRANGER, Member, Network, in_memory
 from .serving import IDENTITY, ME, SlowDisk
 
 PROPOSAL = Proposal(ProposalId(ME, 1), b"\x01")
@@ -174,6 +177,43 @@ async def test_three_healthy_members_log_nothing_and_read_no_keys(
         assert not cluster.take_requests(FIND, SCAN)
         page = cluster.members[0].host.tell(ReadLog(START, None))
         assert (page.is_saved, page.end) == (True, 0)
+
+
+@small_disks
+async def test_five_members_log_only_what_one_of_them_has_not_voted_for(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(_unanimity, "REPORT_BYTES", 1)
+    async with running([new_disk() for _ in range(5)]) as (cluster, kv):
+        first, last = cluster.members[0], cluster.members[4]
+        last.delay *= 2  # it responds after the round has ended
+        await trio.sleep(2)
+        await kv.set("all", 0, 1)
+        await kv.set("deleted", 0, 1)
+        await kv.delete("deleted", 1)
+        await kv.set("overwritten", 0, 1)
+        for member, key in (cluster.members[1], "refused early"), (last, "refused late"):
+            await member.ask(Prepare(Instance(key, 0), Ballot(1, STRANGER)))
+            await kv.set(key, 0, 1)
+        await trio.sleep(0.01)
+        last.stop()
+        await kv.set("missed", 0, 1)
+        await kv.set("overwritten", 1, 1)
+        await trio.sleep(0.1)
+        await checkpoint(first.host)
+        logged = decode_entries(read(first.host, START).entries)
+        assert logged == {"refused early": 0, "refused late": 0, "missed": 0, "overwritten": 1}
+
+
+async def test_members_of_protocol_6_get_no_report_of_unanimous_votes(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(_unanimity, "REPORT_BYTES", 1)
+    monkeypatch.setattr("paxoskv.wire.greeting.HIGHEST", 6)
+    async with running([Memory() for _ in range(5)]) as (cluster, kv):
+        await kv.set("key", 0, 1)
+        await trio.sleep(0.1)
+        assert not cluster.take_requests(UNANIMOUS)
 
 
 @small_disks

@@ -33,6 +33,7 @@ from paxoskv.paxos.messages import (
     Survey,
     Trace,
     Turn,
+    Unanimous,
     Watch,
     answers,
 )
@@ -62,6 +63,7 @@ REQUESTS: list[Request] = [
     Drop(FOO),
     Trace(b"", 0),
     Reclaim(),
+    Unanimous(b"foo\xff7\xff"),
     ReadLog(Cursor(2, 7, "foo"), None),
 ]
 

@@ -52,11 +52,13 @@ from paxoskv.paxos.messages import (
     Status,
     Survey,
     Trace,
+    Unanimous,
     Vote,
     Voted,
 )
 from paxoskv.paxos.requests import implicit_reply
 from paxoskv.values import decode_value
+from paxoskv.wire.changelog import decode_entries
 from paxoskv.wire.epochs import NOTICE, open_notice, read_epoch
 from paxoskv.wire.frames import FrameBuffer, open_replies, open_requests
 from paxoskv.wire.greeting import decode_hello
@@ -213,10 +215,19 @@ class Observer:
                     self.violated(f"{other} and {proposal} share {ballot}", instance)
             elif isinstance(request, Commit):
                 self._believe("a client", request.instance, request.id)
+            elif isinstance(request, Unanimous):
+                for key, ver in decode_entries(request.entries).items():
+                    self._check_unanimous(Instance(key, ver), epoch)
         for earlier, *parted in chosen:
             for index, (request, _) in enumerate(self._frames[self._name(end, earlier)].asked):
                 if isinstance(request, Accept) and index not in parted:
                     self._believe("a client", request.instance, request.proposal.id)
+
+    def _check_unanimous(self, instance: Instance, epoch: int) -> None:
+        chosen = self.chosen.get(instance)
+        voters = self._voters.get((instance, zero(epoch), chosen and chosen.proposal), ())
+        if len(voters) < len(self.epochs.get(epoch).members):
+            self.violated(f"only {len(voters)} votes are reported as unanimous", instance)
 
     def _hear_acceptor(self, end: Stream, payload: bytes) -> None:
         try:

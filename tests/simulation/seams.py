@@ -25,7 +25,7 @@ import paxoskv.identity
 from paxoskv import leases
 from paxoskv.acceptor import _commits, _upkeep, _vote_log, _watches, host
 from paxoskv.backup import online
-from paxoskv.client import _dial, _names, _watching, link
+from paxoskv.client import _dial, _names, _unanimity, _watching, link
 from paxoskv.client._names import Endpoint
 from paxoskv.identity import Address
 from paxoskv.members import _copier
@@ -100,6 +100,7 @@ def simulated(network: Network, processes: Processes, seed: str, keep: int) -> I
             (_vote_log, "MAX_VOTE_LOG", rng.choice((64, _vote_log.MAX_VOTE_LOG))),
             (_copier, "_DIRTY_ALLOWANCE", rng.choice((0, _copier._DIRTY_ALLOWANCE))),
             (_copier, "_SHORT_PASS", rng.choice((0.01, _copier._SHORT_PASS))),
+            (_unanimity, "REPORT_BYTES", 1 if few > 1 else 40),
             (link, "WINDOW", rng.choice((1, 2, link.WINDOW))),
             (_watching, "MAX_READS", rng.choice((1, 2, _watching.MAX_READS))),
         ):

@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 from paxoskv.errors import ProtocolError, StoreError
 from paxoskv.limits import (
     MAX_BALLOT,
+    MAX_BATCH_BYTES,
     MAX_ENCODED_VALUE_BYTES,
     MAX_FRAME_BYTES,
     MAX_FRAME_REQUESTS,
@@ -65,6 +66,7 @@ from paxoskv.paxos.messages import (
     Trace,
     Traced,
     Turn,
+    Unanimous,
     Vote,
     Voted,
 )
@@ -119,6 +121,7 @@ requests: st.SearchStrategy[Request] = (
     | st.builds(Drop, instances)
     | st.builds(Trace, ids, versions)
     | st.builds(Reclaim)
+    | st.builds(Unanimous, st.binary())
     | st.builds(ReadLog, cursors, st.none() | st.integers(0, 9))
 )
 items = st.tuples(keys, versions, votes | proposals)
@@ -265,6 +268,8 @@ def one_request(array: list[Any]) -> None:
         [3, "k", 0, None, 1, b"", b""],
         [4, "k", 0, -1],
         [4, "k", END, -2],
+        [18, "text"],
+        [18, bytes(MAX_BATCH_BYTES + 1)],
     ],
 )
 def test_a_request_with_a_bad_field_is_refused(array: Any) -> None:
