@@ -265,10 +265,11 @@ class Host:
             StoreError: the disk has failed.
         """
         self._life.check()
-        try:  # as `_reading` does, without the cost of a context manager for every frame
+        try:
             answer = self._answers.answer(sender, payload)
-        except Exception as error:  # noqa: BLE001 - always raised again
-            self._raise_from_state(error)
+        except Exception:
+            with self._reading():  # only now, because entering it for every frame is costly
+                raise
         if sender not in (self.own_client, self.identity.acceptor):
             self._recent_requests += answer.request_count - len(answer.deferred)
         return answer
@@ -425,16 +426,12 @@ class Host:
         self._life.check()
         try:
             yield
-        except Exception as error:  # noqa: BLE001 - always raised again
-            self._raise_from_state(error)
-
-    def _raise_from_state(self, error: Exception) -> NoReturn:
-        """Raise an error of an access to the state. Unless a client is at fault, stop answering."""
-        if isinstance(error, StoreError):
+        except StoreError as error:
             raise self._fail(error) from None
-        if isinstance(error, PaxosKVError):
-            raise error
-        self._abort(error)
+        except PaxosKVError:
+            raise
+        except Exception as error:  # noqa: BLE001 - re-raised as a FATAL error
+            self._abort(error)
 
     def _abort(self, error: Exception) -> NoReturn:
         """Stop answering and raise a ``FATAL`` error: a bug may have corrupted the state."""

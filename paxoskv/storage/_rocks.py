@@ -17,7 +17,7 @@ from functools import cache
 from pathlib import Path
 from sys import platform
 from threading import Thread
-from typing import Any, Final, NoReturn, Protocol
+from typing import Any, Final, Protocol
 
 from rocksdict import (
     BlockBasedIndexType,
@@ -185,8 +185,9 @@ class Database:
             if len(names) == 1:
                 return [self._rocks.get(names[0])]
             return [*self._rocks.get([*names])]  # type: ignore[misc]  # a list for a list
-        except Exception as error:  # noqa: BLE001 - always raised again
-            _raise_translated(self._path, error)
+        except Exception:
+            with _translate_errors(self._path):
+                raise
 
     def write(self, rows: Iterable[tuple[bytes, bytes | None]]) -> None:
         """Write rows atomically. None deletes a row.
@@ -354,25 +355,22 @@ def _size(path: Path) -> int:
 
 @contextmanager
 def _translate_errors(path: Path) -> Iterator[None]:
-    """Translate the errors of a block: see :func:`_raise_translated`."""
-    try:
-        yield
-    except Exception as error:  # noqa: BLE001 - RocksDB's errors have no class of their own
-        _raise_translated(path, error)
-
-
-def _raise_translated(path: Path, error: Exception) -> NoReturn:
-    """Raise an error of RocksDB or the OS as one of ours, which names the store's path.
+    """Translate RocksDB and OS errors into ours, which name the store's path.
 
     RocksDB's errors can be distinguished only by their messages.
     """
-    if isinstance(error, StoreError | DirectoryError | AssertionError):
-        raise error
-    text = " ".join(str(error).split())
-    if "lock hold by" in text or "While lock file" in text:
-        raise DirectoryError(f"{path} is in use by another process; stop that one first") from None
-    if text.startswith("Corruption"):
-        raise StoreDamaged(f"{path} is damaged: {text}") from None
-    if read := re.search(r"While (?:pread|read|prefetch).*/([\w.-]+): ([^:]+)$", text):
-        raise read_error(path / read[1], read[2]) from None
-    raise StoreError(f"{path} cannot be used: {text}") from None
+    try:
+        yield
+    except (StoreError, DirectoryError, AssertionError):
+        raise
+    except Exception as error:  # noqa: BLE001 - RocksDB's errors have no class of their own
+        text = " ".join(str(error).split())
+        if "lock hold by" in text or "While lock file" in text:
+            raise DirectoryError(
+                f"{path} is in use by another process; stop that one first"
+            ) from None
+        if text.startswith("Corruption"):
+            raise StoreDamaged(f"{path} is damaged: {text}") from None
+        if read := re.search(r"While (?:pread|read|prefetch).*/([\w.-]+): ([^:]+)$", text):
+            raise read_error(path / read[1], read[2]) from None
+        raise StoreError(f"{path} cannot be used: {text}") from None

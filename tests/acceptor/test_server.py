@@ -6,6 +6,7 @@ import errno
 import gc
 import ssl
 import tracemalloc
+import weakref
 from collections.abc import Callable
 from random import Random
 from typing import Any
@@ -18,7 +19,7 @@ from trio.testing import MockClock, open_stream_to_socket_listener, wait_all_tas
 from paxoskv.acceptor import _answers, _commits, server
 from paxoskv.acceptor.host import Host
 from paxoskv.acceptor.server import Server
-from paxoskv.errors import StoreDamaged
+from paxoskv.errors import ProtocolError, StoreDamaged
 from paxoskv.limits import (
     COMPLAINT_INTERVAL,
     GREETING_TIMEOUT,
@@ -606,3 +607,17 @@ async def test_who_has_left_a_line_is_forgotten(autojump_clock: MockClock) -> No
         await client.stream.aclose()
         await trio.sleep(1.0)
         assert len(acceptor.host.writer_queues) == 0
+
+
+async def test_an_error_in_a_frame_leaves_nothing_for_the_garbage_collector() -> None:
+    """A cycle would keep the traceback alive, and in it any iterator that holds the store open."""
+    host = Host(IDENTITY, Memory())
+    gc.disable()
+    try:
+        with pytest.raises(ProtocolError) as raised:
+            host.answer(ME, encode_requests(0, [(99,)])[4:])
+        error = weakref.ref(raised.value)
+        del raised
+        assert error() is None
+    finally:
+        gc.enable()
