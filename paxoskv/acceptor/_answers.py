@@ -355,7 +355,7 @@ class Answers:
             return self.log_server.read(message, sender, self._acceptor.epoch)
         if isinstance(message, Reclaim):
             return Reclaimed(self.upkeep.reclaim())
-        if isinstance(message, Unanimous):
+        if isinstance(message, Unanimous) and self._keys.log is not None:
             self._keys.changed.mark_unanimous(decode_entries(message.entries))
         if isinstance(message, Drop):
             self.upkeep.has_garbage = True

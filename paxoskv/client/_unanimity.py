@@ -13,7 +13,7 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
-from ..limits import KIB
+from ..limits import KIB, MAX_BATCH_BYTES, MAX_KEY_BYTES, MAX_ROUND_CALLS
 from ..paxos.messages import AcceptorId
 from ..paxos.requests import ACCEPT, KIND, UNANIMOUS
 from ..paxos.round import Round
@@ -24,6 +24,9 @@ from .fanout import FanOut
 
 REPORT_BYTES: Final = 4 * KIB
 """A report is sent once its entries have this size. A client that writes little sends none."""
+
+_ENTRY_BYTES: Final = MAX_KEY_BYTES + 32  # at most
+assert REPORT_BYTES + MAX_ROUND_CALLS * _ENTRY_BYTES <= MAX_BATCH_BYTES, "or acceptors refuse it"
 
 
 class Unanimity:
