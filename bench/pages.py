@@ -90,7 +90,7 @@ def _section(workload: str, machine: dict[str, str], records: Sequence[Record]) 
         f"## {section.title}",
         _fill(section.text.format_map(records[0])),
         *(tables or [plain_table(workload, records)]),
-        _fill(section.after),
+        *map(_fill, section.after.split("\n\n")),
         _fill(_provenance(workload, machine, records)),
     ]
     return "\n\n".join(filter(None, paragraphs))

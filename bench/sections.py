@@ -54,12 +54,12 @@ def _process(operation: str, metric: Metric, client: str = "trio") -> Line:
     return _call("processes", operation, 16, metric, client, client=client, etcd=etcd)
 
 
-def _processes(metric: Metric) -> list[Line]:
-    return [
-        _process("duel", metric),
-        *(_process(each, metric, client) for each in ("set", "get") for client in ("trio", "sync")),
-        _process("overwrite", metric),
-    ]
+def _own_keys(metric: Metric) -> list[Line]:
+    return [_process(each, metric, api) for each in ("set", "get") for api in ("trio", "sync")]
+
+
+def _shared_key(metric: Metric) -> list[Line]:
+    return [_process("duel", metric), _process("overwrite", metric)]
 
 
 def _delayed(operation: str, delay: int, etcd: str = "leader", **variant: bool) -> Line:
@@ -135,15 +135,29 @@ SECTIONS: Final = {
         "client or the blocking one (`sync`). etcd is called at its leader through aetcd, a "
         "Python client. For `update`, etcd runs a compare-and-set loop in Go, which calls all "
         "members.",
-        {"throughput": _processes(THROUGHPUT), LATENCY: _processes(MEDIAN)},
-        "Such a process is limited by wake-ups. With no leader, the client itself sends to three "
-        "acceptors and waits for each in a task of its own, where etcd's client talks to one "
-        "member. A `set` costs six frames and about twelve task steps, and no single function "
-        "dominates the profile. Callers in one process share these costs; processes cannot.\n\n"
-        "Puts to one key are sequential: each version needs its own round and an fsync on each "
+        {
+            "throughput": _shared_key(THROUGHPUT) + _own_keys(THROUGHPUT),
+            LATENCY: _own_keys(MEDIAN),
+            # A median would hide the wait for a turn, because a turn has room for several writes.
+            "latency, 99th percentile": _shared_key(latency("p99")),
+            "CPU time per call: clients + members": [
+                _process(each, CPU_TIME) for each in ("set", "get")
+            ],
+        },
+        "CPU time limits these rates, and most of it is the client's. Processes that share a core "
+        "run each call with cold caches, several times slower than in a loop, so the cost follows "
+        "the amount of code and the number of wake-ups. With no leader, the client itself sends to "
+        "three acceptors and waits for each in a task of the round's nursery, where etcd's client "
+        "talks to one member. A call takes six frames, twelve task steps and up to three wake-ups. "
+        "Over half of the client's time goes into trio's scheduler and system calls, and no "
+        "function of paxoskv takes more than 3 % of it. Callers in one process share these costs; "
+        "processes cannot.\n\n"
+        "Writes to one key are sequential: each version needs its own round and an fsync on each "
         "acceptor, while etcd's leader orders many puts in one fsync. Combining the puts of "
         "different clients would leave them unsure of their versions if the combining client "
-        "failed (R7).",
+        "failed (R7). These callers write again at once, so a [write "
+        "turn](how-it-works.md#write-turns) serves several versions; with one write per turn, "
+        "passing it on costs about as much again.",
     ),
     "distance": Section(
         "Distance",
