@@ -29,7 +29,7 @@ _START: Final = Cursor(0, 0, None)  # of every log in a new cluster
 _LINK_POLL: Final = 0.1  # seconds between two checks whether a link is still up
 _MAX_REST: Final = 10.0  # seconds
 assert _MAX_REST < FEED_TIME / 2, "a listing's snapshot must outlast the pause between its pages"
-_LISTING_COST: Final = 1.5  # of a page for both members, relative to the reader's comparison
+_LISTING_COST: Final = 3.0  # of a page for both members, as a multiple of the reader's comparison
 _LEARNING_REST: Final = 10  # seconds of pause for each second of learning in a full comparison
 
 
