@@ -138,7 +138,7 @@ SECTIONS: Final = {
         {
             "throughput": _shared_key(THROUGHPUT) + _own_keys(THROUGHPUT),
             LATENCY: _own_keys(MEDIAN),
-            # A median would hide the wait for a turn, because a turn has room for several writes.
+            # A median would hide the wait for a turn, because a turn may have room for two writes.
             "latency, 99th percentile": _shared_key(latency("p99")),
             "CPU time per call: clients + members": [
                 _process(each, CPU_TIME) for each in ("set", "get")
@@ -156,8 +156,8 @@ SECTIONS: Final = {
         "acceptor, while etcd's leader orders many puts in one fsync. Combining the puts of "
         "different clients would leave them unsure of their versions if the combining client "
         "failed (R7). These callers write again at once, so a [write "
-        "turn](how-it-works.md#write-turns) serves several versions; with one write per turn, "
-        "passing it on costs about as much again.",
+        "turn](how-it-works.md#write-turns) may serve two versions. Passing it on takes "
+        "about as long as a write.",
     ),
     "distance": Section(
         "Distance",

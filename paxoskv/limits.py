@@ -315,9 +315,9 @@ PEER_CHECK_INTERVAL: Final = 1.0
 TURN_TIME: Final = 0.05
 """How long one client may hold the write turn of a key while others wait in the writer queue."""
 
-TURN_SLICE: Final = 0.005
-"""For this long after its write turn began, a client may start further writes of the key. Passing
-the turn on takes about as long as a write, so a slice should have room for a few."""
+TURN_SLICE: Final = 0.0025
+"""For this long after its write turn began, a client may start further writes of the key. A longer
+slice raises throughput, but every other writer waits longer, above all when a member fails."""
 assert TURN_SLICE < TURN_TIME / 2
 
 MAX_QUEUED_WRITERS: Final = 256

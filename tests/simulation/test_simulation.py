@@ -37,7 +37,7 @@ FIRST_SEEDS = {
     "r9_dead_keys_are_forgotten": 1,
     "r9_the_floor_is_not_saved": 2,
     "r9_a_dropped_version_counts_as_new": 1,
-    "r9_a_replay_keeps_as_many_versions_as_today": 13,
+    "r9_a_replay_keeps_as_many_versions_as_today": 24,
     "r10_votes_are_counted_by_their_order": 0,
     "r10_an_acceptor_adopts_the_cluster_that_most_addresses_lead_to": 1,
     "r11_a_settle_takes_any_value_for_its_own": 12,
