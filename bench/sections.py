@@ -220,10 +220,11 @@ SECTIONS: Final = {
         "Lock handoff",
         "The time from the call that releases a lock until the next process holds it.",
         {LATENCY: [_handoff(2), _handoff(2, hold_ms=150), _handoff(8)]},
-        "etcd is slow when a process has waited for less than 100 ms, as with two processes and a "
-        "20 ms hold. Its waiter watches the key ahead of it from a past revision, and etcd 3.4 "
-        "serves such a watch only after a background loop, which runs every 100 ms, has caught it "
-        "up. With 8 processes or a longer hold, that has happened before the lock is released.",
+        "etcd's latency varies widely if a process has waited for less than 100 ms, as with two "
+        "processes and a 20 ms hold. Its waiter watches the key ahead of it from a past revision, "
+        "and etcd 3.4 serves such a watch only after a background loop, which runs every 100 ms, "
+        "has caught it up. With 8 processes or a longer hold, that has happened before the lock is "
+        "released.",
     ),
     "failover": Section(
         "Failover",
