@@ -17,8 +17,8 @@ from __future__ import annotations
 import logging
 import math
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
-from typing import Final, NoReturn, Protocol
+from contextlib import suppress
+from typing import Final, NoReturn, Protocol, TypeVar, TypeVarTuple
 
 import trio
 
@@ -51,6 +51,9 @@ from ._writer_queues import WriterQueues
 from .counters import Counters
 
 logger: Final = logging.getLogger(__name__)
+
+_ArgsT = TypeVarTuple("_ArgsT")
+_ResultT = TypeVar("_ResultT")
 
 FATAL: Final = StoreDamaged, AssertionError, MemoryError
 """The errors after which an acceptor must stop, because its state cannot be trusted. Any other
@@ -241,9 +244,7 @@ class Host:
         Raises:
             StoreError: the disk has failed.
         """
-        with self._reading():
-            entered = self._answers.enter(epoch)
-        if entered:
+        if self._guarded(self._answers.enter, epoch):
             self.writer_queues.clear()  # in the new epoch, other members keep these queues
             for callback in self.on_enter:
                 callback()
@@ -264,12 +265,7 @@ class Host:
             ProtocolError: the frame is invalid.
             StoreError: the disk has failed.
         """
-        self._life.check()
-        try:
-            answer = self._answers.answer(sender, payload)
-        except Exception:
-            with self._reading():  # only now, because entering it for every frame is costly
-                raise
+        answer = self._guarded(self._answers.answer, sender, payload)
         if sender not in (self.own_client, self.identity.acceptor):
             self._recent_requests += answer.request_count - len(answer.deferred)
         return answer
@@ -284,8 +280,7 @@ class Host:
         pieces = self._answers.pieces(answer, sender)
         while True:
             life.check()  # never send state that was discarded after a disk failure
-            with self._reading():
-                piece = next(pieces, None)
+            piece = self._guarded(lambda: next(pieces, None))
             if piece is None:
                 return
             yield piece
@@ -296,8 +291,7 @@ class Host:
         Raises:
             StoreError: the disk has failed.
         """
-        with self._reading():
-            return self._keys.get(key).latest
+        return self._guarded(self._keys.get, key).latest
 
     def missing(self, tops: Mapping[str, int]) -> dict[str, int]:
         """Return the entries of ``tops`` whose version is above the latest known to be chosen here.
@@ -305,9 +299,8 @@ class Host:
         Raises:
             StoreError: the disk has failed.
         """
-        with self._reading():
-            self._keys.evict(0)
-            return self._keys.missing(tops)
+        self._guarded(self._keys.evict, 0)
+        return self._guarded(self._keys.missing, tops)
 
     @property
     def log(self) -> ChangeLog | None:
@@ -336,8 +329,7 @@ class Host:
         Raises:
             StoreError: the disk has failed.
         """
-        with self._reading():
-            return self._keys.read_rows(start, most, most_bytes)
+        return self._guarded(self._keys.read_rows, start, most, most_bytes)
 
     def has_news(self, request: Watch | Follow) -> bool:
         """Return whether a watch or follow request can be answered without waiting.
@@ -355,8 +347,7 @@ class Host:
         Raises:
             StoreError: the disk has failed.
         """
-        with self._reading():
-            return self._answers.reply(request, b"")
+        return self._guarded(self._answers.reply, request, b"")
 
     def old_votes(self) -> Iterator[tuple[str, int]]:
         """Yield the keys and versions of votes: see :meth:`.CommitTracker.old_votes`."""
@@ -370,8 +361,7 @@ class Host:
         """
         if key in self.watches or self.watches.feed:
             return True
-        with self._reading():
-            voted = self._keys.get(key).register(ver).voted
+        voted = self._guarded(lambda: self._keys.get(key).register(ver).voted)
         return voted is not None and lease_of(voted.proposal.value) is not None
 
     async def learn(self, commits: Sequence[Commit]) -> None:
@@ -420,12 +410,11 @@ class Host:
             self._trouble.note(_NOT_SERVING, reason)
             raise StoreError(reason)
 
-    @contextmanager
-    def _reading(self) -> Iterator[None]:
-        """Guard an access to the acceptor's state, which may have to be read from disk."""
+    def _guarded(self, access: Callable[[*_ArgsT], _ResultT], *args: *_ArgsT) -> _ResultT:
+        """Call a function that accesses the acceptor's state, which it may read from disk."""
         self._life.check()
         try:
-            yield
+            return access(*args)
         except StoreError as error:
             raise self._fail(error) from None
         except PaxosKVError:
