@@ -17,7 +17,8 @@ from ..errors import ProtocolError
 from ..limits import CATCH_UP_REST, FEED_TIME
 from ..paxos.messages import MEMBERS, AcceptorId, Cursor, LogPage, ReadLog
 from ..paxos.requests import to_array
-from ..wire.changelog import FIRST_PROTOCOL, decode_entries
+from ..wire.changelog import decode_entries
+from ..wire.greeting import PROTOCOL_7
 from ._learner import Learner, logger
 from ._retry import try_each
 from .host import Host
@@ -104,7 +105,7 @@ class LogReader:
         return not without or cluster.quorums.reached(with_log)
 
     def _lacks_log(self, member: AcceptorId, link: Link) -> bool:
-        is_old = link.greeting is not None and link.protocol < FIRST_PROTOCOL
+        is_old = link.greeting is not None and link.protocol < PROTOCOL_7
         return is_old or member in self._in_memory
 
     @property
@@ -202,7 +203,7 @@ class LogReader:
         return await self._ask_over(cluster.links[member], request)
 
     async def _ask_over(self, link: Link, request: ReadLog) -> LogPage | None:
-        if not link.up or link.failed or link.protocol < FIRST_PROTOCOL:
+        if not link.up or link.failed or link.protocol < PROTOCOL_7:
             return None
         cluster = self._client.cluster
         with (

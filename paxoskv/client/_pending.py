@@ -26,6 +26,7 @@ from ..paxos.requests import (
     in_protocol_6,
 )
 from ..wire.frames import encode_requests
+from ..wire.greeting import PROTOCOL_7
 
 _EXPLICIT: Final = frozenset(
     {FETCH, FOLLOW, READ_LOG, RECLAIM, SCAN, STATUS, SURVEY, TRACE, TURN, WATCH}
@@ -68,7 +69,7 @@ class Frame:
 
     def data_for(self, protocol: int) -> bytes:
         """Return the frame as it travels on a connection with this version of the protocol."""
-        if protocol > 6:
+        if protocol >= PROTOCOL_7:
             return self.data
         requests = [*map(in_protocol_6, self.requests)]
         return encode_requests(self.number, requests, self._chosen, self.epoch)

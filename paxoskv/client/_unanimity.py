@@ -17,7 +17,8 @@ from ..limits import KIB, MAX_BATCH_BYTES, MAX_KEY_BYTES, MAX_ROUND_CALLS
 from ..paxos.messages import AcceptorId
 from ..paxos.requests import ACCEPT, KIND, UNANIMOUS
 from ..paxos.round import Round
-from ..wire.changelog import FIRST_PROTOCOL, encode_entries
+from ..wire.changelog import encode_entries
+from ..wire.greeting import PROTOCOL_7
 from ._pending import Pending
 from .cluster import Cluster
 from .fanout import FanOut
@@ -74,5 +75,5 @@ class Unanimity:
             frame = self._cluster.frame([(UNANIMOUS, bytes(self._entries))], one_way=True)
             self._entries.clear()
             for link in self._cluster.links.values():
-                if link.protocol >= FIRST_PROTOCOL and link.takes_one_way:
+                if link.protocol >= PROTOCOL_7 and link.takes_one_way:
                     link.send_once(frame)

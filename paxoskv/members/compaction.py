@@ -18,6 +18,7 @@ from ..errors import ProtocolError
 from ..identity import Address
 from ..paxos.messages import AcceptorId, Copy, Reclaim, Reclaimed, Reply, Request, Status
 from ..tasks import map_concurrently
+from ..wire.greeting import PROTOCOL_7
 from . import current_epoch
 from ._copier import commit_frames
 from ._participants import EpochOver, ask
@@ -26,7 +27,6 @@ logger: Final = logging.getLogger(__name__)
 
 _PROGRESS_INTERVAL: Final = 2.0  # seconds between progress reports
 _POLL_INTERVAL: Final = 0.1  # seconds between checks of whether a member has freed its space
-_WITH_RECLAIM: Final = 7  # the first version of the protocol that has this request
 
 
 async def compact(client: Client, prefix: str) -> list[Address]:
@@ -82,9 +82,9 @@ class _Compaction:
     async def _reclaim(self, member: AcceptorId) -> None:
         """Wait until a member has freed its space. A member on protocol 6 frees it later."""
         link = self._links[member]
-        if link.protocol < _WITH_RECLAIM:
+        if link.protocol < PROTOCOL_7:
             await self._ask(member, Status())  # the handshake may not be complete yet
-        while member in self._links and link.protocol >= _WITH_RECLAIM:
+        while member in self._links and link.protocol >= PROTOCOL_7:
             if await self._ask(member, Reclaim()) != Reclaimed(done=False):
                 return
             await trio.sleep(_POLL_INTERVAL)

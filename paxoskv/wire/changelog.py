@@ -12,9 +12,6 @@ from typing import Final
 from ..errors import ProtocolError
 from ..limits import MAX_KEY_BYTES, MAX_VERSION
 
-FIRST_PROTOCOL: Final = 7
-"""Earlier versions of the protocol have no change log."""
-
 _END: Final = b"\xff"
 
 

@@ -27,8 +27,8 @@ LOWEST: Final = 6
 HIGHEST: Final = 7
 """The range of protocol versions that this release supports."""
 
-_WITH_TOKEN_BASE: Final = 7
-"""The lowest version that a cluster with a token base supports."""
+PROTOCOL_7: Final = 7
+"""The version that added token bases, live scans, the change log, Unanimous and Reclaim."""
 
 UPGRADE_NOTICE: Final = encode_one(
     ["this cluster was restored from a backup; upgrade paxoskv on this client to use it"]
@@ -83,7 +83,7 @@ def decode_greeting(payload: bytes) -> Greeting:
             payload is a farewell, and the error message is the acceptor's reason.
     """
     protocol, items = _open(payload, "acceptor", LOWEST)
-    if protocol < _WITH_TOKEN_BASE:
+    if protocol < PROTOCOL_7:
         items[5:] = [[], 0]  # its greeting ends with the epoch
     match items:
         case [cluster, acceptor, members, number, coming, list(listed), token_base, *_]:
@@ -120,7 +120,7 @@ def decode_hello(payload: bytes, token_base: int = 0) -> Hello:
 
 
 def _lowest(token_base: int) -> int:
-    return _WITH_TOKEN_BASE if token_base else LOWEST
+    return PROTOCOL_7 if token_base else LOWEST
 
 
 def _open(payload: bytes, peer: str, our_lowest: int) -> tuple[int, list[Any]]:
