@@ -11,7 +11,6 @@ No answer is sent before the state that it depends on is durable (R1): see :meth
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
 from typing import Protocol
@@ -88,6 +87,7 @@ class Connection:
         self._stream = stream
         self._sender = Sender(stream)
         self._buffer = FrameBuffer(MAX_GREETING_BYTES)
+        self._incomplete = 0  # the bytes of an incomplete frame in the buffer, as counted in `held`
         self._client = b""  # the client's id, once its hello has arrived
         self._epoch = self._host.membership.epoch  # the latest epoch sent to the client
         self._watches: ClientWatches | None = None  # created by the client's first watch
@@ -141,7 +141,7 @@ class Connection:
             try:
                 # Not in a variable, where the data would stay in memory while the client is idle.
                 while await self._handle_data(await self._receive(), nursery):
-                    if self._buffer and self._client and not self._reporting:
+                    if self._incomplete and self._client and not self._reporting:
                         self._reporting = True
                         nursery.start_soon(self._report_progress)
             finally:
@@ -167,7 +167,7 @@ class Connection:
         while True:
             await trio.sleep(PROGRESS_INTERVAL)
             is_busy = self.idle_since == math.inf
-            if not (is_busy or self._buffer):
+            if not (is_busy or self._incomplete):
                 break
             if is_busy or self.idle_since != before:
                 before = self.idle_since
@@ -188,7 +188,7 @@ class Connection:
             if not self._client:
                 with trio.fail_at(self._began + GREETING_TIMEOUT):
                     return await self._stream.receive()
-            if self._buffer:
+            if self._incomplete:
                 with trio.fail_at(self._began + STALLED_FRAME_TIMEOUT):
                     data = await self._stream.receive()
                 # Data extends the deadline, but never to more than one timeout from now.
@@ -208,14 +208,14 @@ class Connection:
         """
         if not data:
             return False
-        if not self._client and not self._buffer and begins_tls(data):
+        if not self._client and not self._incomplete and begins_tls(data):
             raise ProtocolError("it speaks TLS, and this acceptor was started without certificates")
         host = self._host
         answers = bytearray()
         needs_sync = False  # whether any of these answers may depend on unsynced state
         work = 0  # requests and frames since this task last yielded
-        is_next_frame = bool(self._client) and not self._buffer  # whether the rest begins a frame
-        frames = self._feed(data)
+        is_next_frame = bool(self._client) and not self._incomplete  # whether the rest begins one
+        frames = self._buffer.feed(data)
         data = b""
         for payload in frames:
             is_next_frame = True
@@ -249,6 +249,7 @@ class Connection:
                 continue
             size = len(payload)
             payload = b""
+            self._hold_incomplete()
             self._server.hold(self, size)
             for piece in host.pieces(answer, self._client):
                 answers += piece
@@ -256,6 +257,7 @@ class Connection:
                 answers, work = bytearray(), 0
                 await trio.lowlevel.checkpoint()  # let other connections run
             self._server.hold(self, -size)
+        self._hold_incomplete()
         if answers:
             if not needs_sync and host.writer_queues:
                 # A Pass wakes the task that grants the next turn. Let that send first: it is on the
@@ -263,7 +265,7 @@ class Connection:
                 for _ in range(2):  # trio runs the tasks of one pass in any order
                     await trio.lowlevel.checkpoint()
             await self._send(answers, needs_sync)
-        if is_next_frame and self._buffer:  # the time spent answering does not count against it
+        if is_next_frame and self._incomplete:  # the time spent answering does not count against it
             self._began = trio.current_time()
         return True
 
@@ -289,18 +291,11 @@ class Connection:
             self._watches.fire(request.number)
         return False
 
-    def _feed(self, data: bytes) -> Iterator[bytes]:
-        """Yield the payloads of the frames that are complete, and count the rest as held."""
-        before = len(self._buffer)
-        frames = self._buffer.feed(data)
-        data = b""
-        for payload in frames:
-            if before != len(self._buffer):
-                self._server.hold(self, len(self._buffer) - before)
-                before = len(self._buffer)
-            yield payload
-        if before != len(self._buffer):
-            self._server.hold(self, len(self._buffer) - before)
+    def _hold_incomplete(self) -> None:
+        """Count what is left in the buffer as held."""
+        before, self._incomplete = self._incomplete, len(self._buffer)
+        if self._incomplete != before:
+            self._server.hold(self, self._incomplete - before)
 
     async def _send(self, answers: bytearray, needs_sync: bool) -> None:
         """Send answers, after the state that they depend on is durable (R1).
