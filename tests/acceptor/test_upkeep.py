@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from pathlib import Path
+from unittest.mock import create_autospec
 
 import pytest
 import trio
+from trio.testing import MockClock
 
 from paxoskv import open_kv
 from paxoskv.acceptor import _upkeep
@@ -69,6 +71,24 @@ async def test_an_idle_acceptor_stops_visiting_saved_keys_that_are_deleted(
     async with served([directory]) as addresses, open_kv(addresses, timeout=60) as kv:
         await map_concurrently(kv.delete, names[1:])
         await until(lambda: visited(opened[-1]) == names[:1])
+
+
+async def test_obsolete_rows_cause_a_checkpoint_only_if_none_happens_anyway(
+    autojump_clock: MockClock,
+) -> None:
+    """Each checkpoint may cause a compaction, so a busy acceptor must not get additional ones."""
+    keys = create_autospec(Keys, instance=True)
+    keys.obsolete, keys.checkpoints = _upkeep.MAX_OBSOLETE_ROWS, 0
+    keys.backlog.return_value, keys.migrate.return_value = None, False
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(_upkeep.Upkeep(keys).run, trio.to_thread.run_sync, lambda: True)
+        for _ in range(10):
+            await trio.sleep(0.9 * _upkeep.OBSOLETE_INTERVAL)
+            keys.checkpoints += 1
+        keys.request_checkpoint.assert_not_called()
+        await trio.sleep(2.05 * _upkeep.OBSOLETE_INTERVAL)
+        keys.request_checkpoint.assert_called_with(11)
+        nursery.cancel_scope.cancel()
 
 
 async def test_the_deleted_keys_of_format_5_are_moved_in_the_background(
