@@ -132,9 +132,10 @@ async def map_concurrently(
 
 
 async def process_ready_io(tasks: int = 1) -> None:
-    """Let other tasks process data that has already arrived. Call this before blaming a peer.
+    """Let other tasks process data that has already arrived.
 
-    If this process was stalled, a timeout can fire although the reply is waiting in the socket.
+    Call this before blaming a peer: if this process was stalled, a timeout can fire although the
+    reply is waiting in the socket.
 
     Args:
         tasks: how many tasks in sequence a reply must pass through.

@@ -42,7 +42,7 @@ from ..storage.changelog import ChangeLog
 from ..storage.journal import Journal
 from ..storage.keys import Keys
 from ..storage.membership import MembershipState
-from ..tasks import leaves
+from ..tasks import leaves, process_ready_io
 from ..wire.frames import encode_requests
 from ._answers import Answer, Answers
 from ._expiring import Expiring
@@ -469,8 +469,7 @@ class Host:
         self._writing = True
         try:
             if not self._alone:
-                # Yield, so that tasks that have already received frames join this group commit.
-                await trio.lowlevel.cancel_shielded_checkpoint()
+                await process_ready_io()  # frames that wait in sockets join this group commit
             journal.add(self._record.take(self.acceptor.keep))
             number = journal.number
             self._rotate()

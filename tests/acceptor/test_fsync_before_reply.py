@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 import threading
 from collections.abc import Sequence
 from contextlib import closing
@@ -396,6 +397,28 @@ async def test_those_who_come_by_turns_share_their_writes(mock_clock: MockClock)
         for client in range(4):
             nursery.start_soon(write, client)
     assert disk.syncs - syncs < 40
+
+
+async def test_a_frame_that_waits_in_a_socket_joins_the_group_commit(mock_clock: MockClock) -> None:
+    disk = SlowDisk()
+    host = Host(IDENTITY, disk)
+    await vote(host, b"0" * 16, 0)  # in a thread, because the disk's latency is not known yet
+    syncs = disk.syncs
+    sender, receiver = socket.socketpair()
+
+    async def serve(ver: int) -> None:
+        await trio.lowlevel.wait_readable(receiver)
+        receiver.recv(1)
+        await vote(host, b"2" * 16, ver)
+
+    with sender, receiver:
+        for ver in range(1, 41, 2):  # repeated, because trio runs tasks in a random order
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(serve, ver + 1)
+                await wait_all_tasks_blocked()
+                sender.send(b"x")
+                await vote(host, b"1" * 16, ver)
+    assert disk.syncs - syncs == 20
 
 
 async def test_a_client_that_is_alone_does_not_wait_for_others(mock_clock: MockClock) -> None:
