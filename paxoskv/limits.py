@@ -318,7 +318,14 @@ TURN_TIME: Final = 0.05
 TURN_SLICE: Final = 0.0025
 """For this long after its write turn began, a client may start further writes of the key. A longer
 slice raises throughput, but every other writer waits longer, above all when a member fails."""
-assert TURN_SLICE < TURN_TIME / 2
+
+TURN_ROUNDS: Final = 3
+"""A handoff of the turn takes almost as long as a round. So if rounds are slow, the slice is
+extended until the client has had this many, up to ``MAX_TURN_SLICE``."""
+
+MAX_TURN_SLICE: Final = 2 * TURN_SLICE
+"""The longest that a slice is extended to."""
+assert MAX_TURN_SLICE < TURN_TIME / 2
 
 MAX_QUEUED_WRITERS: Final = 256
 """The most clients in the writer queue of one key. Waiting in a longer queue would be pointless."""

@@ -7,19 +7,26 @@ writes without one, and at worst has to duel.
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Callable
 from typing import Final, NamedTuple, TypeVar
 from zlib import crc32
 
 import trio
 
-from ..limits import CONTENTION_MEMORY, MAX_CONTENDED_KEYS, TURN_SLICE, TURN_TIME, TURN_TIMEOUT
+from ..limits import (
+    CONTENTION_MEMORY,
+    MAX_CONTENDED_KEYS,
+    MAX_TURN_SLICE,
+    TURN_ROUNDS,
+    TURN_SLICE,
+    TURN_TIME,
+    TURN_TIMEOUT,
+)
 from ..paxos.messages import LatestChosen
 from ..paxos.operation import Known, to_known
 from ..paxos.requests import COMMIT, PASS, TURN, Array
 from ..tasks import process_ready_io
-from ._commits import CommitNotices
 from ._pending import Pending
+from ._rounds import Rounds
 from ._version_cache import VersionCache
 from .cluster import Cluster
 from .link import Link
@@ -31,6 +38,18 @@ _PROBE_BACKOFF: Final = 4
 
 _WAIT_MARGIN: Final = 1.5
 """A wait for a turn is normal until it has lasted so many times as long as the previous one."""
+
+
+class WriteTurn(NamedTuple):
+    """A client's turn to write a key.
+
+    Attributes:
+        began: when it was granted, or the client gave up waiting for it, on trio's clock.
+        rounds_before: how many rounds the client had begun by then.
+    """
+
+    began: float
+    rounds_before: int
 
 
 class _Pass(NamedTuple):
@@ -100,8 +119,7 @@ class Turns:
         cache: the latest versions that the client knows. Those that come with turns are added.
         locks: the keys that calls of this client are writing now.
         nursery: runs the tasks that pass turns on.
-        grace_period: returns how many seconds an acceptor may take to respond.
-        notices: the commit notices that the client has not sent yet.
+        rounds: the client's rounds.
         enabled: whether the client ever waits for turns.
 
     Attributes:
@@ -115,8 +133,7 @@ class Turns:
         cache: VersionCache,
         locks: KeyLocks,
         nursery: trio.Nursery,
-        grace_period: Callable[[], float],
-        notices: CommitNotices,
+        rounds: Rounds,
         *,
         enabled: bool,
     ) -> None:
@@ -125,13 +142,11 @@ class Turns:
         self._cache = cache
         self._locks = locks
         self._nursery = nursery
-        self._grace_period = grace_period
-        self._notices = notices
+        self._rounds = rounds
         self._enabled = enabled
         self._last_wait = 0.0  # how many seconds the latest turn took to come
         self._passes: OrderedDict[str, _Pass] = OrderedDict()  # the latest for each key
-        # Turns that the client holds and no call is using, each with the time at which it began.
-        self._kept: OrderedDict[str, float] = OrderedDict()
+        self._kept: OrderedDict[str, WriteTurn] = OrderedDict()  # held, but no call is using them
         # The acceptor that granted each turn. It gets the Pass, even if it has become slow since.
         self._granted_by: OrderedDict[str, Link] = OrderedDict()
         self._waiting: dict[trio.CancelScope, Link] = {}  # the waits, with their coordinators
@@ -141,29 +156,30 @@ class Turns:
         if self._enabled:
             _put_last(self.contended, key, trio.current_time() + CONTENTION_MEMORY)
 
-    async def take(self, key: str, deadline: float) -> float | None:
+    async def take(self, key: str, deadline: float) -> WriteTurn | None:
         """Wait for the turn to write a :attr:`contended` key, for ``TURN_TIMEOUT`` at most.
 
         Returns:
-            When the turn began or the client gave up waiting, on trio's clock. None if the key is
-            no longer contended, so that no turn is needed.
+            The turn, even if the wait has timed out. None if the key is no longer contended, so
+            that no turn is needed.
         """
         now = trio.current_time()
         if now >= self.contended[key]:
             del self.contended[key]
             return None
-        since = self._kept.pop(key, None)
-        if since is not None and now < since + TURN_TIME:
-            return since
+        kept = self._kept.pop(key, None)
+        if kept is not None and now < kept.began + TURN_TIME:
+            return kept
         before = self._cache.known(key)
         with trio.move_on_at(min(deadline, now + TURN_TIMEOUT)):
             while self._enabled and (coordinator := self._coordinator(key)):
                 if await self._wait_in_queue(key, coordinator):
                     break
-        self._last_wait = trio.current_time() - now
+        turn = WriteTurn(trio.current_time(), self._rounds.count)
+        self._last_wait = turn.began - now
         if self._cache.known(key) != before:
             self.mark_contended(key)
-        return trio.current_time()
+        return turn
 
     async def _wait_in_queue(self, key: str, coordinator: Link) -> bool:
         """Wait until the coordinator grants the turn, or seems to have failed.
@@ -203,14 +219,14 @@ class Turns:
         while the queue moves: the holder of the turn awaits the coordinator's vote, and between two
         turns the previous holder awaits the acknowledgement of its Pass.
         """
-        timeout = self._grace_period()
+        timeout = self._rounds.grace_period()
         normal_wait = min(_WAIT_MARGIN * self._last_wait, TURN_TIMEOUT / _PROBE_BACKOFF)
         interval = timeout
         link, passed, written = self._passes.get(key, (None, None, None))
         if passed and link is coordinator and trio.current_time() < passed.sent + timeout:
             await self._expect(passed, coordinator, 2 * timeout)
             if passed.last_reply is not None and written == self._cache.known(key):
-                self._notices.postpone(key)
+                self._rounds.notices.postpone(key)
             interval += normal_wait
         while not await _is_set_within(granted, interval):
             await self._expect(self._cluster.ask_once(coordinator), coordinator, timeout)
@@ -219,14 +235,14 @@ class Turns:
     async def _expect(self, request: Pending, coordinator: Link, timeout: float) -> None:
         """Wait for a response. Without one, mark the coordinator as slow, which ends the wait."""
         if not await _is_set_within(request.answered, timeout):
-            coordinator.mark_slow(self._grace_period)  # see `links_changed`
+            coordinator.mark_slow(self._rounds.grace_period)  # see `links_changed`
 
     def links_changed(self) -> None:
         """Stop waiting for coordinators that are down or slow."""
         for scope, coordinator in self._waiting.items():
             if not coordinator.responsive:
                 scope.cancel()
-                self._notices.flush()  # the next coordinator must know the latest version
+                self._rounds.notices.flush()  # the next coordinator must know the latest version
 
     def close(self) -> None:
         """End all waits for turns, and begin no new one."""
@@ -234,24 +250,29 @@ class Turns:
         for scope in self._waiting:
             scope.cancel()
 
-    def end(self, key: str, turn: float | None, written: Known | None) -> None:
+    def end(self, key: str, turn: WriteTurn | None, written: Known | None) -> None:
         """Keep the turn of a call for the next call of this client, or pass it on.
 
-        A client may write several versions in one turn, for ``TURN_SLICE``. If it has written
-        nothing, it keeps the turn, because a caller may read a version and then set the next one.
-        If that set had to queue again, another client would always write the version first.
+        A client may write several versions in one turn. If it has written nothing, it keeps the
+        turn, because a caller may read a version and then set the next one. If that set had to
+        queue again, another client would always write the version first.
 
         Args:
             key: the key.
             turn: what :meth:`take` returned to the call; None if the call has not waited.
             written: the version that the call has written, if any.
         """
-        if turn is not None and (written is None or trio.current_time() < turn + TURN_SLICE):
+        if turn is not None and (written is None or self._has_time_left(turn)):
             _put_last(self._kept, key, turn)
             if written is not None:
                 self._nursery.start_soon(self._pass_if_unused, key, written)
         elif written is not None and (turn is not None or key in self.contended):
             self._pass(key, written)
+
+    def _has_time_left(self, turn: WriteTurn) -> bool:
+        """Return whether another write may begin in a turn."""
+        is_extended = self._rounds.count < turn.rounds_before + TURN_ROUNDS
+        return trio.current_time() < turn.began + (MAX_TURN_SLICE if is_extended else TURN_SLICE)
 
     @trio.lowlevel.enable_ki_protection
     async def _pass_if_unused(self, key: str, written: Known) -> None:

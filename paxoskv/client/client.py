@@ -51,7 +51,7 @@ from ..values import to_entry
 from ..wire.tls import Connect
 from ._call import CONFIRMED, UNFINISHED, Call, Outcome
 from ._rounds import Rounds
-from ._turns import KeyLocks, Turns
+from ._turns import KeyLocks, Turns, WriteTurn
 from ._version_cache import VersionCache
 from ._watching import Watching
 from .cluster import Cluster
@@ -70,7 +70,7 @@ TOMBSTONE: Final = None
 """The encoded value of a deletion."""
 
 _NO_TURN: Final = None
-"""In place of the start time of a write turn: the key is not contended, so the call needs none."""
+"""In place of a write turn: the key is not contended, so the call needs none."""
 
 Computed: TypeAlias = bytes | Literal[Nothing.NOTHING] | None
 
@@ -167,8 +167,7 @@ class Client:
             self._version_cache,
             self._key_locks,
             nursery,
-            self.rounds.grace_period,
-            self.rounds.notices,
+            self.rounds,
             enabled=courtesy,
         )
         # Whether the last uncached key turned out to be new. If so, a put to another uncached key
@@ -223,23 +222,23 @@ class Client:
             what = "another write of this client to the key"
             raise self.rounds.too_late(f"{name} {key!r}", what)
 
-    async def _wait_for_turn(self, name: str, key: str, deadline: float) -> float | None:
+    async def _wait_for_turn(self, name: str, key: str, deadline: float) -> WriteTurn | None:
         """Wait for the write turn on a :attr:`~.Turns.contended` key.
 
         Returns:
-            When the turn began, or ``_NO_TURN``; the argument for :meth:`_end_turn`.
+            The turn, or ``_NO_TURN``; the argument for :meth:`_end_turn`.
 
         Raises:
             Unavailable: the deadline has passed. This attempt has written nothing.
         """
         turn = await self._turns.take(key, deadline)
-        if turn is not _NO_TURN and turn >= deadline:
+        if turn is not _NO_TURN and turn.began >= deadline:
             what = "its turn among the clients that write the key"
             raise self.rounds.too_late(f"{name} {key!r}", what)
         return turn
 
     def _end_turn(
-        self, call: Call, chosen: Known | None, turn: float | None, *, loss_is_contention: bool
+        self, call: Call, chosen: Known | None, turn: WriteTurn | None, *, loss_is_contention: bool
     ) -> None:
         """Record any contention that a call has met, and keep or pass on its write turn.
 
@@ -277,7 +276,7 @@ class Client:
         if not self._key_locks.try_acquire(key):
             await self._wait_for_key_lock(name, key, deadline)
         try:
-            turn: float | None = _NO_TURN
+            turn: WriteTurn | None = _NO_TURN
             if key in self._turns.contended:
                 turn = await self._wait_for_turn(name, key, deadline)
             known = self._version_cache.known(key)
@@ -528,7 +527,7 @@ class Client:
         verified = False  # whether `known` was the latest version at some moment during the call
         known = None  # held here, because other calls may evict it from the cache
         while True:
-            turn: float | None = _NO_TURN
+            turn: WriteTurn | None = _NO_TURN
             if key in self._turns.contended:
                 turn = await self._wait_for_turn(name, key, deadline)
             cached = self._version_cache.known(key)

@@ -108,7 +108,9 @@ async def test_cancelling_many_calls_takes_no_search_for_each(
 
 
 @asynccontextmanager
-async def writers(members: list[Member], count: int) -> AsyncIterator[list[float]]:
+async def writers(
+    members: list[Member], count: int, round_trip: float = 3 * ROUND_TRIP
+) -> AsyncIterator[list[float]]:
     """Let clients put to "foo" until they all queue. Yield the times at which later puts end."""
     ended: list[float] = []
 
@@ -118,7 +120,7 @@ async def writers(members: list[Member], count: int) -> AsyncIterator[list[float
             ended.append(trio.current_time())
 
     for member in members:
-        member.delay = 3 * ROUND_TRIP  # one write per turn, and a queue longer than `COMMIT_DELAY`
+        member.delay = round_trip
     async with AsyncExitStack() as stack:
         clients = [
             await stack.enter_async_context(open_kv(addresses(members))) for _ in range(count)
@@ -141,7 +143,8 @@ async def test_a_queued_write_costs_one_round_and_two_frames_to_the_coordinator(
     autojump_clock: MockClock,
 ) -> None:
     """There are no probes, no frames for commits alone, and no explicit replies to votes."""
-    async with network() as members, writers(members, 6) as ended:
+    # One write per turn, and a queue that is longer than `COMMIT_DELAY`.
+    async with network() as members, writers(members, 4, 6 * ROUND_TRIP) as ended:
         await trio.sleep(0.12)
         for member in members:
             frames = Counter(tuple(kind for kind, *_ in each.requests) for each in member.frames)
@@ -152,14 +155,28 @@ async def test_a_queued_write_costs_one_round_and_two_frames_to_the_coordinator(
             assert all(abs(count - len(ended)) <= 1 for count in frames.values())
 
 
-@pytest.mark.parametrize("offset", [0.5, 3.5])
+@pytest.mark.parametrize(
+    ("round_trip", "writes"), [(0.00045, 6), (0.001, 3), (0.0015, 3), (0.003, 2), (0.006, 1)]
+)
+async def test_a_turn_has_a_time_slice_or_three_rounds_but_is_never_long(
+    autojump_clock: MockClock, round_trip: float, writes: int
+) -> None:
+    async with network() as members, writers(members, 2, round_trip):
+        coordinator = keeper_of(members, "foo")
+        await trio.sleep(30 * round_trip)
+        kinds = [kind for kind, *_ in coordinator.requests if kind in {ACCEPT, PASS}]
+    passes = [index for index, kind in enumerate(kinds) if kind == PASS]
+    assert {after - before - 1 for before, after in pairwise(passes)} == {writes}
+
+
+@pytest.mark.parametrize("offset", [0.5, 3.5, 6.5])
 async def test_a_long_queue_notices_a_frozen_coordinator_as_soon_as_a_short_one(
     autojump_clock: MockClock, offset: float
 ) -> None:
     """It freezes between two turns, or during one."""
     async with network() as members, writers(members, 12) as ended:
-        await trio.sleep(7 * ROUND_TRIP)  # a turn takes 6
-        await trio.sleep_until(ended[-1] + (6 + offset) * ROUND_TRIP)
+        await trio.sleep(10 * ROUND_TRIP)  # a turn takes 9, with two writes
+        await trio.sleep_until(ended[-1] + (9 + offset) * ROUND_TRIP)
         keeper_of(members, "foo").freeze()
         await trio.sleep(0.1)
         ended.append(trio.current_time())
