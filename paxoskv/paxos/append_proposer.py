@@ -65,6 +65,14 @@ class AppendProposer(Proposer):
         return self.quorums.obliging
 
     @property
+    def _backoff_window(self) -> float:
+        """Linear while the own proposal may be chosen; otherwise exponential.
+
+        The outcome must be learned before other writers have made the acceptors drop the version.
+        """
+        return super()._backoff_window if self.maybe is None else 1.0 + self.lost
+
+    @property
     def is_abandoned(self) -> bool:
         """Whether the own proposal was sent, and can no longer be chosen."""
         return self._prospects.is_abandoned

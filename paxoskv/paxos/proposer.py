@@ -173,14 +173,19 @@ class Proposer:
     # --- contention ----------------------------------------------------------------------------
 
     def _back_off(self) -> Backoff | None:
-        """Back off exponentially, so that a competing proposer can finish."""
+        """Back off, so that a competing proposer can finish."""
         if self._backing_off:
             return None
         if not self._refused:
             raise ProtocolError("the acceptors contradict what they said before")
         self._backing_off = True
         self.lost += 1
-        return Backoff(0.0, min(2.0 ** min(self.lost, 16), MAX_BACKOFF_ROUND_TRIPS))
+        return Backoff(0.0, min(self._backoff_window, MAX_BACKOFF_ROUND_TRIPS))
+
+    @property
+    def _backoff_window(self) -> float:
+        """The longest backoff after this many refused attempts, in round trips."""
+        return 2.0 ** min(self.lost, 16)
 
     def _leave_fast_path(self) -> Backoff | None:
         """Wait before phase 1, because a quorum of replies at ballot 0 has decided nothing."""

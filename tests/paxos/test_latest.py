@@ -244,6 +244,25 @@ def test_r7_a_put_goes_on_only_when_its_proposal_cannot_be_chosen_any_more() -> 
     assert appender.receive(B, Found(30, other, 30)) == Done(Indeterminate(Latest(30, other)))
 
 
+@pytest.mark.parametrize(
+    ("has_proposed", "windows"), [(False, [2, 4, 8, 16]), (True, [2, 3, 4, 5])]
+)
+def test_a_put_that_may_be_chosen_retries_before_its_version_is_dropped(
+    has_proposed: bool, windows: list[int]
+) -> None:
+    """Its backoff grows slowly. After 16 round trips, others may have written 16 versions."""
+    appender = Appender(Instance("foo", 1), proposal_of(ME, b"mine"), THREE, Ballots(ME))
+    appender.ask()
+    if has_proposed:
+        appender.receive(A, Promise(None, 0))
+        assert isinstance(appender.receive(B, Promise(None, 0)), Accept)
+    for attempt, window in enumerate(windows, 1):
+        refusal = Refusal(Ballot(100 * attempt, OTHER), None, 0)
+        appender.receive(A, refusal)
+        assert appender.receive(B, refusal) == Backoff(0, window)
+        assert isinstance(appender.ask(), Prepare)
+
+
 def test_r7_a_version_dropped_before_anything_was_proposed_shows_where_to_go_on() -> None:
     ballots = Ballots(ME)
     appender = Appender(Instance("foo", 1), proposal_of(ME, b"x"), THREE, ballots)
