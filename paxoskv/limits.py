@@ -320,8 +320,8 @@ TURN_SLICE: Final = 0.0025
 slice raises throughput, but every other writer waits longer, above all when a member fails."""
 
 TURN_ROUNDS: Final = 3
-"""A handoff of the turn takes almost as long as a round. So if rounds are slow, the slice is
-extended until the client has had this many, up to ``MAX_TURN_SLICE``."""
+"""A handoff of the turn takes almost as long as a round. So on the fast path, the slice is
+extended until the client has had this many rounds, up to ``MAX_TURN_SLICE``."""
 
 MAX_TURN_SLICE: Final = 2 * TURN_SLICE
 """The longest that a slice is extended to."""

@@ -91,6 +91,7 @@ class Rounds:
         attempts: how many ballots the calls have begun.
         notices: the commit notices that are still to be sent.
         refusal: why no call can begin now, or None.
+        fast_path: whether writes use the fast path: it is allowed, and a fast quorum is responsive.
     """
 
     def __init__(
@@ -107,8 +108,8 @@ class Rounds:
         self.attempts = 0
         self.notices = CommitNotices(cluster, self._set_timer)
         self.refusal: Exception | None = None
+        self.fast_path = fast
         self._fast_allowed = fast
-        self._fast_path = fast  # whether it is allowed, and a fast quorum is responsive
         self._cluster = cluster
         self._unanimity = Unanimity(cluster)
         self._ballots = ballots
@@ -310,7 +311,7 @@ class Rounds:
             if call.operation is None:
                 if call.begin is not None:
                     call.operation = call.begin(quorums, self._ballots)
-                elif not self._fast_path and request[KIND] == ACCEPT:
+                elif not self.fast_path and request[KIND] == ACCEPT:
                     call.operation = operation_of(request, me, quorums, self._ballots, fast=False)
             elif begins := call.operation.quorums is not quorums:
                 call.operation.enter(quorums)
@@ -362,7 +363,7 @@ class Rounds:
             took = min(now - round_.began, 8 * self._round_trip)  # limit the weight of an outlier
             self._round_trip += (took - self._round_trip) / 8
             round_.due = now + self.grace_period()
-        if not self._fast_path:
+        if not self.fast_path:
             self._leave_fast_path(round_)
 
     def _abandon_unneeded_rounds(self) -> None:
@@ -389,9 +390,9 @@ class Rounds:
         links = self._cluster.links
         if links:
             responsive = sum([link.responsive for link in links.values()])
-            self._fast_path = self._fast_allowed and responsive >= self._cluster.quorums.fast_quorum
+            self.fast_path = self._fast_allowed and responsive >= self._cluster.quorums.fast_quorum
             for round_ in self._open:
-                if not self._fast_path:
+                if not self.fast_path:
                     self._leave_fast_path(round_)
                 if round_.fan_out.links is not links:
                     self._move_to_new_epoch(round_)

@@ -173,7 +173,7 @@ class Turns:
         before = self._cache.known(key)
         with trio.move_on_at(min(deadline, now + TURN_TIMEOUT)):
             while self._enabled and (coordinator := self._coordinator(key)):
-                if await self._wait_in_queue(key, coordinator):
+                if await self._wait_in_queue(key, coordinator, since=now):
                     break
         turn = WriteTurn(trio.current_time(), self._rounds.count)
         self._last_wait = turn.began - now
@@ -181,11 +181,16 @@ class Turns:
             self.mark_contended(key)
         return turn
 
-    async def _wait_in_queue(self, key: str, coordinator: Link) -> bool:
+    async def _wait_in_queue(self, key: str, coordinator: Link, since: float) -> bool:
         """Wait until the coordinator grants the turn, or seems to have failed.
 
         A client that gets no turn leaves the queue, also if this is cancelled. Otherwise everybody
         behind it would have to wait for its turn to time out.
+
+        Args:
+            key: the key.
+            coordinator: its coordinator.
+            since: when the call began to wait, possibly for an earlier coordinator.
 
         Returns:
             Whether the turn was granted. If not, another acceptor may be the coordinator by now.
@@ -197,7 +202,7 @@ class Turns:
         self._waiting[scope] = coordinator
         try:
             with scope:
-                await self._monitor_until(request.answered, key, coordinator)
+                await self._monitor_until(request.answered, key, coordinator, since)
                 latest = request.last_reply
                 if isinstance(latest, LatestChosen) and latest.proposal is not None:
                     self._cache.keep(key, to_known(latest.ver, latest.proposal))
@@ -210,7 +215,9 @@ class Turns:
             if key not in self._granted_by:
                 self._send_pass(key, coordinator, None)
 
-    async def _monitor_until(self, granted: trio.Event, key: str, coordinator: Link) -> None:
+    async def _monitor_until(
+        self, granted: trio.Event, key: str, coordinator: Link, since: float
+    ) -> None:
         """Wait for the turn, and mark the coordinator as slow if it stops responding.
 
         Its silence alone proves nothing, because the queue may be long. But probes from every
@@ -221,7 +228,9 @@ class Turns:
         """
         timeout = self._rounds.grace_period()
         normal_wait = min(_WAIT_MARGIN * self._last_wait, TURN_TIMEOUT / _PROBE_BACKOFF)
-        interval = timeout
+        # When a coordinator is killed, its whole queue arrives here at once. If all of them checked
+        # at the same time, the load would make this coordinator seem slow as well.
+        interval = timeout + (trio.current_time() - since)
         link, passed, written = self._passes.get(key, (None, None, None))
         if passed and link is coordinator and trio.current_time() < passed.sent + timeout:
             await self._expect(passed, coordinator, 2 * timeout)
@@ -271,7 +280,8 @@ class Turns:
 
     def _has_time_left(self, turn: WriteTurn) -> bool:
         """Return whether another write may begin in a turn."""
-        is_extended = self._rounds.count < turn.rounds_before + TURN_ROUNDS
+        rounds = self._rounds
+        is_extended = rounds.fast_path and rounds.count < turn.rounds_before + TURN_ROUNDS
         return trio.current_time() < turn.began + (MAX_TURN_SLICE if is_extended else TURN_SLICE)
 
     @trio.lowlevel.enable_ki_protection

@@ -183,6 +183,31 @@ async def test_a_long_queue_notices_a_frozen_coordinator_as_soon_as_a_short_one(
         assert max(after - before for before, after in pairwise(ended)) < 35 * ROUND_TRIP
 
 
+async def test_a_queue_that_moves_does_not_probe_its_next_coordinator_all_at_once(
+    autojump_clock: MockClock,
+) -> None:
+    async with network() as members, writers(members, 12, ROUND_TRIP):
+        keeper_of(members, "foo").stop()
+        await trio.sleep(12 * ROUND_TRIP)
+        assert sum(each.requests.count([TURN, "foo"]) for each in members) >= 11
+        probes = [
+            frame
+            for member in members
+            for frame in member.frames
+            if not (frame.requests or frame.chosen)
+        ]
+        assert len(probes) <= 3
+
+
+async def test_a_turn_is_not_extended_on_the_slow_path(autojump_clock: MockClock) -> None:
+    """Every write takes two rounds, so the others wait long enough as it is."""
+    async with network() as members, writers(members, 2, 1.5 * ROUND_TRIP) as ended:
+        coordinator = keeper_of(members, "foo")
+        next(each for each in members if each is not coordinator).stop()
+        await trio.sleep(60 * ROUND_TRIP)
+        assert coordinator.requests.count([PASS, "foo"]) >= len(ended) - 3 > 5
+
+
 async def test_a_watcher_hears_of_each_queued_write_at_once(autojump_clock: MockClock) -> None:
     async with (
         network() as members,
