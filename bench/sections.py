@@ -152,12 +152,20 @@ SECTIONS: Final = {
         "Over half of the client's time goes into trio's scheduler and system calls, and no "
         "function of paxoskv takes more than 3 % of it. Callers in one process share these costs; "
         "processes cannot.\n\n"
+        "The largest single cost is the round's nursery, which paxoskv keeps by design. With "
+        "callbacks in its place, `get` is about 35 % faster and `set` 15 %. Bypassing most of the "
+        "validation and bookkeeping, in both client and acceptor, gains 15 to 20 %. Garbage "
+        "collection and buffer sizes make no measurable difference. These bounds come from "
+        "modified copies of the package, in 16 or more short runs interleaved with the original."
+        "\n\n"
         "Writes to one key are sequential: each version needs its own round and an fsync on each "
         "acceptor, while etcd's leader orders many puts in one fsync. Combining the puts of "
         "different clients would leave them unsure of their versions if the combining client "
         "failed (R7). These callers write again at once, so a [write "
-        "turn](how-it-works.md#write-turns) may serve two versions. Passing it on takes "
-        "about as long as a write.",
+        "turn](how-it-works.md#write-turns) serves up to three versions, and the median latency "
+        "hides the wait for the turn. Passing it on takes almost as long as a write. Longer turns "
+        "would raise the throughput, but every other writer would wait longer, above all when a "
+        "member fails.",
     ),
     "distance": Section(
         "Distance",

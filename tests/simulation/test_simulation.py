@@ -19,21 +19,21 @@ MAX_SEEDS = 150
 
 FIRST_SEEDS = {
     "r1_the_word_comes_before_the_disk": 1,
-    "r1_reads_rest_on_nothing": 2,
+    "r1_reads_rest_on_nothing": 6,
     "r2_a_promise_does_not_tell_the_vote": 2,
     "r3_a_vote_below_the_promise": 2,
     "r3_two_proposals_get_a_vote_at_one_ballot": 1,
     "r4_nothing_obliges": 2,
-    "r4_a_majority_is_enough_at_ballot_0": 1,
+    "r4_a_majority_is_enough_at_ballot_0": 2,
     "r5_proposals_of_one_client_have_the_same_id": 3,
     "r6_a_get_believes_a_minority": 6,
     "r6_a_get_from_memory": 1,
-    "r7_a_put_ignores_the_tops": 3,
+    "r7_a_put_ignores_the_tops": 58,
     "r7_a_put_is_given_up_too_early": 3,
     "r8_a_commit_goes_by_the_version_alone": 7,
     "r8_the_proposal_of_a_cancelled_call_counts_as_chosen": 28,
-    "r8_what_is_chosen_is_not_heard": 4,
-    "r8_what_is_chosen_is_forgotten_with_the_journal": 8,
+    "r8_what_is_chosen_is_not_heard": 1,
+    "r8_what_is_chosen_is_forgotten_with_the_journal": 4,
     "r9_dead_keys_are_forgotten": 1,
     "r9_the_floor_is_not_saved": 2,
     "r9_a_dropped_version_counts_as_new": 1,
@@ -55,7 +55,7 @@ FIRST_SEEDS = {
     "r13_4_what_newcomers_learn_is_not_in_the_journal": 2,
     "r13_5_all_eras_share_ballot_0": 2,
     "r13_5_void_votes_count": 16,
-    "r13_6_a_put_is_given_up_when_its_epoch_ends": 59,
+    "r13_6_a_put_is_given_up_when_its_epoch_ends": 24,
 }
 """The seed to try first, which only saves time. If a test gets slow, ``-rP`` shows a better one."""
 
