@@ -87,7 +87,7 @@ class Connection:
         self._stream = stream
         self._sender = Sender(stream)
         self._buffer = FrameBuffer(MAX_GREETING_BYTES)
-        self._incomplete = 0  # the bytes of an incomplete frame in the buffer, as counted in `held`
+        self._buffered = 0  # the bytes in the buffer, as last counted in `held`
         self._client = b""  # the client's id, once its hello has arrived
         self._epoch = self._host.membership.epoch  # the latest epoch sent to the client
         self._watches: ClientWatches | None = None  # created by the client's first watch
@@ -141,7 +141,7 @@ class Connection:
             try:
                 # Not in a variable, where the data would stay in memory while the client is idle.
                 while await self._handle_data(await self._receive(), nursery):
-                    if self._incomplete and self._client and not self._reporting:
+                    if self._buffered and self._client and not self._reporting:
                         self._reporting = True
                         nursery.start_soon(self._report_progress)
             finally:
@@ -167,7 +167,7 @@ class Connection:
         while True:
             await trio.sleep(PROGRESS_INTERVAL)
             is_busy = self.idle_since == math.inf
-            if not (is_busy or self._incomplete):
+            if not (is_busy or self._buffered):
                 break
             if is_busy or self.idle_since != before:
                 before = self.idle_since
@@ -188,7 +188,7 @@ class Connection:
             if not self._client:
                 with trio.fail_at(self._began + GREETING_TIMEOUT):
                     return await self._stream.receive()
-            if self._incomplete:
+            if self._buffered:
                 with trio.fail_at(self._began + STALLED_FRAME_TIMEOUT):
                     data = await self._stream.receive()
                 # Data extends the deadline, but never to more than one timeout from now.
@@ -208,13 +208,13 @@ class Connection:
         """
         if not data:
             return False
-        if not self._client and not self._incomplete and begins_tls(data):
+        if not self._client and not self._buffered and begins_tls(data):
             raise ProtocolError("it speaks TLS, and this acceptor was started without certificates")
         host = self._host
         answers = bytearray()
         needs_sync = False  # whether any of these answers may depend on unsynced state
         work = 0  # requests and frames since this task last yielded
-        is_next_frame = bool(self._client) and not self._incomplete  # whether the rest begins one
+        is_next_frame = bool(self._client) and not self._buffered  # whether the rest begins one
         frames = self._buffer.feed(data)
         data = b""
         for payload in frames:
@@ -225,6 +225,7 @@ class Connection:
                 self._send_epoch(nursery)
                 continue
             if host.full:
+                self._hold_buffer()
                 if answers:  # send them first, or a disk failure during the wait would go unnoticed
                     await self._send(answers, needs_sync)
                 answers, needs_sync = bytearray(), False
@@ -249,7 +250,7 @@ class Connection:
                 continue
             size = len(payload)
             payload = b""
-            self._hold_incomplete()
+            self._hold_buffer()
             self._server.hold(self, size)
             for piece in host.pieces(answer, self._client):
                 answers += piece
@@ -257,7 +258,7 @@ class Connection:
                 answers, work = bytearray(), 0
                 await trio.lowlevel.checkpoint()  # let other connections run
             self._server.hold(self, -size)
-        self._hold_incomplete()
+        self._hold_buffer()
         if answers:
             if not needs_sync and host.writer_queues:
                 # A Pass wakes the task that grants the next turn. Let that send first: it is on the
@@ -265,7 +266,7 @@ class Connection:
                 for _ in range(2):  # trio runs the tasks of one pass in any order
                     await trio.lowlevel.checkpoint()
             await self._send(answers, needs_sync)
-        if is_next_frame and self._incomplete:  # the time spent answering does not count against it
+        if is_next_frame and self._buffered:  # the time spent answering does not count against it
             self._began = trio.current_time()
         return True
 
@@ -291,11 +292,11 @@ class Connection:
             self._watches.fire(request.number)
         return False
 
-    def _hold_incomplete(self) -> None:
+    def _hold_buffer(self) -> None:
         """Count what is left in the buffer as held."""
-        before, self._incomplete = self._incomplete, len(self._buffer)
-        if self._incomplete != before:
-            self._server.hold(self, self._incomplete - before)
+        before, self._buffered = self._buffered, len(self._buffer)
+        if self._buffered != before:
+            self._server.hold(self, self._buffered - before)
 
     async def _send(self, answers: bytearray, needs_sync: bool) -> None:
         """Send answers, after the state that they depend on is durable (R1).

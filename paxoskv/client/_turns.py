@@ -171,17 +171,21 @@ class Turns:
         if kept is not None and now < kept.began + TURN_TIME:
             return kept
         before = self._cache.known(key)
+        probe_delay = 0.0
         with trio.move_on_at(min(deadline, now + TURN_TIMEOUT)):
             while self._enabled and (coordinator := self._coordinator(key)):
-                if await self._wait_in_queue(key, coordinator, since=now):
+                if await self._wait_in_queue(key, coordinator, probe_delay):
                     break
+                # If a coordinator is killed, its whole queue moves at once. Simultaneous probes
+                # would make the next one seem slow too, so each waiter delays its own differently.
+                probe_delay = 0.0 if coordinator.up else trio.current_time() - now
         turn = WriteTurn(trio.current_time(), self._rounds.count)
         self._last_wait = turn.began - now
         if self._cache.known(key) != before:
             self.mark_contended(key)
         return turn
 
-    async def _wait_in_queue(self, key: str, coordinator: Link, since: float) -> bool:
+    async def _wait_in_queue(self, key: str, coordinator: Link, probe_delay: float) -> bool:
         """Wait until the coordinator grants the turn, or seems to have failed.
 
         A client that gets no turn leaves the queue, also if this is cancelled. Otherwise everybody
@@ -190,7 +194,7 @@ class Turns:
         Args:
             key: the key.
             coordinator: its coordinator.
-            since: when the call began to wait, possibly for an earlier coordinator.
+            probe_delay: by how many seconds to postpone the first check of the coordinator.
 
         Returns:
             Whether the turn was granted. If not, another acceptor may be the coordinator by now.
@@ -202,7 +206,7 @@ class Turns:
         self._waiting[scope] = coordinator
         try:
             with scope:
-                await self._monitor_until(request.answered, key, coordinator, since)
+                await self._monitor_until(request.answered, key, coordinator, probe_delay)
                 latest = request.last_reply
                 if isinstance(latest, LatestChosen) and latest.proposal is not None:
                     self._cache.keep(key, to_known(latest.ver, latest.proposal))
@@ -216,21 +220,20 @@ class Turns:
                 self._send_pass(key, coordinator, None)
 
     async def _monitor_until(
-        self, granted: trio.Event, key: str, coordinator: Link, since: float
+        self, granted: trio.Event, key: str, coordinator: Link, probe_delay: float
     ) -> None:
         """Wait for the turn, and mark the coordinator as slow if it stops responding.
 
         Its silence alone proves nothing, because the queue may be long. But probes from every
-        waiter would cost more than the writes. So each client checks once, as it joins the queue,
-        and again only if the wait is unusually long. That is enough to notice a failure at once
-        while the queue moves: the holder of the turn awaits the coordinator's vote, and between two
-        turns the previous holder awaits the acknowledgement of its Pass.
+        waiter would cost more than the writes. So each client checks once, ``probe_delay``
+        seconds after joining the queue, and again only if the wait is unusually long. That is
+        enough to notice a failure at once while the queue moves: the holder of the turn awaits the
+        coordinator's vote, and between two turns the previous holder awaits the acknowledgement of
+        its Pass.
         """
         timeout = self._rounds.grace_period()
         normal_wait = min(_WAIT_MARGIN * self._last_wait, TURN_TIMEOUT / _PROBE_BACKOFF)
-        # When a coordinator is killed, its whole queue arrives here at once. If all of them checked
-        # at the same time, the load would make this coordinator seem slow as well.
-        interval = timeout + (trio.current_time() - since)
+        interval = timeout + probe_delay
         link, passed, written = self._passes.get(key, (None, None, None))
         if passed and link is coordinator and trio.current_time() < passed.sent + timeout:
             await self._expect(passed, coordinator, 2 * timeout)

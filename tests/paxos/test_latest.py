@@ -247,10 +247,10 @@ def test_r7_a_put_goes_on_only_when_its_proposal_cannot_be_chosen_any_more() -> 
 @pytest.mark.parametrize(
     ("has_proposed", "windows"), [(False, [2, 4, 8, 16]), (True, [2, 3, 4, 5])]
 )
-def test_a_put_that_may_be_chosen_retries_before_its_version_is_dropped(
+def test_a_put_that_may_be_chosen_backs_off_linearly(
     has_proposed: bool, windows: list[int]
 ) -> None:
-    """Its backoff grows slowly. After 16 round trips, others may have written 16 versions."""
+    """In 16 round trips, others can write so many versions that its own is dropped."""
     appender = Appender(Instance("foo", 1), proposal_of(ME, b"mine"), THREE, Ballots(ME))
     appender.ask()
     if has_proposed:
