@@ -32,7 +32,7 @@ FIRST_SEEDS = {
     "r7_a_put_is_given_up_too_early": 3,
     "r8_a_commit_goes_by_the_version_alone": 7,
     "r8_the_proposal_of_a_cancelled_call_counts_as_chosen": 28,
-    "r8_what_is_chosen_is_not_heard": 1,
+    "r8_what_is_chosen_is_not_heard": 3,
     "r8_what_is_chosen_is_forgotten_with_the_journal": 4,
     "r9_dead_keys_are_forgotten": 1,
     "r9_the_floor_is_not_saved": 2,
@@ -55,7 +55,7 @@ FIRST_SEEDS = {
     "r13_4_what_newcomers_learn_is_not_in_the_journal": 2,
     "r13_5_all_eras_share_ballot_0": 2,
     "r13_5_void_votes_count": 16,
-    "r13_6_a_put_is_given_up_when_its_epoch_ends": 24,
+    "r13_6_a_put_is_given_up_when_its_epoch_ends": 31,
 }
 """The seed to try first, which only saves time. If a test gets slow, ``-rP`` shows a better one."""
 
