@@ -228,6 +228,11 @@ SECTIONS: Final = {
         "Lock handoff",
         "The time from the call that releases a lock until the next process holds it.",
         {LATENCY: [_handoff(2), _handoff(2, hold_ms=150), _handoff(8)]},
+        "A handoff in paxoskv takes three round trips in sequence: the holder asks for the write "
+        "turn, writes the release with an fsync on each acceptor, and commits it at the key's "
+        "coordinator, which notifies the next holder. The turn keeps the release from duelling "
+        "with clients that join the queue. Single runs of either system vary by about a quarter."
+        "\n\n"
         "etcd's latency varies widely if a process has waited for less than 100 ms, as with two "
         "processes and a 20 ms hold. Its waiter watches the key ahead of it from a past revision, "
         "and etcd 3.4 serves such a watch only after a background loop, which runs every 100 ms, "
