@@ -138,7 +138,7 @@ SECTIONS: Final = {
         {
             "throughput": _shared_key(THROUGHPUT) + _own_keys(THROUGHPUT),
             LATENCY: _own_keys(MEDIAN),
-            # A median would hide the wait for a turn, because a turn may have room for two writes.
+            # A median would hide the wait for a turn, because a turn has room for several writes.
             "latency, 99th percentile": _shared_key(latency("p99")),
             "CPU time per call: clients + members": [
                 _process(each, CPU_TIME) for each in ("set", "get")
