@@ -93,10 +93,11 @@ class Member:
     def _reply(self, request: Array, sender: bytes, epoch: int) -> Reply | None:
         """Answer a request; None: with its usual answer."""
         message, zero = to_request(request, sender), zero_of(epoch)
-        if request[0] == FIND and request[2] == END and self.key.top_from(zero) <= request[3]:
+        is_find = request[0] == FIND and request[2] == END
+        if is_find and self.get(request[1]).top_from(zero) <= request[3]:
             return None
-        is_fast = request[0] == ACCEPT and request[3] == 0 and not is_change(epoch)
-        if is_fast and self.key.vote(request[2], (sender, *request[5:], zero)):
+        is_fast = request[0] == ACCEPT and request[3:5] == (0, None) and not is_change(epoch)
+        if is_fast and self.get(request[1]).vote(request[2], (sender, *request[5:], zero)):
             reply = implicit_reply(request)
         else:
             reply = self._acceptor.handle(message)

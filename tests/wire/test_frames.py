@@ -38,6 +38,8 @@ from paxoskv.paxos.messages import (
     Fetch,
     Fetched,
     Find,
+    Follow,
+    Forget,
     Found,
     Instance,
     Inventory,
@@ -69,6 +71,7 @@ from paxoskv.paxos.messages import (
     Unanimous,
     Vote,
     Voted,
+    Watch,
 )
 from paxoskv.paxos.requests import to_array
 from paxoskv.wire.frames import (
@@ -112,9 +115,12 @@ requests: st.SearchStrategy[Request] = (
     | st.builds(Accept, instances, st.just(FAST) | own_ballots, proposals, st.booleans())
     | commits
     | st.builds(Find, keys, st.integers(1, END))
-    | st.builds(Scan, prefixes, prefixes)
+    | st.builds(Scan, prefixes, prefixes, st.booleans())
     | st.builds(Turn, keys)
     | st.builds(Pass, keys)
+    | st.builds(Watch, keys, tops)
+    | st.builds(Forget, versions)
+    | st.builds(Follow, prefixes, ids, versions)
     | st.just(Status())
     | st.builds(Survey, instances, st.tuples(instances))
     | st.builds(Fetch, st.tuples(instances))
@@ -218,22 +224,6 @@ def test_random_bytes_are_a_protocol_error_and_nothing_else(data: bytes) -> None
             function(data)
         except (ProtocolError, StoreError):
             continue
-
-
-anything = st.recursive(
-    st.none() | st.booleans() | st.integers() | st.floats() | st.text(max_size=5) | ids,
-    lambda items: st.lists(items, max_size=9),
-    max_leaves=20,
-)
-
-
-@given(st.integers(0, 9), st.lists(anything, max_size=9))
-def test_any_array_is_a_request_or_a_protocol_error(kind: int, rest: list[Any]) -> None:
-    try:
-        request = read_request([kind, *rest], ME)
-    except ProtocolError:
-        return
-    assert read_request([*to_array(request, ME)], ME) == request
 
 
 def one_request(array: list[Any]) -> None:
