@@ -20,12 +20,12 @@ OLDEST, NEWEST = 11, 15  # Python 3.x; 3.15 has no rocksdict, and skips the test
 PREVIOUS_RELEASE = "8b7f8bb"  # the commit of release 0.2.0
 
 DEPENDENCY_TESTS = (
-    *("client/test_calls.py", "client/test_dial.py", "client/test_names.py", "wire"),  # trio, idna
-    *("test_strictcbor.py", "test_values.py"),  # cbor2
+    *("client/test_calls.py", "links/test_dial.py", "links/test_names.py", "wire"),  # trio, idna
+    *("base/test_strictcbor.py", "test_values.py"),  # cbor2
     *("cli/test_commands.py", "cli/test_values.py"),  # click
     *("storage/test_rocks.py", "storage/test_keys.py", "storage/test_dead_keys.py"),  # rocksdict
     "monitoring/test_metrics.py",  # prometheus-client
-    "test_sync.py",  # outcome
+    "bridge/test_sync.py",  # outcome
 )
 
 # Many tests wait for processes and timers, so there are more workers than cores.
@@ -106,14 +106,14 @@ def docs(session: nox.Session) -> None:
 def model(session: nox.Session) -> None:
     """Run the model checker; options after ``--`` go to it."""
     session.install(".[test]")
-    session.run("python", "-m", "tests.model", *session.posargs)
+    session.run("python", "-m", "tests.checkers.model", *session.posargs)
 
 
 @nox.session
 def simulate(session: nox.Session) -> None:
     """Run the deterministic simulation; options after ``--``: ``--seeds 1000``, ``--seed N``."""
     session.install(".[test]")
-    session.run("python", "-m", "tests.simulation", *session.posargs)
+    session.run("python", "-m", "tests.checkers.simulation", *session.posargs)
 
 
 @nox.session
@@ -142,7 +142,7 @@ def deployment(session: nox.Session) -> None:
 def chaos(session: nox.Session) -> None:
     """Run the chaos test on real processes; options after ``--``: ``--seconds 60``."""
     session.install(".[test]")
-    session.run("python", "-m", "tests.chaos", *session.posargs)
+    session.run("python", "-m", "tests.checkers.chaos", *session.posargs)
 
 
 @nox.session

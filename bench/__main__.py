@@ -13,11 +13,11 @@ import trio
 
 import paxoskv
 
-from . import pages, pictures, report
+from . import report
 from .duel.command import duel
-from .machine import describe, sentence
-from .metrics import metrics
-from .progress import say
+from .harness.progress import say
+from .report import pages, pictures
+from .report.machine import describe, sentence
 from .systems import System
 from .systems.echo import Echo
 from .systems.etcd import Etcd
@@ -25,6 +25,7 @@ from .systems.paxoskv import PaxosKV
 from .systems.pysyncobj import PySyncObj
 from .systems.zookeeper import ZooKeeper
 from .workloads import WORKLOADS, Part, Record, Scale
+from .workloads.metrics import metrics
 
 PEERS: Final[tuple[System, ...]] = (Etcd(), ZooKeeper(), PySyncObj(), Echo())
 """What paxoskv is measured beside."""

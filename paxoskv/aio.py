@@ -27,10 +27,10 @@ from outcome import Error
 
 from . import kv as on_trio
 from . import local
-from ._blocks import BlockProxy, Caller, Hold
-from ._forks import this_process
-from ._portal import Call, Portal
-from ._proxies import (
+from ._bridge.blocks import BlockProxy, Caller, Hold
+from ._bridge.forks import this_process
+from ._bridge.portal import Call, Portal
+from ._bridge.proxies import (
     ClientProxy,
     ClusterProxy,
     IteratorProxy,

@@ -20,13 +20,14 @@ from random import Random
 
 import trio
 
-from .arguments import check_int, check_key, check_timeout, check_version
-from .client.cluster import Cluster
-from .client.link import Link
+from ._base.arguments import check_int, check_key, check_timeout, check_version
+from ._base.identity import Address, parse_addresses
+from ._base.tasks import background_nursery
 from .errors import Unavailable
-from .identity import Address, parse_addresses
 from .leases import bare
 from .limits import DEFAULT_TIMEOUT, MAX_ACCEPTORS, MAX_BALLOT_BY_HAND
+from .links.cluster import Cluster
+from .links.link import Link
 from .paxos.eras import ballots_of
 from .paxos.messages import (
     Accept,
@@ -46,7 +47,6 @@ from .paxos.messages import (
 )
 from .paxos.quorums import Quorums
 from .paxos.requests import to_array
-from .tasks import background_nursery
 from .values import decode_value, encode_value
 
 _ANY_IDS = [bytes([number]) for number in range(MAX_ACCEPTORS)]

@@ -13,7 +13,7 @@ from typing import Any, Literal, TypeVar
 
 import trio
 
-from .arguments import (
+from ._base.arguments import (
     check_int,
     check_key,
     check_prefix,
@@ -22,11 +22,12 @@ from .arguments import (
     check_version,
     check_wait,
 )
+from ._base.identity import Address, parse_addresses
+from ._base.tasks import Protected
 from .client.client import NOTHING, TOMBSTONE, Client, Compute, Nothing, open_client
 from .client.iterators import PrefixWatch, Scan, Watch
 from .entry import Entry
 from .errors import Compacted, Unavailable, VersionTaken
-from .identity import Address, parse_addresses
 from .leases import alike, bare, leased
 from .limits import DEFAULT_TIMEOUT
 from .locks import Block, LeaseManager, check_owner, contenders, keep, lock, open_lease_manager
@@ -34,7 +35,6 @@ from .members import change_members, current_epoch
 from .members.compaction import compact
 from .paxos import messages
 from .paxos.operation import PROPOSER, VALUE, VERSION, Known, to_known
-from .tasks import Protected
 from .values import PLAIN, decode_value, encode_value, to_entry
 from .wire.tls import Connect, connecting
 

@@ -7,17 +7,17 @@ from contextlib import AbstractAsyncContextManager, ExitStack, asynccontextmanag
 
 import trio
 
-from .acceptor.background import Background
-from .acceptor.expiry import expire
+from ._base.arguments import check_int
+from ._base.identity import Address, Identity, new_cluster
+from ._base.tasks import Protected, background_nursery
 from .acceptor.host import Host
-from .acceptor.listening import closed_at_the_end, listen
-from .acceptor.server import Server
-from .acceptor.settling import settle
-from .arguments import check_int
-from .identity import Address, Identity, new_cluster
+from .jobs.background import Background
+from .jobs.expiry import expire
+from .jobs.settling import settle
 from .limits import MAX_ACCEPTORS
+from .server.listening import closed_at_the_end, listen
+from .server.server import Server
 from .storage.keys import Memory
-from .tasks import Protected, background_nursery
 
 
 class LocalCluster:

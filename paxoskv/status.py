@@ -9,13 +9,13 @@ from ssl import SSLContext
 
 import trio
 
-from .arguments import check_timeout
-from .client.cluster import Cluster
-from .client.link import Link
-from .identity import parse_addresses
+from ._base.arguments import check_timeout
+from ._base.identity import parse_addresses
+from ._base.tasks import background_nursery
+from .links.cluster import Cluster
+from .links.link import Link
 from .paxos.messages import State
 from .paxos.requests import STATUS
-from .tasks import background_nursery
 from .wire.tls import connecting
 
 

@@ -30,10 +30,11 @@ from outcome import Error
 
 from . import kv as on_trio
 from . import local
-from ._blocks import BlockProxy, Caller, Hold, enclosing_holds
-from ._forks import this_process
-from ._portal import Call, Portal, exiting
-from ._proxies import (
+from ._base.arguments import check_wait
+from ._bridge.blocks import BlockProxy, Caller, Hold, enclosing_holds
+from ._bridge.forks import this_process
+from ._bridge.portal import Call, Portal, exiting
+from ._bridge.proxies import (
     ClientProxy,
     ClusterProxy,
     IteratorProxy,
@@ -44,7 +45,6 @@ from ._proxies import (
     mirrors,
     stop_acceptor,
 )
-from .arguments import check_wait
 from .entry import Entry
 from .errors import LeaseLost
 from .limits import DEFAULT_TIMEOUT

@@ -35,8 +35,8 @@ from tooz import coordination, locking, utils
 
 from . import kv as on_trio
 from . import sync
-from ._forks import Process, this_process
-from ._portal import Call, Portal
+from ._bridge.forks import Process, this_process
+from ._bridge.portal import Call, Portal
 from .entry import Entry
 from .errors import Compacted, LockTimeout, PaxosKVError, Unavailable, VersionTaken
 from .locks import Held, keep

@@ -18,6 +18,7 @@ from typing import Any, Final
 import cbor2
 import trio
 
+from ._base.strictcbor import AllowedTags, decode_one
 from .entry import Entry
 from .errors import ProtocolError, TooLarge
 from .leases import bare, lease_of
@@ -28,7 +29,6 @@ from .limits import (
     MAX_VALUE_DEPTH,
     MAX_WEAK_KEYS,
 )
-from .strictcbor import AllowedTags, decode_one
 
 
 def to_entry(key: str, ver: int, value: bytes | None) -> Entry:
@@ -178,7 +178,7 @@ class _Validator:
             raise TooLarge(f"a value of so many items is over the limit of {MAX_VALUE_BYTES} bytes")
 
     def _check_key(self, key: object, where: str, size: int) -> None:
-        """Check one key of a dict with ``size`` items against the rules of :mod:`.strictcbor`."""
+        """Check one key of a dict with ``size`` items against the rules of :mod:`._base.strictcbor`."""
         match key:
             case str() | bytes():
                 pass

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import signal
+import socket
 import sys
 from collections.abc import Generator, Iterator
 from importlib.util import find_spec
@@ -12,7 +13,7 @@ import pytest
 import trio
 from hypothesis import HealthCheck, settings
 
-from paxoskv.tasks import leaves
+from paxoskv._base.tasks import leaves
 
 # No test fails because the machine was busy for a moment.
 settings.register_profile(
@@ -96,3 +97,11 @@ def ctrl_c() -> Iterator[None]:
     before = signal.signal(signal.SIGINT, signal.default_int_handler)
     yield
     signal.signal(signal.SIGINT, before)
+
+
+@pytest.fixture
+def nobody() -> Iterator[str]:
+    """An address where nobody listens. The test holds the port, so no other program takes it."""
+    with socket.socket() as held:
+        held.bind(("127.0.0.1", 0))
+        yield f"127.0.0.1:{held.getsockname()[1]}"

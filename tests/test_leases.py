@@ -7,7 +7,7 @@ import os
 import pytest
 
 from paxoskv import TooLarge, leases
-from paxoskv.arguments import check_ttl
+from paxoskv._base.arguments import check_ttl
 from paxoskv.errors import ProtocolError
 from paxoskv.leases import LEASED, alike, bare, lease_of, leased
 from paxoskv.limits import LEASE_BYTES, MAX_ENCODED_VALUE_BYTES, MAX_TTL, MAX_VALUE_BYTES

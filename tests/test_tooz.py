@@ -15,14 +15,14 @@ from typing import Any
 import pytest
 import trio
 
-from bench.cluster import acceptor_processes, start_acceptor
+from bench.harness.cluster import acceptor_processes, start_acceptor
 from paxoskv.sync import LocalCluster, open_kv
 
-from . import scripts
+from .bridge import scripts
+from .bridge.interrupts import Interrupts
+from .bridge.test_interrupts import ctrl_c as press_ctrl_c
+from .bridge.test_interrupts import raised, returns
 from .certificates import certify, install, make_ca, needs_openssl
-from .interrupts import Interrupts
-from .test_interrupts import ctrl_c as press_ctrl_c
-from .test_interrupts import raised, returns
 
 coordination = pytest.importorskip("tooz.coordination")
 

@@ -16,12 +16,13 @@ import click
 import trio
 
 from paxoskv import PaxosKVError
+from paxoskv._base.tasks import unwrapped
 from paxoskv.limits import MAX_ACCEPTORS
-from paxoskv.tasks import unwrapped
 
-from .. import pages, report
-from ..machine import describe, sentence
-from ..progress import say
+from .. import report
+from ..harness.progress import say
+from ..report import pages
+from ..report.machine import describe, sentence
 from ..systems.etcd import Etcd
 from . import documents, table, trace
 from .diagram import diagram

@@ -7,8 +7,8 @@ from pathlib import Path
 from textwrap import fill
 from typing import Final
 
-from ..machine import sentence, versions
-from ..pages import DUEL_BEGIN, DUEL_END, WIDTH, split_duel
+from ..report.machine import sentence, versions
+from ..report.pages import DUEL_BEGIN, DUEL_END, WIDTH, split_duel
 from . import table
 from .measure import ETCD, DuelError, Plan, Result, other_cpu_percent
 from .plot import plot

@@ -16,14 +16,14 @@ from typing import Final
 import trio
 
 from paxoskv import open_kv
-from paxoskv.tasks import map_concurrently
+from paxoskv._base.tasks import map_concurrently
 
-from ..cluster import Address, acceptor_processes
-from ..progress import say, shown
-from ..relay import Link, relays
-from ..statistics import jain, percentile
+from ..harness.cluster import Address, acceptor_processes
+from ..harness.progress import say, shown
+from ..harness.relay import Link, relays
+from ..harness.statistics import jain, percentile
+from ..harness.usage import usage
 from ..systems.etcd import BUILT, Etcd
-from ..usage import usage
 from .proposer import Job, Tally, create
 
 ETCD: Final = "etcd"

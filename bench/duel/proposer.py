@@ -21,9 +21,9 @@ from typing import Final, NamedTuple
 import trio
 
 from paxoskv import KV, Compacted, Unavailable, VersionTaken, open_kv
-from paxoskv.tasks import map_concurrently
+from paxoskv._base.tasks import map_concurrently
 
-from ..load import wait_for_go
+from ..harness.load import wait_for_go
 
 VALUE_BYTES: Final = 100
 """The size of a value."""

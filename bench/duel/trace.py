@@ -18,13 +18,13 @@ from typing import Final, NamedTuple
 import trio
 
 from paxoskv import KV
+from paxoskv._base.tasks import map_concurrently
 from paxoskv.paxos.messages import Accept, Find, Prepare, Read, Reply, Request
 from paxoskv.paxos.requests import COMMIT, implicit_reply, to_request
-from paxoskv.tasks import map_concurrently
 from paxoskv.wire.frames import FrameBuffer, open_replies, open_requests
 from paxoskv.wire.greeting import decode_hello
 
-from ..relay import Link
+from ..harness.relay import Link
 from .measure import REPLY_TIMEOUT, DuelError, acceptors
 from .proposer import STRATEGIES, Proposer, create
 

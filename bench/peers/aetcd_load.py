@@ -13,7 +13,7 @@ from urllib.parse import urlsplit
 
 import aetcd  # type: ignore[import, unused-ignore]
 
-from bench.load import SHARED_KEY, Load, parse, wait_for_go, write_samples
+from bench.harness.load import SHARED_KEY, Load, parse, wait_for_go, write_samples
 
 
 def connect(url: str) -> Any:

@@ -9,7 +9,7 @@ import time
 from array import array
 from collections.abc import Sequence
 
-from bench.load import Load, parse, wait_for_go, write_samples
+from bench.harness.load import Load, parse, wait_for_go, write_samples
 
 HEADER = 9
 """Bytes before the value: ``w`` (to be flushed) or ``r``, the caller, the call."""

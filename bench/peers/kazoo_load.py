@@ -9,7 +9,7 @@ from collections.abc import Sequence
 
 from kazoo.client import KazooClient  # type: ignore[import, unused-ignore]
 
-from bench.load import Load, parse, wait_for_go, write_samples
+from bench.harness.load import Load, parse, wait_for_go, write_samples
 
 JIT_WARM_UP = 1.0
 """Seconds for which it first takes the lock in a tight loop, so that the JVM compiles that path."""

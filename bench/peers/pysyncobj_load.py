@@ -15,7 +15,7 @@ from collections.abc import Sequence
 from itertools import count
 from typing import Any
 
-from bench.load import Load, parse, wait_for_go, write_samples
+from bench.harness.load import Load, parse, wait_for_go, write_samples
 from bench.peers.pysyncobj_dict import Dict
 
 CALL_TIMEOUT = 5.0

@@ -11,7 +11,7 @@ from typing import Protocol
 
 import trio
 
-from ..load import Load, Operation
+from ..harness.load import Load, Operation
 
 
 class Cluster(Protocol):

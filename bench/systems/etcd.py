@@ -16,10 +16,10 @@ from typing import Any
 import click
 import trio
 
-from ..certificates import CA, CERT, KEY
-from ..cluster import free_addresses
-from ..load import Load, Operation
-from ..relay import Link, relays
+from ..harness.certificates import CA, CERT, KEY
+from ..harness.cluster import free_addresses
+from ..harness.load import Load, Operation
+from ..harness.relay import Link, relays
 from . import Processes, processes_in_scratch, start_process
 
 SOURCE = Path(__file__).parents[1] / "peers" / "etcd_load"

@@ -8,10 +8,10 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import get_args
 
-from ..certificates import CA, CERT, KEY
-from ..cluster import Acceptor, Address, acceptor_processes
-from ..load import Load, Operation
-from ..relay import Link, relays
+from ..harness.certificates import CA, CERT, KEY
+from ..harness.cluster import Acceptor, Address, acceptor_processes
+from ..harness.load import Load, Operation
+from ..harness.relay import Link, relays
 from . import Processes
 
 
@@ -38,7 +38,7 @@ class PaxosKVCluster(Processes):
             *(
                 sys.executable,
                 "-m",
-                f"bench.{'sync_worker' if load.client == 'sync' else 'worker'}",
+                f"bench.harness.{'sync_worker' if load.client == 'sync' else 'worker'}",
             ),
             f"--addresses={','.join(self.addresses)}",
             f"--certificates={self._certificates or ''}",

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import trio
 
-from ..cluster import free_addresses
-from ..load import Load, Operation
+from ..harness.cluster import free_addresses
+from ..harness.load import Load, Operation
 from . import Processes, processes_in_scratch, start_process
 
 START_TIMEOUT = 60.0

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import trio
 
-from ..cluster import Address, free_addresses
-from ..load import Load, Operation
+from ..harness.cluster import Address, free_addresses
+from ..harness.load import Load, Operation
 from . import Processes, processes_in_scratch, start_process
 
 JAR = Path("/usr/share/java/zookeeper.jar")

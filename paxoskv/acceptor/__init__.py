@@ -1,1 +1,15 @@
-"""The acceptor server: it answers clients, and catches up on the writes that it has missed."""
+"""An acceptor without its sockets: frames in, durable answers out. It never acts as a client.
+
+Read the modules in this order:
+
+- :mod:`.host`: the interface; no reply leaves before its state is on disk (R1)
+- :mod:`.answers`: dispatches the requests of a frame
+- :mod:`._records`: what a group commit writes to the journal
+- :mod:`._commits`: learns what is chosen from commit notices (R8)
+- :mod:`.writer_queues`: write turns
+- :mod:`.watches`, :mod:`._feed`: watches on keys and on prefixes
+- :mod:`._expiring`: the timers of values with a ttl
+- :mod:`._vote_log`, :mod:`._log_server`: what reconfiguration, backup and catch-up read
+- :mod:`._upkeep`: compacts the store
+- :mod:`.counters`: numbers for monitoring
+"""

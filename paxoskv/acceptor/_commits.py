@@ -21,7 +21,7 @@ from ..storage.keys import Keys
 from ..wire.frames import encode_requests
 from ._expiring import Expiring
 from ._records import RecordBuffer
-from ._watches import Watches
+from .watches import Watches
 
 _REQUEST_BYTES: Final = 256  # the approximate size of a request in memory, without its value
 _UNKNOWN: Final = -1  # the rotation of a frame that is not tracked

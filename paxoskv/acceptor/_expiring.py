@@ -20,7 +20,7 @@ from typing import Final
 from sortedcontainers import SortedList
 
 from .. import leases
-from ..identity import new_id
+from .._base.identity import new_id
 from ..limits import MAX_EXPIRING, MAX_VERSION
 from ..paxos.keyspace import Key
 from ..storage.keys import Keys

@@ -11,7 +11,7 @@ from collections import OrderedDict
 
 import trio
 
-from ..identity import new_id
+from .._base.identity import new_id
 from ..limits import FEED_TIME, MAX_FEED_KEYS
 from ..paxos.messages import Follow
 

@@ -11,7 +11,7 @@ from typing import Final
 
 import cbor2
 
-from ..strictcbor import encode_one
+from .._base.strictcbor import encode_one
 
 _FRAME_OVERHEAD: Final = 64  # an upper bound on a frame's bytes in a record, besides its payload
 

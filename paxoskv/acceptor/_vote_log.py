@@ -12,7 +12,7 @@ from itertools import islice
 
 import trio
 
-from ..identity import new_id
+from .._base.identity import new_id
 from ..limits import FEED_TIME, MAX_VOTE_LOG, MAX_VOTE_LOG_PAGE
 from ..paxos.messages import Instance, Trace, Traced
 

@@ -7,7 +7,7 @@ from enum import StrEnum
 from typing import Final
 
 from ..paxos.messages import Refusal
-from ._answers import Answer
+from .answers import Answer
 
 SYNC_BUCKETS: Final = (
     *(0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05),

@@ -22,9 +22,10 @@ from typing import Final, NoReturn, Protocol, TypeVar, TypeVarTuple
 
 import trio
 
+from .._base.identity import Address, Epoch, Identity
+from .._base.tasks import leaves, process_ready_io
 from .._version import __version__
 from ..errors import PaxosKVError, StoreDamaged, StoreError
-from ..identity import Address, Epoch, Identity
 from ..leases import lease_of
 from ..limits import (
     CHECKPOINT_STEP_VERSIONS,
@@ -42,13 +43,12 @@ from ..storage.changelog import ChangeLog
 from ..storage.journal import Journal
 from ..storage.keys import Keys
 from ..storage.membership import MembershipState
-from ..tasks import leaves, process_ready_io
 from ..wire.frames import encode_requests
-from ._answers import Answer, Answers
 from ._expiring import Expiring
-from ._watches import Watches
-from ._writer_queues import WriterQueues
+from .answers import Answer, Answers
 from .counters import Counters
+from .watches import Watches
+from .writer_queues import WriterQueues
 
 logger: Final = logging.getLogger(__name__)
 

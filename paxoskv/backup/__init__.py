@@ -1,9 +1,12 @@
 """Backup and restore: the latest version of every key in one file, and a new cluster from it.
 
+Read the modules in this order:
+
 - :mod:`.file`: the format, and how a file is replaced atomically.
 - :mod:`.online`: a backup of a running cluster.
 - :mod:`.survivors`: a backup from the surviving data directories of a cluster.
 - :mod:`.restore`: the data directories of a new cluster, from a backup.
+- :mod:`._progress`: reports on long work.
 
 Progress and warnings go to the logger ``paxoskv.backup``.
 """

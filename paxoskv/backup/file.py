@@ -17,11 +17,11 @@ from hashlib import sha256
 from pathlib import Path
 from typing import IO, Any, Final, NamedTuple, TypeAlias
 
-from ..arguments import check_key
+from .._base.arguments import check_key
+from .._base.strictcbor import NO_TAGS, decode_one, encode_one
 from ..errors import PaxosKVError, ProtocolError, TooLarge
 from ..limits import KIB, MAX_ENCODED_VALUE_BYTES, MAX_VERSION, MIB
 from ..storage.files import sync_directory
-from ..strictcbor import NO_TAGS, decode_one, encode_one
 from ..wire.messages import identifier, integer
 
 FORMAT: Final = 1

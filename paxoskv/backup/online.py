@@ -19,6 +19,7 @@ from typing import Any, Final
 
 import trio
 
+from .._base.tasks import map_concurrently
 from ..client.client import Client
 from ..errors import ProtocolError
 from ..limits import MAX_COPY_TIMEOUT, MAX_VOTE_LOG_PAGE, MIB
@@ -41,7 +42,6 @@ from ..paxos.messages import (
 )
 from ..paxos.operation import Latest
 from ..paxos.requests import implicit_reply, to_array
-from ..tasks import map_concurrently
 from ._progress import Progress
 from .file import Guarantee, Summary, Writer
 

@@ -16,8 +16,8 @@ from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from .._base.identity import Address, new_id
 from ..errors import StoreError
-from ..identity import Address, new_id
 from ..leases import lease_of
 from ..limits import CHECKPOINT_STEP_VERSIONS, MAX_VERSION, MIB
 from ..storage.directory import init_cluster

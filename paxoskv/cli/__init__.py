@@ -1,4 +1,15 @@
-"""The ``paxoskv`` command: its subcommands, and the mapping from errors to exit codes."""
+"""The ``paxoskv`` command: its subcommands, and the mapping from errors to exit codes.
+
+Read this module first, then:
+
+- :mod:`._params`, :mod:`._values`, :mod:`._output`, :mod:`._exits`: what all commands share
+- :mod:`._client`, :mod:`._delete`: the commands that read and write keys
+- :mod:`._lock`, :mod:`._guard`: ``lock``, and the process that stops its command
+- :mod:`._init`, :mod:`._acceptor`, :mod:`._dev`: the commands that create and run acceptors, with
+  :mod:`._process`, :mod:`._epoch_log`, :mod:`._garbage` and :mod:`._systemd`
+- :mod:`._members`, :mod:`._compact`, :mod:`._backup`: the commands of an operator
+- :mod:`._demo`: a narrated run of Paxos
+"""
 
 from __future__ import annotations
 
@@ -13,9 +24,9 @@ from typing import Final
 
 import click
 
+from .._base.tasks import leaves, unwrapped
 from .._version import __version__
 from ..errors import Compacted, LockTimeout, PaxosKVError, Unavailable, VersionTaken
-from ..tasks import leaves, unwrapped
 from ._acceptor import serve
 from ._backup import backup, restore_
 from ._client import get, history, propose, put, scan, set_, status, watch

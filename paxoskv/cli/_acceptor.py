@@ -15,18 +15,18 @@ from typing import Final
 import click
 import trio
 
+from .._base.identity import Address, Identity
+from .._base.tasks import unwrapped
 from .._version import __version__
-from ..acceptor.background import JOBS, Background, Job
 from ..acceptor.host import Host
-from ..acceptor.listening import closed_at_the_end, listen
-from ..acceptor.server import Server
 from ..errors import DirectoryError, StoreDamaged, StoreError
-from ..identity import Address, Identity
+from ..jobs.background import JOBS, Background, Job
 from ..limits import DEFAULT_KEEP, MAX_KEEP
+from ..server.listening import closed_at_the_end, listen
+from ..server.server import Server
 from ..storage.directory import Directory, hold_directory
 from ..storage.disk import Disk
 from ..storage.keys import Memory
-from ..tasks import unwrapped
 from ..wire.tls import Certificates
 from ._epoch_log import report_epochs
 from ._garbage import collect_old_objects, defer_full_collections

@@ -13,12 +13,12 @@ from threading import current_thread, main_thread
 import click
 from click.core import ParameterSource
 
+from .._base.identity import Address
 from ..backup.file import Guarantee, Summary, reading, writing
 from ..backup.online import back_up
 from ..backup.restore import as_text, restore
 from ..backup.survivors import back_up_directories
 from ..errors import Unavailable
-from ..identity import Address
 from ._client import Client, with_client
 from ._init import MEMBERS_ARGUMENT, check_directory_comes_first, show_directories
 from ._output import ignoring_stderr_errors

@@ -13,8 +13,8 @@ from typing import Any, Final, NamedTuple, TypeVar
 import click
 import trio
 
+from .._base.identity import Address
 from ..entry import Entry
-from ..identity import Address
 from ..kv import KV, open_kv
 from ..limits import DEFAULT_TIMEOUT
 from ..status import cluster_status

@@ -8,10 +8,10 @@ from typing import Final
 import click
 import trio
 
+from .._base.tasks import map_concurrently
 from ..errors import Compacted, Unavailable, VersionTaken
 from ..kv import KV
 from ..limits import MAX_VERSION
-from ..tasks import map_concurrently
 from ._client import Client, with_client
 from ._output import count, note, show_deleted, show_entry, show_nothing
 from ._params import JSON_OPTION, KEY, PREFIX

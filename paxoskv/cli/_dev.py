@@ -18,15 +18,15 @@ from typing import Final, NamedTuple
 import click
 import trio
 
-from ..acceptor.background import Background
+from .._base.identity import Address, Identity, Member, addresses_of
+from .._base.tasks import unwrapped
 from ..acceptor.host import Host
-from ..acceptor.listening import closed_at_the_end, listen
-from ..acceptor.server import Server
 from ..errors import DirectoryError, StoreError
-from ..identity import Address, Identity, Member, addresses_of
+from ..jobs.background import Background
 from ..limits import MIN_CONNECTIONS
+from ..server.listening import closed_at_the_end, listen
+from ..server.server import Server
 from ..storage.directory import IDENTITY_FILE, Directory, hold_directory, init_cluster
-from ..tasks import unwrapped
 from ._acceptor import os_errors_are_bugs, stop_host
 from ._garbage import collect_old_objects, defer_full_collections
 from ._output import count, warn

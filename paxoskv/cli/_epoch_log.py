@@ -8,10 +8,10 @@ from typing import Final
 
 import trio
 
-from ..acceptor.background import Background
+from .._base.identity import Epoch, addresses_of
 from ..acceptor.host import Host
 from ..errors import DirectoryError, StoreError
-from ..identity import Epoch, addresses_of
+from ..jobs.background import Background
 
 logger: Final = logging.getLogger(f"{__package__}._acceptor")  # all of `serve` logs under one name
 

@@ -7,7 +7,7 @@ from typing import Final
 
 import click
 
-from ..identity import Address, parse_addresses, split_addresses
+from .._base.identity import Address, parse_addresses, split_addresses
 from ..storage.directory import init_cluster
 from ._params import ADDRESSES, join_lists
 from ._process import check_rocksdb

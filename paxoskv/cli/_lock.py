@@ -12,10 +12,10 @@ from typing import Final
 import click
 import trio
 
+from .._base.tasks import unwrapped
 from ..errors import PaxosKVError
 from ..kv import KV
 from ..locks import Block, Held, check_owner
-from ..tasks import unwrapped
 from ._client import Client, with_client
 from ._exits import EXIT_ERROR, EXIT_NOT_FOUND
 from ._guard import Guard, Instruction

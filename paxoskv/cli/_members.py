@@ -7,7 +7,7 @@ from pathlib import Path
 
 import click
 
-from ..identity import Address, Epoch
+from .._base.identity import Address, Epoch
 from ..kv import KV
 from ..members import change_members, current_epoch
 from ..storage.directory import init_newcomer

@@ -22,8 +22,8 @@ from typing import Any, Final, TextIO
 
 import click
 
+from .._base.identity import Epoch
 from ..entry import Entry
-from ..identity import Epoch
 from ..status import ClusterStatus
 
 TYPE_TAGS: Final = frozenset({"$bytes", "$datetime", "$float", "$int", "$map"})

@@ -12,7 +12,7 @@ from typing import Any, Final, TypeVar
 
 import click
 
-from ..arguments import (
+from .._base.arguments import (
     check_key,
     check_prefix,
     check_timeout,
@@ -20,7 +20,7 @@ from ..arguments import (
     check_version,
     check_wait,
 )
-from ..identity import Address, parse_address, split_addresses
+from .._base.identity import Address, parse_address, split_addresses
 from ._output import warn
 from ._values import may_be_option
 

@@ -1,1 +1,13 @@
-"""A client of a cluster: links to the acceptors, rounds over those links, and a version cache."""
+"""A client of a cluster: turns calls into rounds, and runs them over its links.
+
+Read the modules in this order:
+
+- :mod:`.client`: the operations, on versions and encoded values
+- :mod:`._call`, :mod:`._rounds`: batches calls into rounds, and drives them until they end
+- :mod:`.fanout`: sends a round to all acceptors, and stops at a quorum
+- :mod:`._commits`, :mod:`._unanimity`: notifies the acceptors of the outcome (R8)
+- :mod:`._version_cache`: the latest versions that the client has seen
+- :mod:`._turns`: keeps the writers of one key from duelling
+- :mod:`._watching`, :mod:`._waits`, :mod:`.following`: watches on keys and on prefixes
+- :mod:`.iterators`: what ``watch``, ``watch_prefix`` and ``scan`` return
+"""

@@ -9,6 +9,7 @@ from typing import Any, Final
 import trio
 
 from ..errors import Unavailable
+from ..links.cluster import Cluster
 from ..paxos import round as pure
 from ..paxos.appender import Appender
 from ..paxos.ballots import Ballots
@@ -18,7 +19,6 @@ from ..paxos.proposer import Proposer
 from ..paxos.quorums import Quorums
 from ..paxos.requests import ACCEPT, READ, Array
 from ..values import to_entry
-from .cluster import Cluster
 
 
 class Outcome(Enum):

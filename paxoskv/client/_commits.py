@@ -20,9 +20,9 @@ from ..limits import (
     MAX_PENDING_COMMITS,
     QUEUED_COMMIT_DELAY,
 )
+from ..links.cluster import Cluster
+from ..links.pending import Frame
 from ..paxos.requests import Array
-from ._pending import Frame
-from .cluster import Cluster
 
 LAST_CHANCE: Final = 0.04
 """How many seconds a slow acceptor gets to respond when an epoch ends or the client closes."""

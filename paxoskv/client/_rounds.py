@@ -19,6 +19,7 @@ from typing import Any, Final
 import trio
 from outcome import Error, Value
 
+from .._base.tasks import process_ready_io
 from ..errors import ProtocolError, Unavailable
 from ..limits import (
     LATE,
@@ -28,17 +29,16 @@ from ..limits import (
     MAX_OPEN_ROUNDS,
     MAX_ROUND_CALLS,
 )
+from ..links.cluster import Cluster
+from ..links.pending import Pending
 from ..paxos.ballots import Ballots
 from ..paxos.messages import NO_TOP, AcceptorId
 from ..paxos.operation import Backoff, Done
 from ..paxos.requests import ACCEPT, KIND, PREPARE, to_array
 from ..paxos.round import Round, Steps, operation_of
-from ..tasks import process_ready_io
 from ._call import CONFIRMED, UNFINISHED, Call, Outcome
 from ._commits import LAST_CHANCE, CommitNotices
-from ._pending import Pending
 from ._unanimity import Unanimity
-from .cluster import Cluster
 from .fanout import FanOut
 
 _FIRST_ROUND_TRIP: Final = 0.001

@@ -12,6 +12,7 @@ from zlib import crc32
 
 import trio
 
+from .._base.tasks import process_ready_io
 from ..limits import (
     CONTENTION_MEMORY,
     MAX_CONTENDED_KEYS,
@@ -21,15 +22,14 @@ from ..limits import (
     TURN_TIME,
     TURN_TIMEOUT,
 )
+from ..links.cluster import Cluster
+from ..links.link import Link
+from ..links.pending import Pending
 from ..paxos.messages import LatestChosen
 from ..paxos.operation import Known, to_known
 from ..paxos.requests import COMMIT, PASS, TURN, Array
-from ..tasks import process_ready_io
-from ._pending import Pending
 from ._rounds import Rounds
 from ._version_cache import VersionCache
-from .cluster import Cluster
-from .link import Link
 
 _T = TypeVar("_T")
 

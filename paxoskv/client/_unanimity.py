@@ -14,13 +14,13 @@ from functools import partial
 from typing import Final
 
 from ..limits import KIB, MAX_BATCH_BYTES, MAX_KEY_BYTES, MAX_ROUND_CALLS
+from ..links.cluster import Cluster
+from ..links.pending import Pending
 from ..paxos.messages import AcceptorId
 from ..paxos.requests import ACCEPT, KIND, UNANIMOUS
 from ..paxos.round import Round
 from ..wire.changelog import encode_entries
 from ..wire.greeting import PROTOCOL_7
-from ._pending import Pending
-from .cluster import Cluster
 from .fanout import FanOut
 
 REPORT_BYTES: Final = 4 * KIB

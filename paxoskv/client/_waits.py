@@ -8,12 +8,12 @@ from functools import partial
 import trio
 
 from ..limits import MAX_VERSION
+from ..links.cluster import Cluster
+from ..links.link import Link
+from ..links.subscriptions import Subscription
 from ..paxos.messages import AcceptorId, Changes, LatestChosen, Reply
 from ..paxos.operation import VERSION, Known, to_known
 from ..paxos.requests import FOLLOW, WATCH, Array
-from ._subscriptions import Subscription
-from .cluster import Cluster
-from .link import Link
 
 
 class Wait:

@@ -17,10 +17,12 @@ from typing import Any, Final, Literal, TypeAlias
 
 import trio
 
+from .._base.identity import Address, Epoch
+from .._base.tasks import background_nursery, map_concurrently
 from ..errors import ProtocolError, TooLarge, Unavailable
-from ..identity import Address, Epoch
 from ..leases import lease_of
 from ..limits import MAX_VERSION
+from ..links.cluster import Cluster
 from ..paxos.appender import Appender
 from ..paxos.ballots import Ballots
 from ..paxos.messages import (
@@ -46,7 +48,6 @@ from ..paxos.operation import (
 from ..paxos.proposer import Proposer
 from ..paxos.requests import ACCEPT, FIND, READ, SCAN, Array
 from ..paxos.scanner import Merged, Scanner
-from ..tasks import background_nursery, map_concurrently
 from ..values import to_entry
 from ..wire.tls import Connect
 from ._call import CONFIRMED, UNFINISHED, Call, Outcome
@@ -54,7 +55,6 @@ from ._rounds import Rounds
 from ._turns import KeyLocks, Turns, WriteTurn
 from ._version_cache import VersionCache
 from ._watching import Watching
-from .cluster import Cluster
 
 
 class Nothing(Enum):

@@ -15,9 +15,9 @@ from typing import TypeAlias
 
 import trio
 
+from ..links.link import Link
+from ..links.pending import Frame, Pending
 from ..paxos.messages import AcceptorId
-from ._pending import Frame, Pending
-from .link import Link
 
 Count: TypeAlias = Callable[[AcceptorId, Pending], bool]
 """Counts the response of an acceptor, and returns whether the round needs no further one."""

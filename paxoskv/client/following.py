@@ -25,11 +25,11 @@ from typing import Final, TypeAlias
 
 import trio
 
+from .._base.tasks import map_concurrently
 from ..errors import PaxosKVError, ProtocolError
 from ..limits import MAX_PAGE_KEYS
 from ..paxos.messages import NO_TOP, AcceptorId
 from ..paxos.operation import Latest
-from ..tasks import map_concurrently
 from ._waits import FeedWait
 from .client import Client
 

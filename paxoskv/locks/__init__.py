@@ -32,6 +32,14 @@ thread or task), and with :class:`Uses` to match each exit to its entry::
 
 If the entry or the exit is interrupted, the wrapper schedules ``abandon()``, which is idempotent.
 :func:`enclosing_uses` returns the blocks that the caller is in, so that only they report a loss.
+
+Read the modules in this order:
+
+- :mod:`._block`, :mod:`._held`: what a user sees
+- :mod:`._acquisition`, :mod:`._agent`: one use, and the task that serves it
+- :mod:`._keep`: the agent of a kept value
+- :mod:`._queue`, :mod:`._lock`: the value of a lock, and its agent
+- :mod:`._uses`, :mod:`._statements`: which entry an exit belongs to
 """
 
 from ._acquisition import Acquisition

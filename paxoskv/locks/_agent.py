@@ -16,11 +16,11 @@ from typing import Any, Final, Generic, TypeVar
 
 import trio
 
+from .._base.tasks import background_nursery
 from ..client.client import NOTHING, Client, Computed
 from ..errors import PaxosKVError, Unavailable
 from ..paxos.messages import NO_TOP
 from ..paxos.operation import VALUE, VERSION, Known
-from ..tasks import background_nursery
 from ._acquisition import Acquisition, State
 
 CLOSE_TIMEOUT: Final = 2.0

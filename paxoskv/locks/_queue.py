@@ -18,8 +18,8 @@ import os
 import socket
 from typing import Final, TypeAlias, TypeGuard
 
+from .._base.identity import ID_BYTES, new_id
 from ..errors import ProtocolError
-from ..identity import ID_BYTES, new_id
 from ..leases import bare, lease_of, leased
 from ..limits import LEASE_BYTES
 from ..values import decode_value, encode_value

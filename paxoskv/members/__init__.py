@@ -8,6 +8,12 @@
 
 Any client can coordinate this, and it holds no essential state. If it dies, the cluster keeps
 working in its current epoch, and the next coordinator completes the reconfiguration.
+
+Read this module first, then:
+
+- :mod:`._participants`: the old and the new members, and the checks of step 1
+- :mod:`._copier`: the copy of steps 2 and 4
+- :mod:`.compaction`: ``compact``, which also addresses each member
 """
 
 from __future__ import annotations
@@ -17,12 +23,12 @@ from collections.abc import Sequence
 from contextlib import ExitStack, suppress
 from typing import Final
 
+from .._base.identity import Address, Epoch, Member, addresses_of
+from .._base.tasks import map_concurrently
 from ..client.client import Client
 from ..errors import ChangeRefused, ProtocolError, Unavailable
-from ..identity import Address, Epoch, Member, addresses_of
 from ..limits import MAX_ACCEPTORS, MAX_EPOCH
 from ..paxos.messages import MEMBERS, Proposal, Status
-from ..tasks import map_concurrently
 from ..values import decode_value, encode_value
 from ..wire.epochs import epoch_array, read_epoch
 from ._copier import Copier

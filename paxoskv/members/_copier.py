@@ -16,6 +16,7 @@ from typing import Final
 
 import trio
 
+from .._base.tasks import map_concurrently
 from ..client.client import Client
 from ..errors import Unavailable
 from ..limits import (
@@ -43,7 +44,6 @@ from ..paxos.messages import (
     Survey,
     Trace,
 )
-from ..tasks import map_concurrently
 from ._participants import Participants
 
 logger: Final = logging.getLogger(__name__)

@@ -9,15 +9,15 @@ from typing import Any, Final
 
 import trio
 
+from .._base.identity import Epoch
+from .._base.tasks import map_concurrently
 from ..client.client import Client
-from ..client.link import Link
 from ..errors import Unavailable
-from ..identity import Epoch
 from ..limits import MAX_COPY_TIMEOUT
+from ..links.link import Link
 from ..paxos.messages import AcceptorId, Reply, Request, Status
 from ..paxos.quorums import Joint
 from ..paxos.requests import to_array
-from ..tasks import map_concurrently
 
 logger: Final = logging.getLogger(__name__)
 

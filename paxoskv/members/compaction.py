@@ -13,11 +13,11 @@ from typing import Final
 
 import trio
 
+from .._base.identity import Address
+from .._base.tasks import map_concurrently
 from ..client.client import Client
 from ..errors import ProtocolError
-from ..identity import Address
 from ..paxos.messages import AcceptorId, Copy, Reclaim, Reclaimed, Reply, Request, Status
-from ..tasks import map_concurrently
 from ..wire.greeting import PROTOCOL_7
 from . import current_epoch
 from ._copier import commit_frames

@@ -2,6 +2,12 @@
 
 Only that option imports this package, and with it ``prometheus_client``. No page shows a key, a
 value, or the text of an error, which might quote one.
+
+Read this module first, then:
+
+- :mod:`._health`: whether the acceptor is ready
+- :mod:`._metrics`: its metrics
+- :mod:`._http`: the HTTP server
 """
 
 from __future__ import annotations
@@ -13,7 +19,7 @@ from typing import NoReturn
 
 import trio
 
-from ..acceptor.server import Server
+from ..server.server import Server
 from ..wire.tls import Certificates
 from ._health import Health
 from ._http import Response, serve_pages

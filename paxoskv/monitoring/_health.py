@@ -18,9 +18,9 @@ import trio
 
 from ..acceptor.host import Host
 from ..client.client import Client
-from ..client.cluster import Cluster
 from ..errors import StoreError
 from ..limits import MAX_VERSION, MIB
+from ..links.cluster import Cluster
 from ..paxos.messages import AcceptorId
 from ..paxos.requests import READ
 from ..wire.tls import Certificates

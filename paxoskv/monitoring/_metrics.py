@@ -21,8 +21,8 @@ from prometheus_client.registry import Collector
 
 from .._version import __version__
 from ..acceptor.counters import SYNC_BUCKETS
-from ..acceptor.server import Server
 from ..errors import StoreError
+from ..server.server import Server
 from ..wire.tls import Certificates
 from ._health import Health
 from ._http import Response

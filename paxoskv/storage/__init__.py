@@ -1,1 +1,14 @@
-"""Where an acceptor keeps its state: its registers, and the data directory with its identity."""
+"""Where an acceptor keeps its state. ``docs/storage.md`` specifies the formats.
+
+Read the modules in this order:
+
+- :mod:`.directory`: the data directory, and the identity in it (R10)
+- :mod:`.disk`: opens the two parts that follow
+- :mod:`.journal`: the write-ahead log (R1)
+- :mod:`.keys`: the keys, in memory and in the store, with :mod:`._changed`
+- :mod:`._stored`, :mod:`.records`, :mod:`._rocks`: a key as rows, their encoding, and RocksDB
+- :mod:`.changelog`: the keys that another member may have missed
+- :mod:`.membership`: the acceptor's epoch (R13)
+- :mod:`._upgrade`: opens the formats of earlier releases
+- :mod:`.files`: file system operations
+"""

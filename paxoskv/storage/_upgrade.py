@@ -22,8 +22,8 @@ from typing import Final, NamedTuple
 import cbor2
 from rocksdict import AccessType, DBCompressionType, DBRecoveryMode, Options, Rdict
 
+from .._base.identity import Identity
 from ..errors import DirectoryError, StoreDamaged, StoreError
-from ..identity import Identity
 from ..limits import MAX_OPEN_TABLES
 from ..paxos.messages import NO_TOP
 from ._rocks import Database

@@ -19,8 +19,8 @@ from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import IO, Any, Final
 
+from .._base.identity import ID_BYTES, Address, Epoch, Identity, Member, new_cluster, parse_address
 from ..errors import DirectoryError, StoreError
-from ..identity import ID_BYTES, Address, Epoch, Identity, Member, new_cluster, parse_address
 from ..limits import MAX_VERSION
 from .disk import STORE, Disk, copy_store
 from .files import exists, sync_all, sync_directory

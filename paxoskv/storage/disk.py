@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Final
 
 import cbor2
 
+from .._base.identity import Epoch, Identity, new_id
 from ..errors import DirectoryError, StoreDamaged, StoreError
-from ..identity import Epoch, Identity, new_id
 from .changelog import NEW_LOG
 from .files import sync_all
 from .journal import Journal

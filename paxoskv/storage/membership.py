@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import cbor2
 
-from ..identity import Epoch, Identity, Member
+from .._base.identity import Epoch, Identity, Member
 from ..wire.epochs import epoch_array, read_epoch
 from .keys import Keys
 

@@ -12,7 +12,7 @@ from typing import Final
 
 import cbor2
 
-from ..identity import ID_BYTES, Identity
+from .._base.identity import ID_BYTES, Identity
 from ..limits import MAX_KEEP
 from ..paxos.acceptor import Register
 from ..paxos.keyspace import FlatVote

@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from .._base.identity import Epoch, Member, parse_address
+from .._base.strictcbor import NO_TAGS, decode_one, encode_one
 from ..errors import ProtocolError
-from ..identity import Epoch, Member, parse_address
 from ..limits import MAX_ACCEPTORS, MAX_ENVELOPE_DEPTH, MAX_EPOCH, MAX_NUMBER
 from ..paxos.eras import is_change
-from ..strictcbor import NO_TAGS, decode_one, encode_one
 from .frames import frame
 from .messages import array_of, identifier, integer
 

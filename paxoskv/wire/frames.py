@@ -15,6 +15,7 @@ import re
 from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
+from .._base.strictcbor import NO_TAGS, decode_one, encode_one
 from ..errors import ProtocolError, StoreError
 from ..limits import (
     MAX_ENVELOPE_DEPTH,
@@ -26,7 +27,6 @@ from ..limits import (
 )
 from ..paxos.messages import Reply
 from ..paxos.requests import Array
-from ..strictcbor import NO_TAGS, decode_one, encode_one
 from .messages import integer, read_reply, reply_array, shown, text
 
 _HEADER_BYTES: Final = 4

@@ -14,10 +14,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
+from .._base.identity import Epoch, Identity
+from .._base.strictcbor import NO_TAGS, decode_one, encode_one
 from ..errors import ProtocolError
-from ..identity import Epoch, Identity
 from ..limits import MAX_ENVELOPE_DEPTH, MAX_REASON_LENGTH, MAX_VERSION
-from ..strictcbor import NO_TAGS, decode_one, encode_one
 from .epochs import epoch_array, read_epoch
 from .frames import frame
 from .messages import identifier, integer, shown, text

@@ -12,8 +12,8 @@ from collections.abc import Callable, Sequence
 from inspect import signature
 from typing import Any, Final, TypeAlias, TypeVar, assert_never
 
+from .._base.identity import ID_BYTES
 from ..errors import ProtocolError
-from ..identity import ID_BYTES
 from ..limits import (
     MAX_BALLOT,
     MAX_BATCH_BYTES,

@@ -16,7 +16,7 @@ from typing import Any, Final, Self
 
 import trio
 
-from ..identity import Address
+from .._base.identity import Address
 from ..limits import RECEIVE_BYTES
 
 _KEEPALIVE_SECONDS: Final = 60

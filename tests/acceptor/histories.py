@@ -19,10 +19,11 @@ import cbor2
 import trio
 from trio.testing import MockClock
 
-from paxoskv.acceptor import _answers, _commits, host
+from paxoskv._base.identity import Address, Identity, new_cluster
+from paxoskv._base.tasks import leaves
+from paxoskv.acceptor import _commits, answers, host
 from paxoskv.acceptor.host import Host
 from paxoskv.errors import ProtocolError, StoreDamaged, StoreError
-from paxoskv.identity import Address, Identity, new_cluster
 from paxoskv.paxos.keyspace import Acceptor
 from paxoskv.paxos.messages import (
     END,
@@ -47,7 +48,6 @@ from paxoskv.paxos.requests import ACCEPT, COMMIT, FIND, PREPARE, READ, SCAN, Ar
 from paxoskv.storage import journal, keys
 from paxoskv.storage.journal import Journal
 from paxoskv.storage.keys import COUNT, JOURNAL, Keys
-from paxoskv.tasks import leaves
 from paxoskv.wire.frames import encode_requests, open_replies
 from tests.storage.disks import PAGE, Disk
 
@@ -65,7 +65,7 @@ LIMITS: tuple[tuple[Any, str, float], ...] = (
     (host, "CHECKPOINT_STEP_VERSIONS", 1),
     (_commits, "MAX_GROUP_COMMIT_BYTES", PAGE),
     (_commits, "MAX_UNCOMMITTED_BYTES", 3000),
-    (_answers, "MAX_BATCH_BYTES", 300),
+    (answers, "MAX_BATCH_BYTES", 300),
     (keys, "MAX_HOT_BYTES", 2000),
 )
 """So small that they are reached. A frame takes up to half a page."""

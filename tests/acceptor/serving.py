@@ -16,13 +16,13 @@ import cbor2
 import trio
 from trio.testing import lockstep_stream_pair, memory_stream_pair, wait_all_tasks_blocked
 
+from paxoskv._base.identity import Address, Identity, new_cluster
 from paxoskv.acceptor import host as module
 from paxoskv.acceptor.host import Host, Storage
-from paxoskv.acceptor.server import Server
-from paxoskv.identity import Address, Identity, new_cluster
 from paxoskv.limits import MAX_CONNECTIONS
 from paxoskv.paxos.messages import Accept, Ballot, Instance, Proposal, ProposalId, Reply, Request
 from paxoskv.paxos.requests import implicit_reply, to_array
+from paxoskv.server.server import Server
 from paxoskv.storage.journal import Journal
 from paxoskv.storage.keys import COUNT, JOURNAL, Keys, Memory
 from paxoskv.wire.epochs import NOTICE

@@ -14,7 +14,8 @@ import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
 from paxoskv import StoreDamaged
-from paxoskv.acceptor import _answers
+from paxoskv._base.tasks import unwrapped
+from paxoskv.acceptor import answers
 from paxoskv.acceptor import host as module
 from paxoskv.acceptor.host import Host
 from paxoskv.errors import StoreError
@@ -55,7 +56,6 @@ from paxoskv.paxos.requests import to_array
 from paxoskv.storage import journal
 from paxoskv.storage.disk import Disk
 from paxoskv.storage.journal import Journal
-from paxoskv.tasks import unwrapped
 from paxoskv.wire.frames import encode_requests, open_replies
 
 from .serving import IDENTITY, ME, Serving, SlowDisk, accept, serving
@@ -185,7 +185,7 @@ async def test_the_second_part_of_a_long_answer_waits_as_well(
     disk: SlowDisk, acceptor: Serving, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Another client writes something while the first part is sent."""
-    monkeypatch.setattr(_answers, "MAX_BATCH_BYTES", 1000)
+    monkeypatch.setattr(answers, "MAX_BATCH_BYTES", 1000)
     writer, reader = await acceptor.connect(), await acceptor.connect(reads=False)
     large = accept("foo", value=bytes(2000))
     await writer.ask(large)
@@ -232,7 +232,7 @@ async def test_the_rest_of_a_long_answer_is_not_told_after_a_failure(
     disk: SlowDisk, acceptor: Serving, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The disk fails and works again while the first part is sent."""
-    monkeypatch.setattr(_answers, "MAX_BATCH_BYTES", 1000)
+    monkeypatch.setattr(answers, "MAX_BATCH_BYTES", 1000)
     writer, reader = await acceptor.connect(), await acceptor.connect(reads=False)
     await writer.ask(accept("foo", value=bytes(2000)))
     await reader.send(Read(FOO), Read(FOO), Read(Instance("bar", 0)))

@@ -13,8 +13,8 @@ from unittest.mock import patch
 
 import pytest
 
-from paxoskv.acceptor._answers import Answer, Answers
 from paxoskv.acceptor._records import RecordBuffer
+from paxoskv.acceptor.answers import Answer, Answers
 from paxoskv.acceptor.host import Host
 from paxoskv.errors import ProtocolError, StoreDamaged
 from paxoskv.storage.keys import Keys

@@ -11,13 +11,13 @@ import trio
 from trio.testing import MockClock
 
 from paxoskv import open_kv
+from paxoskv._base.identity import Address
+from paxoskv._base.tasks import map_concurrently
 from paxoskv.acceptor import _upkeep
-from paxoskv.identity import Address
 from paxoskv.limits import KIB, MIB
 from paxoskv.storage import journal
 from paxoskv.storage.directory import init_cluster
 from paxoskv.storage.keys import Keys
-from paxoskv.tasks import map_concurrently
 
 from ..storage.format5 import unpack
 from ..storage.format5.make import SMALL_JOURNAL

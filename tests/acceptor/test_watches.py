@@ -10,10 +10,9 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from paxoskv.acceptor._watches import ClientWatches
+from paxoskv._base.identity import Address, new_cluster
 from paxoskv.acceptor.host import Host
-from paxoskv.acceptor.server import Server
-from paxoskv.identity import Address, new_cluster
+from paxoskv.acceptor.watches import ClientWatches
 from paxoskv.limits import KIB, MIB
 from paxoskv.paxos.messages import (
     NO_TOP,
@@ -30,6 +29,7 @@ from paxoskv.paxos.messages import (
     Watch,
 )
 from paxoskv.paxos.requests import to_array
+from paxoskv.server.server import Server
 from paxoskv.storage.keys import Memory
 from paxoskv.wire.frames import FrameBuffer, encode_requests, open_replies
 from paxoskv.wire.greeting import encode_hello
@@ -149,7 +149,7 @@ async def test_a_follow_that_is_forgotten_has_no_gap_however_busy_other_keys_wer
 async def test_r12_if_there_are_too_many_the_next_is_answered_at_once(
     host: Host, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("paxoskv.acceptor._watches.MAX_WATCHES", 2)
+    monkeypatch.setattr("paxoskv.acceptor.watches.MAX_WATCHES", 2)
     async with connected(host) as client, connected(host) as other:
         for number in range(3):
             await client.say(number, Watch("foo", NO_TOP))

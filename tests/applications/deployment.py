@@ -19,7 +19,7 @@ from typing import Any, NamedTuple
 import trio
 
 import paxoskv
-from bench.cluster import Acceptor, acceptor_processes, free_addresses
+from bench.harness.cluster import Acceptor, acceptor_processes, free_addresses
 from paxoskv.wire.certificates import client_context
 
 from ..certificates import certify, make_ca

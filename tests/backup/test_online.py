@@ -6,11 +6,11 @@ import pytest
 import trio
 
 from paxoskv import Unavailable, open_kv
+from paxoskv._base.tasks import map_concurrently
 from paxoskv.backup import online
 from paxoskv.backup.file import Guarantee
 from paxoskv.paxos.messages import FAST, Accept, Instance, Proposal, ProposalId, Refusal
 from paxoskv.paxos.requests import SCAN
-from paxoskv.tasks import map_concurrently
 from paxoskv.values import encode_value
 
 from ..client.network import ROUND_TRIP, STRANGER

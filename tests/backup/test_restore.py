@@ -11,7 +11,7 @@ from functools import partial
 import pytest
 import trio
 
-from bench.cluster import PAXOSKV, free_addresses, start_acceptor
+from bench.harness.cluster import PAXOSKV, free_addresses, start_acceptor
 from paxoskv import Compacted, DirectoryError, Entry, open_kv, open_local_cluster
 from paxoskv.backup import file as file_format
 from paxoskv.limits import MAX_VALUE_BYTES

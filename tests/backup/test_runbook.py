@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from bench.cluster import free_addresses
+from bench.harness.cluster import free_addresses
 from paxoskv import Entry, sync
 
 from ..cli.test_documents import blocks, run

@@ -7,9 +7,9 @@ from hashlib import sha256
 
 import pytest
 
+from paxoskv._base.identity import Address, Epoch, Member
 from paxoskv.acceptor.host import Host
 from paxoskv.backup.file import Guarantee
-from paxoskv.identity import Address, Epoch, Member
 from paxoskv.paxos.messages import FAST, Accept, Ballot, Commit, Instance, Proposal, ProposalId
 from paxoskv.paxos.requests import to_array
 from paxoskv.storage.directory import hold_directory, init_cluster

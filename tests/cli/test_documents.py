@@ -7,7 +7,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from bench.cluster import free_addresses
+from bench.harness.cluster import free_addresses
 from paxoskv.sync import LocalCluster
 
 from .shell import command

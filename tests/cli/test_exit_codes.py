@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from bench.cluster import free_addresses
+from bench.harness.cluster import free_addresses
 from paxoskv import Unavailable
 from paxoskv.errors import StoreDamaged, StoreError
 

@@ -17,15 +17,15 @@ import pytest
 import trio
 from trio.testing import lockstep_stream_pair, memory_stream_pair
 
+from paxoskv._base.identity import Address, Identity, new_cluster
+from paxoskv._base.tasks import unwrapped
 from paxoskv.acceptor.host import Host
-from paxoskv.acceptor.server import Server
-from paxoskv.client._names import Endpoint, Found
-from paxoskv.identity import Address, Identity, new_cluster
 from paxoskv.limits import DEFAULT_KEEP
+from paxoskv.links._names import Endpoint, Found
 from paxoskv.paxos.messages import Chosen, Instance, Read, Reply, Request
 from paxoskv.paxos.requests import implicit_reply, to_array
+from paxoskv.server.server import Server
 from paxoskv.storage.keys import Memory
-from paxoskv.tasks import unwrapped
 from paxoskv.wire.epochs import NOTICE
 from paxoskv.wire.frames import FrameBuffer, encode_requests, open_replies, open_requests
 from paxoskv.wire.greeting import decode_hello, encode_hello
@@ -270,8 +270,8 @@ async def in_memory() -> AsyncIterator[Network]:
     async with trio.open_nursery() as nursery:
         network = Network(nursery)
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr("paxoskv.client._dial.look_up", _itself)
-            patch.setattr("paxoskv.client._dial._connect", network.connect)
+            patch.setattr("paxoskv.links._dial.look_up", _itself)
+            patch.setattr("paxoskv.links._dial._connect", network.connect)
             yield network
             nursery.cancel_scope.cancel()
 

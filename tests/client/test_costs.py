@@ -58,7 +58,7 @@ async def test_r8_a_commit_without_a_round_is_one_way(
 ) -> None:
     """Older acceptors respond all the same, and the client ignores that."""
     if acceptors_respond:
-        monkeypatch.setattr("paxoskv.acceptor._connection.FIRST_ONE_WAY", MAX_NUMBER)
+        monkeypatch.setattr("paxoskv.server._connection.FIRST_ONE_WAY", MAX_NUMBER)
     async with network() as members, open_kv(addresses(members)) as kv:
         await warm(kv)
         await kv.set("foo", 0, 1)

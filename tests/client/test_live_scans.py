@@ -12,6 +12,7 @@ import trio
 from trio.testing import MockClock
 
 from paxoskv import KV, Entry, open_kv
+from paxoskv._base.tasks import map_concurrently
 from paxoskv.paxos.eras import ballots_of
 from paxoskv.paxos.keyspace import Acceptor
 from paxoskv.paxos.messages import (
@@ -34,7 +35,6 @@ from paxoskv.paxos.quorums import Joint, Quorums
 from paxoskv.paxos.requests import SCAN
 from paxoskv.paxos.scanner import Scanner
 from paxoskv.storage.keys import Keys
-from paxoskv.tasks import map_concurrently
 from paxoskv.wire import greeting
 
 from ..members.world import at, world_of

@@ -13,8 +13,8 @@ import trio
 from trio.testing import MockClock
 
 from paxoskv import KV, Entry, Unavailable, open_kv
-from paxoskv.client._subscriptions import Subscription
 from paxoskv.limits import MAX_UNANSWERED_FRAMES, MAX_WATCHES
+from paxoskv.links.subscriptions import Subscription
 from paxoskv.paxos.requests import FOLLOW, FORGET, SCAN, WATCH
 
 from ..members.world import at, world_of
@@ -28,7 +28,7 @@ TIMEOUT = 3.0
 @pytest.fixture(autouse=True)
 def small_limits(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let a few dozen watches be many."""
-    monkeypatch.setattr("paxoskv.client.link.WINDOW", WINDOW)
+    monkeypatch.setattr("paxoskv.links.link.WINDOW", WINDOW)
     monkeypatch.setattr("paxoskv.client._watching.MAX_READS", READS)
 
 

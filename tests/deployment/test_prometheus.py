@@ -13,9 +13,9 @@ from pathlib import Path
 
 import trio
 
-from bench.cluster import acceptor_processes, free_addresses
+from bench.harness.cluster import acceptor_processes, free_addresses
 from paxoskv import Unavailable, open_kv
-from paxoskv.identity import Address
+from paxoskv._base.identity import Address
 
 from ..certificates import certify, make_ca
 from ..monitoring.scraping import endpoint, exchange, get, until

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from bench.cluster import PAXOSKV, free_addresses, start_acceptor
+from bench.harness.cluster import PAXOSKV, free_addresses, start_acceptor
 from paxoskv import KV, Entry, Unavailable
 from paxoskv.limits import MIB
 
@@ -198,6 +198,6 @@ async def test_join_and_serve_take_a_volume_of_another_owner(
         address = str(*free_addresses(1))
         cluster = "--cluster", member.address, *security.options()
         run(*without_privileges, "join", theirs, address, *cluster)
-        monkeypatch.setattr("bench.cluster.PAXOSKV", without_privileges)
+        monkeypatch.setattr("bench.harness.cluster.PAXOSKV", without_privileges)
         newcomer = await start_acceptor(theirs, *security.options())
         assert await newcomer.end() == 0

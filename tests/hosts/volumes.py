@@ -10,7 +10,7 @@ from pathlib import Path
 
 import trio
 
-from bench.cluster import Acceptor, free_addresses, start_acceptor
+from bench.harness.cluster import Acceptor, free_addresses, start_acceptor
 from paxoskv import KV, open_kv
 from paxoskv.limits import MIB
 from paxoskv.storage.directory import init_cluster

@@ -6,9 +6,9 @@ from functools import partial
 from typing import Any, Final
 
 from paxoskv import leases
-from paxoskv.acceptor import expiry
 from paxoskv.acceptor._expiring import Expiring
 from paxoskv.acceptor.host import Host
+from paxoskv.jobs import expiry
 from paxoskv.leases import Lease
 from paxoskv.locks import Acquisition, Held, LeaseManager, _acquisition, _keep, _lock
 from paxoskv.locks._acquisition import State

@@ -9,8 +9,8 @@ import trio
 from trio.testing import MockClock
 
 from paxoskv import KV, leases
+from tests.jobs.expiring import expiring
 
-from ..expiring import expiring
 from .test_lock import OTHER, SOON, clients, hold_for_ever
 
 

@@ -17,9 +17,9 @@ from paxoskv import KV, LeaseLost, LockTimeout, Unavailable, open_kv
 from paxoskv.limits import EXPIRY_INTERVAL, LEASE_BYTES
 from paxoskv.locks import Held, _lock
 from paxoskv.paxos.requests import ACCEPT, WATCH
+from tests.jobs.expiring import expiring
 
 from ..client.network import ROUND_TRIP, Member
-from ..expiring import expiring
 
 SOON = 2 * EXPIRY_INTERVAL
 

@@ -14,8 +14,7 @@ from trio.testing import MockClock
 
 import paxoskv
 from paxoskv import KV, open_kv
-
-from ..expiring import expiring
+from tests.jobs.expiring import expiring
 
 LIBRARY = (Path(__file__).parents[2] / "docs/library.md").read_text(encoding="utf-8")
 

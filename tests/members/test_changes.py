@@ -10,12 +10,12 @@ import trio
 
 import paxoskv
 from paxoskv import ChangeRefused, Entry, byhand, open_kv
-from paxoskv.identity import Address, new_cluster
+from paxoskv._base.identity import Address, new_cluster
+from paxoskv._base.tasks import map_concurrently
 from paxoskv.limits import LINGER, MAX_PAGE_KEYS, MAX_VALUE_BYTES, TURN_TIME
 from paxoskv.paxos.messages import FAST, Accept, Instance, Proposal, ProposalId, Turn
 from paxoskv.paxos.requests import SURVEY, TURN
 from paxoskv.status import cluster_status
-from paxoskv.tasks import map_concurrently
 from paxoskv.values import encode_value
 from paxoskv.wire.epochs import open_notice
 from paxoskv.wire.frames import FrameBuffer, encode_requests

@@ -6,9 +6,9 @@ import pytest
 import trio
 
 from paxoskv import Compacted, Unavailable, open_kv, sync
+from paxoskv._base.tasks import map_concurrently
 from paxoskv.client.client import Client
 from paxoskv.paxos.requests import RECLAIM
-from paxoskv.tasks import map_concurrently
 from paxoskv.wire import greeting
 
 from ..cli.shell import command

@@ -9,7 +9,7 @@ from functools import partial
 import pytest
 import trio
 
-from bench.cluster import acceptor_processes, free_addresses, start_acceptor
+from bench.harness.cluster import acceptor_processes, free_addresses, start_acceptor
 from paxoskv import Entry, open_kv, sync
 from paxoskv.members._copier import Copier
 from paxoskv.values import encode_value

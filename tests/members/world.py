@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import asynccontextmanager
 
 from paxoskv import open_kv
-from paxoskv.identity import Address, new_cluster
+from paxoskv._base.identity import Address, new_cluster
 from paxoskv.storage.keys import Memory
 from paxoskv.storage.membership import membership_row
 

@@ -9,8 +9,8 @@ from typing import NamedTuple
 import trio
 from prometheus_client.parser import text_string_to_metric_families
 
-from bench.cluster import Acceptor
-from paxoskv.identity import Address, parse_address
+from bench.harness.cluster import Acceptor
+from paxoskv._base.identity import Address, parse_address
 
 
 class Page(NamedTuple):

@@ -14,9 +14,9 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from paxoskv.acceptor.background import Background
+from paxoskv._base.identity import Epoch
 from paxoskv.acceptor.host import Host
-from paxoskv.identity import Epoch
+from paxoskv.jobs.background import Background
 from paxoskv.monitoring._health import MIN_FREE_BYTES, Health
 from paxoskv.storage import journal
 from paxoskv.wire.tls import Certificates

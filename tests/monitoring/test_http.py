@@ -11,10 +11,10 @@ from http import HTTPStatus
 import pytest
 import trio
 
-from paxoskv.acceptor.listening import closed_at_the_end, listen
-from paxoskv.identity import Address
+from paxoskv._base.identity import Address
 from paxoskv.monitoring import _http
 from paxoskv.monitoring._http import MAX_HTTP_CONNECTIONS, MAX_REQUEST_BYTES, Response, serve_pages
+from paxoskv.server.listening import closed_at_the_end, listen
 
 from .scraping import exchange, get
 

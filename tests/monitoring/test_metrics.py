@@ -10,16 +10,16 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from paxoskv.acceptor.background import Background
-from paxoskv.acceptor.server import Server
+from paxoskv.jobs.background import Background
 from paxoskv.monitoring._health import Health
 from paxoskv.monitoring._metrics import Metrics
 from paxoskv.paxos.messages import FAST, Accept, Watch
+from paxoskv.server.server import Server
 from paxoskv.storage import journal
 from paxoskv.wire.tls import Certificates
+from tests.jobs.test_expiry import commit
 
 from ..acceptor.serving import SlowDisk, accept, serving
-from ..acceptor.test_expiry import commit
 from ..certificates import certify, make_ca, needs_openssl
 from ..client.network import network
 from ..storage.disks import PAGE

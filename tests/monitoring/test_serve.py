@@ -13,7 +13,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from bench.cluster import acceptor_processes, free_addresses, start_acceptor
+from bench.harness.cluster import acceptor_processes, free_addresses, start_acceptor
 from paxoskv.cli._systemd import ServiceManager
 from paxoskv.storage.directory import init_cluster
 

@@ -16,7 +16,7 @@ from paxoskv.paxos.eras import ballots_of, is_change, zero_of
 from paxoskv.paxos.keyspace import Key
 from paxoskv.paxos.messages import FAST, Accept, Ballot, Commit, Instance, Prepare
 from paxoskv.paxos.requests import implicit_reply, to_array
-from tests.model.frozen import copied
+from tests.checkers.model.frozen import copied
 
 from .pure import proposal_of
 

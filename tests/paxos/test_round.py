@@ -141,7 +141,7 @@ def test_r13_the_rules_are_kept_while_two_clients_change_the_members() -> None:
     ],
 )
 def test_what_is_broken_is_found(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """`tests.model` tries all breaks."""
+    """`tests.checkers.model` tries all breaks."""
     BREAKS[name].apply(monkeypatch)
     with pytest.raises((Violation, AssertionError, ProtocolError)):
         run(2000)

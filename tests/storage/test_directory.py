@@ -12,8 +12,8 @@ from typing import BinaryIO
 
 import pytest
 
+from paxoskv._base.identity import Address, new_cluster
 from paxoskv.errors import DirectoryError, StoreError
-from paxoskv.identity import Address, new_cluster
 from paxoskv.storage import directory, files
 from paxoskv.storage.directory import (
     IDENTITY_FILE,

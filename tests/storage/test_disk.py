@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
+from paxoskv._base.identity import Address
 from paxoskv.acceptor.host import Host
 from paxoskv.errors import PaxosKVError
-from paxoskv.identity import Address
 from paxoskv.limits import MIB
 from paxoskv.paxos.requests import ACCEPT
 from paxoskv.storage import journal

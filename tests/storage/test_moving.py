@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from bench.cluster import acceptor_processes, start_acceptor
+from bench.harness.cluster import acceptor_processes, start_acceptor
 from paxoskv import Entry, open_kv
 
 

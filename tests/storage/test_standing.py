@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from paxoskv.identity import Address, Epoch, Identity, Member, new_cluster
+from paxoskv._base.identity import Address, Epoch, Identity, Member, new_cluster
 from paxoskv.storage.keys import Memory
 from paxoskv.storage.membership import MembershipState, membership_row
 

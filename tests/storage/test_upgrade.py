@@ -23,12 +23,12 @@ import pytest
 import trio
 
 from paxoskv import open_kv
-from paxoskv.acceptor.server import serve
+from paxoskv._base.identity import Address, Identity, Member, parse_address
 from paxoskv.errors import DirectoryError, StoreDamaged, StoreError
-from paxoskv.identity import Address, Identity, Member, parse_address
 from paxoskv.limits import MIB
 from paxoskv.paxos.acceptor import Register
 from paxoskv.paxos.messages import NO_TOP, Ballot
+from paxoskv.server.server import serve
 from paxoskv.storage import journal
 from paxoskv.storage._rocks import Database
 from paxoskv.storage._upgrade import upgrade

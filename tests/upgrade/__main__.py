@@ -17,7 +17,7 @@ from subprocess import STDOUT
 
 import trio
 
-from bench.cluster import LISTENING, free_addresses
+from bench.harness.cluster import LISTENING, free_addresses
 from paxoskv.acceptor.host import Host
 from paxoskv.storage.directory import hold_directory
 from paxoskv.values import to_entry

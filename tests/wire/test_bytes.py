@@ -7,8 +7,8 @@ from typing import get_args
 import cbor2
 import pytest
 
+from paxoskv._base.identity import Address, Epoch, Identity, Member
 from paxoskv.errors import StoreError
-from paxoskv.identity import Address, Epoch, Identity, Member
 from paxoskv.paxos.messages import Noted, Reply, Request
 from paxoskv.paxos.requests import to_array
 from paxoskv.wire.epochs import encode_notice, open_notice

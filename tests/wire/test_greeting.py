@@ -7,8 +7,8 @@ from typing import Any
 import cbor2
 import pytest
 
+from paxoskv._base.identity import Address, new_cluster
 from paxoskv.errors import ProtocolError
-from paxoskv.identity import Address, new_cluster
 from paxoskv.wire.frames import FrameBuffer
 from paxoskv.wire.greeting import (
     HIGHEST,

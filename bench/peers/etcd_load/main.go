@@ -1,5 +1,5 @@
 // Command etcd-load is a client process of etcd for the benchmarks. It puts one load on a cluster,
-// and writes what it measured to standard output: bench/load.py has the options and the format.
+// and writes what it measured to standard output: bench/harness/load.py has the options and the format.
 //
 // Build on Debian: apt-get install golang-go golang-etcd-server-dev, then
 // GO111MODULE=off GOPATH=/usr/share/gocode go build -o etcd-load .
@@ -38,7 +38,7 @@ var (
 	size      = flag.Int("size", 100, "bytes of a value")
 	name      = flag.String("name", "load", "the prefix of the keys")
 	hold      = flag.Float64("hold", 0.02, "seconds for which a lock is held")
-	tlsFiles  = flag.String("certificates", "", "the directory of bench/certificates.py; empty: no TLS")
+	tlsFiles  = flag.String("certificates", "", "the directory of bench/harness/certificates.py; empty: no TLS")
 )
 
 var errNothing = errors.New("the key that is read has no value")

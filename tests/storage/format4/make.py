@@ -37,7 +37,7 @@ from typing import Any
 import trio
 
 from paxoskv import KV, Entry, byhand, open_kv
-from paxoskv.identity import Address
+from paxoskv._base.identity import Address
 from paxoskv.limits import HINT_FLUSH_INTERVAL
 from paxoskv.status import cluster_status
 from paxoskv.storage.directory import hold_directory, init_cluster

@@ -27,8 +27,8 @@ from pathlib import Path
 from typing import Any
 
 from paxoskv import sync
+from paxoskv._base.identity import Address
 from paxoskv.acceptor.host import Host
-from paxoskv.identity import Address
 from paxoskv.storage import journal
 from paxoskv.storage.directory import hold_directory, init_cluster
 from paxoskv.storage.disk import FORMAT

@@ -1,0 +1,121 @@
+"""Tables that compare paxoskv with other systems."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from statistics import median
+from typing import Any, Final, NamedTuple
+
+from . import OURS, VARIANTS, Record, head, row
+
+PEER: Final = "etcd"
+"""The system that paxoskv is compared with."""
+
+OTHERS: Final = "ZooKeeper", "PySyncObj", "echo"
+"""The systems that get a further column where they were measured."""
+
+EQUIVALENT: Final = {"set": "put", "first": "get"}
+"""The closest operation of the other systems: they have no write-once versions and no cache."""
+
+
+class Metric(NamedTuple):
+    """What a row shows.
+
+    Attributes:
+        fields: the fields of a record. Several are shown with their sum.
+        form: the format of a number, with its unit.
+        above, below: the word for a value of paxoskv above and below etcd's; "": no comparison.
+    """
+
+    fields: tuple[str, ...]
+    form: str
+    above: str = ""
+    below: str = ""
+
+    def show(self, values: Sequence[float]) -> str:
+        """Return the numbers of a system as text."""
+        if len(values) < 2:
+            return "".join(map(self.form.format, values))
+        parts = [round(value) for value in values]  # rounded first, so that the sum adds up
+        return f"{' + '.join(map(str, parts))} = {self.form.format(sum(parts))}"
+
+    def compare(self, ours: float, theirs: float) -> str:
+        """Return a comparison such as "5.1x slower", with two significant digits."""
+        if not (self.above and ours > 0 and theirs > 0):
+            return ""
+        ratio = float(f"{max(ours / theirs, theirs / ours):.2g}")
+        if ratio == 1:
+            return "the same"
+        word = self.above if ours > theirs else self.below
+        return f"{ratio:,.{1 if ratio < 10 else 0}f}x {word}"
+
+
+def latency(name: str = "median", digits: int = 2) -> Metric:
+    """Return the metric of a field that is a latency in ms."""
+    return Metric((name,), f"{{:,.{digits}f}} ms", "slower", "faster")
+
+
+MEDIAN: Final = latency()
+THROUGHPUT: Final = Metric(("rate",), "{:,.0f}/s", "faster", "slower")
+CPU_TIME: Final = Metric(("clients", "members"), "{:,.0f} µs", "more", "less")
+GAP: Final = Metric(("gap",), "{:,.0f} ms", "longer", "shorter")
+FAIRNESS: Final = Metric(("fairness",), "{:.2f}")
+
+
+@dataclass(frozen=True)
+class Line:
+    """A row of a comparison.
+
+    Attributes:
+        name: its label.
+        metric: what it shows.
+        wanted: selects the records of paxoskv.
+        theirs: the fields in which the records of the other systems differ from these.
+    """
+
+    name: str
+    metric: Metric
+    wanted: Mapping[str, Any]
+    theirs: Mapping[str, Any] = field(default_factory=dict)
+
+    def values(self, records: Iterable[Record], system: str) -> list[float]:
+        """Return the medians of a system's numbers; none if it has no such records.
+
+        If several members were killed or stopped in turn, this is the worst of their medians.
+        """
+        wanted = {**self.wanted, "system": system}
+        if system != OURS:
+            if wanted.get("operation") in EQUIVALENT:
+                wanted["operation"] = EQUIVALENT[wanted["operation"]]
+            wanted |= self.theirs
+        members: dict[object, list[Record]] = defaultdict(list)
+        for record in records:
+            if wanted.items() <= record.items() and record.keys() & VARIANTS <= wanted.keys():
+                members[record.get("member")].append(record)
+        medians = [
+            [median(record[name] for record in own) for name in self.metric.fields]
+            for own in members.values()
+        ]
+        return max(medians, default=[])
+
+    def row(self, records: Sequence[Record], others: Sequence[str] = ()) -> str:
+        """Return the row, with columns for further systems; "" if paxoskv has no records for it."""
+        ours, peer, *rest = (self.values(records, system) for system in (OURS, PEER, *others))
+        if not ours:
+            return ""
+        show, comparison = self.metric.show, self.metric.compare(sum(ours), sum(peer))
+        return row([self.name, show(ours), show(peer), comparison, *map(show, rest)])
+
+
+def heading(title: str, others: Sequence[str] = ()) -> list[str]:
+    """Return the first two lines of a comparison."""
+    return head([title, OURS, PEER, f"{OURS} is", *others])
+
+
+def table(title: str, records: Sequence[Record], lines: Sequence[Line]) -> str:
+    """Return a table of the lines for which paxoskv has records; "" if there is none."""
+    others = [name for name in OTHERS if any(line.values(records, name) for line in lines)]
+    rows = [text for line in lines if (text := line.row(records, others))]
+    return "\n".join([*heading(title, others), *rows]) if rows else ""

@@ -1,0 +1,71 @@
+"""How long backup and restore take, and how much memory."""
+
+from __future__ import annotations
+
+import subprocess
+from pathlib import Path
+from typing import Any
+
+import trio
+
+from paxoskv import open_kv
+
+from ..harness.cluster import PAXOSKV, acceptor_processes, free_addresses, start_acceptor
+from ..harness.progress import shown
+from ..harness.usage import cpu_time, memory
+from .growth import TIMEOUT, VALUE, key, write
+
+MIB = 2**20
+
+
+async def measure_backup(keys: int) -> dict[str, Any]:
+    """Back up a cluster of three, then two of its directories, and restore three members.
+
+    Returns:
+        ``keys``; the size of the ``file`` in MiB; the members' CPU time during the backup, in
+        seconds (``serving``); and for each of ``backup``, ``rescue`` (which is ``backup --from``)
+        and ``restore`` what :func:`_run` returns.
+    """
+    async with acceptor_processes() as acceptors:
+        await write(acceptors, range(keys))
+        first, second, _ = members = [*acceptors]
+        file, rescued, new = map(first.directory.with_name, ("backup", "rescued", "new"))
+        serving = -sum(cpu_time(each.process.pid) for each in members)
+        figures = await _run("backup", "backup", file, f"--cluster={first.address}")
+        serving += sum(cpu_time(each.process.pid) for each in members)
+        for each in members:
+            await each.kill()
+        survivors = f"--from={first.directory}", f"--from={second.directory}"
+        figures |= await _run("rescue", "backup", rescued, *survivors)
+        addresses = [*map(str, free_addresses(3))]
+        figures |= await _run("restore", "restore", file, new, *addresses)
+        for name in "23":
+            acceptors.append(await start_acceptor(new / name))
+        async with open_kv(addresses, timeout=TIMEOUT) as kv:
+            for number in range(0, keys, max(keys // 100, 1)):
+                entry = await kv.get(key(number))
+                if entry is None or entry.val != VALUE:
+                    raise RuntimeError(f"the restored cluster lacks {key(number)}")
+        return {"keys": keys, "file": file.stat().st_size / MIB, "serving": serving, **figures}
+
+
+async def _run(name: str, *arguments: str | Path) -> dict[str, float]:
+    """Run a command. Return its seconds as ``name``, its CPU seconds and its peak MiB."""
+    began = trio.current_time()
+    cpu = peak = 0.0
+
+    async def run(task_status: trio.TaskStatus[trio.Process]) -> None:
+        await trio.run_process(
+            [*PAXOSKV, *arguments],
+            stdout=subprocess.DEVNULL,
+            capture_stderr=True,
+            task_status=task_status,
+        )
+
+    async with shown(lambda: f"{name}: {peak:.0f} MiB"), trio.open_nursery() as nursery:
+        process = await nursery.start(run)
+        while process.poll() is None:  # /proc forgets a process that has ended
+            cpu = max(cpu, cpu_time(process.pid))
+            peak = max(peak, memory(process.pid, peak=True) / MIB)
+            await trio.sleep(0.02)
+    return {name: trio.current_time() - began, f"{name}_cpu": cpu, f"{name}_peak": peak}

@@ -1,0 +1,210 @@
+"""The background work that follows filling a cluster, and restarting one of its members.
+
+Only public behaviour is observed: the CPU time of the members, their status, and throughput.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import defaultdict, deque
+from collections.abc import Callable, Sequence
+from contextlib import closing
+from statistics import median
+from typing import Any, Final, NamedTuple, TypeAlias
+
+import trio
+
+from paxoskv._base.tasks import map_concurrently
+from paxoskv.paxos.messages import AcceptorId, Cursor
+from paxoskv.storage.directory import hold_directory
+
+from ..harness.cluster import Acceptor
+from ..harness.load import Load, run
+from ..harness.progress import shown
+from ..harness.usage import cpu_time
+from ..systems.paxoskv import PaxosKVCluster
+from .growth import key, until_caught_up, write
+
+ORDERS: Final[dict[str, Callable[[int], str]]] = {"ascending": "{:08x}".format, "scattered": key}
+"""The key with each number, for each order of filling."""
+
+IDLE_CORES: Final = 0.05
+IDLE_SECONDS: Final = 2.0
+"""A cluster is idle once all members together use less than so many cores for so many seconds."""
+
+SAMPLES: Final = 20
+"""How often the CPU time is read in ``IDLE_SECONDS``."""
+
+MAX_BUSY: Final = 300.0
+"""Seconds after which a cluster that is still busy is no longer waited for."""
+
+MISSED: Final = 10_000
+"""How many writes a member misses, unless the cluster has fewer keys."""
+
+CALLERS: Final = 64
+"""How many callers write new keys before and after a restart."""
+
+Cursors: TypeAlias = dict[AcceptorId, Cursor]
+"""How far a member has read the change log of each member."""
+
+_UNKNOWN: Final = Cursor(0, 2**48, None)
+
+
+class Sample(NamedTuple):
+    """A moment on trio's clock, and the CPU seconds that the members had used by then."""
+
+    time: float
+    cpu: float
+
+
+async def until_idle(cpu: Callable[[], float]) -> Sample:
+    """Wait until a cluster is idle, or for ``MAX_BUSY``. Return the moment when it became idle.
+
+    Args:
+        cpu: returns the CPU seconds that the members have used so far.
+    """
+    began = trio.current_time()
+    window = deque([Sample(began, cpu())], maxlen=SAMPLES + 1)
+    async with shown(
+        lambda: f"the members are still busy after {trio.current_time() - began:.0f} s"
+    ):
+        while trio.current_time() < began + MAX_BUSY:
+            await trio.sleep(IDLE_SECONDS / SAMPLES)
+            first, last = window[0], Sample(trio.current_time(), cpu())
+            window.append(last)
+            seconds = last.time - first.time
+            if seconds >= IDLE_SECONDS and last.cpu - first.cpu < IDLE_CORES * seconds:
+                return first
+    return window[-1]
+
+
+def _cpu(acceptors: Sequence[Acceptor]) -> float:
+    return sum(cpu_time(acceptor.process.pid) for acceptor in acceptors)
+
+
+def _now(acceptors: Sequence[Acceptor]) -> Sample:
+    return Sample(trio.current_time(), _cpu(acceptors))
+
+
+async def measure_fill(acceptors: Sequence[Acceptor], keys: int, order: str) -> dict[str, Any]:
+    """Fill a cluster that has just started, and wait until it is idle.
+
+    Returns:
+        ``keys`` and ``order``; the ``rate`` in keys per second; the CPU time of the ``members`` per
+        key until the last write, in microseconds; and for how many seconds they stay ``busy``
+        afterwards, using how many seconds of ``cpu``.
+    """
+    began = _now(acceptors)
+    await write(acceptors, range(keys), ORDERS[order])
+    filled = _now(acceptors)
+    idle = await until_idle(lambda: _cpu(acceptors))
+    return {
+        "keys": keys,
+        "order": order,
+        "rate": keys / (filled.time - began.time),
+        "members": (filled.cpu - began.cpu) / keys * 1e6,
+        "busy": idle.time - filled.time,
+        "cpu": idle.cpu - filled.cpu,
+    }
+
+
+async def measure_restart(acceptors: list[Acceptor], keys: int, seconds: float) -> dict[str, Any]:
+    """Stop the last member of an idle cluster cleanly and start it again, twice.
+
+    Args:
+        acceptors: the members. The last one is replaced in this list.
+        keys: how many scattered keys they have.
+        seconds: how long the idle cluster is measured.
+
+    Returns:
+        ``keys``, and the cores that the cluster uses when ``idle``. For a member that missed
+        nothing: the seconds to ``start``, the seconds for which the cluster is ``busy`` from when
+        it listens, and the ``cpu`` seconds of these. For one that ``missed`` so many writes: the
+        seconds from when it listens until it has ``caught_up``, ``missed_busy`` and ``missed_cpu``.
+    """
+
+    async def restart(missed: range) -> tuple[float, Sample]:
+        """Return the seconds that the start takes, and the moment when the member listens."""
+        await acceptors[-1].end()
+        if missed:
+            await write(acceptors, missed)
+        began = trio.current_time()
+        acceptors[-1] = await acceptors[-1].start_again()
+        return trio.current_time() - began, _now(acceptors)
+
+    used = _cpu(acceptors)
+    await trio.sleep(seconds)
+    record = {"keys": keys, "seconds": seconds, "idle": (_cpu(acceptors) - used) / seconds}
+
+    start, listening = await restart(range(0))
+    idle = await until_idle(lambda: _cpu(acceptors))
+    record |= {"start": start, "busy": idle.time - listening.time, "cpu": idle.cpu - listening.cpu}
+
+    missed = range(keys, keys + min(MISSED, keys))
+    _, listening = await restart(missed)
+    await until_caught_up(acceptors, missed.stop)
+    record |= {"missed": len(missed), "caught_up": trio.current_time() - listening.time}
+    idle = await until_idle(lambda: _cpu(acceptors))
+    return record | {
+        "missed_busy": idle.time - listening.time,
+        "missed_cpu": idle.cpu - listening.cpu,
+    }
+
+
+async def measure_throughput(
+    acceptors: list[Acceptor], seconds: float, repetitions: int
+) -> dict[str, float]:
+    """Measure what a restart, and a full comparison of all keys by all members, cost the writers.
+
+    Args:
+        acceptors: the members. They are replaced in this list.
+        seconds: how long each throughput is measured.
+        repetitions: how often the three are measured, in turn.
+
+    Returns:
+        The median writes per second ``before`` a restart, ``after`` it, and while ``comparing``.
+        The last two are also given as ``percent`` and ``comparing_percent`` of the first.
+    """
+    rates: dict[str, list[float]] = defaultdict(list)
+
+    async def measure(phase: str, warm_up: float) -> None:
+        load = Load("set", CALLERS, seconds, warm_up=warm_up, name=f"{phase}{len(rates[phase])}")
+        rates[phase].append(len((await run(PaxosKVCluster(acceptors), load)).completed) / seconds)
+
+    # A phase leaves writes for the next one to checkpoint, unless the members were stopped. A long
+    # warm-up makes up for that.
+    for _ in range(repetitions):
+        await measure("before", warm_up=seconds / 2)
+        await acceptors[-1].end()
+        acceptors[-1] = await acceptors[-1].start_again()
+        await measure("after", warm_up=0)
+        valid = await _restart_with(acceptors, [None] * len(acceptors))
+        await measure("comparing", warm_up=seconds / 2)
+        await _restart_with(acceptors, valid)
+    record = {phase: median(each) for phase, each in rates.items()}
+    before = record["before"] or math.nan
+    return record | {
+        "percent": 100 * record["after"] / before,
+        "comparing_percent": 100 * record["comparing"] / before,
+    }
+
+
+async def _restart_with(
+    acceptors: list[Acceptor], cursors: Sequence[Cursors | None]
+) -> list[Cursors]:
+    """Restart all members with other cursors in the change logs. Return those that they had.
+
+    None stands for cursors that no log knows, as after it was trimmed.
+    """
+    await map_concurrently(Acceptor.end, acceptors)
+    previous = []
+    for acceptor, own in zip(acceptors, cursors, strict=True):
+        with hold_directory(acceptor.directory) as directory, closing(directory.disk()) as disk:
+            keys, _ = disk.open()
+            assert keys.log is not None
+            previous.append(keys.log.cursors)
+            unknown = {member.id: _UNKNOWN for member in directory.identity.members}
+            keys.log.save_cursors(unknown if own is None else own)
+    for index, acceptor in enumerate(acceptors):
+        acceptors[index] = await acceptor.start_again()
+    return previous

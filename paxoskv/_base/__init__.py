@@ -1,0 +1,9 @@
+"""Small modules that both sides use, and that know nothing of Paxos.
+
+Read the modules in this order:
+
+- :mod:`.identity`: ids, addresses, members and epochs (R10)
+- :mod:`.arguments`: validates what a user passes
+- :mod:`.strictcbor`: decodes untrusted CBOR
+- :mod:`.tasks`: helpers for nurseries and exception groups
+"""

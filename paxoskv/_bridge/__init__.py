@@ -1,0 +1,10 @@
+"""Runs trio in a thread, for the callers of ``sync`` and ``aio``.
+
+Read the modules in this order:
+
+- :mod:`.portal`: the thread, and how a call enters and leaves it
+- :mod:`.proxies`: stand-ins for the clients and iterators that live in that thread
+- :mod:`.blocks`: ``lock`` and ``keep``
+- :mod:`.forks`: what a child process must not inherit
+- :mod:`.green`: refuses to start under gevent or eventlet
+"""

@@ -1,0 +1,199 @@
+"""``lock`` and ``keep`` as shared by ``sync`` and ``aio``. The I/O is done in ``locks``."""
+
+from __future__ import annotations
+
+import math
+import os
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, Final, Generic, NamedTuple, TypeVar, cast
+
+import trio
+
+from ..errors import LeaseLost
+from ..kv import KV
+from ..locks import Acquisition, Block, Held, Statement, Uses, check_not_nested, enclosing_uses
+from .forks import Process, this_process
+from .portal import Portal
+from .proxies import ClientProxy
+
+HoldT = TypeVar("HoldT", bound="Hold")
+
+
+class Caller(NamedTuple):
+    """A thread or task, with its process: a forked child is in none of its parent's blocks."""
+
+    process: Process
+    thread_or_task: object
+
+
+_UNOPENED: Final = KV(cast("Any", None), cast("Any", None))  # only validates arguments
+
+_holds: Final[set[Hold]] = set()  # acquired by this process and not yet ended
+
+
+class Hold:
+    """One use of a lock or a kept value by a thread or an asyncio task.
+
+    Attributes:
+        interrupted: whether the block must stop, because the lease is lost or the client is
+            closing.
+        ended: whether the wait or the block has ended.
+    """
+
+    def __init__(
+        self, client: ClientProxy, portal: Portal[KV], acquisition: Acquisition, caller: Caller
+    ) -> None:
+        self.portal = portal
+        self.acquisition = acquisition
+        self.caller = caller
+        self.interrupted = self.ended = False
+        self._client: ClientProxy | None = client  # keeps it from being garbage collected
+        self._held: Held | None = None
+        acquisition.on_interrupt = self.interrupt
+
+    # --- called by the caller ------------------------------------------------------------
+
+    def error(self) -> Exception | None:
+        """Return why the block must stop, or None if it may continue."""
+        if self.acquisition.lost:
+            return LeaseLost(str(self.acquisition))
+        return trio.ClosedResourceError("this client is closed") if self.interrupted else None
+
+    def check(self) -> None:
+        """Raise :meth:`error`, if there is one."""
+        if error := self.error():
+            raise error from None
+
+    def report(self, raised: BaseException | None) -> None:
+        """Raise :meth:`error` at the end of the block, or note it on the block's own error."""
+        if raised is None:
+            self.check()
+        elif (error := self.error()) and repr(error) != repr(raised):
+            raised.add_note(f"Besides: {error!r}")
+
+    def end(self) -> None:
+        """End the wait or the block; the client cleans up. Idempotent and thread-safe."""
+        self.ended = True
+        self.portal.post(self._abandon)
+        self._client = None
+
+    # --- called in the portal thread -----------------------------------------------------
+
+    async def acquire(self, _: KV) -> Held:
+        """Wait until the lock or value is held."""
+        held = self._held = await self.acquisition.acquire()
+        if not self.ended:
+            _holds.add(self)
+        return held
+
+    async def release(self, _: KV) -> None:
+        """Wait a bounded time for the clean-up after :meth:`end`."""
+        await self.acquisition.release()
+
+    def interrupt(self) -> None:
+        """Stop the block, as far as that is possible."""
+        self.interrupted = True
+
+    def _abandon(self) -> None:
+        _holds.discard(self)
+        if self.portal.running:
+            self.acquisition.abandon()
+        else:
+            self._disown()
+
+    def _disown(self) -> None:
+        if self._held is not None:
+            self._held._until = -math.inf
+
+
+def _disown_all() -> None:
+    """Invalidate the holds that a child inherits: the parent may release them at any time."""
+    while _holds:
+        _holds.pop()._disown()
+
+
+os.register_at_fork(after_in_child=_disown_all)
+
+
+def enclosing_holds(caller: Callable[[], Caller]) -> list[Any]:
+    """Return the holds of the blocks that enclose the caller, outermost first."""
+    holds = []
+    for use in enclosing_uses(caller()) if _holds else ():  # on the hot path, and `caller` is slow
+        if use.state.ended:  # Ctrl-C interrupted its exit
+            use.running = False
+        else:
+            holds.append(use.state)
+    return holds
+
+
+class BlockProxy(Generic[HoldT]):
+    """A proxy for a :class:`Block` that works in any process, including forked children.
+
+    Args:
+        client: the client.
+        new: creates the trio block.
+    """
+
+    _hold: type[HoldT]
+
+    def __init__(self, client: ClientProxy, new: Callable[[KV], Block]) -> None:
+        self._client = client
+        self._new = new
+        self._shared: dict[Process, Uses[HoldT]] = {}
+        self._explicit: list[HoldT] = []  # entered without `with`, and possibly still running
+        # A module-level decorator must not connect at import time.
+        inner = client._portal.inner or _UNOPENED
+        self._block = inner, new(inner)
+
+    def _begin(self, caller: Caller, statement: Statement | None) -> tuple[HoldT, Uses[HoldT]]:
+        """Return a new hold, and the registry in which to record its entry.
+
+        Raises:
+            RuntimeError: the caller already holds the lock, and would deadlock.
+        """
+        portal = self._client._portal
+        inner, block = self._block
+        if inner is not portal.opened():
+            _, block = self._block = portal.opened(), self._new(portal.opened())
+        hold = self._hold(self._client, portal, block.acquisition(), caller)
+        if enclosing_holds(lambda: caller):
+            check_not_nested(hold.acquisition, caller)
+        if statement is not None and statement.frame is not None:
+            statement.on_skip = hold.end
+            return hold, self._shared_uses()
+        for each in self._explicit.copy():
+            if each.ended:
+                with suppress(ValueError):  # another thread has removed it
+                    self._explicit.remove(each)
+        self._explicit.append(hold)
+        return hold, self._shared_uses()
+
+    def _leave(self, caller: Caller, statement: Statement | None) -> HoldT | None:
+        """End a block and return its hold, or None if it was entered before a fork."""
+        hold = self._inherited(caller, statement)
+        if hold is None:
+            own, freed = self._shared_uses().leave(caller, statement)
+            hold = own.state
+            for use in freed:
+                use.state.end()
+        else:
+            hold.end()
+        if statement is not None:
+            statement.done()
+        return None if hold.portal.inherited else hold
+
+    def _inherited(self, caller: Caller, statement: Statement | None) -> HoldT | None:
+        """Return the hold that an exit ends, if it belongs to the parent process."""
+        holds: list[HoldT]
+        if statement is not None and statement.use is not None:
+            holds = [statement.use.state]
+        else:
+            running = [each for each in self._explicit.copy() if not each.ended]
+            holds = [
+                each for each in running if each.caller.thread_or_task == caller.thread_or_task
+            ] or running
+        return holds[-1] if holds and holds[-1].portal.inherited else None
+
+    def _shared_uses(self) -> Uses[HoldT]:
+        return self._shared.setdefault(this_process(), Uses())

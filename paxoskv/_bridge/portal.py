@@ -1,0 +1,448 @@
+"""A thread that runs trio on behalf of callers that do not: other threads, and asyncio.
+
+A :class:`Call` runs in that *portal thread*. It sends its caller any number of requests and then
+its outcome, so that part of it, such as the function of an update, can run in the caller's thread.
+
+In the main thread, a signal handler may raise an exception after almost any bytecode. So a caller
+never changes shared state in two steps that must be atomic, and takes no lock that is implemented
+in Python. If anything goes wrong between the start of a call and its outcome, the caller cancels
+the call.
+"""
+
+from __future__ import annotations
+
+import atexit
+import os
+import sys
+import threading
+import time
+import weakref
+from collections import deque
+from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import AbstractAsyncContextManager, suppress
+from functools import partial
+from queue import Empty, SimpleQueue
+from typing import Any, Final, Generic, ParamSpec, TypeAlias, TypeVar
+
+import trio
+from outcome import Error, Value
+
+from .forks import UninheritedSockets, this_process
+from .green import refuse_green_threads
+
+ArgsT = ParamSpec("ArgsT")
+T = TypeVar("T")
+InnerT = TypeVar("InnerT")
+ResultT = TypeVar("ResultT")
+
+Outcome: TypeAlias = Value[T] | Error
+
+EXIT_TIMEOUT: Final = 5.0
+"""Seconds that the exiting interpreter waits for all clients to close."""
+
+FORK_TIMEOUT: Final = 1.0
+"""Seconds that a fork waits for a portal to pause, and that the portal waits for the fork."""
+
+
+class Portal(Generic[InnerT]):
+    """A thread that runs trio, and holds a context manager open until :meth:`end`.
+
+    The thread starts on first use. Once the context manager is closed, calls that are still in
+    progress are cancelled.
+
+    Args:
+        manager: the context manager.
+        ends_at_exit: whether to end the portal, and wait for it, when the interpreter exits.
+
+    Attributes:
+        inner: the value of the context manager; None until it is entered.
+        failure: the error that ended the portal, if any.
+        successors: portals created to replace this one. If threads race, the first one wins.
+    """
+
+    def __init__(
+        self, manager: AbstractAsyncContextManager[InnerT], *, ends_at_exit: bool = True
+    ) -> None:
+        self.inner: InnerT | None = None
+        self.failure: Exception | None = None
+        self.successors: list[Portal[InnerT]] = []
+        self.ends_at_exit = ends_at_exit
+        self.nursery: trio.Nursery
+        self._manager = manager
+        self._process = this_process()
+        self._pending: deque[tuple[Callable[..., object], tuple[Any, ...]]] = deque()
+        # Waking the thread is the main cost, so all submissions before the next drain share a wake-
+        # up.
+        self._drains = 0  # how many drains of `_pending` have started
+        self._woken_at = 0  # equals `_drains` if another drain is due, as at startup
+        self._started = self._must_end = self._ended = False
+        self._ending = trio.Event()
+        self._end_waiters: list[Call[None]] = []
+        self._calls: deque[Call[Any]] = deque()  # not yet taken by a worker task
+        self._idle = trio.lowlevel.ParkingLot()  # worker tasks that wait for calls
+        self._token: trio.lowlevel.TrioToken
+        self._claim = threading.Lock()  # callers may race to start threads; only one runs
+        self._thread: threading.Thread | None = None
+        self._ident: int | None = None
+        self._owner: weakref.ref[object] | None = None
+
+    @property
+    def inherited(self) -> bool:
+        """Whether the portal belongs to an ancestor of this process."""
+        return self._process != this_process()
+
+    @property
+    def used(self) -> bool:
+        """Whether the thread was started."""
+        return self._started or self._thread is not None
+
+    def opened(self) -> InnerT:
+        """Wait until the context manager is entered, which needs no network, and return its value.
+
+        Raises:
+            Exception: what a call would raise, if the portal ended without entering it.
+        """
+        if self.inner is None:
+            drained: SimpleQueue[None] = SimpleQueue()
+            self.soon(drained.put, None)
+            drained.get()
+        if self.inner is None:
+            raise self._refusal().error
+        return self.inner
+
+    def end(self) -> None:
+        """Ask the thread to end, without waiting for it. Idempotent."""
+        self._must_end = True
+        self.post(self._end)
+        self._owner = None
+
+    def end_with(self, owner: object) -> None:
+        """End the portal at the latest when ``owner`` is garbage collected."""
+        self._owner = weakref.ref(owner, lambda _: self.end())
+
+    def join(self, timeout: float | None = None) -> None:
+        """Wait for the thread to end, if it is running."""
+        if self._thread is not None:
+            self._thread.join(timeout)
+
+    def unreachable(self) -> str:
+        """Return why the caller cannot wait for the portal thread, or "" if it can."""
+        if self._process != this_process():
+            return "this process was forked from the one that began this: begin it again here"
+        # Once the thread has ended, another one may get the same id.
+        if threading.get_ident() == self._ident and not self._ended:
+            return (
+                "this is the thread that carries out all calls, so none can wait here; if a "
+                "`__del__` has made it, remember that Python calls those in any thread"
+            )
+        return "the interpreter is ending" if sys.is_finalizing() else ""
+
+    def soon(self, function: Callable[..., object], *args: Any) -> None:
+        """Schedule a plain function in the portal thread. Functions run in submission order.
+
+        Raises:
+            RuntimeError: the thread is :meth:`unreachable`, or cannot be started.
+        """
+        if reason := self.unreachable():
+            raise RuntimeError(reason)
+        if not self._started:
+            refuse_green_threads()
+            # A daemon thread does not block the exit of a program that never closes its client.
+            threading.Thread(target=self._run, name="paxoskv", daemon=True).start()
+            self._started = True  # last, in case of Ctrl-C
+        self._submit(function, args)
+
+    def post(self, function: Callable[..., object], *args: Any) -> None:
+        """Like :meth:`soon`, for a clean-up that is not awaited. This never raises.
+
+        It also works in the portal thread itself, where the garbage collector may end a block.
+        """
+        if not self.inherited and not sys.is_finalizing():
+            self._submit(function, args)
+
+    def _submit(self, function: Callable[..., object], args: tuple[Any, ...]) -> None:
+        self._pending.append((function, args))
+        if self._ended:
+            try:
+                self._pending.remove((function, args))
+            except ValueError:  # the thread took it in its final drain
+                return
+            function(*args)  # the caller must learn that the portal has ended
+        elif (drains := self._drains) != self._woken_at:
+            self._wake()
+            self._woken_at = drains  # last, in case of Ctrl-C
+
+    def _wake(self) -> None:
+        try:
+            self._token.run_sync_soon(self._drain)
+        except trio.RunFinishedError:
+            pass  # the thread is about to end, and drains the queue then
+        except BaseException:
+            # Python 3.14 runs signal handlers between a lock's `__enter__` and its block. This
+            # thread then still holds trio's lock, and no other thread could ever wake trio again.
+            with suppress(RuntimeError, AttributeError):  # not held, or trio has changed
+                self._token._reentry_queue.lock.release()
+            raise
+
+    def _drain(self) -> None:
+        """Run all pending functions."""
+        self._drains += 1  # first, so that no submission is missed
+        while True:
+            try:
+                function, args = self._pending.popleft()
+            except IndexError:
+                return
+            function(*args)
+
+    def _run(self) -> None:
+        if not self._claim.acquire(blocking=False):
+            return
+        self._thread, self._ident = threading.current_thread(), threading.get_ident()
+        _running.add(self)
+        try:
+            if not self._must_end:
+                trio.run(self._main)
+        except Exception as error:  # noqa: BLE001 - for example, there are too many open files
+            self.failure = error
+        finally:
+            self._ended = True  # before the final drain
+            self._drain()
+            for call in self._end_waiters:
+                self.notify_at_end(call)
+            _running.discard(self)
+
+    async def _main(self) -> None:
+        self._token = trio.lowlevel.current_trio_token()
+        trio.socket.set_custom_socket_factory(UninheritedSockets())
+        async with trio.open_nursery() as self.nursery:
+            try:
+                async with self._manager as self.inner:
+                    self._drain()
+                    await self._ending.wait()
+            except Exception as error:  # noqa: BLE001 - raised to the caller that closes it
+                self.failure = error
+            self.nursery.cancel_scope.cancel()
+
+    def _end(self) -> None:
+        if self.running:
+            self._ending.set()
+
+    # --- called in the portal thread -----------------------------------------------------
+
+    @property
+    def running(self) -> bool:
+        """Whether the context manager is still open, or being closed."""
+        return not (self._ended or self.nursery.cancel_scope.cancel_called)
+
+    def notify_at_end(self, call: Call[None]) -> None:
+        """Send a call the portal's own outcome, as soon as the portal has ended."""
+        if self._ended:
+            call.send(Value(None) if self.failure is None else Error(self.failure))
+        else:
+            self._end_waiters.append(call)
+
+    def _refusal(self) -> Error:
+        if self.inner is None and self.failure is not None:
+            return Error(self.failure)
+        refusal = _closed()
+        refusal.error.__cause__ = self.failure
+        return refusal
+
+    def begin(self, call: Call[Any]) -> None:
+        """Hand a call to a worker task."""
+        if not self.running:
+            call.send(self._refusal())
+            return
+        self._calls.append(call)
+        if self._idle:
+            self._idle.unpark()
+        else:
+            self.nursery.start_soon(self._work)
+
+    def cancel(self, call: Call[Any]) -> None:
+        """Cancel a call, unless it has ended."""
+        if call.scope is not None:
+            call.scope.cancel()
+        elif call in self._calls:
+            self._calls.remove(call)
+            call.send(_closed())
+
+    async def _work(self) -> None:
+        """Run calls one after another. A new task and scope for each would cost more."""
+        while True:
+            with trio.CancelScope() as scope:
+                while not scope.cancel_called:
+                    while not self._calls:
+                        await self._idle.park()
+                    await self._calls.popleft().perform(scope)
+
+
+class Call(Generic[T]):
+    """A call of an async function in the portal thread.
+
+    Subclasses define how messages reach the caller, and how the caller waits for them.
+
+    Attributes:
+        scope: cancels the call while it runs; None at other times.
+    """
+
+    def __init__(self, portal: Portal[Any]) -> None:
+        self.scope: trio.CancelScope | None = None
+        self._aborted = False  # whether it was aborted and must not start
+        self._portal = portal
+        self._function: Callable[[Any], Awaitable[T]]
+        self._answered: trio.Event
+        self._answer: Outcome[Any]
+
+    def send(self, message: object) -> None:
+        """Send the caller a request or the outcome. This never blocks."""
+        raise NotImplementedError
+
+    # --- called by the caller ------------------------------------------------------------
+
+    def begin(self, function: Callable[[Any], Awaitable[T]]) -> None:
+        """Start a function on the portal's ``inner``. If the portal has ended, it fails at once."""
+        self._function = function
+        self._portal.soon(self._portal.begin, self)
+
+    def cancel(self) -> None:
+        """Cancel the call. If it has not begun, or has ended, this does nothing."""
+        self._portal.post(self._portal.cancel, self)
+
+    def abort(self) -> None:
+        """Cancel the call from any thread. If it has not started yet, it never will."""
+        self._aborted = True
+        self.cancel()
+
+    def answer(self, answer: Outcome[Any]) -> None:
+        """Reply to the call's pending request."""
+        self._answer = answer
+        self._portal.soon(self._answered.set)
+
+    def run(self, function: Callable[[], object]) -> None:
+        """Run a function that the call has requested, and reply with its outcome."""
+        try:
+            answer: Outcome[Any] = Value(function())
+        except Exception as error:  # noqa: BLE001 - the call raises it, or asks again
+            answer = Error(error)
+        self.answer(answer)
+
+    # --- called in the portal thread -----------------------------------------------------
+
+    async def perform(self, scope: trio.CancelScope) -> None:
+        """Run the call in a cancel scope that no other call uses meanwhile."""
+        if self._aborted:
+            self.send(_closed())
+            return
+        self.scope = scope
+        try:
+            result = await self._function(self._portal.inner)
+        except Exception as error:  # noqa: BLE001 - the caller raises it
+            self.send(Error(error))
+        except BaseException:
+            self.send(_closed())
+            raise
+        else:
+            self.send(Value(result))
+        finally:
+            self.scope = None
+
+    async def ask(self, request: object) -> Any:
+        """Send the caller a request, and return its reply or raise its error."""
+        self._answered = trio.Event()
+        self.send(request)
+        await self._answered.wait()
+        return self._answer.unwrap()
+
+    def in_caller(
+        self, function: Callable[ArgsT, ResultT]
+    ) -> Callable[ArgsT, Coroutine[Any, Any, ResultT]]:
+        """Wrap a plain function in a coroutine function that runs it in the caller's thread."""
+
+        def call(*args: ArgsT.args, **kwargs: ArgsT.kwargs) -> Coroutine[Any, Any, ResultT]:
+            return self.ask(partial(function, *args, **kwargs))
+
+        return call
+
+
+def _closed() -> Error:
+    return Error(trio.ClosedResourceError("this client is closed"))
+
+
+# --- the portals of this process -------------------------------------------------------------
+
+_running: Final[set[Portal[Any]]] = set()
+_inherited: Final[list[Portal[Any]]] = []  # keeps the parent's tasks from being finalized here
+_paused: Final[dict[int, list[SimpleQueue[None]]]] = {}  # by the id of the forking thread
+_exiting = False
+
+
+class _AfterExitHandlers:
+    """Ends all portals after the last ``atexit`` handler, since any of those may use a client.
+
+    Python releases the handlers after all have run, and only then stops daemon threads.
+    """
+
+    def __init__(self) -> None:
+        self._called = False  # `multiprocessing` drops the handlers without calling them
+
+    def __call__(self) -> None:
+        self._called = True
+
+    def __del__(self) -> None:
+        if self._called:
+            _end_all()
+
+
+def exiting() -> bool:
+    """Return whether the clients are being closed because the interpreter is exiting."""
+    return _exiting
+
+
+def _end_all() -> None:
+    global _exiting
+    _exiting = True
+    portals = [each for each in _running.copy() if each.ends_at_exit and not each.inherited]
+    deadline = time.monotonic() + EXIT_TIMEOUT
+    for portal in portals:
+        portal.end()
+    for portal in portals:
+        portal.join(max(deadline - time.monotonic(), 0))
+
+
+def _pause_all() -> None:
+    """Pause all portals between task steps. Mid-step they may hold a lock, such as OpenSSL's."""
+    resumes = _paused[threading.get_ident()] = []
+    paused: SimpleQueue[None] = SimpleQueue()
+
+    def pause(portal: Portal[Any], resume: SimpleQueue[None]) -> None:
+        paused.put(None)
+        if portal.running:  # otherwise this may be running in the forking thread
+            _wait(resume)
+
+    for portal in _running.copy():
+        if not portal.unreachable():
+            resumes.append(SimpleQueue())
+            portal.post(pause, portal, resumes[-1])
+    for _ in resumes:
+        _wait(paused)
+
+
+def _wait(queue: SimpleQueue[None]) -> None:
+    with suppress(Empty):
+        queue.get(timeout=FORK_TIMEOUT)
+
+
+def _resume_all() -> None:
+    for resume in _paused.pop(threading.get_ident(), ()):
+        resume.put(None)
+
+
+def _forget_all() -> None:
+    _inherited.extend(_running)
+    _running.clear()
+    _paused.clear()
+
+
+atexit.register(_AfterExitHandlers())
+os.register_at_fork(before=_pause_all, after_in_parent=_resume_all, after_in_child=_forget_all)

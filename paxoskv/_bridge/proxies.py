@@ -1,0 +1,286 @@
+"""Shared by ``sync`` and ``aio``: proxies for objects that live in a portal thread."""
+
+from __future__ import annotations
+
+import math
+import os
+from collections import deque
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator
+from functools import WRAPPER_ASSIGNMENTS, update_wrapper
+from inspect import signature
+from operator import length_hint
+from pathlib import Path
+from random import Random
+from ssl import SSLContext
+from typing import Any, Final, Generic, TypeVar
+
+import trio
+from outcome import Error, Value
+
+from .._base.identity import split_addresses
+from ..entry import Entry
+from ..kv import KV, open_kv
+from ..local import LocalCluster, open_local_cluster
+from ..wire.tls import client_context
+from .forks import this_process
+from .green import refuse_green_threads
+from .portal import Outcome, Portal
+
+T = TypeVar("T")
+FunctionT = TypeVar("FunctionT", bound=Callable[..., Any])
+
+READ_LINGER: Final = 2.0
+"""Seconds that a read continues after its caller's timeout, so that polling makes progress."""
+
+_TLS_VARIABLES: Final = "PAXOSKV_CA", "PAXOSKV_CERT", "PAXOSKV_KEY"
+
+
+def mirrors(
+    function: Callable[..., Any], *, returns: str | None = None
+) -> Callable[[FunctionT], FunctionT]:
+    """Decorate a function with the name, docstring and signature of its trio counterpart.
+
+    Args:
+        function: the trio counterpart.
+        returns: the return annotation of the decorated function, if it differs.
+    """
+    assigned = [name for name in WRAPPER_ASSIGNMENTS if name != "__module__"]
+
+    def decorate(decorated: FunctionT) -> FunctionT:
+        update_wrapper(decorated, function, assigned)
+        if returns is not None:
+            shown = signature(function).replace(return_annotation=returns)
+            vars(decorated)["__signature__"] = shown
+        return decorated
+
+    return decorate
+
+
+def bind(method: Callable[..., T], /, *args: Any, **kwargs: Any) -> Callable[[Any], T]:
+    """Return a function that calls a method of its argument, with these further arguments."""
+    return lambda inner: method(inner, *args, **kwargs)
+
+
+class Proxy(Generic[T]):
+    """A proxy for an object in a portal thread."""
+
+    def __init__(self, portal: Portal[T]) -> None:
+        self._latest_portal = portal
+
+    @property
+    def _portal(self) -> Portal[T]:
+        return self._latest_portal
+
+    @property
+    def _inner(self) -> T:
+        return self._portal.opened()
+
+    def _end(self) -> Portal[T] | None:
+        """Ask the portal to end. Return it if the caller can wait for its thread."""
+        portal = self._portal
+        portal.end()
+        return portal if portal.used and not portal.unreachable() else None
+
+
+class ClientProxy(Proxy[KV]):
+    """A client with a separate portal, and so a separate client id, in each process.
+
+    Args:
+        addresses: as for ``open_kv``.
+        options: its other arguments.
+    """
+
+    def __init__(self, addresses: Iterable[str], **options: Any) -> None:
+        refuse_green_threads()  # so that a server fails when it boots, not at each request
+        self._addresses = [*addresses] if isinstance(addresses, Iterator) else addresses
+        self._options = options
+        self._process = this_process()
+        self._closed = False
+        super().__init__(self._new_portal())  # this checks the arguments
+        self._addresses = [*self._addresses]
+
+    @property
+    def rounds(self) -> int:
+        """How many rounds this client has started. Each sends one frame to every acceptor."""
+        return self._inner.rounds
+
+    @property
+    def attempts(self) -> int:
+        """How many ballots this client's calls have started, including ballot 0."""
+        return self._inner.attempts
+
+    @property
+    def _portal(self) -> Portal[KV]:
+        portal = self._latest_portal
+        # Replace a portal that failed to start, say for lack of descriptors, so later calls can
+        # work.
+        while portal.inherited or (portal.inner is None and portal.failure and not self._closed):
+            if not portal.successors:
+                portal.successors.append(self._new_portal())
+            portal = self._latest_portal = portal.successors[0]
+        return portal
+
+    def _new_portal(self) -> Portal[KV]:
+        options = self._options
+        if self._process != this_process():  # otherwise all children would back off in lockstep
+            options = {**options, "rng": Random()}  # noqa: S311 - jitter
+        portal = Portal(open_kv(self._addresses, **options))
+        if self._closed:
+            portal.end()
+        else:
+            portal.end_with(self)
+        return portal
+
+    def _end(self) -> Portal[KV] | None:
+        self._closed = True
+        return super()._end()
+
+
+def cluster_addresses(addresses: str | Iterable[str] | None) -> Iterable[str]:
+    """Convert the ``addresses`` argument of ``connect`` to that of ``open_kv``.
+
+    Raises:
+        ValueError: there are none, not even in the environment.
+    """
+    if addresses is None:
+        addresses = os.environ.get("PAXOSKV_CLUSTER", "")
+        if not addresses.strip():
+            raise ValueError("pass the addresses of the cluster, or set PAXOSKV_CLUSTER")
+    if isinstance(addresses, str):
+        return split_addresses(addresses)
+    return addresses
+
+
+def context_from_environment() -> SSLContext | None:
+    """Return a TLS context from the same variables as the CLI, or None if none is set.
+
+    Raises:
+        ValueError: only some are set, or a file cannot be used.
+    """
+    files = [os.environ.get(name, "") for name in _TLS_VARIABLES]
+    if any(files) and not all(files):
+        raise ValueError(f"for TLS, set {', '.join(_TLS_VARIABLES)}: all three, or none")
+    return client_context(*map(Path, files)) if all(files) else None
+
+
+class ClusterProxy(Proxy[LocalCluster]):
+    """An in-process cluster. It keeps serving at interpreter exit, while clients close."""
+
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        super().__init__(Portal(open_local_cluster(*args, **kwargs), ends_at_exit=False))
+
+    @property
+    def addresses(self) -> list[str]:
+        """The addresses of all acceptors, running or not, as ``open_kv`` takes them."""
+        return self._inner.addresses
+
+
+@mirrors(LocalCluster.stop)
+async def stop_acceptor(cluster: LocalCluster, index: int) -> None:
+    cluster.stop(index)
+
+
+class ReadAhead:
+    """Buffers a trio async iterator for callers in other threads. One task reads for all.
+
+    Attributes:
+        portal: the portal in which the iterator runs.
+        items: the outcomes that were read and not yet consumed.
+    """
+
+    def __init__(self, portal: Portal[KV], iterator: AsyncIterator[Entry]) -> None:
+        self.portal = portal
+        self.items: deque[Outcome[Entry]] = deque()
+        self._iterator = iterator
+        self._reading: trio.CancelScope | None = None
+        self._read = trio.Event()
+        self._waiting = 0
+        self._closed = False
+
+    async def wait(self, _: KV, timeout: float = math.inf) -> None:
+        """Wait until a read ends, which may add items. A timeout does not cancel the read."""
+        if self.items or self._closed:
+            return
+        if self._reading is None:
+            self._reading, self._read = trio.CancelScope(), trio.Event()
+            self.portal.nursery.start_soon(self._run, self._reading)
+        reading, linger = self._reading, 0.0
+        reading.deadline = math.inf
+        self._waiting += 1
+        try:
+            with trio.move_on_after(timeout):
+                await self._read.wait()
+            linger = READ_LINGER
+        finally:
+            self._waiting -= 1
+            if not self._waiting and reading is self._reading:
+                reading.deadline = trio.current_time() + linger
+
+    def close(self) -> None:
+        """End all current and future waits."""
+        self._closed = True
+        if self._reading is not None:
+            self._reading.cancel()
+
+    async def _run(self, scope: trio.CancelScope) -> None:
+        """Wait for the next item, then take all further items that are ready."""
+        try:
+            with scope:
+                await self._take()
+                for _ in range(length_hint(self._iterator)):
+                    await self._take()
+        finally:
+            self._reading = None
+            self._read.set()
+
+    async def _take(self) -> None:
+        try:
+            self.items.append(Value(await anext(self._iterator)))
+        except Exception as error:  # noqa: BLE001 - the caller raises it, in order
+            self.items.append(Error(error))
+
+
+class IteratorProxy:
+    """A proxy for a client's iterator. In a forked child it resumes if its position is known.
+
+    Args:
+        client: the client.
+        method: the :class:`KV` method that creates the iterator from the remaining arguments.
+    """
+
+    def __init__(
+        self,
+        client: ClientProxy,
+        method: Callable[..., AsyncIterator[Entry]],
+        /,
+        *args: Any,
+        **kwargs: Any,
+    ) -> None:
+        self._client = client
+        self._method = method
+        self._new = bind(method, *args, **kwargs)
+        self._last: Entry | None = None
+        self._sources = {this_process(): self._new_source()}
+
+    @property
+    def _source(self) -> ReadAhead:
+        process = this_process()
+        return self._sources.get(process) or self._sources.setdefault(process, self._new_source())
+
+    def _new_source(self) -> ReadAhead:
+        portal = self._client._portal
+        if self._last is None:
+            return ReadAhead(portal, self._new(portal.opened()))
+        if self._method is KV.watch:
+            return ReadAhead(portal, portal.opened().watch(self._last.key, self._last.ver))
+        name = self._method.__name__
+        raise RuntimeError(f"this {name} began before the process was forked: begin a new one")
+
+    def _take(self, source: ReadAhead) -> Entry | None:
+        """Return the next buffered entry or raise the buffered error; None if there is neither."""
+        try:
+            item = source.items.popleft()
+        except IndexError:
+            return None
+        entry = self._last = item.unwrap()
+        return entry

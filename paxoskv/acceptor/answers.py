@@ -1,0 +1,386 @@
+"""Dispatch: how an acceptor answers the frames of its clients, without I/O.
+
+The two most common requests take a fast path: the first Accept for a new version, and a Find from a
+client that already knows the latest version. Both have an implicit reply. All other requests go
+through the general algorithm (:mod:`paxoskv.paxos.keyspace`), which would give the same replies.
+
+A frame that changes anything is journaled verbatim (:mod:`._records`). After a restart, a *replay*
+answers the same frames again, in the same order, each in its epoch. A refused request is refused
+again, because promises are never withdrawn. A change is applied again, unless the checkpoint
+already has it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import suppress
+from itertools import chain
+from types import NoneType
+from typing import Any, Final, NamedTuple
+
+from .._base.identity import Epoch
+from ..errors import PaxosKVError, ProtocolError
+from ..limits import (
+    MAX_BALLOT,
+    MAX_BATCH_BYTES,
+    MAX_ENCODED_VALUE_BYTES,
+    MAX_KEY_BYTES,
+    MAX_SEARCHES,
+    MAX_VERSION,
+)
+from ..paxos.eras import is_change, zero_of
+from ..paxos.keyspace import Acceptor
+from ..paxos.messages import (
+    END,
+    Accept,
+    Commit,
+    Drop,
+    Fetch,
+    Find,
+    Follow,
+    Forget,
+    Pass,
+    Prepare,
+    Read,
+    ReadLog,
+    Reclaim,
+    Reclaimed,
+    Reply,
+    Request,
+    Scan,
+    Status,
+    Survey,
+    Trace,
+    Turn,
+    Unanimous,
+    Voted,
+    Watch,
+)
+from ..paxos.quorums import Quorums
+from ..paxos.requests import ACCEPT, FIND, KIND, implicit_reply
+from ..storage.keys import Keys
+from ..storage.membership import MembershipState
+from ..wire.changelog import decode_entries
+from ..wire.epochs import NOTICE, encode_notice, open_notice
+from ..wire.frames import encode_replies, encode_requests, open_requests
+from ..wire.messages import read_request, size_of
+from ._commits import CommitTracker, instances_in
+from ._expiring import Expiring
+from ._log_server import LogServer
+from ._records import RecordBuffer, decode_record
+from ._upkeep import Upkeep
+from ._vote_log import VoteLog
+from .watches import Watches
+from .writer_queues import WriterQueues
+
+_KEY: Final = 1  # the index of the key in the array of a request
+_ACCEPT_TYPES: Final = [  # with a value, or with a tombstone
+    [int, str, int, int, NoneType, int, value, bool] for value in (bytes, NoneType)
+]
+_FIND_TYPES: Final = [int, str, int, int]
+_CHANGES: Final = Prepare, Commit, Drop  # these change the state, as votes do
+_NEED_NO_SYNC: Final = Commit, Pass, Turn, Watch, Forget, Follow, ReadLog, Unanimous
+_DEFERRED: Final = Reclaim, Scan, Status, Turn, Watch, Forget, Follow, Survey, Fetch, Trace, ReadLog
+
+
+class Answer(NamedTuple):
+    """The answer to a frame.
+
+    Attributes:
+        number: the number of the frame.
+        replies: the replies that are not implicit, each with the index of its request.
+        deferred: the requests whose replies are still to be built, with their indexes. Their
+            changes are applied already. They need a search or a wait, or their replies would take
+            too much memory together.
+        size: the approximate size of the replies, in bytes.
+        request_count: how many requests the frame had.
+        needs_sync: whether a reply may depend on unsynced state. The acknowledgement of a Commit
+            does not, and neither does a chosen value sent with a write turn or a watch (R8).
+        epoch: the number of the epoch in which the frame was answered; None: it was rejected.
+    """
+
+    number: int
+    replies: list[tuple[int, Reply]]
+    deferred: list[tuple[int, Request]]
+    size: int
+    request_count: int
+    needs_sync: bool
+    epoch: int | None
+
+
+class Answers:
+    """Answers frames from an acceptor's state, and collects the frames that must be journaled.
+
+    Args:
+        acceptor: answers the requests that do not take the fast path.
+        keys: its keys.
+        queues: the clients that wait for their turn to write a key.
+        watches: the clients that wait for newer versions.
+        expiring: the values that expire.
+        membership: the acceptor's epoch.
+
+    Attributes:
+        record: the next record of the journal.
+        commits: applies commit notices.
+        log_server: serves the change log.
+        upkeep: the background work on the store.
+    """
+
+    def __init__(
+        self,
+        acceptor: Acceptor,
+        keys: Keys,
+        queues: WriterQueues,
+        watches: Watches,
+        expiring: Expiring,
+        membership: MembershipState,
+    ) -> None:
+        self.record = RecordBuffer()
+        self.commits = CommitTracker(acceptor, keys, self.record, watches, expiring)
+        self.log_server = LogServer(keys)
+        self.upkeep = Upkeep(keys)
+        self._acceptor = acceptor
+        self._keys = keys
+        self._queues = queues
+        self._watches = watches
+        self._expiring = expiring
+        self._membership = membership
+        self._vote_log: VoteLog | None = None  # exists only while it has a reader
+        self._adopt_epoch()
+
+    def enter(self, epoch: Epoch) -> bool:
+        """Enter an epoch if it is newer than the current one, and return whether it was."""
+        if not self._membership.enter(epoch):
+            return False
+        self._adopt_epoch()
+        self.record.add(b"", encode_notice(epoch)[4:], 1)
+        return True
+
+    def _adopt_epoch(self) -> None:
+        epoch, count = self._membership.epoch, len(self._membership.epoch.members)
+        self._acceptor.epoch = epoch.number
+        if self._keys.log is not None:
+            self._keys.log.is_unanimous = Quorums(count).fast_quorum == count
+
+    def answer(self, sender: bytes, payload: bytes) -> Answer:
+        """Answer a frame. The answer may be sent only once the record is durable (R1).
+
+        Args:
+            sender: the id of the client.
+            payload: the payload of the frame.
+
+        Raises:
+            ProtocolError: the frame is malformed. The requests before the first invalid one
+                have taken effect, and are in the record.
+            StoreError: the disk cannot be read.
+        """
+        epoch, number, requests, chosen = open_requests(payload)
+        current = self._acceptor.epoch
+        if epoch == current and not self._membership.is_removed:
+            return self._dispatch(sender, payload, number, requests, chosen)
+        if epoch > current:
+            raise ProtocolError(f"a frame of epoch {epoch} came before a notice of that epoch")
+        # Reject the frame, but apply its commits: they hold in every epoch, and are not resent.
+        commits = [each for each in requests if isinstance(read_request(each, sender), Commit)]
+        if self._membership.is_member:
+            payload = encode_requests(number, commits, chosen, epoch)[4:]
+            self._dispatch(sender, payload, number, commits, chosen)
+        return Answer(number, [], [], 0, len(requests), needs_sync=True, epoch=None)
+
+    def _dispatch(
+        self,
+        sender: bytes,
+        payload: bytes,
+        number: int,
+        requests: list[Any],
+        chosen: list[list[int]],
+    ) -> Answer:
+        """Answer the requests of a decoded frame, in the acceptor's epoch."""
+        epoch = self._acceptor.epoch
+        zero, is_stable = zero_of(epoch), not is_change(epoch)
+        keys, queues = self._keys, self._queues
+        keys.evict(len(payload))
+        replies: list[tuple[int, Reply]] = []
+        deferred: list[tuple[int, Request]] = []
+        needs_sync = has_accepts = False
+        has_changes = bool(chosen)
+        size = index = 0
+        try:
+            if chosen:
+                self.commits.learn(sender, chosen)
+            hot, changed = self._prefetch(requests), keys.changed
+            for index, request in enumerate(requests):
+                types = [*map(type, request)] if type(request) is list else []
+                if types in _ACCEPT_TYPES:
+                    needs_sync = has_accepts = True
+                    kind, name, ver, ballot, _, serial, value, append = request
+                    if (
+                        kind == ACCEPT
+                        and ballot == 0
+                        and is_stable
+                        # Anything that may be out of bounds is left to `read_request`.
+                        and 0 < len(name) <= MAX_KEY_BYTES // 4
+                        and ver <= MAX_VERSION
+                        and 0 < serial <= MAX_BALLOT
+                        and len(value or b"") <= MAX_ENCODED_VALUE_BYTES
+                        and not queues.is_contended(name, sender)
+                    ):
+                        # Fast path: cast the vote. This succeeds if the version is new.
+                        key = hot[name]
+                        has_voted = key.vote(ver, (sender, serial, value, append, zero))
+                        if has_voted:
+                            changed[name] = key
+                            continue
+                elif types == _FIND_TYPES and request[KIND] == FIND:
+                    needs_sync = True
+                    _, name, below, known = request
+                    key = hot[name]
+                    if below == END and (key.top <= known or key.top_from(zero) <= known):
+                        continue  # fast path: the client is up to date
+                message = read_request(request, sender)
+                has_accepts = has_accepts or isinstance(message, Accept)
+                has_changes = has_changes or isinstance(message, _CHANGES)
+                needs_sync = needs_sync or not isinstance(message, _NEED_NO_SYNC)
+                if _is_deferred(message) or (
+                    size >= MAX_BATCH_BYTES and isinstance(message, Read | Find)
+                ):
+                    deferred.append((index, message))
+                    continue
+                reply = self.reply(message, sender)
+                if reply == implicit_reply(request):
+                    continue
+                if size >= MAX_BATCH_BYTES:  # requests are idempotent, so it can be answered again
+                    deferred.append((index, message))
+                else:
+                    replies.append((index, reply))
+                    size += size_of(reply)
+        except PaxosKVError:
+            del requests[index:]
+            raise
+        finally:
+            if has_changes or has_accepts:
+                self.record.add(sender, payload, len(requests))
+            if has_accepts:
+                self.commits.track(sender, number, requests)
+                # In a joint epoch, the new members receive the Accepts themselves.
+                if self._vote_log is not None and is_stable:
+                    self._vote_log.add(instances_in(requests))
+        return Answer(number, replies, deferred, size, len(requests), needs_sync, epoch)
+
+    def pieces(self, answer: Answer, sender: bytes) -> Iterator[bytes]:
+        """Yield the frames of an answer. The caller may await between two of them.
+
+        If the answer's epoch has ended, a notice of the new epoch replaces the rest (R13).
+
+        Raises:
+            StoreError: the disk cannot be read.
+        """
+        pieces = self._pieces(answer, sender)
+        while answer.epoch == self._acceptor.epoch:
+            part, more = next(pieces)
+            yield encode_replies(answer.number, part, more=more)
+            if not more:
+                return
+        yield encode_notice(self._membership.epoch, answer.number)
+
+    def _pieces(
+        self, answer: Answer, sender: bytes
+    ) -> Iterator[tuple[list[tuple[int, Reply]], bool]]:
+        """Yield the parts of an answer, each with whether another one follows."""
+        part: list[tuple[int, Reply]] = []
+        size = searches = 0
+        for index, item in chain(answer.replies, answer.deferred):
+            if isinstance(item, Request):
+                searches += _is_deferred(item)
+                item = self.reply(item, sender)
+            part.append((index, item))
+            size += size_of(item)
+            if size >= MAX_BATCH_BYTES or searches >= MAX_SEARCHES:
+                yield part, True
+                part = []
+                size = searches = 0
+        yield part, False
+
+    def sweep(self) -> None:
+        """Release an unused vote log and unused snapshots, and evict keys if the cache is full."""
+        self._keys.evict(0)  # catch-up loads keys even if no frame arrives
+        self.log_server.sweep()
+        if self._vote_log is not None and self._vote_log.is_abandoned:
+            self._vote_log = None
+
+    def replay(self, body: bytes) -> None:
+        """Apply a record of the journal again.
+
+        Raises:
+            StoreError: the disk cannot be read.
+        """
+        acceptor = self._acceptor
+        current_keep = acceptor.keep
+        # With a higher `keep` than at the time, dropped versions could come back.
+        acceptor.keep, frames = decode_record(body)
+        for sender, payload in frames:
+            with suppress(ProtocolError):  # the original run rejected it too
+                if payload.startswith(NOTICE):
+                    epoch, _ = open_notice(payload)
+                    self.enter(epoch)
+                else:
+                    acceptor.epoch, number, requests, chosen = open_requests(payload)
+                    self._dispatch(sender, payload, number, requests, chosen)
+        acceptor.keep, acceptor.epoch = current_keep, self._membership.epoch.number
+        self.record.clear()
+
+    def _prefetch(self, requests: list[Any]) -> dict[str, Any]:
+        """Load the keys of all requests with one read of the store, and return the cache."""
+        hot = self._keys.hot
+        absent = [
+            request[_KEY]
+            for request in requests
+            if type(request) is list
+            and len(request) > 2
+            and type(request[_KEY]) is str
+            and request[_KEY] not in hot
+        ]
+        if absent:
+            self._keys.prefetch(absent)
+        return hot
+
+    def reply(self, message: Request, sender: bytes) -> Reply:
+        """Answer a request that does not take the fast path."""
+        if isinstance(message, Follow):
+            return self._watches.changes(message, self._keys)
+        if isinstance(message, Trace):
+            self._vote_log = self._vote_log or VoteLog()
+            return self._vote_log.since(message)
+        if isinstance(message, ReadLog):
+            return self.log_server.read(message, sender, self._acceptor.epoch)
+        if isinstance(message, Reclaim):
+            return Reclaimed(self.upkeep.reclaim())
+        if isinstance(message, Unanimous) and self._keys.log is not None:
+            self._keys.changed.mark_unanimous(decode_entries(message.entries))
+        if isinstance(message, Drop):
+            self.upkeep.has_garbage = True
+        if isinstance(message, Fetch):
+            self._keys.prefetch(
+                {name: None for name, _ in message.instances if name not in self._keys.hot}
+            )
+        reply = self._acceptor.handle(message)
+        if isinstance(message, Accept) and isinstance(reply, Voted) and self._keys.log is not None:
+            self._keys.log.slow_votes.add(message.instance.key)
+        if isinstance(message, Commit):
+            name = message.instance.key
+            key = self._keys.get(name)
+            self._watches.notify(name, key.latest)
+            if message.instance.ver == key.latest:
+                self._expiring.update(name, key)
+        if self._queues:
+            if isinstance(message, Pass):
+                self._queues.pass_turn(message.key, sender)
+            elif isinstance(reply, Voted) and isinstance(message, Accept):
+                contended = self._queues.is_contended(message.instance.key, sender)
+                return Voted(reply.top, contended)
+        return reply
+
+
+def _is_deferred(message: Request) -> bool:
+    """Return whether a request searches the store or concerns a wait. None changes a key."""
+    return isinstance(message, _DEFERRED) or (isinstance(message, Find) and message.below < END)

@@ -1,0 +1,12 @@
+"""What an acceptor does in the background. Only here does it act as a client of its cluster.
+
+Read the modules in this order:
+
+- :mod:`.background`: starts the jobs; :mod:`._retry` repeats them
+- :mod:`.catchup`: learns what the acceptor has missed, with :mod:`._log_reader` and
+  :mod:`._learner`
+- :mod:`.settling`: finishes the writes of clients that have failed
+- :mod:`.expiry`: deletes the values that nobody has renewed
+- :mod:`.peers`: tracks the members that cannot be reached
+- :mod:`.scrubbing`: looks for damage on disk
+"""

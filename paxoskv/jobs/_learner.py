@@ -1,0 +1,165 @@
+"""Learns chosen versions for an acceptor that has missed them.
+
+The acceptor reads them as any client does, so only chosen entries are transferred, never votes or
+promises. A version that may be chosen is finished first, as for any reader (rule R6).
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+from collections.abc import Iterable, Mapping
+from itertools import islice
+from typing import Final
+
+import trio
+
+from .._base.tasks import map_concurrently
+from ..acceptor.host import Host
+from ..client.client import Client
+from ..errors import ProtocolError
+from ..limits import CATCH_UP_BATCH, CATCH_UP_BYTES, CATCH_UP_KEYS, CATCH_UP_SPEED, MAX_BATCH_BYTES
+from ..paxos.messages import Commit, Instance
+from ..paxos.operation import Latest
+
+logger: Final = logging.getLogger("paxoskv.acceptor.catchup")
+
+_KEY_OVERHEAD: Final = 1024  # a key takes about as much time as this many bytes of a value
+_MIN_SLEEP: Final = 0.005  # seconds; shorter sleeps overshoot, so they are combined
+_SMALL_KEYS: Final = 4 * CATCH_UP_KEYS  # how many keys are read at a time while values are small
+
+
+class Learner:
+    """Reads the versions that an acceptor lacks, at a limited rate, and commits them there.
+
+    Args:
+        host: the acceptor.
+        client: its client.
+
+    Attributes:
+        learned: how many versions it has learned. The caller may reset this.
+    """
+
+    def __init__(self, host: Host, client: Client) -> None:
+        self.learned = 0
+        self._host = host
+        self._client = client
+        self._paced_until = -math.inf  # when the rate limit has paid for all that was read
+        self._commits: list[Commit] = []  # read, but not committed yet
+        self._size = 0  # of these commits, in bytes
+
+    async def learn_keys(self, keys: Iterable[str]) -> None:
+        """Look up some keys, and learn their latest versions."""
+        remaining, width = iter(keys), CATCH_UP_KEYS
+        while batch := [*islice(remaining, width)]:
+            began = trio.current_time()
+            found = zip(batch, await map_concurrently(self._find, batch), strict=True)
+            page = {key: latest for key, latest in found if latest is not None}
+            size = await self.learn_page(page, width)
+            await self.pace(size, since=began)
+            width = _SMALL_KEYS if size < MAX_BATCH_BYTES else CATCH_UP_KEYS
+
+    async def _find(self, key: str) -> Latest | ProtocolError | None:
+        try:
+            return await self._client.find(key)
+        except ProtocolError as error:  # one bad key must not stop the others
+            return error
+
+    async def learn_page(
+        self, page: Mapping[str, Latest | ProtocolError], width: int = CATCH_UP_KEYS
+    ) -> int:
+        """Learn these latest versions and the missed ones below, for ``width`` keys at a time.
+
+        Returns:
+            The size of the page in bytes, for :meth:`pace`.
+        """
+        items = iter(page.items())
+        size = 0
+
+        async def work(_: int) -> None:
+            nonlocal size
+            for key, latest in items:
+                if isinstance(latest, ProtocolError):
+                    logger.warning("cannot catch up on %r: %s", key, latest)
+                    continue
+                size += _KEY_OVERHEAD + _size(key, latest)
+                await trio.lowlevel.checkpoint()  # clients are served between reads of the disk
+                await self._learn(key, latest)
+
+        await map_concurrently(work, range(width))
+        await self._commit()
+        return size
+
+    async def learn_missed(self) -> None:
+        """Look up the keys of commits for proposals that the acceptor had not voted for."""
+        missed = self._host.acceptor.missed
+        for key in list(missed):
+            del missed[key]  # another commit may add it again during the look-up
+            try:
+                latest = await self._client.find(key)
+                if latest is not None:
+                    await self._learn(key, latest)
+                    await self._commit()
+                    await self.pace(_size(key, latest))
+            except BaseException:
+                missed[key] = None  # at worst, this is one more than MAX_MISSED_KEYS
+                raise
+
+    async def pace(self, size: int, since: float = math.inf) -> None:
+        """Sleep as long as it takes to stay within ``CATCH_UP_SPEED``.
+
+        Args:
+            size: how many more bytes were read.
+            since: when that read began, on trio's clock.
+        """
+        now = trio.current_time()
+        self._paced_until = max(self._paced_until, min(since, now)) + size / CATCH_UP_SPEED
+        wait = self._paced_until - now
+        await trio.sleep(wait if wait > _MIN_SLEEP else 0)
+
+    async def _learn(self, key: str, latest: Latest) -> None:
+        """Learn the latest version of a key, and the earlier ones that the acceptor missed."""
+        if latest.ver <= self._host.known(key):
+            return
+        # The latest comes last: once the acceptor knows it, older ones are not looked up any more.
+        for version in reversed(await self._missed_versions(key, latest)):
+            proposal = version.proposal
+            self._commits.append(Commit(Instance(key, version.ver), proposal.id, proposal))
+            self._size += _size(key, version)
+            self.learned += 1
+            if len(self._commits) >= CATCH_UP_BATCH or self._size >= MAX_BATCH_BYTES:
+                await self._commit()
+
+    async def _missed_versions(self, key: str, latest: Latest) -> list[Latest]:
+        """Return the versions above the latest one that the acceptor knows, newest first.
+
+        The oldest are left out if all together take more than ``CATCH_UP_BYTES``.
+        """
+        known = self._host.known(key)
+        versions = [latest]
+        room = CATCH_UP_BYTES - _size(key, latest)
+        while room > 0 and versions[-1].ver > known + 1:
+            before = await self._client.find(key, below=versions[-1].ver)
+            if before is None or before.ver <= known:
+                break
+            versions.append(before)
+            room -= _size(key, before)
+            await self.pace(_size(key, before))
+        return versions
+
+    async def _commit(self) -> None:
+        """Give the acceptor the commits that were collected, and wait for its disk."""
+        commits, self._commits, self._size = self._commits, [], 0
+        try:
+            if commits:
+                await self._host.learn(commits)
+        except ProtocolError:
+            for commit in commits:  # one that is refused must not stop the others
+                try:
+                    await self._host.learn([commit])
+                except ProtocolError as error:
+                    logger.error("cannot learn %r: %s", commit.instance.key, error)  # noqa: TRY400
+
+
+def _size(key: str, version: Latest) -> int:
+    return 4 * len(key) + len(version.proposal.value or b"")

@@ -1,0 +1,217 @@
+"""Reads the change logs of all members, and learns the versions that they show to be missing.
+
+This includes the acceptor's own log, which has the votes whose outcome the acceptor never learned.
+"""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass
+from typing import Final
+
+import trio
+
+from ..acceptor.host import Host
+from ..client.client import Client
+from ..errors import ProtocolError
+from ..limits import CATCH_UP_REST, FEED_TIME
+from ..links.link import Link
+from ..paxos.messages import MEMBERS, AcceptorId, Cursor, LogPage, ReadLog
+from ..paxos.requests import to_array
+from ..wire.changelog import decode_entries
+from ..wire.greeting import PROTOCOL_7
+from ._learner import Learner, logger
+from ._retry import try_each
+
+SETTLE_DELAY: Final = 2.0
+"""How long an undecided vote is left to its proposer before catch-up settles it, in seconds."""
+
+_START: Final = Cursor(0, 0, None)  # of every log in a new cluster
+_LINK_POLL: Final = 0.1  # seconds between two checks whether a link is still up
+_MAX_REST: Final = 10.0  # seconds
+assert _MAX_REST < FEED_TIME / 2, "a listing's snapshot must outlast the pause between its pages"
+_LISTING_COST: Final = 3.0  # of a page for both members, as a multiple of the reader's comparison
+_LEARNING_REST: Final = 10  # seconds of pause for each second of learning in a full comparison
+
+
+async def yield_to_clients(host: Host, reading: float, learning: float) -> None:
+    """Pause after a step of a full comparison, so that clients lose under 10% of their throughput.
+
+    Args:
+        host: the acceptor. There is no pause if no clients are active.
+        reading: how many seconds it took to compare the keys. All members may do that at once.
+        learning: how many seconds it took to learn what was missing.
+    """
+    rest = CATCH_UP_REST * len(host.membership.epoch.members) * reading + _LEARNING_REST * learning
+    await trio.sleep(min(rest, _MAX_REST) if host.is_busy else 0)
+
+
+@dataclass
+class _Progress:
+    """The progress of the current pass in one member's log.
+
+    Attributes:
+        checkpoint: the member's checkpoint that the pass waits for; None: not requested yet.
+        goal: the end of the log once that checkpoint was durable.
+        is_done: whether the cursor has reached the goal.
+        has_more: whether the last page was followed by others.
+        since: when the first of these consecutive pages was read, on trio's clock.
+    """
+
+    checkpoint: int | None = None
+    goal: float = math.inf
+    is_done: bool = False
+    has_more: bool = False
+    since: float = 0.0
+
+
+@dataclass
+class _Work:
+    """The seconds that pages of listings have cost. See :func:`yield_to_clients`."""
+
+    reading: float = 0.0
+    learning: float = 0.0
+
+
+class LogReader:
+    """Follows the change logs of the members of a stable epoch.
+
+    A *pass* asks each member for a checkpoint, and reads the member's log up to that checkpoint.
+    Once a quorum is read, the acceptor knows each key's latest version as of the start of the pass.
+
+    Args:
+        host: the acceptor.
+        client: the acceptor's own client.
+        learner: learns the missing versions.
+    """
+
+    def __init__(self, host: Host, client: Client, learner: Learner) -> None:
+        self._host = host
+        self._client = client
+        self._learner = learner
+        self._epoch = host.membership.epoch.number
+        self._progress: dict[AcceptorId, _Progress] = {}
+        self._in_memory: set[AcceptorId] = set()  # members that have said that they keep no log
+
+    @property
+    def is_supported(self) -> bool:
+        """Whether logs can be used: not if a quorum currently needs a member that has no log."""
+        if self._host.log is None:
+            return False
+        cluster = self._client.cluster
+        without = {id_ for id_, link in cluster.links.items() if self._lacks_log(id_, link)}
+        up = {id_ for id_, link in cluster.links.items() if link.up}
+        with_log = {self._host.identity.acceptor, *up} - without
+        return not without or cluster.quorums.reached(with_log)
+
+    def _lacks_log(self, member: AcceptorId, link: Link) -> bool:
+        is_old = link.greeting is not None and link.protocol < PROTOCOL_7
+        return is_old or member in self._in_memory
+
+    @property
+    def is_done(self) -> bool:
+        """Whether the pass is done for a quorum, and for all others that have entries to read."""
+        done = [id_ for id_, each in self._progress.items() if each.is_done]
+        return (
+            self._host.identity.acceptor in done
+            and self._epoch == self._client.cluster.epoch.number
+            and self._client.cluster.quorums.reached(done)
+            and not any(each.has_more and not each.is_done for each in self._progress.values())
+        )
+
+    def begin_pass(self) -> None:
+        """Begin a new pass. The cursors stay where they are."""
+        self._progress = {}
+
+    async def read(self) -> bool:
+        """Learn from the next page of each responding member. Return whether more pages remain."""
+        epoch = self._host.membership.epoch
+        if epoch.number != self._epoch:
+            self._epoch = epoch.number
+            self._in_memory &= {member for member, _ in epoch.members}
+            self.begin_pass()
+        work = _Work()
+        for member, _ in epoch.members:
+            await self._read_page(member, self._progress.setdefault(member, _Progress()), work)
+        # One pause for all members: the more there are, the longer each snapshot would be unread.
+        await yield_to_clients(self._host, work.reading, work.learning)
+        return any(each.has_more for each in self._progress.values())
+
+    async def _read_page(self, member: AcceptorId, progress: _Progress, work: _Work) -> None:
+        host, log = self._host, self._host.log
+        assert log is not None
+        if not progress.has_more:
+            progress.since = trio.current_time()
+        progress.has_more = False
+        cursor = log.cursors.get(member, _START)
+        page = await self._ask(member, ReadLog(cursor, progress.checkpoint))
+        if page is None:
+            return
+        if page.checkpoint is None:
+            self._in_memory.add(member)
+            return
+        received = trio.current_time()  # the wait for a distant member costs clients nothing
+        missing = host.missing(decode_entries(page.entries))
+        compared = trio.current_time()
+        await self._learn(missing, settle_at=progress.since + SETTLE_DELAY)
+        if page.cursor != cursor:
+            await host.durable()  # including the commits that caused an entry to be skipped
+            if host.log is not log:  # the disk has failed, so those commits may be lost
+                return
+            host.save_cursor(member, page.cursor)
+        progress.checkpoint = page.checkpoint
+        if page.is_saved:
+            progress.goal = min(progress.goal, page.end)
+        is_valid, is_listing = page.cursor.epoch == self._epoch, page.cursor.after is not None
+        progress.is_done = is_valid and not is_listing and page.cursor.offset >= progress.goal
+        progress.has_more = page.cursor != cursor and (is_listing or page.cursor.offset < page.end)
+        if is_listing and page.cursor.offset == cursor.offset:
+            work.reading += _LISTING_COST * (compared - received)
+            work.learning += trio.current_time() - compared
+        elif cursor.after is not None and not is_listing:
+            host.request_checkpoint()  # otherwise a crash would repeat the listing
+
+    async def _learn(self, missing: dict[str, int], settle_at: float) -> None:
+        """Learn the latest versions of some keys, and settle the votes that are above them."""
+        missing.pop(MEMBERS, None)  # members learn of epochs through notices instead
+        await self._learner.learn_keys(missing)
+        if not self._host.missing(missing):
+            return
+        # The entry is never read again, so settle the version: a vote may still be in flight.
+        await trio.sleep_until(settle_at)
+        undecided = self._host.missing(missing)
+        await try_each(self._settle, undecided.items())
+        await self._learner.learn_keys(undecided)
+
+    async def _settle(self, instance: tuple[str, int]) -> None:
+        key, ver = instance
+        try:
+            await self._client.settle(key, ver, None)
+        except ProtocolError as error:  # one bad key must not stop the others
+            logger.warning("cannot catch up on %r: %s", key, error)
+
+    async def _ask(self, member: AcceptorId, request: ReadLog) -> LogPage | None:
+        """Return a member's reply, or None if it has no log or does not answer in this epoch."""
+        host, cluster = self._host, self._client.cluster
+        cluster.enter(cluster.id, host.membership.epoch)
+        await trio.lowlevel.checkpoint()
+        if not self._epoch == cluster.epoch.number == host.membership.epoch.number:
+            return None
+        if member == host.identity.acceptor:
+            reply = host.tell(request)
+            return reply if isinstance(reply, LogPage) else None
+        return await self._ask_over(cluster.links[member], request)
+
+    async def _ask_over(self, link: Link, request: ReadLog) -> LogPage | None:
+        if not link.up or link.failed or link.protocol < PROTOCOL_7:
+            return None
+        cluster = self._client.cluster
+        with (
+            cluster.asking(link, [to_array(request, cluster.me)], self._epoch) as asked,
+            trio.move_on_after(self._client.timeout),
+        ):
+            while link.up and not asked.answered.is_set():
+                with trio.move_on_after(_LINK_POLL):
+                    await asked.answered.wait()
+        reply = asked.last_reply
+        return reply if isinstance(reply, LogPage) else None

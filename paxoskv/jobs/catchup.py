@@ -1,0 +1,214 @@
+"""Catch-up: an acceptor learns the chosen versions that it has missed.
+
+It follows the change logs of the members all the time, so the cost depends on what it has missed,
+not on the number of keys. A log has only what its member has checkpointed. A *pass* asks the
+members for checkpoints first. One begins when the acceptor starts, after it was suspended or cut
+off, after its store has failed, and otherwise once in ``PASS_INTERVAL``.
+
+Members of protocol 6 have no log, nor have those in memory. While no quorum answers without them, a
+pass scans all keys.
+
+After a commit for a proposal that it had not voted for, the acceptor looks up that key at once.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+from random import Random
+from time import time
+from typing import Final
+
+import trio
+
+from ..acceptor.host import Host
+from ..client.client import Client
+from ..errors import PaxosKVError, StoreDamaged
+from ..limits import (
+    ABSENCE_THRESHOLD,
+    CATCH_UP_CHECK_INTERVAL,
+    CATCH_UP_INTERVAL,
+    CATCH_UP_REST,
+    MAX_VERSION,
+    MIN_CATCH_UP_INTERVAL,
+)
+from ._learner import Learner
+from ._log_reader import LogReader, yield_to_clients
+from ._retry import repeat
+
+logger: Final = logging.getLogger("paxoskv.acceptor.catchup")
+
+PASS_INTERVAL: Final = 60.0
+"""Seconds between two passes over the logs if the acceptor knows of nothing that it has missed."""
+
+_CHECKPOINT_POLL: Final = 0.1  # seconds between two reads while a new pass waits for checkpoints
+
+
+async def catch_up(host: Host, client: Client, rng: Random) -> None:
+    """Learn what this acceptor has missed, again and again until cancelled.
+
+    The only acceptor of a cluster does so too: it may have lost a commit in a crash, and then that
+    value would never expire.
+
+    Args:
+        host: the acceptor.
+        client: its client.
+        rng: the source of jitter.
+    """
+    host.own_client = client.cluster.me
+    job = CatchUp(host, client)
+    async with trio.open_nursery() as nursery:
+        for step, what in (job.detect_absence, "probe the members"), (job.learn, "catch up"):
+            nursery.start_soon(repeat, step, CATCH_UP_CHECK_INTERVAL, what, logger, rng)
+
+
+async def probe(client: Client) -> None:
+    """Wait until a quorum has answered in the client's epoch, or in a later one.
+
+    Raises:
+        PaxosKVError: no quorum has answered within the client's timeout.
+    """
+    await client.read("is anybody there?", MAX_VERSION)  # this version is never written
+
+
+class CatchUp:
+    """Decides when an acceptor catches up, and in which way.
+
+    Args:
+        host: the acceptor.
+        client: its client.
+
+    Attributes:
+        due: when a pass must begin because the acceptor was away, on trio's clock.
+    """
+
+    def __init__(self, host: Host, client: Client) -> None:
+        self.due = trio.current_time()
+        self._host = host
+        self._client = client
+        self._learner = Learner(host, client)
+        self._logs = LogReader(host, client, self._learner)
+        self._started: float | None = trio.current_time()  # None once the first pass is done
+        self._began = -math.inf  # when the last pass began
+        self._in_pass = False
+        self._is_routine = False  # whether the pass began without a reason
+        self._after: str | None = None  # the key after which a scan continues; None: no scan
+
+    @property
+    def is_needed(self) -> bool:
+        """Whether the acceptor is a member of a stable epoch. A reconfiguration copies the keys."""
+        membership = self._host.membership
+        return membership.is_member and not membership.epoch.coming
+
+    async def detect_absence(self) -> None:
+        """Make a pass due whenever the acceptor was suspended or cut off, until cancelled.
+
+        Connections may fail silently: this probes the members every ``CATCH_UP_CHECK_INTERVAL``.
+        """
+        while True:
+            began, wall_time = trio.current_time(), time()
+            await trio.sleep(CATCH_UP_CHECK_INTERVAL)
+            asked = trio.current_time()
+            # While the machine is suspended, only the wall clock advances.
+            if max(asked - began, time() - wall_time) > ABSENCE_THRESHOLD:
+                self.due = asked
+            try:
+                await probe(self._client)
+                cut_off = trio.current_time() - asked > ABSENCE_THRESHOLD
+            except PaxosKVError:
+                cut_off = True
+            if cut_off:  # or all others are slow, which may last: so limit the rate of passes
+                self.due = max(trio.current_time(), self._began + MIN_CATCH_UP_INTERVAL)
+
+    async def learn(self) -> None:
+        """Learn what is due. A key that cannot be looked up does not hold up the others."""
+        failure = None
+        for step in (self.learn_missed, self.learn_all):
+            try:
+                if self.is_needed:
+                    await step()
+            except StoreDamaged:
+                raise
+            except PaxosKVError as error:
+                failure = error
+        if failure is not None:
+            raise failure
+
+    async def learn_missed(self) -> None:
+        """Look up the keys of commits for proposals that the acceptor had not voted for."""
+        await self._learner.learn_missed()
+
+    async def learn_all(self) -> None:
+        """Read the logs to their ends, or else scan all keys if due. After a failure, resume."""
+        if self._host.log is not None and (self._in_pass or self._is_due):
+            await probe(self._client)  # the members' greetings show which of them keep logs
+        if not self._logs.is_supported:
+            await self._scan()
+        if self._logs.is_supported:
+            await self._read_logs()
+
+    async def _read_logs(self) -> None:
+        self._after = None
+        while self.is_needed and self._logs.is_supported:
+            if self._is_due:
+                self._begin_pass(is_routine=False)
+            elif not self._in_pass and trio.current_time() >= self._began + PASS_INTERVAL:
+                self._begin_pass(is_routine=True)
+            has_more = await self._logs.read()
+            if self._in_pass and self._logs.is_done:
+                self._end_pass()
+            if has_more:
+                await self.learn_missed()
+            elif self._in_pass and trio.current_time() < self._began + ABSENCE_THRESHOLD:
+                await trio.sleep(_CHECKPOINT_POLL)
+            else:
+                return
+
+    async def _scan(self) -> None:
+        """Scan all keys if that is due. A routine scan is slow, and gives way to a due one."""
+        if self._is_due and (self._after is None or self._is_routine):
+            self._begin_pass(is_routine=False)
+            self._after = ""
+        elif self._after is None:
+            if not self._in_pass:  # or else this continues a pass that the logs cannot finish
+                if trio.current_time() < self._began + CATCH_UP_INTERVAL:
+                    return
+                self._begin_pass(is_routine=True)
+            self._after = ""
+        while self._after is not None:
+            if not self.is_needed or self._logs.is_supported or (self._is_routine and self._is_due):
+                return
+            began = trio.current_time()
+            page, after = await self._client.page("", self._after)
+            read = trio.current_time()
+            size = await self._learner.learn_page(page)
+            self._after = after
+            await yield_to_clients(self._host, read - began, trio.current_time() - read)
+            await self._learner.pace(size * CATCH_UP_REST if self._is_routine else size, began)
+            await self.learn_missed()
+        self._end_pass()
+
+    @property
+    def _is_due(self) -> bool:
+        """Whether there is a reason to begin a pass now."""
+        now = trio.current_time()
+        is_allowed = self._is_routine or now >= self._began + MIN_CATCH_UP_INTERVAL
+        return now >= self.due or (self._host.acceptor.missed_unknown and is_allowed)
+
+    def _begin_pass(self, *, is_routine: bool) -> None:
+        self._host.acceptor.missed_unknown = False
+        self._began, self.due = trio.current_time(), math.inf
+        if is_routine:  # single keys that were looked up since the last pass are not reported
+            self._learner.learned = 0
+        self._in_pass, self._is_routine = True, is_routine
+        self._logs.begin_pass()
+
+    def _end_pass(self) -> None:
+        self._in_pass = False
+        now = trio.current_time()
+        learned, self._learner.learned = self._learner.learned, 0
+        if learned:
+            logger.info("caught up in %.1f s: versions learned: %d", now - self._began, learned)
+        if self._started is not None and self._host.log is not None:
+            logger.info("is up to date, %.1f s after its start", now - self._started)
+            self._started = None

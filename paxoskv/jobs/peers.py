@@ -1,0 +1,58 @@
+"""Tracks the members that an acceptor cannot reach, for logging and for ``status``."""
+
+from __future__ import annotations
+
+import logging
+from random import Random
+from typing import Final, NoReturn
+
+import trio
+
+from ..acceptor.host import Host
+from ..client.client import Client
+from ..errors import WrongCluster
+from ..limits import PEER_CHECK_INTERVAL
+from ..links.link import Link
+
+logger: Final = logging.getLogger("paxoskv.acceptor.peers")
+
+_CHECKS_UNTIL_LOST: Final = 3  # an immediate reconnect is not worth a warning
+
+
+async def report_peers(host: Host, client: Client, _: Random) -> NoReturn:
+    """Log whenever a member becomes unreachable or reachable again, until cancelled.
+
+    A member counts as lost until it answers a request: one that only sends a greeting may be hung.
+    """
+    checks: dict[Link, int] = {}  # the number of consecutive failed checks of each link
+    reported: dict[Link, str] = {}  # links logged as lost, with why the peer is refused, or ""
+    host.unreachable = lambda: [link.acceptor for link in reported if link.acceptor and not link.up]
+    while True:
+        await trio.sleep(PEER_CHECK_INTERVAL)
+        links = [] if host.membership.is_removed else client.cluster.members()
+        checks = {link: checks.get(link, 0) + 1 for link in links if link.failed}
+        for link in [link for link in reported if link not in checks]:
+            del reported[link]
+            if link in links:
+                logger.info("reaches the member at %s again", link.reached)
+        for link, count in checks.items():
+            refusal = str(link.refused or "")
+            # A member that has just sent its greeting gets twice as long to answer.
+            is_lost = count >= _CHECKS_UNTIL_LOST * (2 if link.up else 1)
+            if is_lost and reported.get(link) != refusal:
+                reported[link] = refusal
+                _warn(host, link)
+
+
+def _warn(host: Host, link: Link) -> None:
+    if isinstance(link.refused, WrongCluster):
+        logger.warning(
+            "ignores the acceptor at %s, which is not the member expected there: %s. This one "
+            "belongs to cluster %s; check that both serve the right directory. If that one is a "
+            "newcomer that replaces the member, go on with `paxoskv members`",
+            link.reached,
+            link.refused,
+            host.identity.cluster.hex(),
+        )
+    else:
+        logger.warning("cannot reach the member at %s: %s", link.reached, link.explain())

@@ -1,0 +1,12 @@
+"""A client's connections to the members of its cluster.
+
+Read the modules in this order:
+
+- :mod:`.cluster`: the current epoch, and a link to each member
+- :mod:`.pending`: a frame, and one acceptor's response to it
+- :mod:`.link`: carries frames to one acceptor, and reconnects
+- :mod:`._names`, :mod:`._dial`, :mod:`._handshake`: the steps of connecting
+- :mod:`._sender`: writes frames without blocking
+- :mod:`.subscriptions`: the watches at one acceptor, and their flow control
+- :mod:`._discovery`: which cluster the user's addresses mean (R10)
+"""

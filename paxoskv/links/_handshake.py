@@ -1,0 +1,54 @@
+"""The start of a connection: the acceptor sends its greeting before the client sends anything."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+import trio
+
+from .._base.identity import Address
+from ..errors import ProtocolError
+from ..limits import MAX_GREETING_BYTES
+from ..wire.frames import FrameBuffer
+from ..wire.greeting import UPGRADE_NOTICE, Greeting, decode_greeting
+from ..wire.stream import Stream
+from ..wire.tls import refusal
+
+
+class Greeted(NamedTuple):
+    """A connection that has carried the acceptor's greeting, and nothing else yet."""
+
+    address: Address
+    stream: Stream
+    greeting: Greeting
+
+
+async def receive_greeting(stream: Stream) -> Greeting:
+    """Receive the greeting, which is all that an acceptor sends before the first request.
+
+    Raises:
+        OSError: the connection was lost first.
+        ProtocolError: the peer is not a paxoskv acceptor, has no protocol version in common with
+            this client, or TLS has failed.
+    """
+    buffer = FrameBuffer(MAX_GREETING_BYTES)
+    while True:
+        try:
+            data = await stream.receive()
+        except trio.BrokenResourceError as error:
+            if reason := refusal(error):
+                raise ProtocolError(reason) from None
+            data = b""
+        if not data:
+            raise OSError("closed the connection before it greeted")
+        try:
+            payloads = list(buffer.feed(data))
+        except ProtocolError:  # the data does not begin with the length of a greeting
+            raise ProtocolError("it does not greet as a paxoskv acceptor") from None
+        for payload in payloads:
+            if payload == UPGRADE_NOTICE:
+                continue
+            greeting = decode_greeting(payload)
+            if buffer:
+                raise ProtocolError("the acceptor sent data before any request")
+            return greeting

@@ -1,0 +1,288 @@
+"""A client's view of the membership: the current epoch, and a link to each member.
+
+`paxoskv.links._discovery` decides which cluster that is (rule R10). When any acceptor of the
+cluster reports a later epoch, the client enters it and forwards it to the others (rule R13).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from itertools import count
+from random import Random
+
+import trio
+
+from .._base.identity import Address, Epoch, new_id
+from ..errors import PaxosKVError, WrongCluster
+from ..limits import FIRST_ONE_WAY
+from ..paxos.messages import AcceptorId, Reply
+from ..paxos.quorums import Quorums
+from ..paxos.requests import Array
+from ..wire.greeting import Greeting
+from ..wire.tls import Connect
+from ._discovery import Candidate, Discovery, other_acceptor, other_cluster
+from .link import GreetingHandler, Link
+from .pending import Frame, Pending
+
+
+class Cluster:
+    """The members of one cluster, learned from the greetings and epoch notices of its acceptors.
+
+    Args:
+        addresses: the seeds: where to look for acceptors.
+        nursery: runs the links, which end when it is cancelled.
+        rng: draws the jitter of reconnects.
+        changed: called when the epoch or the state of a :class:`.Link` has changed.
+        encrypt: starts TLS on each new connection; None: no TLS.
+        pinned: the id of the only cluster to talk to, and one of its epochs; None: the seeds
+            decide.
+
+    Attributes:
+        me: the client's id.
+        connect_delay: roughly how many seconds to wait before connecting to a new member.
+    """
+
+    def __init__(
+        self,
+        addresses: Sequence[Address],
+        nursery: trio.Nursery,
+        rng: Random,
+        changed: Callable[[], None],
+        encrypt: Connect | None = None,
+        pinned: tuple[bytes, Epoch] | None = None,
+    ) -> None:
+        self.me = new_id()
+        self.connect_delay = 0.0
+        self._frame_numbers = count()
+        self._one_way_numbers = count(FIRST_ONE_WAY)
+        self._nursery = nursery
+        self._rng = rng
+        self._on_change = changed
+        self._encrypt = encrypt
+        self._ours: Candidate | None = None  # the adopted cluster
+        self._adopted = trio.Event()
+        self._links: dict[AcceptorId, Link] = {}  # in the order of the members
+        self._discovery = Discovery(self._open_link, self._on_adopt)
+        self._discovery.start(addresses, pinned)
+
+    # --- membership ----------------------------------------------------------------------
+
+    async def known(self) -> None:
+        """Wait until a cluster is adopted, so that the members are known."""
+        await self._adopted.wait()
+
+    @property
+    def links(self) -> dict[AcceptorId, Link]:
+        """The link to each member; empty before adoption. Each epoch has a new dict."""
+        return self._links
+
+    @property
+    def id(self) -> bytes:
+        """The cluster id. The members must be known."""
+        assert self._ours is not None
+        return self._ours.id
+
+    @property
+    def token_base(self) -> int:
+        """What to add to a version to get a fencing token. An acceptor must have answered."""
+        assert self._ours is not None
+        return self._ours.token_base
+
+    @property
+    def epoch(self) -> Epoch:
+        """The latest epoch that the client has seen. The members must be known."""
+        assert self._ours is not None
+        return self._ours.epoch
+
+    @property
+    def quorums(self) -> Quorums:
+        """The quorums of that epoch. The members must be known."""
+        assert self._ours is not None
+        return self._ours.quorums
+
+    def enter(self, cluster: bytes, epoch: Epoch) -> None:
+        """Enter an epoch of a cluster, if it is later than the known one."""
+        candidate = self._discovery.candidates.get(cluster)
+        if candidate is None or epoch.number <= candidate.epoch.number:
+            return
+        candidate.enter(epoch)
+        self._discovery.update_links(candidate)
+        if candidate is self._ours:
+            self._switch_members(candidate)
+        self._changed()
+
+    def _on_adopt(self, candidate: Candidate) -> None:
+        self._ours = candidate
+        self._switch_members(candidate)
+        self._adopted.set()
+
+    def _switch_members(self, ours: Candidate) -> None:
+        """Use the members of the latest epoch, and announce it to them and the previous members."""
+        previous, self._links = self._links, {each: ours.links[each] for each in ours.members}
+        for acceptor, link in (previous | self._links).items():
+            link.acceptor = acceptor
+            link.announce_epoch(ours.id, ours.epoch)
+
+    # --- frames, and requests to a single acceptor ---------------------------------------
+
+    def frame(
+        self,
+        requests: Sequence[Array],
+        chosen: Sequence[Sequence[int]] = (),
+        *,
+        one_way: bool = False,
+    ) -> Frame:
+        """Create the client's next :class:`.Frame`. A ``one_way`` frame gets no response."""
+        numbers = self._one_way_numbers if one_way else self._frame_numbers
+        return Frame(next(numbers), requests, chosen, self.quorums.epoch)
+
+    @contextmanager
+    def asking(self, link: Link, requests: Sequence[Array], epoch: int) -> Iterator[Pending]:
+        """Send requests to one acceptor, and resend them after a reconnect during the block."""
+        if self._ours is not None:
+            link.announce_epoch(self.id, self.epoch)
+        frame = Frame(next(self._frame_numbers), requests, (), epoch)
+        try:
+            yield link.ask(frame)
+        finally:
+            link.forget(frame)
+
+    def ask_once(self, link: Link, *requests: Array) -> Pending:
+        """Send a frame to one acceptor if that is possible now. It is never resent."""
+        pending = link.ask(self.frame(requests))
+        link.forget(pending.frame)
+        return pending
+
+    async def ask(self, link: Link, request: Array, epoch: int) -> Reply | None:
+        """Return one acceptor's reply, without a timeout; None: it has rejected the epoch."""
+        with self.asking(link, [request], epoch) as pending:
+            await pending.answered.wait()
+        return pending.last_reply
+
+    # --- links ---------------------------------------------------------------------------
+
+    @contextmanager
+    def visit(self, address: Address, acceptor: AcceptorId | None = None) -> Iterator[Link]:
+        """Open a temporary link to an acceptor of this cluster, which need not be a member.
+
+        Args:
+            address: the acceptor's address.
+            acceptor: its id; None: the first acceptor that answers there.
+        """
+
+        def on_greeting(link: Link, greeting: Greeting) -> Link:
+            if greeting.cluster != self.id:
+                raise other_cluster(greeting.cluster)
+            link.acceptor = link.acceptor or greeting.acceptor
+            if link.acceptor != greeting.acceptor:
+                raise other_acceptor(link.acceptor, greeting.acceptor)
+            return link
+
+        link = self._open_link(address, acceptor, on_greeting)
+        try:
+            yield link
+        finally:
+            link.close()
+
+    def _open_link(
+        self,
+        address: Address,
+        acceptor: AcceptorId | None,
+        on_greeting: GreetingHandler | None = None,
+    ) -> Link:
+        link = Link(
+            self.me,
+            self._frame_numbers,
+            address,
+            on_greeting or self._on_greeting,
+            self.enter,
+            self._changed,
+            self._rng,
+            self._encrypt,
+        )
+        link.acceptor = acceptor
+        link.all_down = lambda: not any(each.up for each in self._links.values())
+        self._nursery.start_soon(link.run, 0.0 if self._ours is None else self.connect_delay)
+        return link
+
+    def _on_greeting(self, link: Link, greeting: Greeting) -> Link | None:
+        self.enter(greeting.cluster, greeting.epoch)  # this may close the link
+        return None if link.closed else self._discovery.on_greeting(link, greeting)
+
+    def _changed(self) -> None:
+        self._discovery.try_adopt()  # a seed that has failed no longer prevents adoption
+        self._on_change()
+
+    # --- diagnosis, for status reports and error messages --------------------------------
+
+    @property
+    def sure(self) -> bool:
+        """See :attr:`.Discovery.decided`."""
+        return self._discovery.decided
+
+    @property
+    def searching(self) -> bool:
+        """Whether a seed has not answered yet, and may still lead to a member."""
+        return not all(link.up or link.closed or link.unreachable for link in self._discovery.seeds)
+
+    def refusal(self) -> PaxosKVError | None:
+        """See :meth:`.Discovery.refusal`."""
+        return self._discovery.refusal()
+
+    def dispute(self) -> WrongCluster | None:
+        """See :meth:`.Discovery.dispute`."""
+        return self._discovery.dispute()
+
+    def members(self) -> list[Link]:
+        """Return the links to the members.
+
+        Before adoption, these are the members of the likeliest candidate, or else the seeds.
+        """
+        candidate = self._discovery.likeliest()
+        if candidate is None:
+            return list(self._discovery.seeds)
+        return [candidate.links[acceptor] for acceptor in candidate.members]
+
+    def needed(self, answered: Collection[AcceptorId]) -> int:
+        """Return how many of :meth:`members` a quorum needs, given those that have answered."""
+        candidate = self._discovery.likeliest()
+        quorums = Quorums(len(self._discovery.seeds)) if candidate is None else candidate.quorums
+        return quorums.needed(answered)
+
+    def reached(self, link: Link) -> bool:
+        """Return whether a link is up, and leads to the expected member."""
+        return link.up and self._discovery.wrong_acceptor(link) is None
+
+    def reason(self, link: Link) -> str:
+        """Describe why the member on a link has not answered."""
+        error = self._discovery.wrong_acceptor(link)
+        return link.explain() if error is None else str(error)
+
+    def explain(self, answered: Collection[AcceptorId]) -> str:
+        """Describe how many acceptors answered, how many are needed, and why the others did not."""
+        links = self._links
+        if not links:
+            candidate = self._discovery.likeliest()
+            if candidate is None:
+                return f"no acceptor was reached: {self._reasons(self._discovery.seeds)}"
+            if candidate.quorums.reached(candidate.greeted):
+                unknown = self._discovery.unidentified_seeds(candidate)
+                return f"it is not known yet to which cluster belongs {self._reasons(unknown)}"
+            links, answered = candidate.links, candidate.greeted
+        missing = [link for acceptor, link in links.items() if acceptor not in answered]
+        return (
+            f"{len(answered)} of {len(links)} acceptors answered, and {self.needed(answered)} "
+            f"are needed: {self._reasons(missing)}"
+        )
+
+    def absent(self, answered: Collection[AcceptorId]) -> str:
+        """Describe the members that are down or slow and have not answered; "" if none is."""
+        return self._reasons(
+            link
+            for acceptor, link in self._links.items()
+            if acceptor not in answered and not link.responsive
+        )
+
+    def _reasons(self, links: Iterable[Link]) -> str:
+        return "; ".join(f"{link.reached}: {self.reason(link)}" for link in links)

@@ -1,0 +1,589 @@
+"""The connection to one acceptor: it carries the client's frames, and reconnects when it is lost.
+
+Callers hand a frame to :meth:`Link.ask`, which never waits, so a cancelled caller never leaves half
+a frame behind. If the connection is lost before the response arrives, the frame is resent on the
+next one. That is safe because requests are idempotent. Watches go through :meth:`Link.subscribe`,
+which has its own flow control.
+
+Only received data shows that a connection is alive. If a response is outstanding and the acceptor
+sends nothing for ``SILENCE_TIMEOUT``, the connection is replaced. While it receives a large frame,
+the acceptor reports its progress. Sent bytes prove nothing: socket buffers, tunnels and proxies all
+accept data that they may never deliver.
+
+An error on a connection ends only that connection. The exception is an ``AssertionError``, which
+means that the client's state is corrupt, and ends the client.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from random import Random
+from typing import Final, TypeAlias
+
+import trio
+
+from .._base.identity import Address, Epoch
+from .._base.tasks import leaves, process_ready_io
+from ..errors import PaxosKVError, ProtocolError, StoreError
+from ..limits import (
+    CONNECT_TIMEOUT,
+    FIRST_ONE_WAY,
+    MAX_LINK_ADDRESSES,
+    MAX_UNANSWERED_BYTES,
+    MAX_UNANSWERED_FRAMES,
+    PROGRESS_BYTES,
+    RECONNECT_FIRST,
+    RECONNECT_MAX,
+    RECONNECT_URGENT,
+    SILENCE_TIMEOUT,
+    SLOWEST_LINK,
+)
+from ..paxos.messages import AcceptorId, Reply, answers
+from ..paxos.requests import FORGET, Array, to_request
+from ..wire.epochs import NOTICE, encode_notice, open_notice
+from ..wire.frames import FrameBuffer, open_replies
+from ..wire.greeting import LOWEST, Greeting, encode_hello
+from ..wire.stream import Stream
+from ..wire.tls import Connect
+from ._dial import Dialer
+from ._handshake import Greeted, receive_greeting
+from ._names import why
+from ._sender import Sender
+from .pending import Frame, Pending
+from .subscriptions import Subscription, Subscriptions
+
+logger: Final = logging.getLogger("paxoskv.client.link")
+
+GreetingHandler: TypeAlias = Callable[["Link", Greeting], "Link | None"]
+"""Checks the acceptor that a link has reached, and returns the link that should use the connection.
+If that is another link, or None, this link ends. Raises a :class:`PaxosKVError` if the link must
+not lead to this acceptor."""
+
+WINDOW: Final = 256
+"""The maximum number of unacknowledged subscriptions and Forgets on a connection."""
+
+_RECONNECTING: Final = "is being reconnected"
+
+
+class Link:
+    """A client's connection to one acceptor, across reconnects.
+
+    Args:
+        client: the client's id.
+        numbers: yields the client's frame numbers. The link uses some for its own frames.
+        address: where to look for the acceptor.
+        on_greeting: checks the acceptor on each new connection.
+        on_epoch: called with the cluster id and the epoch when the acceptor reports an epoch.
+        changed: called when the link comes up, goes down, fails to connect or ends, and when
+            :attr:`responsive` changes.
+        rng: draws the jitter of the reconnect backoff.
+        encrypt: starts TLS on each new connection; None: no TLS.
+
+    Attributes:
+        addresses: where to look for the acceptor, the likeliest address first.
+        reached: the address that was tried last.
+        acceptor: the id of the acceptor that the link is bound to; None: only an address is known.
+        all_down: returns whether the client's links to all members are down.
+        greeting: the last accepted greeting, updated with the latest epoch that the acceptor knows.
+        closed: whether the link has ended, or is about to.
+        served: when the acceptor last answered a frame of :meth:`ask` that is not a long poll.
+    """
+
+    def __init__(
+        self,
+        client: bytes,
+        numbers: Iterator[int],
+        address: Address,
+        on_greeting: GreetingHandler,
+        on_epoch: Callable[[bytes, Epoch], None],
+        changed: Callable[[], None],
+        rng: Random,
+        encrypt: Connect | None = None,
+    ) -> None:
+        self.addresses = [address]
+        self.reached = address
+        self.acceptor: AcceptorId | None = None
+        self.greeting: Greeting | None = None
+        self.closed = False
+        self.served = -math.inf
+        self.all_down: Callable[[], bool] = lambda: False
+        self._client = client
+        self._numbers = numbers
+        self._on_epoch = on_epoch
+        self._announced: tuple[bytes, Epoch] | None = None  # the client's cluster id and epoch
+        self._refusals: dict[Address, PaxosKVError | None] = {}  # why its acceptor was refused
+        self._unreachable: set[Address] = set()  # last attempt failed, and not by timeout
+        self._inherited: Greeted | None = None  # see `_inherit`
+        self._on_greeting = on_greeting
+        self._changed = changed
+        self._rng = rng
+        self._encrypt = encrypt
+        self._dialer = Dialer()
+        self._failures = 0  # consecutive connection attempts without any response
+        self._attempt = trio.CancelScope()  # around one connection
+        self._backoff = trio.CancelScope()  # around the wait before a connection
+        self._lifetime = trio.CancelScope()  # around all connections
+        self._down: str | None = "not reached yet"  # why the link is down; None: it is up
+        self._lost = ""  # why the last connection was lost
+        self._last_received = 0.0
+        self._silence_reason = ""  # set if a silence timeout has ended the connection
+        self._pending: dict[int, Pending] = {}  # frames whose response is awaited, by number
+        self._sent: dict[int, Pending] = {}  # frames sent on this connection, and unanswered
+        self._unanswered = 0  # how many of those are not long polls
+        self._unanswered_bytes = 0  # and their total size
+        self._grace_period: Callable[[], float] | None = None  # see `mark_slow`
+        self._sender: Sender | None = None  # while the link is up
+        self._subscriptions = Subscriptions(WINDOW, self._sent, self._send, self._own_frame)
+
+    @property
+    def up(self) -> bool:
+        """Whether the acceptor has greeted on a connection that is still open."""
+        return self._down is None
+
+    @property
+    def protocol(self) -> int:
+        """The protocol version of the latest connection; before the first, the lowest supported.
+
+        It may be lower on the next connection, on which unanswered frames are resent.
+        """
+        return LOWEST if self.greeting is None else self.greeting.protocol
+
+    @property
+    def responsive(self) -> bool:
+        """Whether the acceptor can be expected to respond as quickly as the others.
+
+        After a lost connection it must first respond to a frame, because it may greet and then
+        hang.
+        """
+        return self._down is None and self._grace_period is None and not self._failures
+
+    def mark_slow(self, grace_period: Callable[[], float]) -> None:
+        """Stop relying on the acceptor, until it responds in time again.
+
+        Args:
+            grace_period: returns how many seconds a response may take.
+        """
+        if self._grace_period is None:
+            self._grace_period = grace_period
+            self._changed()
+
+    @property
+    def failed(self) -> bool:
+        """Whether a connection was lost or could not be opened, with no response since."""
+        return self._failures > 0
+
+    @property
+    def unreachable(self) -> bool:
+        """Whether all addresses have failed without a timeout, so that waiting would not help."""
+        return self._unreachable.issuperset(self.addresses)
+
+    @property
+    def refused(self) -> PaxosKVError | None:
+        """An error if the last attempt at every address reached a wrong acceptor, else None."""
+        refusals = [self._refusals.get(address) for address in self.addresses]
+        return refusals[-1] if all(refusals) else None
+
+    def add_address(self, address: Address) -> None:
+        """Add an address to try if the acceptor is not at the known ones."""
+        if address not in self.addresses:
+            self.addresses.append(address)
+            if len(self.addresses) > MAX_LINK_ADDRESSES:
+                del self.addresses[1]  # the first is the likeliest, and the last the newest
+
+    def explain(self) -> str:
+        """Describe why the acceptor has not responded, for an error message."""
+        if self._down is not None:
+            return self._down
+        before = f"{self._lost}; connected again" if self._failures else "connected"
+        silent = trio.current_time() - self._last_received
+        size = self._unanswered_bytes
+        backlog = f", with {size} bytes unanswered" if size > PROGRESS_BYTES else ""
+        return f"{before}, but silent for {silent:.1f} s{backlog}"
+
+    # --- for callers -----------------------------------------------------------------
+
+    def ask(self, frame: Frame, *, waits: bool = False) -> Pending:
+        """Send a frame, or queue it while the link is down or congested.
+
+        Args:
+            frame: the frame.
+            waits: whether it is a long poll, whose response may take any time.
+
+        Returns:
+            The pending response, which the caller may await.
+        """
+        pending = Pending(frame, waits=waits)
+        if self._is_past_removal(frame):
+            return pending
+        self._pending[frame.number] = pending
+        if self._sender is not None and not self._congested:
+            self._send(pending)
+        return pending
+
+    @property
+    def takes_one_way(self) -> bool:
+        """Whether a one-way frame may be sent now.
+
+        A slow acceptor must get frames that it responds to, or it could never prove that it has
+        recovered. So must one with a backlog, because responses are the link's flow control.
+        """
+        sender = self._sender
+        return self.responsive and not (sender and sender.backlog) and not self._congested
+
+    def send_once(self, frame: Frame) -> None:
+        """Send a frame if that is possible now. It is never resent, and no response is awaited."""
+        if frame.number < FIRST_ONE_WAY:
+            self.ask(frame)
+            self.forget(frame)
+        elif self._sender is not None and not self._is_past_removal(frame):
+            self._sender.send(frame.data)
+
+    def _is_past_removal(self, frame: Frame) -> bool:
+        """Return whether a frame's epoch is later than the one that removed this acceptor."""
+        if not self.closed or self._announced is None:
+            return False
+        _, epoch = self._announced
+        return frame.epoch > epoch.number
+
+    def announce_epoch(self, cluster: bytes, epoch: Epoch) -> None:
+        """Make sure that an acceptor of this cluster learns of an epoch before any later frame."""
+        self._announced = cluster, epoch
+        self._dialer.allow_stale = True  # from now on, no other cluster can be mistaken for ours
+        theirs = self.greeting
+        if self._sender is None or theirs is None or theirs.cluster != cluster:
+            return
+        if theirs.epoch.number < epoch.number:
+            self.greeting = theirs._replace(epoch=epoch)
+            self._sender.send(encode_notice(epoch))
+
+    def forget(self, frame: Frame) -> None:
+        """Stop waiting for the response to a frame. The frame is never sent again."""
+        self._pending.pop(frame.number, None)
+
+    @property
+    def _congested(self) -> bool:
+        """Whether so much is unanswered that further frames are queued."""
+        return (
+            self._unanswered >= MAX_UNANSWERED_FRAMES
+            or self._unanswered_bytes >= MAX_UNANSWERED_BYTES
+        )
+
+    def _send(self, pending: Pending) -> None:
+        data = pending.frame.data_for(self.protocol)
+        pending.resent = pending.sent > -math.inf
+        pending.replies.clear()  # part of the response may have come on the previous connection
+        pending.sent = trio.current_time()
+        pending.position = self._subscriptions.paced
+        self._sent[pending.frame.number] = pending
+        if not pending.waits:
+            self._unanswered += 1
+            self._unanswered_bytes += len(pending.frame.data)
+        assert self._sender is not None
+        self._sender.send(data)
+
+    def _send_queued(self) -> None:
+        """Send the frames that were queued while the link was down or congested."""
+        for number, pending in [*self._pending.items()]:
+            if self._congested:
+                break
+            if number not in self._sent:
+                self._send(pending)
+
+    # --- subscriptions ---------------------------------------------------------------
+
+    def subscribe(self, subscription: Subscription) -> None:
+        """See :meth:`.Subscriptions.subscribe`."""
+        if not self._is_past_removal(subscription.frame):
+            self._subscriptions.subscribe(subscription)
+
+    def unsubscribe(self, subscription: Subscription, *, expected: bool) -> None:
+        """See :meth:`.Subscriptions.unsubscribe`."""
+        self._subscriptions.unsubscribe(subscription, expected=expected)
+
+    def _own_frame(self, *requests: Array) -> Frame:
+        """Create a frame for this acceptor alone, in the latest epoch that it knows."""
+        assert self.greeting is not None
+        return Frame(next(self._numbers), requests, (), self.greeting.epoch.number)
+
+    # --- the connection --------------------------------------------------------------
+
+    @trio.lowlevel.enable_ki_protection
+    async def run(self, after: float) -> None:
+        """Wait for about ``after`` seconds, then keep the link up until it is closed."""
+        try:
+            with self._lifetime:
+                if after:
+                    await self._back_off(after)
+                await self._stay_connected()
+        finally:
+            self.closed = True
+            if self._inherited is not None:
+                self._inherited.stream.close()
+        self._changed()
+
+    async def _back_off(self, seconds: float) -> None:
+        """Sleep for up to ``seconds``, with jitter, or until a connection is inherited."""
+        if self._inherited is None:
+            with trio.CancelScope() as self._backoff:
+                await trio.sleep(seconds * self._rng.uniform(0.5, 1.0))
+
+    async def _stay_connected(self) -> None:
+        while True:
+            refused, failed_to_connect, timed_out = None, False, False
+            reason: str | None = _RECONNECTING
+            with trio.CancelScope() as self._attempt:
+                try:
+                    try:
+                        reason = await self._connect_and_serve()
+                    except PaxosKVError as error:
+                        refused, reason = error, str(error)
+                    except OSError as error:
+                        reason, failed_to_connect = why(error), True
+                        timed_out = isinstance(error, TimeoutError)
+                except* AssertionError:
+                    raise
+                except* (trio.BrokenResourceError, trio.ClosedResourceError):
+                    reason = "the connection broke"
+                except* Exception as group:
+                    reason = f"the connection failed unexpectedly: {next(leaves(group))!r}"
+                    if not self._failures or reason != self._lost:  # not for every retry
+                        logger.warning("%s: %s", self.reached, reason, exc_info=True)
+            if reason is None:
+                return
+            if self._inherited is not None:
+                continue
+            if self._dialer.stale and (failed_to_connect or refused):
+                # The result at a stale address says nothing about where the name resolves now.
+                refused, reason = None, f"{self._dialer.stale}; at its last known address: {reason}"
+            self._failures += 1
+            self._lost = reason
+            self._down, self._refusals[self.reached] = reason, refused
+            self._unreachable &= {*self.addresses} - {self.reached}
+            if not (timed_out or self._attempt.cancelled_caught):
+                self._unreachable.add(self.reached)
+            self._changed()
+            delay = min(RECONNECT_FIRST * 2.0 ** min(self._failures - 1, 16), RECONNECT_MAX)
+            awaited = self._subscriptions or any(each.waits for each in self._pending.values())
+            if failed_to_connect and awaited and self.all_down():
+                delay = min(delay, RECONNECT_URGENT)
+            await self._back_off(delay)
+
+    def reopen(self) -> None:
+        """Drop the connection and reconnect, so that the acceptor's greeting is checked again."""
+        self._attempt.cancel()
+
+    def close(self, after: float = 0.0) -> None:
+        """End :meth:`run` after ``after`` seconds."""
+        self.closed = True
+        self._lifetime.deadline = trio.current_time() + after
+
+    async def _connect_and_serve(self) -> str | None:
+        """Open a connection, and use it until it is lost.
+
+        Returns:
+            Why it was lost; None: the link is redundant, and should end.
+
+        Raises:
+            TimeoutError: the connection or the greeting has timed out.
+            OSError: the connection cannot be opened, or was lost before the greeting.
+            PaxosKVError: the peer is the wrong acceptor or speaks another protocol, or one side
+                rejects the other's certificate.
+            Exception: any other error of the stream, possibly in a group.
+        """
+        greeted = self._inherited or await self._connect()
+        if self._inherited not in (None, greeted):  # inherited too late to cancel this attempt
+            greeted.stream.close()
+            return _RECONNECTING
+        self._inherited = None
+        self.reached = greeted.address
+        with ExitStack() as cleanup:
+            cleanup.enter_context(greeted.stream)
+            owner = self._on_greeting(self, greeted.greeting)
+            if owner is self:
+                self._dialer.confirm()
+                self.greeting = greeted.greeting
+                return await self._serve(greeted.stream)
+            if owner is not None and owner._inherit(greeted):
+                cleanup.pop_all()
+            return None
+
+    async def _connect(self) -> Greeted:
+        """Connect to the next address, and wait for the greeting. See `_connect_and_serve`."""
+        # After a working connection, start again with the likeliest address.
+        address = self.addresses[max(self._failures - 1, 0) % len(self.addresses)]
+        self.reached = address
+        with ExitStack() as cleanup:
+            stream = cleanup.enter_context(await self._dialer.dial(address))
+            self._down = "accepted a connection, but did not greet yet"
+            with trio.move_on_after(CONNECT_TIMEOUT):
+                if self._encrypt is not None:
+                    stream = await self._encrypt(stream, address.host)
+                greeting = await receive_greeting(stream)
+                cleanup.pop_all()
+                return Greeted(address, stream, greeting)
+        raise TimeoutError(f"accepted a connection, but did not greet within {CONNECT_TIMEOUT} s")
+
+    def _inherit(self, greeted: Greeted) -> bool:
+        """Take over a connection that another link has opened. Return whether it was needed.
+
+        The greeting is checked again, as on any connection of this link.
+        """
+        if self.up or self.closed or self._inherited is not None:
+            return False
+        self._inherited = greeted
+        self._unreachable.discard(greeted.address)
+        self._attempt.cancel()
+        self._backoff.cancel()
+        return True
+
+    async def _serve(self, stream: Stream) -> str:
+        """Send and receive on a connection until it is lost, and return the reason.
+
+        Raises:
+            ExceptionGroup: the errors of the stream.
+        """
+        self._down = None
+        self._refusals.clear()
+        self._unreachable.clear()
+        self._last_received = trio.current_time()
+        self._silence_reason = ""
+        self._grace_period = None
+        self._sender = sender = Sender(stream)
+        reason = "the connection broke"
+        try:
+            sender.send(encode_hello(self._client))
+            if self._announced is not None:
+                self.announce_epoch(*self._announced)
+            self._send_queued()
+            self._subscriptions.connected()
+            self._changed()
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(sender.run)
+                nursery.start_soon(self._detect_silence, nursery.cancel_scope)
+                nursery.start_soon(self._subscriptions.forget_later)
+                reason = await self._read(stream)
+                nursery.cancel_scope.cancel()
+            if self._silence_reason:
+                reason = self._silence_reason
+                stream.reset()  # its unsent data would compete with the next connection
+        finally:
+            self._down = reason
+            self._sender = None
+            self._sent.clear()
+            self._unanswered = self._unanswered_bytes = 0
+            self._subscriptions.disconnected()
+        return reason
+
+    async def _read(self, stream: Stream) -> str:
+        """Process responses until the connection is lost, and return the reason."""
+        buffer = FrameBuffer()
+        while True:
+            data = await stream.receive()
+            if not data:
+                return "closed the connection"
+            self._last_received = trio.current_time()
+            try:
+                for payload in buffer.feed(data):
+                    if payload.startswith(NOTICE):
+                        self._on_notice(*open_notice(payload))
+                    else:
+                        self._on_replies(*open_replies(payload))
+            except StoreError as error:
+                return f"cannot serve now: {error}"
+            except ProtocolError as error:
+                return f"broke the protocol: {error}"
+
+    def _on_notice(self, epoch: Epoch, number: int | None) -> None:
+        """Process an epoch notice, which rejects the frame with this number, if any.
+
+        Raises:
+            ProtocolError: there is no such frame, or no reason to reject it.
+        """
+        assert self.greeting is not None
+        if epoch.number > self.greeting.epoch.number:
+            self.greeting = self.greeting._replace(epoch=epoch)
+        self._on_epoch(self.greeting.cluster, epoch)
+        if number is None or number >= FIRST_ONE_WAY:
+            return
+        pending = self._sent.get(number)
+        is_member = self.greeting.acceptor in epoch.all_members
+        if pending is None or (is_member and epoch.number <= pending.frame.epoch):
+            raise ProtocolError("it rejected an unknown frame, or one of its own epoch")
+        pending.resent |= bool(pending.replies)  # the acceptor had begun to process it
+        pending.replies.clear()
+        pending.turned_away = True
+        match pending.frame.requests:
+            # A former member rejects every frame. Its link is about to be closed.
+            case [(kind, forgotten)] if kind == FORGET and is_member:
+                self._subscriptions.forget_again(forgotten)
+        self._on_answered(pending)
+
+    def _on_replies(self, number: int, replies: dict[int, Reply], more: bool) -> None:
+        """Process one part of a response.
+
+        Raises:
+            ProtocolError: it does not match an outstanding request.
+        """
+        pending = self._sent.get(number)
+        if pending is None:
+            if number >= FIRST_ONE_WAY:
+                return  # older acceptors respond to every frame
+            raise ProtocolError("a response to a frame that is not outstanding")
+        requests = pending.frame.requests
+        for index, reply in replies.items():
+            if index >= len(requests) or not answers(
+                reply, to_request(requests[index], self._client)
+            ):
+                raise ProtocolError("a reply that does not fit its request")
+        pending.replies.update(replies)
+        if more:
+            return
+        if not pending.replies.keys() >= pending.frame.explicit:
+            raise ProtocolError("it omitted a reply that cannot be implicit")
+        self._on_answered(pending)
+
+    def _on_answered(self, pending: Pending) -> None:
+        """Complete a frame whose response or rejection has fully arrived."""
+        number, was_congested = pending.frame.number, self._congested
+        del self._sent[number]
+        if not pending.waits:
+            self._unanswered -= 1
+            self._unanswered_bytes -= len(pending.frame.data)
+        self._pending.pop(number, None)
+        pending.complete()
+        if was_congested and not self._congested:
+            self._send_queued()
+        was_probe = self._subscriptions.answered(pending)
+        if not (was_probe or pending.waits or pending.turned_away):
+            self.served = self._last_received
+        if self._failures:
+            self._failures = 0
+            self._changed()
+        if (
+            self._grace_period is not None
+            and self._last_received - pending.sent < self._grace_period()
+        ):
+            self._grace_period = None
+            self._changed()
+
+    @trio.lowlevel.enable_ki_protection
+    async def _detect_silence(self, connection: trio.CancelScope) -> None:
+        """Cancel the connection if a response is outstanding and the acceptor stays silent."""
+        while True:
+            now = trio.current_time()
+            due = now + SILENCE_TIMEOUT  # the earliest deadline of frames sent from now on
+            oldest = next((each for each in self._sent.values() if not each.waits), None)
+            if oldest is not None:
+                timeout = SILENCE_TIMEOUT
+                if oldest.resent:  # the previous connection may have been slow rather than dead
+                    timeout += self._unanswered_bytes / SLOWEST_LINK
+                due = max(self._last_received, oldest.sent) + timeout
+                if due <= now:
+                    self._silence_reason = f"owed an answer, and was silent for {timeout:.1f} s"
+                    connection.cancel()
+                    return
+            await trio.sleep_until(min(due, now + SILENCE_TIMEOUT))  # the next may be due sooner
+            await process_ready_io()

@@ -1,0 +1,9 @@
+"""The sockets and connections of an acceptor.
+
+Read the modules in this order:
+
+- :mod:`.server`: accepts connections, and limits their number and memory
+- :mod:`._connection`: serves one client
+- :mod:`._sender`: lets the tasks of a connection share its stream
+- :mod:`.listening`: opens and closes the listening sockets
+"""

@@ -1,0 +1,329 @@
+"""The server's side of one client connection.
+
+One task receives frames, answers them in order, and sends the answers. There is one more task for
+each write turn that the client waits for, up to a limit, and one for all its watches. While a
+client does not read its answers, the server reads no more requests from it. This backpressure
+bounds the memory of a connection, and no connection can block another.
+
+No answer is sent before the state that it depends on is durable (R1): see :meth:`.Host.durable`.
+"""
+
+from __future__ import annotations
+
+import math
+from contextlib import suppress
+from functools import partial
+from typing import Protocol
+
+import trio
+
+from .._base.tasks import leaves
+from ..acceptor.answers import Answer
+from ..acceptor.counters import Reason
+from ..acceptor.host import FATAL, Host
+from ..acceptor.watches import ClientWatches
+from ..acceptor.writer_queues import Waiter
+from ..errors import ProtocolError, StoreError
+from ..limits import (
+    FAREWELL_TIMEOUT,
+    FIRST_ONE_WAY,
+    GREETING_TIMEOUT,
+    MAX_BATCH_BYTES,
+    MAX_FRAME_BYTES,
+    MAX_FRAME_REQUESTS,
+    MAX_GREETING_BYTES,
+    MAX_TURNS_AWAITED,
+    PROGRESS_BYTES,
+    PROGRESS_INTERVAL,
+    STALLED_FRAME_TIMEOUT,
+)
+from ..paxos.messages import Follow, Forget, Turn, Watch
+from ..wire.epochs import NOTICE, encode_notice, open_notice
+from ..wire.frames import FrameBuffer, encode_farewell, encode_replies
+from ..wire.greeting import LOWEST, decode_hello, encode_greeting
+from ..wire.stream import Stream
+from ..wire.tls import Accept, begins_tls
+from ._sender import Sender
+
+
+class Owner(Protocol):
+    """What a connection needs from its :class:`.Server`."""
+
+    host: Host
+    encrypt: Accept | None
+
+    def hold(self, connection: Connection, size: int) -> None:
+        """Account for ``size`` more bytes that a connection holds in memory."""
+
+    def warn(self, message: str) -> None:
+        """Log a problem with a connection."""
+
+
+class Connection:
+    """The connection of one client.
+
+    Args:
+        server: the server that accepted the connection.
+        stream: its byte stream.
+
+    Attributes:
+        scope: cancelling this scope closes the connection.
+        peer: the client's address, for the log.
+        protocol: the negotiated protocol version, once the client's hello has arrived.
+        held: how many bytes the connection holds in memory, as the server counts them.
+        holds_since: when ``held`` last rose above 0, on trio's clock.
+        idle_since: when it began to wait for data from the client; ``math.inf`` while it is busy.
+    """
+
+    def __init__(self, server: Owner, stream: Stream) -> None:
+        self.scope = trio.CancelScope()
+        self.peer = stream.peer
+        self.protocol = LOWEST
+        self.held = 0
+        self.holds_since = 0.0
+        self.idle_since = math.inf
+        self._server = server
+        self._host = server.host
+        self._stream = stream
+        self._sender = Sender(stream)
+        self._buffer = FrameBuffer(MAX_GREETING_BYTES)
+        self._buffered = 0  # the bytes in the buffer, as last counted in `held`
+        self._client = b""  # the client's id, once its hello has arrived
+        self._epoch = self._host.membership.epoch  # the latest epoch sent to the client
+        self._watches: ClientWatches | None = None  # created by the client's first watch
+        self._began = trio.current_time()  # of the incomplete frame; progress moves it forward
+        self._reporting = False  # whether `_report_progress` runs
+
+    def burden(self, now: float) -> float:
+        """Return the bytes held, multiplied by the seconds since ``holds_since``."""
+        return self.held * (now - self.holds_since)
+
+    async def serve(self) -> None:
+        """Serve the client until it disconnects or violates the protocol, or the disk fails.
+
+        Raises:
+            Exception: an error of the stream, or an unexpected one; possibly in a group.
+        """
+        farewell = ""
+        try:
+            with self.scope:
+                await self._run()
+        # Several tasks of the connection may fail, so errors come in a group.
+        except* FATAL:
+            raise
+        except* StoreError as group:
+            self._host.counters.refusals[Reason.DISK] += 1
+            farewell = str(next(leaves(group)))
+        except* ProtocolError as group:
+            farewell = str(next(leaves(group)))
+            self._report_close(Reason.PROTOCOL, farewell)
+        except* trio.TooSlowError:
+            self._report_close(Reason.STALLED, "it stalled")
+        if farewell:
+            with trio.move_on_after(FAREWELL_TIMEOUT) as self.scope, suppress(trio.TooSlowError):
+                await self._sender.send(encode_farewell(farewell))
+
+    def _report_close(self, reason: Reason, why: str) -> None:
+        self._host.counters.refusals[reason] += 1
+        self._server.warn(f"closed the connection from {self.peer}: {why}")
+
+    async def _run(self) -> None:
+        """Greet the client and answer its frames. Frames that arrive together share an fsync."""
+        if self._server.encrypt is not None:
+            with trio.fail_at(self._began + GREETING_TIMEOUT):
+                self._stream = await self._server.encrypt(self._stream)
+            self._sender = Sender(self._stream)
+        host = self._host
+        await self._sender.send(encode_greeting(host.identity, self._epoch, host.unreachable()))
+        async with trio.open_nursery() as nursery:
+            send_epoch = partial(self._send_epoch, nursery)
+            self._host.on_enter[send_epoch] = None
+            try:
+                # Not in a variable, where the data would stay in memory while the client is idle.
+                while await self._handle_data(await self._receive(), nursery):
+                    if self._buffered and self._client and not self._reporting:
+                        self._reporting = True
+                        nursery.start_soon(self._report_progress)
+            finally:
+                del self._host.on_enter[send_epoch]
+                if self._watches is not None:  # not in its own task, which may end before this one
+                    self._watches.close()
+            nursery.cancel_scope.cancel()
+
+    def _send_epoch(self, nursery: trio.Nursery) -> None:
+        """Send a notice of a new epoch, so that even an idle client follows reconfigurations."""
+        epoch = self._host.membership.epoch
+        if self._client and epoch.number > self._epoch.number:
+            self._epoch = epoch
+            nursery.start_soon(self._sender.send, encode_notice(epoch))
+
+    async def _report_progress(self) -> None:
+        """Send heartbeats while a frame that arrives in pieces is being received or stored.
+
+        Otherwise the client could not distinguish a slow connection from a dead one. A heartbeat is
+        a notice of the epoch that the client already knows, which every client accepts at any time.
+        """
+        before = -math.inf
+        while True:
+            await trio.sleep(PROGRESS_INTERVAL)
+            is_busy = self.idle_since == math.inf
+            if not (is_busy or self._buffered):
+                break
+            if is_busy or self.idle_since != before:
+                before = self.idle_since
+                await self._sender.send_lazily(lambda: encode_notice(self._epoch))
+        self._reporting = False
+
+    async def _receive(self) -> bytes:
+        """Return the next data, or b"" at the end of the connection.
+
+        Between two frames, a client may be silent indefinitely.
+
+        Raises:
+            trio.TooSlowError: the hello or the rest of a frame takes too long.
+            trio.BrokenResourceError: the connection broke.
+        """
+        self.idle_since = trio.current_time()
+        try:
+            if not self._client:
+                with trio.fail_at(self._began + GREETING_TIMEOUT):
+                    return await self._stream.receive()
+            if self._buffered:
+                with trio.fail_at(self._began + STALLED_FRAME_TIMEOUT):
+                    data = await self._stream.receive()
+                # Data extends the deadline, but never to more than one timeout from now.
+                earned = STALLED_FRAME_TIMEOUT * len(data) / PROGRESS_BYTES
+                self._began = min(self._began + earned, trio.current_time())
+                return data
+            return await self._stream.receive()
+        finally:
+            self.idle_since = math.inf
+
+    async def _handle_data(self, data: bytes, nursery: trio.Nursery) -> bool:
+        """Answer all frames that are complete. Return False at the end of the connection.
+
+        Args:
+            data: the bytes received, or b"" at the end of the connection.
+            nursery: runs the tasks that wait for write turns and watches.
+        """
+        if not data:
+            return False
+        if not self._client and not self._buffered and begins_tls(data):
+            raise ProtocolError("it speaks TLS, and this acceptor was started without certificates")
+        host = self._host
+        answers = bytearray()
+        needs_sync = False  # whether any of these answers may depend on unsynced state
+        work = 0  # requests and frames since this task last yielded
+        is_next_frame = bool(self._client) and not self._buffered  # whether the rest begins one
+        frames = self._buffer.feed(data)
+        data = b""
+        for payload in frames:
+            is_next_frame = True
+            if not self._client:
+                self._client, self.protocol = decode_hello(payload, host.identity.token_base)
+                self._buffer.limit = MAX_FRAME_BYTES
+                self._send_epoch(nursery)
+                continue
+            if host.full:
+                self._hold_buffer()
+                if answers:  # send them first, or a disk failure during the wait would go unnoticed
+                    await self._send(answers, needs_sync)
+                answers, needs_sync = bytearray(), False
+                await host.room()
+            if payload.startswith(NOTICE):
+                epoch, _ = open_notice(payload)
+                host.enter(epoch)
+                continue
+            if host.acceptor.epoch < self._epoch.number:  # a disk failure has lost that epoch
+                host.enter(self._epoch)
+            answer = host.answer(self._client, payload)
+            host.counters.add_answer(answer)
+            needs_sync = needs_sync or answer.needs_sync
+            work += 1 + answer.request_count
+            size = len(answers) + answer.size
+            is_ready = answer.epoch is not None and not answer.deferred
+            if is_ready and size < MAX_BATCH_BYTES and work < MAX_FRAME_REQUESTS:
+                if answer.number < FIRST_ONE_WAY:
+                    answers += encode_replies(answer.number, answer.replies, more=False)
+                continue
+            if len(answer.deferred) == answer.request_count == 1 and self._defer(answer, nursery):
+                continue
+            size = len(payload)
+            payload = b""
+            self._hold_buffer()
+            self._server.hold(self, size)
+            for piece in host.pieces(answer, self._client):
+                answers += piece
+                await self._send(answers, needs_sync)
+                answers, work = bytearray(), 0
+                await trio.lowlevel.checkpoint()  # let other connections run
+            self._server.hold(self, -size)
+        self._hold_buffer()
+        if answers:
+            if not needs_sync and host.writer_queues:
+                # A Pass wakes the task that grants the next turn. Let that send first: it is on the
+                # critical path, and the client takes the acknowledgement as proof that it was sent.
+                for _ in range(2):  # trio runs the tasks of one pass in any order
+                    await trio.lowlevel.checkpoint()
+            await self._send(answers, needs_sync)
+        if is_next_frame and self._buffered:  # the time spent answering does not count against it
+            self._began = trio.current_time()
+        return True
+
+    def _defer(self, answer: Answer, nursery: trio.Nursery) -> bool:
+        """Hand a frame's only request to another task if it must wait. Return whether it must.
+
+        Such a wait may be long, so clients send each Turn, Watch and Follow in a frame of its own.
+        """
+        host, ((_, request),) = self._host, answer.deferred
+        if isinstance(request, Turn):
+            if len(nursery.child_tasks) >= MAX_TURNS_AWAITED:
+                return False
+            waiter = host.writer_queues.request_turn(request.key, self._client)
+            if waiter is not None:
+                nursery.start_soon(self._answer_turn, answer, waiter)
+            return waiter is not None
+        if isinstance(request, Watch | Follow) and not host.has_news(request):
+            if self._watches is None:
+                self._watches = ClientWatches(host.watches)
+                nursery.start_soon(self._answer_watches, self._watches)
+            return self._watches.add(answer.number, request)
+        if isinstance(request, Forget) and self._watches is not None:
+            self._watches.fire(request.number)
+        return False
+
+    def _hold_buffer(self) -> None:
+        """Count what is left in the buffer as held."""
+        before, self._buffered = self._buffered, len(self._buffer)
+        if self._buffered != before:
+            self._server.hold(self, self._buffered - before)
+
+    async def _send(self, answers: bytearray, needs_sync: bool) -> None:
+        """Send answers, after the state that they depend on is durable (R1).
+
+        Args:
+            answers: the encoded frames.
+            needs_sync: whether they may depend on unsynced state.
+        """
+        size = len(answers)
+        self._server.hold(self, size)
+        if needs_sync:
+            await self._host.durable(self._client)
+        await self._sender.send(answers)
+        self._server.hold(self, -size)
+
+    async def _answer_turn(self, answer: Answer, waiter: Waiter) -> None:
+        """Answer a Turn once the client has the turn. This needs no fsync: see `LatestChosen`."""
+        await waiter.wait()
+        await self._sender.send_lazily(lambda: b"".join(self._host.pieces(answer, self._client)))
+
+    async def _answer_watches(self, watches: ClientWatches) -> None:
+        """Answer the client's watches as they fire."""
+        while True:
+            await self._answer_watch(*await watches.next())
+
+    async def _answer_watch(self, number: int, request: Watch | Follow) -> None:
+        """Answer a watch that has fired or was cancelled. This needs no fsync either."""
+        await self._sender.send_lazily(
+            lambda: encode_replies(number, [(0, self._host.tell(request))], more=False)
+        )

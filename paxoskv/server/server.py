@@ -1,0 +1,231 @@
+"""An acceptor as a trio server.
+
+The server accepts connections, and limits their number and the memory that they hold together.
+:mod:`._connection` serves each of them. An error on a connection closes only that connection,
+unless the error is in ``FATAL``.
+"""
+
+from __future__ import annotations
+
+import errno
+import logging
+import math
+from collections.abc import Callable, Sequence
+from typing import Final, NamedTuple, NoReturn
+
+import trio
+
+from .._base.identity import Address, Identity
+from ..acceptor.counters import Reason
+from ..acceptor.host import FATAL, Host, Storage
+from ..limits import (
+    COMPLAINT_INTERVAL,
+    DEFAULT_KEEP,
+    MAX_CONNECTIONS,
+    MAX_HELD_BYTES,
+    MIN_IDLE_TIME,
+)
+from ..wire.stream import Stream
+from ..wire.tls import Accept
+from ._connection import Connection
+
+logger: Final = logging.getLogger("paxoskv.acceptor.server")
+
+_ACCEPT_BACKOFF: Final = 0.1
+"""Seconds to wait after a listener has failed to accept a connection."""
+
+
+async def serve(
+    identity: Identity,
+    storage: Storage,
+    listeners: Sequence[trio.SocketListener],
+    *,
+    keep: int = DEFAULT_KEEP,
+    task_status: trio.TaskStatus[str] = trio.TASK_STATUS_IGNORED,
+) -> NoReturn:
+    """Run an acceptor as a server until cancelled.
+
+    ``await nursery.start(serve, identity, storage, listeners)`` returns the listening address, as
+    ``HOST:PORT``. Bad data from a client closes only that client's connection.
+
+    Args:
+        identity: the identity of the acceptor, which it sends in its greeting.
+        storage: holds the acceptor's state. Only one server may use it.
+        listeners: where to listen. They are closed when the server stops.
+        keep: how many of the newest chosen versions of a key to keep (rule R9).
+        task_status: passes the address to ``nursery.start``.
+
+    Raises:
+        StoreDamaged: the data on disk is corrupt, and the acceptor must stop. The error comes in
+            an exception group, as do the others in ``FATAL``.
+    """
+    await Server(Host(identity, storage, keep)).serve(listeners, task_status=task_status)
+
+
+class ServerStatistics(NamedTuple):
+    """What a server holds for its clients at one moment.
+
+    Attributes:
+        connections: the number of open connections.
+        held_bytes: the size of their incomplete frames and unsent answers.
+        watches: how many watches of keys and prefixes are not answered yet.
+    """
+
+    connections: int
+    held_bytes: int
+    watches: int
+
+
+class Server:
+    """Serves the clients of an acceptor.
+
+    Args:
+        host: the acceptor.
+        connections: the maximum number of open connections.
+        encrypt: encrypts each new connection; None: they are not encrypted.
+    """
+
+    def __init__(
+        self, host: Host, connections: int = MAX_CONNECTIONS, encrypt: Accept | None = None
+    ) -> None:
+        self.host = host
+        self.encrypt = encrypt
+        self.max_connections = connections
+        self._connections: dict[Connection, None] = {}  # without those that are being closed
+        self._held = 0  # bytes that all connections hold in memory
+        self._warnings = _ThrottledLog(logging.WARNING)
+        self._bugs = _ThrottledLog(logging.ERROR)  # separate, so that warnings cannot hide a bug
+
+    def statistics(self) -> ServerStatistics:
+        """Return what the server holds for its clients now."""
+        return ServerStatistics(len(self._connections), self._held, self.host.watches.count)
+
+    async def serve(
+        self,
+        listeners: Sequence[trio.SocketListener],
+        *,
+        task_status: trio.TaskStatus[str] = trio.TASK_STATUS_IGNORED,
+    ) -> NoReturn:
+        """Serve until cancelled. The arguments and errors are those of :func:`serve`."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self.host.run_maintenance)
+            retrying = [_RetryingListener(each, self.warn) for each in listeners]
+            await nursery.start(trio.serve_listeners, self.handle, retrying)
+            host, port, *_ = listeners[0].socket.getsockname()
+            task_status.started(str(Address(host, port)))
+        raise AssertionError("trio.serve_listeners never returns")
+
+    async def handle(self, accepted: trio.abc.Stream) -> None:
+        """Serve one connection until it ends. If cancelled, close it without a farewell frame.
+
+        Raises:
+            BaseExceptionGroup: of errors in ``FATAL``. Any other error is logged.
+        """
+        peer = "an unknown peer"
+        try:
+            with Stream.over(accepted) as stream:
+                peer = stream.peer
+                if self._make_room():
+                    await self._serve_connection(Connection(self, stream))
+        except* FATAL:
+            raise
+        except* (trio.BrokenResourceError, trio.ClosedResourceError):
+            logger.debug("the connection from %s broke", peer)
+        except* Exception as group:  # noqa: BLE001 - it must not end the other connections
+            self.host.counters.refusals[Reason.INTERNAL_ERROR] += 1
+            self._bugs.log(f"closed the connection from {peer} after an unexpected error", group)
+
+    def _make_room(self) -> bool:
+        """Return whether another connection can be served. At the limit, evict an idle one."""
+        if len(self._connections) < self.max_connections:
+            return True
+        self.host.counters.refusals[Reason.CONNECTION_LIMIT] += 1
+        self.warn(
+            f"all {self.max_connections} connections are in use; a higher limit of open files "
+            f"(ulimit -n) allows more, up to {MAX_CONNECTIONS}"
+        )
+        idlest = min(self._connections, key=lambda each: each.idle_since)
+        if trio.current_time() - idlest.idle_since < MIN_IDLE_TIME:
+            return False
+        self._close(idlest)  # its client will reconnect
+        return True
+
+    async def _serve_connection(self, connection: Connection) -> None:
+        self._connections[connection] = None
+        try:
+            await connection.serve()
+        finally:
+            self._close(connection)
+
+    def hold(self, connection: Connection, size: int) -> None:
+        """Account for ``size`` more bytes that a connection holds in memory, or fewer if negative.
+
+        While the total exceeds its limit, close the connection with the largest
+        :meth:`.Connection.burden`. That spares one that has only just received a large frame.
+        """
+        if not size or connection not in self._connections:
+            return
+        if not connection.held:
+            connection.holds_since = trio.current_time()
+        connection.held += size
+        self._held += size
+        while self._held > MAX_HELD_BYTES:
+            now = trio.current_time()
+            worst = max(self._connections, key=lambda each: (each.burden(now), each.held))
+            self.warn(f"closed the connection from {worst.peer}: it holds {worst.held} bytes")
+            self.host.counters.refusals[Reason.MEMORY_LIMIT] += 1
+            self._close(worst)
+
+    def _close(self, connection: Connection) -> None:
+        """Close a connection, and stop counting it and its memory."""
+        if connection in self._connections:
+            del self._connections[connection]
+            self._held -= connection.held
+            connection.scope.cancel()
+
+    def warn(self, message: str) -> None:
+        """Log a problem with a connection. The rate is limited, or clients could fill the log."""
+        self._warnings.log(message)
+
+
+class _ThrottledLog:
+    """Logs at most one message per ``COMPLAINT_INTERVAL``, with a count of those suppressed."""
+
+    def __init__(self, level: int) -> None:
+        self._level = level
+        self._last = -math.inf  # when the last message was logged
+        self._skipped = 0  # messages suppressed since then
+
+    def log(self, message: str, error: BaseException | None = None) -> None:
+        """Log a message, with the traceback of the error if there is one."""
+        now = trio.current_time()
+        if now - self._last < COMPLAINT_INTERVAL:
+            self._skipped += 1
+            return
+        skipped = f", and {self._skipped} more of such" if self._skipped else ""
+        logger.log(self._level, "%s%s", message, skipped, exc_info=error)
+        self._last, self._skipped = now, 0
+
+
+class _RetryingListener(trio.abc.Listener[trio.SocketStream]):
+    """A listener that survives errors of single connections, and a shortage of files or memory.
+
+    ``trio.serve_listeners`` would stop at any error that it does not recognize.
+    """
+
+    def __init__(self, listener: trio.SocketListener, warn: Callable[[str], None]) -> None:
+        self._listener = listener
+        self._warn = warn
+
+    async def accept(self) -> trio.SocketStream:
+        while True:
+            try:
+                return await self._listener.accept()
+            except OSError as error:
+                if error.errno == errno.EINVAL:  # the socket has stopped listening permanently
+                    raise
+                self._warn(f"cannot accept a connection, and will retry: {error}")
+            await trio.sleep(_ACCEPT_BACKOFF)
+
+    async def aclose(self) -> None:
+        await self._listener.aclose()

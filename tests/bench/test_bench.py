@@ -1,0 +1,515 @@
+"""The benchmarks measure what they say. No speed is asserted, and no peer is needed.
+
+`nox -s bench -- smoke` runs every workload, with the peers that are installed.
+"""
+
+from __future__ import annotations
+
+import json
+import math
+import os
+import sys
+import time
+from array import array
+from dataclasses import replace
+from itertools import pairwise
+from pathlib import Path
+from typing import Any
+from unittest import mock
+
+import pytest
+import trio
+from click.testing import CliRunner, Result
+
+from bench import __main__ as cli
+from bench import report, workloads
+from bench.harness.cluster import acceptor_processes
+from bench.harness.load import Load, Measured, measured, run
+from bench.harness.statistics import (
+    fairness,
+    handoffs,
+    jain,
+    longest_gap,
+    longest_wait,
+    percentile,
+    summarize,
+)
+from bench.harness.usage import Usage, busy, cpu_time, disk, memory
+from bench.report import pages
+from bench.report.sections import HEADLINES, SECTIONS
+from bench.report.summary import CPU_TIME, MEDIAN, THROUGHPUT, Metric
+from bench.systems.echo import Echo
+from bench.systems.etcd import Etcd
+from bench.systems.paxoskv import PaxosKV, PaxosKVCluster
+from bench.systems.pysyncobj import PySyncObj
+from bench.systems.zookeeper import ZooKeeper
+from bench.workloads import (
+    WORKLOADS,
+    Conditions,
+    Filled,
+    Interleaved,
+    Outage,
+    Scale,
+    growth,
+    jobs,
+    restart,
+)
+from paxoskv import open_kv, open_local_cluster
+from paxoskv.status import cluster_status
+from tests.certificates import needs_openssl
+from tests.conftest import needs_rocksdict
+
+MACHINE = {"cores": "2", "processor": "a", "memory": "1 GiB", "system": "Linux", "python": "3"}
+
+
+def bench(*arguments: str) -> Result:
+    return CliRunner().invoke(cli.main, arguments)
+
+
+def test_percentile() -> None:
+    assert percentile([3, 1, 2], 50) == 2
+    assert percentile([1, 2], 50) == 1.5
+    assert percentile(range(1001), 99.9) == 999
+    assert math.isnan(percentile([], 50))
+
+
+def test_jain() -> None:
+    assert jain([5, 5, 5]) == 1
+    assert jain([9, 0, 0]) == pytest.approx(1 / 3)
+    assert math.isnan(jain([0, 0]))
+
+
+def test_longest_gap() -> None:
+    assert longest_gap([1, 2, 6, 7], 0, 8) == 4
+    assert longest_gap([-1, 1], 0, 9) == 8, "a gap that lasts to the end must count"
+    assert longest_gap([], 2, 5) == 3
+
+
+def test_a_caller_that_never_gets_an_answer_has_the_longest_wait() -> None:
+    completed = [0.5, 1.0, 1.5, 2.0, 2.5]
+    even = Measured(0.0, 3.0, completed, [0.5] * 5, [0, 1, 0, 1, 0], callers=2)
+    assert longest_wait(even, 0.0) == 1.0
+    assert longest_wait(replace(even, callers=3), 0.0) == 3.0
+    assert longest_wait(replace(even, callers=3), 2.0) == 1.0
+    assert fairness(replace(even, by=[0, 0, 0, 0, 0])) == 0.5
+
+
+def test_a_lock_passes_from_the_end_of_one_holder_to_the_beginning_of_another() -> None:
+    held = Measured(0.0, 20.0, [2.0, 14.0, 6.0, 9.0], [1.0, 2.0, 3.0, 1.0], [0, 0, 1, 1], callers=2)
+    passed = handoffs(held)
+    assert (passed.completed, passed.took, passed.by) == ([3.0, 12.0], [1.0, 3.0], [1, 0])
+    with pytest.raises(RuntimeError, match="callers 0 and 1 held the lock at once"):
+        handoffs(replace(held, took=[1.0, 2.0, 4.5, 1.0]))
+
+
+def test_summarize() -> None:
+    used = Usage(members=0.4, clients=0.2, machine=1.0)
+    got = summarize(Measured(0.0, 2.0, [1.0, 2.0], [0.001, 0.003], [0, 1], 2, errors=1, used=used))
+    assert (got["rate"], got["median"], got["errors"]) == (1, 2, 1)
+    assert (got["clients"], got["members"]) == (1e5, 2e5)
+    assert got["others"] == pytest.approx(0.4 / 2 / (os.cpu_count() or 1) * 100)
+    json.dumps(summarize(Measured(0.0, 2.0, [], [], [], 2)))
+
+
+def test_the_samples_of_all_clients_are_merged_and_cut_to_the_measured_time() -> None:
+    said = [[1, 0.5, 0.1, 0, 1.5, 0.2, 1], [2, 1.2, 0.3, 0, 3.5, 0.4, 1]]
+    outputs = [array("d", numbers).tobytes() for numbers in said]
+    got = measured(Load("put", callers=4, processes=2, seconds=2.0), outputs, 1.0, Usage())
+    assert (list(got.completed), list(got.took), list(got.by)) == ([1.5, 1.2], [0.2, 0.3], [1, 2])
+    assert (got.callers, got.errors, got.seconds) == (4, 3, 2.0)
+
+
+def test_cpu_time_and_memory_are_those_of_a_process() -> None:
+    if not Path("/proc/self/stat").exists():
+        pytest.skip("there is no /proc")
+    before = cpu_time(os.getpid()), time.process_time(), busy(), memory(os.getpid())
+    while time.process_time() < before[1] + 0.1:
+        pass
+    block = b"x" * 50_000_000
+    used = cpu_time(os.getpid()) - before[0]
+    assert used == pytest.approx(time.process_time() - before[1], abs=0.03)
+    assert busy() - before[2] >= used - 0.03
+    assert len(block) <= memory(os.getpid()) - before[3] < 2 * len(block)
+
+
+def test_disk_counts_what_files_take_and_not_their_length(tmp_path: Path) -> None:
+    (tmp_path / "below").mkdir()
+    empty = disk(tmp_path)
+    (tmp_path / "below" / "full").write_bytes(os.urandom(100_000))
+    with (tmp_path / "sparse").open("wb") as file:
+        file.truncate(10_000_000)
+    assert 100_000 <= disk(tmp_path) - empty < 200_000
+
+
+CLIENT = """
+import sys, time
+from array import array
+from bench.harness.load import parse, wait_for_go, write_samples
+load, _ = parse(sys.argv[1:])
+ready = time.time()
+wait_for_go()
+time.sleep(load.seconds)
+samples = array("d")
+for step in range(10_000):
+    samples.extend((ready + step / 100, step / 100, step % load.callers))
+write_samples(samples, 7)
+"""
+
+
+class Steady:
+    """A target whose clients claim a hundred calls a second each, whatever the machine does.
+
+    Each call claims to have taken all the time since its client was ready.
+    """
+
+    pids = (os.getpid(),)
+
+    def client(self, load: Load) -> list[str]:
+        return [sys.executable, "-c", CLIENT, "--addresses=none"]
+
+
+async def test_a_load_is_measured_from_the_end_of_its_warm_up_on() -> None:
+    load = Load("put", callers=4, seconds=0.5, processes=2, warm_up=0.3)
+    got = await run(Steady(), load)
+    assert min(got.took) >= load.warm_up
+    assert got.ended <= time.time()
+    assert len(got.completed) == pytest.approx(100, abs=2)
+    assert all(got.began <= at <= got.ended for at in got.completed)
+    assert {*got.by} == {0, 1, 2, 3}
+    assert got.errors == 14
+
+
+async def test_a_client_that_fails_is_an_error() -> None:
+    class Broken(Steady):
+        def client(self, load: Load) -> list[str]:
+            return [sys.executable, "-c", "print('ready'); raise SystemExit(1)"]
+
+    with pytest.raises(RuntimeError, match="a client of Broken failed"):
+        await run(Broken(), Load("put", seconds=0.1))
+
+
+async def test_a_failed_init_shows_its_standard_error() -> None:
+    with pytest.raises(RuntimeError, match=r"(?s)paxoskv init .* exited with 2: .*Error"):
+        async with acceptor_processes(0):
+            pass
+
+
+async def test_each_client_process_of_paxoskv_makes_its_calls() -> None:
+    loads = [
+        Load("set", name="sync", client="sync"),
+        Load("overwrite", callers=2),
+        Load("job", callers=2, name="jobs/"),
+    ]
+    async with open_local_cluster(3) as local, open_kv(local.addresses) as kv:
+        cluster = PaxosKVCluster([], local.addresses)
+        for load, key in zip(loads, ("sync-0-0", "shared", "jobs/-0-1-0"), strict=True):
+            with trio.fail_after(120):
+                while not await kv.history(key):  # a busy machine may complete no call in time
+                    got = await run(cluster, replace(load, seconds=0.2, warm_up=0))
+                    assert got.errors == 0
+
+
+@needs_openssl
+@needs_rocksdict
+async def test_conditions_delay_encrypt_and_kill() -> None:
+    async with Conditions(delay_ms=20, tls=True, down=True).start(PaxosKV()) as cluster:
+        assert isinstance(cluster, PaxosKVCluster)
+        assert len(cluster.pids) == 2
+        assert not (await cluster_status(cluster.addresses, 0.5)).available, "TLS is required"
+        with trio.fail_after(120):
+            while not (took := (await run(cluster, Load("get", seconds=0.2, warm_up=0))).took):
+                pass
+    assert min(took) >= 0.04
+
+
+async def test_listing_a_job_queue_finds_the_open_jobs_or_fails() -> None:
+    queued = jobs.Jobs("jobs/", deleted=25)
+    async with open_local_cluster(3) as local, open_kv(local.addresses) as kv:
+        queue = jobs.PaxosKVQueue(local.addresses)
+        await queue.fill(queued)
+        live = [entry.key async for entry in kv.scan("jobs/")]
+        assert (len(live), live[-1]) == (10, "jobs/000000034")
+        assert [entry.deleted for entry in await kv.history("jobs/000000000")] == [False, True]
+        assert (await queue.latencies(queued, 0)).keys() == {"scan", "watch"}
+        await kv.delete(live[0])
+        with trio.fail_after(60), pytest.raises(RuntimeError, match=f"scan lacks .*{live[0]}"):
+            await queue.latencies(queued, 0)
+
+
+@pytest.mark.parametrize(
+    ("bursts", "expected"),
+    [([], 0), ([(1, 30)], 30), ([(0, 3), (4.5, 7)], 7), ([(0, math.inf)], restart.MAX_BUSY)],
+)
+async def test_a_cluster_is_busy_until_its_cpu_time_stops_growing(
+    bursts: list[tuple[float, float]], expected: float, autojump_clock: object
+) -> None:
+    def cpu() -> float:
+        now = trio.current_time()
+        return 0.01 * now + sum(max(0, min(now, end) - start) for start, end in bursts)
+
+    assert (await restart.until_idle(cpu)).time == pytest.approx(expected, abs=0.25)
+
+
+def test_fill_and_restart_share_the_cluster_with_scattered_keys() -> None:
+    def orders(*names: str) -> list[str]:
+        parts = [part for name in names for part in WORKLOADS[name](Scale(workloads=names), [])]
+        return [
+            part.order for part in parts if isinstance(part, Filled) and "fill" in part.workloads
+        ]
+
+    assert orders("fill") == orders("fill", "restart") == ["ascending", "scattered"]
+    assert orders("restart") == []
+
+
+def test_names_of_keys_differ_and_are_scattered() -> None:
+    names = [growth.key(number) for number in range(1000)]
+    assert len({*names}) == 1000
+    assert sum(one < other for one, other in pairwise(names)) < 700
+
+
+@needs_openssl
+@pytest.mark.parametrize("name", WORKLOADS)
+def test_each_workload_can_be_planned_without_peers(name: str) -> None:
+    parts = WORKLOADS[name](Scale(), [PaxosKV()])
+    assert name in report.COLUMNS
+    assert sum(part.seconds for part in parts) > 10
+
+
+def test_each_member_fails_under_writers_of_one_key_but_of_others_only_the_leader() -> None:
+    systems = [PaxosKV(), Etcd(), ZooKeeper(), PySyncObj(), Echo()]
+    outages = WORKLOADS["failover"](Scale(repetitions=1), systems)
+    struck = [
+        (outage.system.name, outage.event, outage.member)
+        for outage in outages
+        if isinstance(outage, Outage) and outage.operation == "duel"
+    ]
+    assert sorted(struck) == sorted(
+        (system, event, member)
+        for event in ("kill", "stop")
+        for system, members in (("paxoskv", 3), ("etcd", 1), ("PySyncObj", 1))
+        for member in range(members)
+    )
+
+
+def recorded() -> list[dict[str, Any]]:
+    """Return a made-up result of the workloads, as they plan it. etcd takes twice as long."""
+    records: list[dict[str, Any]] = []
+    for factor, system in enumerate((PaxosKV(), Etcd()), 1):
+        figures = {"rate": 600 / factor, "median": 2.0 * factor, "p99": 9.0, "errors": 0}
+        figures |= {"clients": 10.4 * factor, "members": 20.4 * factor, "others": 3.0}
+        base = {"system": system.name, **figures}
+        with mock.patch.object(workloads, "aetcd_missing", str), mock.patch("shutil.which"):
+            parts = [part for plan in WORKLOADS.values() for part in plan(Scale(), [system])]
+        records += [
+            {**part.describe(load), **base, "fairness": 0.5}
+            for part in parts
+            if isinstance(part, Interleaved)
+            for load in part.loads
+            if workloads.supports(system, load)
+        ]
+        for event in ("kill", "stop"):
+            for operation in ("put", "duel"):
+                for member, gap in ("member 1", 12.0), ("member 2", 500.0), ("member 2", 502.0):
+                    numbers = {"gap": gap * factor, "wait": 5.0, "before": 9.0, "after": 8.0}
+                    varied = {"event": event, "operation": operation, "member": member}
+                    records.append({"workload": "failover", **base, **varied, **numbers})
+        stalls = {"operation": "set", "callers": 64, "p999": 9.0, "longest": 30.0 * factor}
+        records.append({"workload": "stalls", "seconds": 30.0, **stalls, **base})
+        listed = {"keys": 1000, "wait": 20.0, "scan": 1.0 * factor, "watch": 2.0 * factor}
+        records += [
+            {"workload": "jobs", "phase": phase, **listed, **base}
+            for phase in ("fresh", "recent", "settled", "busy")
+        ]
+    for workload in ("wrappers", "members", "backup", "fill", "restart"):
+        values = {column.field: 3.0 for column in report.COLUMNS[workload]}
+        varied = {"operation": "get, threads", "callers": 1, "order": "ascending", "seconds": 1.0}
+        records.append({"workload": workload, "system": "paxoskv", "keys": 10, **varied, **values})
+    for keys in (10_000, 100_000):
+        values = {column.field: keys / 100 for column in report.COLUMNS["growth"]}
+        records.append({"workload": "growth", "keys": keys, **values})
+    return records
+
+
+def of(workload: str, **changed: float) -> list[dict[str, Any]]:
+    return [{**each, **changed} for each in recorded() if each["workload"] == workload]
+
+
+@pytest.mark.parametrize(
+    ("metric", "ours", "theirs", "expected"),
+    [
+        (MEDIAN, 16.45, 3.21, "5.1x slower"),
+        (MEDIAN, 12.59, 1282, "100x faster"),
+        (MEDIAN, 1.04, 1, "the same"),
+        (THROUGHPUT, 200, 1000, "5.0x slower"),
+        (THROUGHPUT, 0, 1000, ""),
+        (CPU_TIME, 68, 246, "3.6x less"),
+    ],
+)
+def test_a_ratio_is_rounded_and_says_its_direction(
+    metric: Metric, ours: float, theirs: float, expected: str
+) -> None:
+    assert metric.compare(ours, theirs) == expected
+
+
+def test_every_published_row_is_measured_for_both_systems() -> None:
+    records = recorded()
+    tables = [lines for each in SECTIONS.values() for lines in each.tables.values()]
+    lines = [line for each in (*tables, *HEADLINES.values()) for line in each]
+    lacking = [line.name for line in lines if not line.values(records, "paxoskv")]
+    assert lacking == []
+    assert [line.name for line in lines if not line.values(records, "etcd")] == []
+
+
+def test_comparisons() -> None:
+    records = recorded()
+    for record in records:
+        if record.get("tls") or record.get("client") == "follower":
+            record["median"] *= 3
+    lines = pages.comparisons(MACHINE, records).splitlines()
+    assert {*lines} >= {
+        "| `set` of a new key, 64 callers | 600/s | 300/s | 2.0x faster |",
+        "| `set` of a new key | 10 + 20 = 30 µs | 21 + 41 = 62 µs | 2.0x less |",
+        "| `set` of a new key, plain | 2.00 ms | 4.00 ms | 2.0x faster |",
+        "| `set` of a new key, TLS | 6.00 ms | 12.00 ms | 2.0x faster |",
+        "| `set` of a new key, 20 ms links | 2.00 ms | 4.00 ms | 2.0x faster |",
+        "| `set` of a new key, 20 ms links | 2.00 ms | 12.00 ms | 6.0x faster |",
+        "| fairness (1 is even) | 0.50 | 0.50 |  |",
+        "| member killed, one shared key | 501 ms | 1,002 ms | 2.0x shorter |",
+    }
+    assert lines[-1].endswith("other processes used 3 % of the CPUs")
+
+
+def test_tables() -> None:
+    text = report.tables(recorded())
+    assert all(f"## {workload}\n" in text for workload in SECTIONS)
+    assert "| kill member 2, one key | paxoskv | 501 | 500 … 502 | 5 | 9 | 8 | 0 |" in text
+    assert "| new keys, keys/s | 100 | 1,000 (0.1x) |" in text
+    assert "| disk, bytes/key | 100 | 1,000 (10.0x) |" in text
+    assert all(report.line(record) for record in recorded())
+
+
+@pytest.fixture
+def readme(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """A README with old figures. Results are looked for beside it."""
+    monkeypatch.setattr(pages, "ROOT", tmp_path)
+    monkeypatch.setattr(report, "RESULTS", tmp_path)
+    (tmp_path / "README.md").write_text(f"before\n{pages.BEGIN}stale\n{pages.END}after\n")
+    return tmp_path / "README.md"
+
+
+def test_the_documents_get_the_newest_result_of_each_workload(readme: Path, tmp_path: Path) -> None:
+    pytest.importorskip("matplotlib")
+    report.save(tmp_path / "1.json", MACHINE, recorded())
+    report.save(tmp_path / "2.json", MACHINE, 3 * of("lock", median=7.0))
+    done = bench("readme", "--pictures", str(tmp_path / "copy" / "pictures"))
+    assert done.exit_code == 0, done.output
+    front, page = readme.read_text(), (tmp_path / "docs" / "figures.md").read_text()
+    assert front.startswith(f"before\n{pages.BEGIN}")
+    assert front.endswith(f"{pages.END}after\n")
+    assert "stale" not in front
+    for text in front, page:
+        assert " | 7.00 ms | 7.00 ms | the same |" in text
+        assert " | 600/s | 300/s | 2.0x faster |" in text
+    assert "--only lock`, median of 3 runs" in page
+    for name in "pictures/duel.svg", "pictures/throughput.svg":
+        assert f"({name})" in page
+        assert (tmp_path / "docs" / name).stat().st_size > 1000
+        assert (tmp_path / "copy" / name).stat().st_size > 1000
+
+
+def test_figures_without_a_new_result_stay_as_they_are(readme: Path, tmp_path: Path) -> None:
+    page = tmp_path / "docs" / "figures.md"
+    report.save(tmp_path / "1.json", MACHINE, of("lock") + of("processes") + of("restart"))
+    assert bench("readme").exit_code == 0
+    before = {*readme.read_text().splitlines(), *page.read_text().splitlines()}
+    (tmp_path / "1.json").unlink()
+    report.save(tmp_path / "2.json", MACHINE, of("lock", median=7.0))
+    assert bench("readme").exit_code == 0
+    after = {*readme.read_text().splitlines(), *page.read_text().splitlines()}
+    assert len(before - after) == len(after - before) == 4
+    assert all("7.00 ms" in line for line in after - before)
+    assert "## TLS" not in after
+
+
+def test_no_document_is_written_after_an_error(readme: Path, tmp_path: Path) -> None:
+    assert "measure first: python -m bench full\n" in bench("readme").stderr
+    report.save(tmp_path / "1.json", MACHINE, of("lock"))
+    report.save(tmp_path / "2.json", {**MACHINE, "cores": "64"}, of("growth"))
+    assert "2.json is of 64 cores" in bench("readme").stderr
+    report.save(tmp_path / "3.json", MACHINE, of("growth"))
+    readme.write_text(pages.BEGIN)
+    assert "the README needs these two lines" in bench("readme").stderr
+    assert not (tmp_path / "docs").exists()
+
+
+def test_results_of_earlier_releases_are_read(tmp_path: Path) -> None:
+    first = {"system": "paxoskv", "operation": "set", "callers": 1, "processes": 1, "repetition": 0}
+    stalls = {"workload": "stalls", "system": "paxoskv", "operation": "set", "callers": 64}
+    wrappers = {"workload": "doors", "system": "paxoskv", "operation": "get, trio", "callers": 1}
+    records = [
+        {"workload": "latency", **first, "median": 1.5},
+        {"workload": "latency", **first, "system": "floor", "operation": "put", "median": 0.5},
+        {"workload": "throughput", **first, "processes": 2, "median": 99.0},
+        {"workload": "growth", "system": "paxoskv", "varied": "keys", "to": 10},
+        {"workload": "recovery", "system": "paxoskv", "to": 10},
+        {**stalls, "rate": 7.0, "median": 1.0, "p999": 2.0, "longest": 3.0},
+        {**wrappers, "clients": 370.0, "more": 0.0},
+    ]
+    path = tmp_path / "old.json"
+    path.write_text(json.dumps({"machine": MACHINE, "records": records}))
+    page = pages.figures(*report.load(path), "")
+    assert "| `set` of a new key | 1.50 ms |  |  | 0.50 ms |" in page
+    assert "| `set` of a new key | 7/s |" in page
+    assert "| get, trio, one caller | 370 | 0 |" in page
+    report.save(path, *report.load(path))
+    assert json.loads(path.read_text())["records"][-1] == records[-1]
+
+
+@needs_rocksdict
+def test_one_workload_runs_by_itself(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(restart, "IDLE_SECONDS", 0.1)
+    monkeypatch.setattr(restart, "IDLE_CORES", 1.0)
+    monkeypatch.setattr(cli, "QUICK", Scale(peers=(), keys=(20,), window=0.1, repetitions=1))
+    monkeypatch.setattr(report, "RESULTS", tmp_path)
+    done = bench("quick", "--only", "restart")
+    assert done.exit_code == 0, done.output
+    assert "this takes about" in done.stderr
+    assert "| writes missed | 20 |" in done.stdout
+    (result,) = tmp_path.glob("*.json")
+    _, (record,) = report.load(result)
+    assert record["missed_busy"] >= record["caught_up"] > 0
+    assert {"before", "after", "comparing"} <= record.keys()
+
+
+@pytest.mark.parametrize(
+    ("arguments", "names", "keys"),
+    [
+        ("quick --only latency --only throughput", {"calls"}, (10_000, 100_000)),
+        ("full --only recovery --most-keys 30000", {"growth"}, (10_000, 30_000)),
+        ("quick --only doors", {"wrappers"}, (10_000, 100_000)),
+        ("full --only growth --most-keys 1000", {"growth"}, (1_000,)),
+        ("full --only members --keys 300000", {"members"}, (10_000, 100_000)),
+    ],
+)
+def test_aliases_select_workloads_and_sizes(
+    arguments: str, names: set[str], keys: tuple[int, ...], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    runs = []
+    monkeypatch.setattr(cli, "run", lambda scale, only: runs.append(({*only}, scale.keys)))
+    assert bench(*arguments.split()).exit_code == 0
+    assert runs == [(names, keys)]
+
+
+@pytest.mark.parametrize(
+    "wrong", [["slow"], ["quick", "--only", "nothing"], ["full", "--keys", "7"], ["readme", "x"]]
+)
+def test_wrong_usage(wrong: list[str]) -> None:
+    done = bench(*wrong)
+    assert done.exit_code == 2
+    assert "Error: " in done.stderr
+
+
+def test_a_missing_peer_is_one_line(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PATH", "")
+    assert Etcd().missing() == "etcd is skipped: apt-get install etcd-server etcd-client"
+    assert ZooKeeper().missing() == "ZooKeeper is skipped: apt-get install zookeeper"

@@ -1,0 +1,407 @@
+"""The duel benchmark counts what it says, notices two winners, and draws what happened."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import signal
+import subprocess
+import sys
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from itertools import combinations
+from pathlib import Path
+from xml.etree import ElementTree as ET
+
+import pytest
+import trio
+import trio.testing
+from click.testing import CliRunner
+from click.testing import Result as Done
+
+import paxoskv
+from bench import __main__ as cli
+from bench import report
+from bench.duel import measure, table, trace
+from bench.duel.diagram import diagram
+from bench.duel.measure import Plan, Result, summarize
+from bench.duel.plot import plot
+from bench.duel.proposer import STRATEGIES, Job, Proposer, Tally, compete, create
+from bench.duel.svg import Picture, text_width
+from bench.harness.cluster import free_addresses
+from bench.harness.relay import Link, relays
+from bench.report import pages
+from bench.systems.etcd import Etcd
+from paxoskv.limits import DEFAULT_KEEP
+from paxoskv.paxos.messages import Accept, Prepare
+from tests.conftest import needs_rocksdict
+
+from .test_bench import MACHINE, recorded
+
+ROOT = Path(__file__).parents[2]
+SVG = "{http://www.w3.org/2000/svg}"
+PLAN = Plan([2], ["backoff"], acceptors=3, seconds=2.0, keys=1, delay_ms=0.0)
+
+
+@pytest.fixture(autouse=True)
+def _results_elsewhere(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(report, "RESULTS", tmp_path / "results")
+
+
+def duel(arguments: str, *more: str | Path) -> Done:
+    return CliRunner().invoke(cli.main, ["duel", *arguments.split(), *map(str, more)])
+
+
+def texts(svg: str) -> list[str]:
+    return [each.text for each in ET.fromstring(svg).iter(f"{SVG}text")]
+
+
+def result_of(*tallies: Tally) -> Result:
+    jobs = [Job([], "naive", "key", number, 2.0, 0.0) for number in range(len(tallies))]
+    return summarize(PLAN, jobs, tallies, 0.0)
+
+
+# --- proposers ---------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("strategy", "rounds"), [("naive", 2), ("backoff", 2), ("fast", 1), ("queued", 1)]
+)
+async def test_what_a_decision_costs_alone(strategy: str, rounds: int) -> None:
+    # One acceptor is never later than a quorum, so a busy machine cannot close the fast path.
+    async with paxoskv.open_local_cluster(1) as cluster:
+        await create(cluster.addresses, ["key"])
+        job = Job(cluster.addresses, strategy, "key", 7, seconds=0.05, grace=30.0)
+        tally = await compete(job, trio.lowlevel.checkpoint)
+    wins = len(tally.latencies)
+    assert {*tally.winners} == {(ver, 7) for ver in range(1, wins + 1)}
+    assert (tally.rounds, tally.ballots) == (rounds * wins, wins)
+
+
+async def test_a_loser_does_not_read_and_jumps_over_compacted_versions() -> None:
+    async with (
+        paxoskv.open_local_cluster(1) as cluster,
+        STRATEGIES["fast"].open(cluster.addresses) as one,
+        STRATEGIES["fast"].open(cluster.addresses) as two,
+    ):
+        winner, loser = Proposer(one, "key", 0), Proposer(two, "key", 1)
+        assert await winner.set()
+        assert not await loser.set()
+        assert two.rounds == 1
+        for _ in range(3 * DEFAULT_KEEP):
+            assert await winner.set()
+        assert not await loser.set()
+        assert await loser.set()
+    assert loser.winners == [(1, 0), (3 * DEFAULT_KEEP + 1, 0), (3 * DEFAULT_KEEP + 2, 1)]
+
+
+@pytest.mark.parametrize(("strategy", "immediate"), [("naive", True), ("backoff", False)])
+async def test_only_naive_retries_without_any_time_passing(
+    strategy: str, immediate: bool, mock_clock: trio.testing.MockClock
+) -> None:
+    async with (
+        paxoskv.open_local_cluster(1) as cluster,
+        STRATEGIES["backoff"].open(cluster.addresses) as rival,
+        STRATEGIES[strategy].open(cluster.addresses) as kv,
+        trio.open_nursery() as nursery,
+    ):
+        for ver in range(3):  # now the rival's ballots are higher
+            await rival.set("other", ver, None)
+        await kv.get("other")
+        for client in rival, kv:
+            nursery.start_soon(client.propose, "key", 0, None)
+            await trio.lowlevel.checkpoint()
+        await trio.testing.wait_all_tasks_blocked(0.1)
+        assert (kv.attempts > 1) == immediate
+        mock_clock.rate = 1
+
+
+async def test_a_proposer_that_gets_nowhere_ends_on_time(
+    mock_clock: trio.testing.MockClock,
+) -> None:
+    async with paxoskv.open_local_cluster(1) as cluster:
+
+        async def start() -> None:
+            cluster.stop(0)
+            mock_clock.autojump_threshold = 0.001
+
+        await create(cluster.addresses, ["key"])
+        tally = await compete(Job(cluster.addresses, "naive", "key", 0, 0.5, 0.25), start)
+    assert trio.current_time() == pytest.approx(0.75, abs=0.2)
+    assert (tally.rounds, tally.winners) == (1, [])
+
+
+# --- figures -----------------------------------------------------------------------------
+
+
+def test_the_figures_of_a_duel() -> None:
+    got = result_of(
+        Tally(10.0, 11.5, 7, [0.1, 0.2, 0.6], [(1, 0), (2, 0), (3, 0)], 4),
+        Tally(10.5, 12.0, 5, [], [(1, 0), (3, 0)], 2),
+    )
+    assert (got.rounds_per_second, got.decisions_per_second) == (6, 1.5)
+    assert (got.rounds_per_decision, got.ballots_per_decision) == (4, 2)
+    assert (got.median_ms, got.p99_ms) == pytest.approx((200, 592))
+    assert (got.longest_wait_ms, got.fairness) == (1500, 0.5), "the second proposer starved"
+
+
+def test_a_livelock_has_rounds_and_no_made_up_figures() -> None:
+    got = result_of(Tally(0.0, 2.0, 300, [], [], 300), Tally(0.0, 2.0, 100, [], [], 100))
+    cells = [cell.strip() for cell in table.line(got).strip("|").split("|")]
+    assert cells == ["naive", "2", "200", "0.0", "-", "-", "-", "-", "2,000", "-"]
+    assert "naive: two phases, immediate retry" in texts(plot([got]))
+
+
+def test_a_curve_of_the_plot_rises_with_its_figure() -> None:
+    one = result_of(Tally(0.0, 1.0, 100, [0.5], [(1, 0)], 1))
+    results = [replace(one, proposers=n, rounds_per_second=100.0 * n) for n in (4, 1, 2)]
+    lines = ET.fromstring(plot(results)).iter(f"{SVG}polyline")
+    curves = [points for line in lines if len(points := line.get("points").split()) == 3]
+    (x1, y1), (x2, y2), (x4, y4) = (map(float, point.split(",")) for point in curves[0])
+    assert x1 < x2 < x4
+    assert y2 - y4 == 2 * (y1 - y2) > 0
+
+
+def test_markup_stays_text() -> None:
+    picture = Picture("<&>", 10, 10)
+    picture.text(0, 0, "</text><script>&")
+    assert texts(str(picture)) == ["</text><script>&"]
+
+
+# --- the relay ---------------------------------------------------------------------------
+
+
+async def test_a_relay_delays_both_ways_and_delays_do_not_add_up(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
+    async def echo(stream: trio.SocketStream) -> None:
+        async for data in stream:
+            await stream.send_all(data)
+
+    autojump_clock.autojump_threshold = 0.05
+    front, back = free_addresses(2)
+    async with trio.open_nursery() as nursery, relays({front: back}, lambda _: Link(10.0)):
+        await nursery.start(partial(trio.serve_tcp, echo, back.port, host=back.host))
+        async with await trio.open_tcp_stream(*front) as stream:
+            for data in b"a", b"b":
+                await stream.send_all(data)
+                await trio.sleep(1)
+            got = [(await stream.receive_some(), trio.current_time()) for _ in range(2)]
+        nursery.cancel_scope.cancel()
+    assert got == [(b"a", 20), (b"b", 21)]
+
+
+async def test_a_relay_without_a_server_closes_the_connection() -> None:
+    front, back = free_addresses(2)
+    async with (
+        relays({front: back}, lambda _: Link(0.0)),
+        await trio.open_tcp_stream(*front) as stream,
+    ):
+        assert await stream.receive_some() == b""
+
+
+# --- the command -------------------------------------------------------------------------
+
+
+@needs_rocksdict
+@pytest.mark.slow
+def test_json_lines_with_a_delay_and_a_key_each(tmp_path: Path) -> None:
+    done = duel("--proposers 2 --strategy backoff --keys 2 --delay 25 --seconds 0.5 --json")
+    assert done.exit_code == 0, done.output
+    (line,) = map(json.loads, done.stdout.splitlines())
+    assert (line["strategy"], line["proposers"]) == ("backoff", 2)
+    assert line["rounds_per_second"] > 0
+    assert line["rounds"] - 2 * line["decisions"] in range(5), "only the last calls may be cut off"
+    assert line["longest_wait_ms"] >= 4 * 25
+    assert "1 of 1 done" in done.stderr
+    title = texts((tmp_path / "results" / "duel.svg").read_text())[0]
+    assert title.endswith("up to 2 keys, 3 acceptors, 25 ms on every link")
+
+
+@needs_rocksdict
+def test_the_default_strategies_run_without_etcd_and_fill_the_documents(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("PATH", "")
+    monkeypatch.setattr(pages, "ROOT", tmp_path)
+    front, page = tmp_path / "README.md", tmp_path / "docs" / "figures.md"
+    page.parent.mkdir()
+    page.write_text("no place")
+    assert "needs these two lines" in duel("--docs").stderr
+    for file in front, page:
+        file.write_text(f"before\n{pages.DUEL_BEGIN}stale\n{pages.DUEL_END}after\n")
+    done = duel("--proposers 1,2 --acceptors 1 --seconds 0.1 --docs")
+    assert done.exit_code == 0, done.output
+    assert "etcd is skipped: apt-get install" in done.stderr
+    rows = done.stdout.splitlines()[2:]
+    assert [row.split()[1] for row in rows] == 2 * ["naive", "backoff", "fast", "queued"]
+    assert done.stdout in page.read_text()
+    assert done.stdout in pages.figures(MACHINE, recorded(), page.read_text())
+    assert (page.parent / "pictures" / "rounds.svg").exists()
+    assert re.fullmatch(
+        r"before\n.*\n\n2 proposers, .*\n\n(\|.*\n){6}\n.*\nafter\n", front.read_text()
+    )
+
+
+EQUAL_VALUES = """
+import trio
+from bench.duel import proposer
+proposer.Proposer._value = lambda self: "0 0"
+trio.run(proposer.serve)
+"""
+
+
+@pytest.mark.parametrize(
+    ("code", "error"),
+    [
+        (EQUAL_VALUES, "Error: version 1 of 'fast-2-0' had two winners: proposers 0 and 1"),
+        ("raise SystemExit(5)", "ended with code 5"),
+    ],
+    ids=["two winners", "crash"],
+)
+@needs_rocksdict
+def test_a_run_fails_and_leaves_no_process(
+    code: str, error: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(measure, "PROPOSER", (sys.executable, "-c", code))
+    monkeypatch.setattr(measure, "GRACE", 30.0)
+    monkeypatch.setenv("DUEL_TEST", str(tmp_path))
+    done = duel("--proposers 2 --strategy fast --acceptors 1 --seconds 0.1")
+    assert (done.exit_code, done.stdout) == (1, "")
+    assert error in done.stderr
+    assert not processes_with(f"DUEL_TEST={tmp_path}")
+
+
+def processes_with(variable: str) -> list[str]:
+    """Return the processes that were started with an environment variable; none without /proc."""
+    found = []
+    for file in Path("/proc").glob("[0-9]*/environ"):
+        with suppress(OSError):
+            if variable.encode() in file.read_bytes().split(b"\0"):
+                found.append(file.parent.name)
+    return found
+
+
+@needs_rocksdict
+def test_ctrl_c_keeps_the_results_so_far_and_leaves_nothing_else(tmp_path: Path) -> None:
+    options = "--proposers 1,2 --strategy naive,backoff,fast --acceptors 1 --seconds 1 --plot"
+    with subprocess.Popen(
+        [sys.executable, "-m", "bench", "duel", *options.split(), tmp_path / "plot.svg"],
+        cwd=ROOT,
+        env={**os.environ, "TMPDIR": str(tmp_path)},
+        stdout=subprocess.PIPE,
+        stderr=subprocess.PIPE,
+        text=True,
+        start_new_session=True,
+    ) as process:
+        assert "rounds/s" in process.stdout.readline()
+        os.killpg(process.pid, signal.SIGINT)
+        _, said = process.communicate(timeout=60)
+    assert process.returncode == 130, said
+    assert "Traceback" not in said
+    assert not processes_with(f"TMPDIR={tmp_path}")
+    assert [file.name for file in tmp_path.iterdir()] == ["plot.svg"]
+
+
+@pytest.mark.parametrize(
+    ("wrong", "error"),
+    [
+        ("--proposers 0", "1<=x<=128"),
+        ("--proposers 1,,2", "--proposers"),
+        ("--strategy fast,slow", "'slow' is not one of 'naive'"),
+        ("--acceptors 0", "--acceptors"),
+        ("--seconds nan", "not a number"),
+        ("--seconds inf", "--seconds"),
+        ("--delay -1", "--delay"),
+        ("--keys 0", "--keys"),
+        ("--trace duel.png", "name it *.svg"),
+        ("--plot nowhere/duel.svg", "not a writable directory"),
+        ("--plot a.svg --trace a.svg", "the file of the plot"),
+        ("--strategy etcd --trace a.svg", "cannot draw etcd"),
+    ],
+)
+def test_wrong_usage(
+    wrong: str, error: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    done = duel(wrong)
+    assert done.exit_code == 2
+    assert error in done.stderr
+
+
+def test_etcd_that_is_asked_for_by_name_must_be_there(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PATH", "")
+    done = duel("--strategy etcd")
+    assert done.exit_code == 1
+    assert "etcd cannot be measured: apt-get install" in done.stderr
+
+
+def test_the_links_between_the_members_of_etcd_are_delayed_too() -> None:
+    if not measure.BUILT.exists() or Etcd().missing():
+        pytest.skip("etcd is not installed, or its client is not built")
+    done = duel("--proposers 2 --strategy etcd --delay 20 --seconds 1 --json")
+    assert done.exit_code == 0, done.output
+    line = json.loads(done.stdout)
+    assert line["rounds"] > line["decisions"] > 0
+    assert line["rounds_per_second"] <= 2 / 0.08, "to a member, on to another one, and back"
+
+
+# --- the trace ---------------------------------------------------------------------------
+
+
+@pytest.fixture(scope="module")
+def traced() -> trace.Trace:
+    return trio.run(trace.record, "backoff", 2, 3)
+
+
+def test_a_trace_has_each_round_and_where_it_was_cancelled(traced: trace.Trace) -> None:
+    assert any(end.replies == 2 for end in traced.round_ends)
+    for end in traced.round_ends:
+        own = [
+            each
+            for each in traced.exchanges
+            if each.proposer == end.proposer
+            and isinstance(each.request, Prepare | Accept)
+            and end.began <= each.sent < end.time
+        ]
+        assert len({each.frame for each in own}) == 1
+        arrived = [each for each in own if each.reply is not None and each.returned <= end.time]
+        assert 1 <= end.replies <= len(arrived)
+    for each in traced.exchanges:
+        assert each.arrived - each.sent >= traced.link_delay_ms(each.proposer, each.acceptor) / 1e3
+
+
+def test_the_diagram_says_that_what_the_proposers_learned_was_chosen(traced: trace.Trace) -> None:
+    labels = texts(diagram(traced))
+    assert {"proposer A", "proposer B", "acceptor 1", "acceptor 3"} <= {*labels}
+    for wanted in r"Prepare v1, \dA", r"Promise \dB", "round cancelled: 2 of 3 replied":
+        assert any(re.fullmatch(wanted, label) for label in labels)
+    learned = {f"v{each.ver} is chosen: “{'ab'[each.winner]}”" for each in traced.outcomes}
+    chosen = [label for label in labels if " is chosen: " in label]
+    assert learned <= {*chosen}
+    if traced.complete:
+        assert len(chosen) == 2
+        assert any(label.startswith(("Refusal", "Chosen")) or "; " in label for label in labels)
+    no_quorum = replace(traced, exchanges=[e for e in traced.exchanges if e.acceptor == 0])
+    assert not [label for label in texts(diagram(no_quorum)) if " is chosen: " in label]
+
+
+def test_no_labels_of_the_diagram_overlap(traced: trace.Trace) -> None:
+    boxes = []
+    for text in ET.fromstring(diagram(traced)).iter(f"{SVG}text"):
+        width = text_width(text.text, float(text.get("font-size", 13)))
+        before = {"start": 0, "middle": width / 2, "end": width}[text.get("text-anchor")]
+        left = float(text.get("x")) - before
+        boxes.append((left, left + width, float(text.get("y")), text.text))
+    for (left, right, y, one), (left2, right2, y2, other) in combinations(boxes, 2):
+        assert abs(y - y2) >= 15 or right <= left2 or right2 <= left, (one, other)
+
+
+@needs_rocksdict
+def test_the_command_draws_a_trace_of_the_strategy_that_it_measures(tmp_path: Path) -> None:
+    file = tmp_path / "trace.svg"
+    done = duel("--proposers 1,2 --strategy queued --acceptors 1 --seconds 0.01 --trace", file)
+    assert done.exit_code == 0, done.output
+    assert {"Accept v1, “a” at 0", "Accept v1, “b” at 0"} <= {*texts(file.read_text())}

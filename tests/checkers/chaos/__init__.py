@@ -1,0 +1,13 @@
+"""Real processes under everything that can happen to them, and a check of what clients saw.
+
+:mod:`.features` is what a run combines. :mod:`.proxy` is the network, :mod:`.machines` the
+processes: an :mod:`.acceptor` or a :mod:`.client`. :mod:`.workload` is what a client calls,
+:mod:`.holder` what it holds, :mod:`.watcher` what it watches; :mod:`.adapters` gives it the sync or
+the asyncio API. :mod:`.cluster` replaces members, and :mod:`.strays` is another cluster.
+:mod:`.nemesis` causes the faults, :mod:`.checks` is what must hold afterwards, :mod:`.summary`
+prints the result, and :mod:`.run` is all of it.
+
+``python -m tests.checkers.chaos --seconds 60 --seed 7`` runs it, and ``--total 3600`` goes on with
+further seeds for an hour. The seed decides the features and which faults hit which processes, but
+not how the processes are scheduled, so two runs with one seed differ.
+"""

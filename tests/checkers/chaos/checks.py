@@ -1,0 +1,117 @@
+"""What must hold once all is healed, besides linearizability. Each check returns its problems.
+
+A check that waits does so for ``patience`` seconds, which is generous so that a busy machine raises
+no false alarm.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterable
+from pathlib import Path
+
+import trio
+
+from paxoskv import KV
+from paxoskv.links.link import Link
+from paxoskv.paxos.messages import Chosen, Compacted, Instance, Read
+from paxoskv.paxos.operation import Latest
+from paxoskv.paxos.requests import to_array
+from tests.checkers.linearizability.history import Event, Operation
+
+from .keys import FOREIGN, UNRECORDED
+from .machines import PATIENCE, Acceptor, gist
+from .scraper import fetch
+
+MAX_EXAMPLES = 3
+"""How many keys a problem names."""
+
+
+def tracebacks(logs: Iterable[Path]) -> list[str]:
+    """No process has logged a traceback."""
+    texts = {log.name: log.read_bytes() for log in logs}
+    return [
+        f"a traceback in {name}: {gist(text)}"
+        for name, text in texts.items()
+        if b"Traceback (most recent call last)" in text
+    ]
+
+
+async def leftover_watches(acceptors: Iterable[Acceptor], patience: float = PATIENCE) -> list[str]:
+    """No acceptor holds a watch. Clients must still be connected, since closing clears theirs."""
+
+    async def look() -> list[str]:
+        counts = {each.log.stem: await each.watches() for each in acceptors}
+        return [f"{name} holds {count} leftover watches" for name, count in counts.items() if count]
+
+    return await _eventually_none(look, patience)
+
+
+async def unready(acceptors: Iterable[Acceptor], patience: float = PATIENCE) -> list[str]:
+    """Every member reports that it is ready."""
+
+    async def look() -> list[str]:
+        pages = {each.log.stem: await fetch(each, "/readyz") for each in acceptors}
+        return [
+            f"{name} does not become ready: {page}"
+            for name, page in pages.items()
+            if page is None or page.status != 200
+        ]
+
+    return await _eventually_none(look, patience)
+
+
+async def unexpired(kv: KV, patience: float = PATIENCE) -> list[str]:
+    """Every value with a TTL expires, and so does every lock."""
+
+    async def look() -> list[str]:
+        left = [entry async for entry in kv.scan() if entry.ttl is not None]
+        return [f"it never expires: {entry}" for entry in left[:MAX_EXAMPLES]]
+
+    return await _eventually_none(look, patience)
+
+
+async def unlearned(kv: KV, patience: float = PATIENCE) -> list[str]:
+    """Every member learns the latest version of every key, without the help of a client."""
+    client, cluster = kv._client, kv._client.cluster
+    latest: list[Instance] = []
+    after: str | None = ""
+    while after is not None:
+        page, after = await client.page("", after)
+        latest += [
+            Instance(key, each.ver) for key, each in page.items() if isinstance(each, Latest)
+        ]
+    left = [(link, instance) for link in cluster.members() for instance in latest]
+
+    async def knows(link: Link, instance: Instance) -> bool:
+        reply = await cluster.ask(link, to_array(Read(instance), cluster.me), cluster.epoch.number)
+        return isinstance(reply, Chosen | Compacted)
+
+    with trio.move_on_after(patience):
+        while left := [each for each in left if not await knows(*each)]:  # noqa: ASYNC110
+            await trio.sleep(0.2)
+    return [f"{link.reached} does not learn {instance}" for link, instance in left[:MAX_EXAMPLES]]
+
+
+async def lost_values(kv: KV, written: Iterable[Event]) -> list[str]:
+    """The values without a TTL that no client has touched since are still the latest."""
+    latest = {entry.key: (entry.ver, entry.val) async for entry in kv.scan(UNRECORDED)}
+    lost = [each for each in written if latest.get(each["key"]) != (each["ver"], each["val"])]
+    return [
+        f"a value without a TTL is gone: {each} is now {await kv.latest(each['key'])}"
+        for each in lost[:MAX_EXAMPLES]
+    ]
+
+
+async def foreign_values(kv: KV, history: Iterable[Operation]) -> list[str]:
+    """No value of the other cluster is there, or was ever shown to a client."""
+    entries = [entry for operation in history for entry in operation.entries]
+    entries += [entry async for entry in kv.scan()]
+    keys = sorted({entry.key for entry in entries if entry.val == [FOREIGN]})
+    return [f"a value of the other cluster appears in {key!r}" for key in keys[:MAX_EXAMPLES]]
+
+
+async def _eventually_none(look: Callable[[], Awaitable[list[str]]], patience: float) -> list[str]:
+    deadline = trio.current_time() + patience
+    while (problems := await look()) and trio.current_time() < deadline:  # noqa: ASYNC110
+        await trio.sleep(0.2)
+    return problems

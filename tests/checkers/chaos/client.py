@@ -1,0 +1,296 @@
+"""One client process: ``python -m tests.checkers.chaos.client SPEC``, a :class:`Spec` in JSON.
+
+It uses all features of the run at once. On SIGUSR1 it ends its last calls and says goodbye: it must
+get the lock once more, a write must succeed, and its watches must catch up. Then it ends its
+watches, prints ``IDLE``, and stays connected. SIGTERM closes it in good order, at any time.
+
+An exception that the faults do not explain ends the process, which the run reports.
+"""
+
+from __future__ import annotations
+
+import json
+import signal
+import sys
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import ExitStack, asynccontextmanager, suppress
+from functools import partial
+from itertools import count
+from pathlib import Path
+from random import Random
+from typing import Any, NamedTuple, TypeVar, cast
+
+import trio
+
+from paxoskv import KV, Unavailable, WrongCluster, leases, sync
+from tests.checkers.linearizability.history import Recorder, append_to
+
+from .adapters import opener
+from .features import Feature
+from .holder import Holder, Skew
+from .keys import EXPIRING, MARKER, PERMANENT
+from .tls import Tls
+from .watcher import RETRY_PAUSE, Watcher
+from .workload import HOT, Workload
+
+T = TypeVar("T")
+
+READY, IDLE = "ready", "idle"
+"""What it prints once it takes signals, and once it has said goodbye."""
+
+TASKS = 3
+TIMEOUT = 0.8
+"""Seconds that a call may take."""
+
+PAUSE = 0.01
+"""Seconds between two calls of a task, at most."""
+
+TTLS = 0.3, 0.6
+"""Seconds for which locks stay with a holder that is stopped or killed."""
+
+SPEEDS = 0.91, 1.0, 1.1
+"""Of its clock. Those of the acceptors are right, so it has all the difference that is allowed."""
+
+EPOCH = 2.0
+"""Seconds after which new keys are used, and what was written to the old ones must stay."""
+
+BURST = 100
+"""How many keys have values that expire, and how many watches are cancelled together."""
+
+VISITORS = 3
+"""How many short-lived clients it has at a time."""
+
+
+class Spec(NamedTuple):
+    """What a client process is to do.
+
+    Attributes:
+        name: its name, which no other process has.
+        scratch: the directory for its records.
+        seed: draws its calls.
+        api: one of the ``APIS``.
+        features: those of the run.
+        tls: the directory with the certificates, if there is TLS.
+        addresses: where to look for the cluster.
+        slowness: multiplies its timeouts, TTLs and pauses.
+    """
+
+    name: str
+    scratch: str
+    seed: int
+    api: str
+    features: list[str]
+    tls: str | None
+    addresses: list[str]
+    slowness: float = 1.0
+
+
+class Application:
+    """All that one client process does. ``files`` closes its records."""
+
+    def __init__(self, spec: Spec, files: ExitStack) -> None:
+        self._name = spec.name
+        self._api = Feature(spec.api)
+        self._features = frozenset(map(Feature, spec.features))
+        self._rng = Random(spec.seed)
+        self._serials = count()
+        self._slowness = spec.slowness
+        self._timeout = TIMEOUT * spec.slowness
+        self._ttls = [ttl * spec.slowness for ttl in TTLS]
+        self.finishing = trio.Event()
+        self._skew = Skew(self._rng.uniform(0, 1000), self._rng.choice(SPEEDS))
+        leases.now = lambda: self._skew.shown(time.monotonic())
+        context = Tls(Path(spec.tls) if spec.tls else None).context()
+        self._open_kv = partial(
+            opener(self._api, self._rng), spec.addresses, timeout=self._timeout, ssl_context=context
+        )
+        # A newcomer at the address of a lost member is a wrong acceptor, too.
+        meets_strangers = self._features & {Feature.STRAYS, Feature.RECONFIGURATION}
+        self._tolerated = (WrongCluster,) if meets_strangers else ()
+        self._expected = (Unavailable, *self._tolerated)
+        self._write_hold, self._write_permanent, write = (
+            files.enter_context(append_to(Path(spec.scratch, f"{spec.name}.{suffix}")))
+            for suffix in ("holds", "permanent", "jsonl")
+        )
+        self._recorder = Recorder(spec.name, time.monotonic, write)
+        self._workload = Workload(self._recorder, spec.name, self._rng, self._key)
+        self._workload.tolerated = self._tolerated
+
+    async def run(self) -> None:
+        """Work until ``finishing`` is set, say goodbye, and stay connected until cancelled."""
+        async with self._connect() as kv:
+            self._kv = self._workload.kv = kv
+            self._holder = Holder(kv, self._name, time.monotonic, self._skew, self._write_hold)
+            self._holder.tolerated = self._tolerated
+            self._holder.is_cancelled = self._api is Feature.TRIO
+            if Feature.CLOSED_CLIENTS in self._features:
+                self._holder.connect = self._connect
+            watchers = self._watchers()
+            async with trio.open_nursery() as watching:
+                for watcher in watchers:
+                    watching.start_soon(watcher.run)
+                await self._work()
+                await self._say_goodbye(watchers)
+                watching.cancel_scope.cancel()
+            if self._api is Feature.SYNC:  # only news ends a thread's wait
+                for watcher in watchers:
+                    await self._put(watcher.key)
+            _say(IDLE)
+            while True:  # a connection that has lost bytes breaks only when more are sent
+                await self._retry(partial(kv.get, MARKER))
+                await trio.sleep(0.2)
+
+    @asynccontextmanager
+    async def _connect(self) -> AsyncIterator[KV]:
+        """Open a client of the right cluster. A new one takes that which most addresses lead to."""
+        while True:
+            async with self._open_kv() as kv:
+                if await self._retry(partial(self._is_in_right_cluster, kv)):
+                    yield kv
+                    return
+            await trio.sleep(0.2)
+
+    async def _is_in_right_cluster(self, kv: KV) -> bool:
+        try:
+            marker = await kv.latest(MARKER)
+        except self._tolerated:  # it may have adopted the strays, and they are gone for good
+            return False
+        assert marker or Feature.STRAYS in self._features, f"{MARKER} is gone"
+        return marker is not None
+
+    def _watchers(self) -> list[Watcher]:
+        watch = partial(Watcher, self._kv, recorder=self._recorder, expected=self._expected)
+        watchers = []
+        if Feature.KEY_WATCHES in self._features:
+            watchers += [watch(key) for key in self._rng.sample(HOT, 2)]
+        if Feature.PREFIX_WATCHES in self._features:
+            watchers += [watch(prefix, is_prefix=True) for prefix in ("e", "g")]
+        return watchers
+
+    async def _work(self) -> None:
+        has = self._features.__contains__
+        watches = has(Feature.KEY_WATCHES) or has(Feature.PREFIX_WATCHES)
+        async with trio.open_nursery() as nursery:
+            for _ in range(TASKS):
+                nursery.start_soon(self._repeat, self._workload.step, PAUSE)
+            if has(Feature.LOCKS):
+                nursery.start_soon(
+                    self._repeat, partial(self._holder.step, self._rng, self._ttls), 0
+                )
+            if has(Feature.TTLS):
+                nursery.start_soon(self._repeat, self._write_expiring, 3.0)
+                nursery.start_soon(self._repeat, self._remove_ttl, 1.0)
+            if watches and self._api is not Feature.SYNC:
+                nursery.start_soon(self._repeat, self._cancel_watches, 4.0)
+            if has(Feature.CLOSED_CLIENTS):
+                if self._api is Feature.SYNC:
+                    nursery.start_soon(self._repeat, self._fork, 2.0)
+                for _ in range(VISITORS):
+                    nursery.start_soon(self._repeat, self._visit, 0.5)
+
+    async def _repeat(self, step: Callable[[], Awaitable[object]], pause: float) -> None:
+        while not self.finishing.is_set():
+            with suppress(*self._expected):
+                await step()
+            with trio.move_on_after(self._rng.uniform(0, pause) * self._slowness):
+                await self.finishing.wait()
+
+    async def _write_expiring(self) -> None:
+        """Write many values that expire together, so that faults hit acceptors in mid-expiry."""
+
+        async def write(key: str) -> None:
+            with suppress(*self._expected):
+                await self._kv.put(key, [self._name], ttl=ttl)
+
+        ttl = self._rng.choice(self._ttls)
+        async with trio.open_nursery() as nursery:
+            # Few keys in all: new members must be able to copy them faster than they are added.
+            for number in self._rng.sample(range(BURST), self._rng.randint(1, BURST // 2)):
+                nursery.start_soon(write, f"{EXPIRING}{number}")
+
+    async def _remove_ttl(self) -> None:
+        """Overwrite a value at about the time when it expires, with one that must stay."""
+        key, ttl = self._new_key(PERMANENT), self._rng.choice(self._ttls)
+        await self._kv.set(key, 0, [self._name], ttl=ttl)
+        await trio.sleep(self._rng.uniform(0, 2 * ttl))
+        entry = await self._kv.put(key, [self._name, "stays"])
+        self._write_permanent({"key": key, "ver": entry.ver, "val": entry.val})
+
+    async def _cancel_watches(self) -> None:
+        """Watch keys that nobody writes, and give up: no news will clear these at the acceptors."""
+        kinds = {Feature.KEY_WATCHES: False, Feature.PREFIX_WATCHES: True}
+        is_prefix = self._rng.choice([kinds[each] for each in kinds if each in self._features])
+        watch = partial(Watcher, self._kv, recorder=self._recorder, expected=self._expected)
+        with trio.move_on_after(self._rng.uniform(0, 1)):
+            async with trio.open_nursery() as nursery:
+                for _ in range(BURST // 10 if is_prefix else BURST):
+                    nursery.start_soon(watch(self._new_key("unwritten."), is_prefix=is_prefix).run)
+
+    async def _visit(self) -> None:
+        """Open another client, and close it while acceptors have something to send to it."""
+        with trio.move_on_after(2 * self._timeout):
+            async with self._connect() as kv:
+                if Feature.KEY_WATCHES in self._features:
+                    watcher = Watcher(kv, self._rng.choice(HOT), self._recorder, self._expected)
+                    for _ in range(self._rng.randint(2, 5)):
+                        await watcher.step()
+
+    async def _fork(self) -> None:
+        """Let a child use and close this client, while other threads call and hold locks."""
+
+        def write(kv: sync.KV) -> None:
+            with suppress(*self._expected):
+                kv.put(f"{EXPIRING}0", [self._name], ttl=self._ttls[0])
+
+        await cast("Any", self._kv).in_child(write)
+
+    async def _say_goodbye(self, watchers: list[Watcher]) -> None:
+        """Show that everything works again. The last line printed says what does not."""
+        if Feature.LOCKS in self._features:
+            _say("waits for the lock")
+            while not await self._holder.lock(ttl=4 * self._timeout, seconds=0):  # noqa: ASYNC110
+                await trio.sleep(RETRY_PAUSE)
+        _say("waits for a write")
+        await self._put("goodbye")
+        for watcher in watchers:
+            while keys := await self._retry(watcher.lag):
+                _say(f"waits for the watch of {watcher.key!r} to catch up on {keys[:5]}")
+                await trio.sleep(0.2)
+
+    async def _put(self, key: str) -> None:
+        while not await self._workload.put(key):  # noqa: ASYNC110
+            await trio.sleep(RETRY_PAUSE)
+
+    async def _retry(self, call: Callable[[], Awaitable[T]]) -> T:
+        while True:
+            with suppress(*self._expected):
+                return await call()
+            await trio.sleep(RETRY_PAUSE)
+
+    def _key(self) -> str:
+        if self._rng.random() < 0.6:
+            return self._rng.choice(HOT)
+        return f"e{int(time.monotonic() // EPOCH):09}.{self._rng.randrange(3)}"
+
+    def _new_key(self, prefix: str) -> str:
+        return f"{prefix}{self._name}.{next(self._serials)}"
+
+
+def _say(line: str) -> None:
+    print(line, file=sys.stderr, flush=True)
+
+
+async def run(spec: Spec) -> None:
+    with trio.open_signal_receiver(signal.SIGUSR1, signal.SIGTERM) as signals, ExitStack() as files:
+        application = Application(spec, files)
+        _say(READY)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(application.run)
+            while await anext(signals) == signal.SIGUSR1:
+                application.finishing.set()
+            nursery.cancel_scope.cancel()
+
+
+if __name__ == "__main__":
+    trio.run(run, Spec(*json.loads(sys.argv[1])))

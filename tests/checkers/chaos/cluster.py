@@ -1,0 +1,138 @@
+"""The acceptors of a run, each behind a proxy, and how one of them is replaced."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Iterator
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from itertools import cycle
+from pathlib import Path
+from random import Random
+from statistics import median
+
+import trio
+
+from paxoskv import KV, open_kv
+from paxoskv._base.identity import Address
+from paxoskv.storage.directory import init_cluster
+
+from .features import Feature, Features
+from .machines import PATIENCE, Acceptor, Command, ending, start_all
+from .proxy import Proxy, open_proxy
+from .strays import Strays
+from .tls import Tls
+
+STARTUP = 1.0
+"""Seconds within which an acceptor starts on an idle machine."""
+
+MAX_SLOWNESS = 10.0
+
+LATENCIES = 0.002, 0.01, 0.03, 0.03
+"""Seconds one way to an acceptor that is not near, if links have latency."""
+
+
+class Cluster:
+    """The acceptors.
+
+    Attributes:
+        nursery: lives as long as they do.
+        acceptors: the members, and a newcomer that is to replace one.
+        addresses: where clients look for them. Both lists are changed in place.
+        made: all acceptors that there ever were.
+        command: runs ``paxoskv join`` and ``paxoskv members``.
+        tls: the certificates.
+        strays: the other cluster. It has run only if the features include strays.
+    """
+
+    def __init__(self, scratch: Path, features: Features, seed: int, nursery: trio.Nursery) -> None:
+        self.nursery = nursery
+        self.acceptors: list[Acceptor] = []
+        self.addresses: list[str] = []
+        self.made: list[Acceptor] = []
+        self.command = Command(scratch / "members.log", nursery)
+        self.tls = Tls.create(scratch / "tls") if Feature.TLS in features else Tls()
+        self.strays = Strays(scratch, self.tls, nursery)
+        self._scratch = scratch
+        self._features = features
+        far = Random(f"{seed} latencies").sample(LATENCIES, 2)
+        self._latencies: Iterator[float] = cycle([0, *far] if Feature.LATENCY in features else [0])
+
+    @property
+    def slowness(self) -> float:
+        """How many times slower than an idle one the machine is, judged by the latest starts.
+
+        The run slows down by as much. At full speed, a busy machine would do nothing but time out.
+        """
+        startup = median(acceptor.startup for acceptor in self.acceptors)
+        return min(max(1.0, startup / STARTUP), MAX_SLOWNESS)
+
+    def open_kv(self) -> AbstractAsyncContextManager[KV]:
+        """Open a patient client. No stray may run meanwhile."""
+        return open_kv(self.addresses, timeout=PATIENCE, ssl_context=self.tls.context())
+
+    async def init(self, count: int) -> None:
+        """Make the first members, and start them."""
+        proxies = [await self._proxy() for _ in range(count)]
+        if Feature.STRAYS in self._features:
+            await self.strays.init(proxies)
+        init_cluster(self._scratch / "cluster", [Address(*proxy.address) for proxy in proxies])
+        await self._start(*map(self._make, proxies))
+
+    async def replace(self, old: Acceptor, *, is_lost: bool) -> None:
+        """Replace a member as an operator would. Each command is repeated until it succeeds.
+
+        Args:
+            old: the member.
+            is_lost: whether it has lost its disk, and the newcomer takes its address. Otherwise
+                it stays, to show clients the way.
+
+        Raises:
+            RuntimeError: the newcomer did not start, or a command failed as it should not.
+        """
+        new = self._make(old.proxy if is_lost else await self._proxy())
+        await self._insist("join", str(new.directory), new.address)
+        if is_lost:
+            await old.scrap()
+        await self._start(new)
+        old.is_leaving = True
+        await self._insist("members", "--add", new.address, "--remove", old.address)
+        self.acceptors.remove(old)
+        self.addresses.remove(old.address)
+
+    async def _insist(self, *args: str) -> None:
+        options = ["--cluster", ",".join(self.addresses), *self.tls.options("client")]
+        while not await self.command.run(*args, *options):
+            pass
+
+    async def _proxy(self) -> Proxy:
+        proxy = await open_proxy(next(self._latencies))
+        self.nursery.start_soon(proxy.run)
+        return proxy
+
+    def _make(self, proxy: Proxy) -> Acceptor:
+        number = len(self.made) + 1
+        directory, log = (
+            self._scratch / each for each in (f"cluster/{number}", f"acceptor{number}.log")
+        )
+        acceptor = Acceptor(directory, proxy, self.tls, log, self.nursery)
+        if Feature.METRICS in self._features:
+            acceptor.options += ["--metrics", "127.0.0.1:0"]
+        self.made.append(acceptor)
+        return acceptor
+
+    async def _start(self, *acceptors: Acceptor) -> None:
+        await start_all(acceptors)
+        self.acceptors += acceptors
+        self.addresses += [acceptor.address for acceptor in acceptors]
+
+
+@asynccontextmanager
+async def open_cluster(
+    scratch: Path, count: int, features: Features, seed: int
+) -> AsyncIterator[Cluster]:
+    """Run so many acceptors for the time of the block."""
+    async with trio.open_nursery() as nursery:
+        cluster = Cluster(scratch, features, seed, nursery)
+        async with ending(cluster.made), ending(cluster.strays.made), ending([cluster.command]):
+            await cluster.init(count)
+            yield cluster
+        nursery.cancel_scope.cancel()

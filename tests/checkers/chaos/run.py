@@ -1,0 +1,206 @@
+"""A whole run: starts everything, lets the nemesis at it, heals it, reads it all, and checks it."""
+
+from __future__ import annotations
+
+import signal
+import time
+from collections import Counter
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+
+import trio
+
+from paxoskv import PaxosKVError
+from tests.checkers.linearizability.history import (
+    Operation,
+    Recorder,
+    append_to,
+    operations,
+    read_events,
+)
+from tests.checkers.linearizability.holds import Hold, check_holds, holds
+from tests.checkers.linearizability.versions import check
+
+from . import checks
+from .backups import Backups
+from .client import Spec
+from .cluster import Cluster, open_cluster
+from .features import APIS, Feature, Features
+from .keys import MARKER
+from .machines import Client, ending
+from .nemesis import Nemesis
+from .reader import read_all
+from .scraper import scrape
+from .strays import SHARED
+
+PROGRESS = 5.0
+"""Seconds between two lines that say how far the run is."""
+
+
+@dataclass(frozen=True)
+class Result:
+    """The result of a run.
+
+    Attributes:
+        problems: what is wrong; empty if nothing is.
+        history: the calls of the clients and of the last reader.
+        holds: the blocks that held a lock, or kept a value.
+        faults: how often there was each fault.
+        recovery: seconds from the healing to the last client's goodbye.
+        interrupted: whether a signal ended it early.
+    """
+
+    problems: list[str]
+    history: list[Operation]
+    holds: list[Hold]
+    faults: Mapping[str, int]
+    recovery: float
+    interrupted: bool
+
+
+async def run(
+    scratch: Path,
+    *,
+    acceptors: int,
+    clients: int,
+    seconds: float,
+    seed: int,
+    features: Features,
+    say: Callable[[str], None],
+    exhaustive: bool = False,
+) -> Result:
+    """Run a cluster and its clients under faults, and check what the clients were told.
+
+    All processes end with this call, also when SIGINT or SIGTERM ends it early.
+
+    Args:
+        scratch: a directory, which receives the histories as lines of JSON, the logs, and the
+            directories of the acceptors.
+        acceptors: how many acceptors to run.
+        clients: how many clients to run.
+        seconds: for how long there are faults.
+        seed: decides what is done to whom.
+        features: what the run combines.
+        say: called with lines that tell how far the run is.
+        exhaustive: whether faults go on beyond ``seconds`` until each kind has happened.
+    """
+    problems: list[str] = []
+    faults: Counter[str] = Counter()
+    recovery = 0.0
+    async with (
+        _until_signal() as interrupted,
+        open_cluster(scratch, acceptors, features, seed) as cluster,
+    ):
+        if cluster.slowness >= 2:
+            say(f"the machine is busy: all goes {cluster.slowness:.0f} times slower")
+        await _write_permanent(scratch, cluster)
+        callers = _clients(scratch, cluster, clients, features, seed)
+        backups = Backups(scratch, cluster)
+        async with ending([*callers, backups.command]):
+            await _all(
+                partial(each.start, seed * 1000 + n, cluster.slowness)
+                for n, each in enumerate(callers)
+            )
+            log = scratch / "faults.log"
+            nemesis = Nemesis(cluster, callers, features, faults, log, seed, longest=seconds / 4)
+            async with backups.running(Feature.BACKUPS in features), trio.open_nursery() as talk:
+                talk.start_soon(_progress, faults, seconds, say)
+                if Feature.METRICS in features:
+                    talk.start_soon(scrape, cluster.made, problems)
+                await nemesis.run(seconds, exhaustive=exhaustive)
+                talk.cancel_scope.cancel()
+            problems += nemesis.problems
+            say("all is healed")
+            healed = trio.current_time()
+            await _all(caller.finish for caller in callers)
+            recovery = trio.current_time() - healed
+            if not any(caller.problems for caller in callers):  # else one may still watch
+                problems += await checks.leftover_watches(cluster.acceptors)
+            if Feature.METRICS in features:
+                problems += await checks.unready(cluster.acceptors)
+            await _all(caller.close for caller in callers)
+        problems += await _last_reader(scratch, cluster)
+        machines = [*cluster.made, *cluster.strays.made, *callers]
+        problems[:0] = [problem for machine in machines for problem in machine.problems]
+    history = operations(read_events(sorted(scratch.glob("*.jsonl"))))
+    held = holds(read_events(sorted(scratch.glob("*.holds"))))
+    if not interrupted.is_set():
+        problems += checks.tracebacks(sorted(scratch.glob("*.log")))
+        problems += check(history)
+        problems += check_holds(held)
+        problems += backups.check(history)
+    return Result(problems, history, held, faults, recovery, interrupted.is_set())
+
+
+@asynccontextmanager
+async def _until_signal() -> AsyncIterator[trio.Event]:
+    """Cancel the block on SIGINT or SIGTERM; the event says whether there was one."""
+    interrupted = trio.Event()
+
+    async def wait() -> None:
+        await anext(signals)
+        interrupted.set()
+        nursery.cancel_scope.cancel()
+
+    with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM) as signals:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(wait)
+            yield interrupted
+            nursery.cancel_scope.cancel()
+
+
+def _clients(
+    scratch: Path, cluster: Cluster, count: int, features: Features, seed: int
+) -> list[Client]:
+    """Make the clients, which take the APIs of the run in turn."""
+    apis = [each for each in APIS if each in features]
+    tls = cluster.tls.directory and str(cluster.tls.directory)
+    spec = Spec("", str(scratch), seed, "", sorted(features), tls, cluster.addresses)
+    return [
+        Client(spec._replace(name=f"c{n}", api=apis[(seed + n) % len(apis)]), cluster.nursery)
+        for n in range(count)
+    ]
+
+
+async def _all(functions: Iterable[Callable[[], Awaitable[None]]]) -> None:
+    async with trio.open_nursery() as nursery:
+        for function in functions:
+            nursery.start_soon(function)
+
+
+async def _write_permanent(scratch: Path, cluster: Cluster) -> None:
+    """Write the values that must stay throughout the run."""
+    with append_to(scratch / "first.permanent") as write:
+        async with cluster.open_kv() as kv:
+            for key in [MARKER, *SHARED]:
+                entry = await kv.put(key, ["stays"])
+                write({"key": key, "ver": entry.ver, "val": entry.val})
+
+
+async def _last_reader(scratch: Path, cluster: Cluster) -> list[str]:
+    """Read all that the histories in ``scratch`` show, add a history of that, return problems."""
+    history = operations(read_events(sorted(scratch.glob("*.jsonl"))))
+    problems: list[str] = []
+    with append_to(scratch / "reader.jsonl") as write:
+        recorder = Recorder("reader", time.monotonic, write)
+        try:
+            async with cluster.open_kv() as kv:
+                problems += await checks.unlearned(kv)
+                await read_all(kv, recorder, history)
+                problems += await checks.unexpired(kv)
+                problems += await checks.lost_values(kv, read_events(scratch.glob("*.permanent")))
+                problems += await checks.foreign_values(kv, history)
+        except* PaxosKVError as errors:
+            problems.append(f"the last reader: {errors.exceptions[0]!r}")
+    return problems
+
+
+async def _progress(faults: Mapping[str, int], seconds: float, say: Callable[[str], None]) -> None:
+    began = trio.current_time()
+    while True:
+        await trio.sleep(PROGRESS)
+        done = ", ".join(f"{count} {what}" for what, count in sorted(faults.items()))
+        say(f"{trio.current_time() - began:.0f} of {seconds:g} s: {done}")

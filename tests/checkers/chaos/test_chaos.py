@@ -1,0 +1,51 @@
+"""A short run with all features; ``python -m tests.checkers.chaos`` is there for longer ones."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from tests.certificates import needs_openssl
+
+from .features import APIS, Feature, draw
+from .run import run
+from .summary import summary
+
+
+@needs_openssl
+@pytest.mark.timeout(900)  # a busy machine slows the run down tenfold
+async def test_all_features_together_survive_every_fault(tmp_path: Path) -> None:
+    said: list[str] = []
+    result = await run(
+        tmp_path,
+        acceptors=3,
+        clients=3,
+        seconds=4,
+        seed=1,
+        features=frozenset(Feature),
+        say=said.append,
+        exhaustive=True,
+    )
+    report = "\n".join([*result.problems, *summary(result)])
+    assert not result.problems, report
+    assert said[-1] == "all is healed"
+    faults = {"kill", "drop", "close client", "replace", "lost disk", "stray", "stray majority"}
+    assert faults <= result.faults.keys(), report
+    assert len(result.history) > 100, report
+    assert any(operation.call == "watch" for operation in result.history), report
+    assert len({hold.who for hold in result.holds}) > 1, report
+
+
+def test_seeds_draw_each_feature_on_and_off() -> None:
+    drawn = [draw(seed) for seed in range(100)]
+    assert drawn == [draw(seed) for seed in range(100)]
+    assert all(not features.isdisjoint(APIS) for features in drawn)
+    for feature in Feature:
+        assert {feature in features for features in drawn} == {True, False}
+
+
+def test_forcing_a_feature_leaves_the_others_as_drawn() -> None:
+    for seed in range(20):
+        forced = draw(seed, on=[Feature.TLS], off=[Feature.STRAYS])
+        assert forced == (draw(seed) | {Feature.TLS}) - {Feature.STRAYS}

@@ -1,0 +1,148 @@
+"""Each check of the chaos run passes when all is well, and fails when it is not."""
+
+from __future__ import annotations
+
+import signal
+from pathlib import Path
+
+import pytest
+import trio
+import trio.testing
+
+from paxoskv import Entry, Unavailable, open_kv, open_local_cluster
+from tests.backup.files import make, read
+from tests.checkers.linearizability.history import Entry as Shown
+from tests.checkers.linearizability.history import Operation, Outcome, Recorder
+
+from . import backups, checks
+from .client import Spec
+from .cluster import open_cluster
+from .features import Feature
+from .keys import FOREIGN, MARKER, PERMANENT
+from .machines import PATIENCE, Client, ending
+from .proxy import open_proxy
+from .watcher import Watcher
+
+
+async def test_leftover_watches_and_an_acceptor_that_ends_are_found(tmp_path: Path) -> None:
+    async with open_cluster(tmp_path, 1, frozenset(), seed=0) as cluster:
+        (acceptor,) = cluster.acceptors
+        async with cluster.open_kv() as kv, trio.open_nursery() as nursery:
+            assert not await checks.leftover_watches([acceptor], patience=0)
+            nursery.start_soon(anext, kv.watch("key"))
+            with trio.fail_after(PATIENCE):
+                while not (found := await checks.leftover_watches([acceptor], patience=0)):
+                    await kv.get("key")
+            assert found == ["acceptor1 holds 1 leftover watches"]
+            await kv.put("key", "news")
+        await acceptor.kill()
+        assert not acceptor.problems
+        await acceptor.start()
+        acceptor.signal(signal.SIGTERM)
+        await acceptor.process.wait()
+        await acceptor.kill()  # too late to excuse it
+        (problem,) = acceptor.problems
+        assert problem.startswith("acceptor1 ended by itself with 0")
+
+
+async def test_a_client_that_is_stuck_or_meets_an_unexpected_error_is_found(tmp_path: Path) -> None:
+    async with open_cluster(tmp_path, 1, frozenset(), seed=0) as cluster:
+        spec = Spec("c", str(tmp_path), 0, Feature.SYNC, [], None, cluster.addresses)
+        client = Client(spec, cluster.nursery)
+        async with ending([client]), cluster.open_kv() as kv:
+            await kv.put(MARKER, "stays")
+            with cluster.acceptors[0].stopped():
+                await client.start(seed=0, slowness=1)
+                await client.finish(patience=0.1)
+                await client.close()
+            assert [each.partition(",")[0] for each in client.problems] == [
+                "c still waits for its last calls"
+            ]
+            for key in ("hot", "warm", "gaps", "gone"):
+                await kv.set(key, 2**53 - 1, "last")  # from now on, a put raises TooLarge
+            await client.start(seed=0, slowness=1)
+            with trio.fail_after(PATIENCE):
+                await client.process.wait()
+        assert client.problems[1].startswith("c ended by itself with 1")
+        assert checks.tracebacks([cluster.acceptors[0].log]) == []
+        assert len(checks.tracebacks([client.log])) == 1
+
+
+async def test_values_that_stay_vanish_or_are_foreign_are_found() -> None:
+    async with open_local_cluster() as cluster, open_kv(cluster.addresses, timeout=PATIENCE) as kv:
+        key = f"{PERMANENT}key"
+        await kv.put(key, "stays")
+        written = [{"key": key, "ver": 0, "val": "stays"}]
+        assert not await checks.unexpired(kv, patience=0)
+        assert not await checks.lost_values(kv, written)
+        assert not await checks.foreign_values(kv, [])
+
+        await kv.put("slow", 1, ttl=3600)
+        assert len(await checks.unexpired(kv, patience=0)) == 1
+        await kv.delete(key)
+        assert len(await checks.lost_values(kv, written)) == 1
+        read = Operation("c", 0, "get", "then", 0.0, entries=[Shown("then", 0, [FOREIGN])])
+        assert len(await checks.foreign_values(kv, [read])) == 1
+        await kv.put("now", [FOREIGN])
+        assert len(await checks.foreign_values(kv, [])) == 1
+
+
+@pytest.mark.parametrize("is_prefix", [False, True])
+async def test_a_watch_that_lags_is_found(is_prefix: bool) -> None:
+    async with open_local_cluster() as cluster, open_kv(cluster.addresses, timeout=PATIENCE) as kv:
+        recorder = Recorder("c", trio.current_time, lambda _: None)
+        watcher = Watcher(kv, "key", recorder, (Unavailable,), is_prefix=is_prefix)
+        for write in (lambda: kv.put("key", 1), lambda: kv.put("key", 2), lambda: kv.delete("key")):
+            assert await watcher.lag() == []
+            await write()
+            assert await watcher.lag() == ["key"]
+            await watcher.step()
+        assert await watcher.lag() == []
+
+
+@pytest.mark.parametrize("second", [Entry("key", 1, "again"), Entry("other", 2, "unwatched")])
+async def test_a_watch_that_yields_a_wrong_entry_is_found(second: Entry) -> None:
+    send, receive = trio.open_memory_channel[Entry](2)
+
+    class Broken:
+        def watch(self, key: str) -> trio.MemoryReceiveChannel[Entry]:
+            return receive
+
+    watcher = Watcher(Broken(), "key", Recorder("c", trio.current_time, lambda _: None), ())
+    send.send_nowait(Entry("key", 1, "first"))
+    send.send_nowait(second)
+    await watcher.step()
+    with pytest.raises(AssertionError):
+        await watcher.step()
+
+
+async def test_a_dropped_connection_stays_silent_while_a_new_one_works() -> None:
+    (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
+    proxy = await open_proxy(latency=0.001)
+    proxy.port = listener.socket.getsockname()[1]
+    async with listener, trio.open_nursery() as nursery:
+        nursery.start_soon(proxy.run)
+        for _ in range(2):
+            outside = await trio.open_tcp_stream(*proxy.address)
+            async with outside, await listener.accept() as inside:
+                await outside.send_all(b"a")
+                assert await inside.receive_some() == b"a"
+                proxy.drop()
+                await trio.testing.wait_all_tasks_blocked()
+                await outside.send_all(b"b")
+                proxy.heal()
+                assert await inside.receive_some() == b""
+                with trio.move_on_after(0.05):
+                    pytest.fail(f"the client hears {await outside.receive_some()!r}")
+        nursery.cancel_scope.cancel()
+
+
+def test_a_backup_that_lacks_or_changes_an_acknowledged_write_is_found() -> None:
+    told = [Shown("key", 1, 7, deleted=False)]
+    history = [Operation("c", 0, "put", "key", 1.0, ended=2.0, outcome=Outcome.OK, entries=told)]
+
+    def problems(began: float, ver: int, value: bytes) -> int:
+        return len([*backups.missing(read(make([("key", ver, value)])), began, history)])
+
+    assert problems(3.0, 1, b"\x07") == problems(3.0, 2, b"\x08") == problems(1.5, 0, b"\x06") == 0
+    assert problems(3.0, 0, b"\x06") == problems(1.5, 1, b"\x08") == 1

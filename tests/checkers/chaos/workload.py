@@ -1,0 +1,256 @@
+"""What a client calls: everything, at random, with values that mostly name the client and the step.
+
+The simulation (`tests.checkers.simulation`) uses it as well.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
+from itertools import count
+from random import Random
+from typing import Any
+
+import trio
+
+from paxoskv import KV, Compacted, Entry, Unavailable, VersionTaken
+from tests.checkers.linearizability.history import Outcome, Recorder
+
+from .keys import UNRECORDED
+
+HOT = ["hot", "warm", "gaps", "gone"]
+"""The keys that are used all the time. ``gaps`` also gets sets beyond its next version."""
+
+SAME = ["same", 1, True, None]
+"""Values that several clients write, so that an equal value need not be the client's own."""
+
+CALLS = {
+    "put": 5, "update": 5, "set": 4, "propose": 2, "delete": 1,
+    "get": 3, "get_ver": 3, "latest": 3, "history": 1, "scan": 2, "compact": 0.25,
+}  # fmt: skip
+"""How often each is called, in proportion."""
+
+CANCELLED = 0.03
+"""How many of the calls are cancelled early."""
+
+COMPACT_PATIENCE = 2.0
+"""After so many seconds, a compaction is cancelled."""
+
+SETTLE_TRIES = 5
+"""How often a client asks what became of a write before it leaves that open."""
+
+LatestChosen = Entry | list[Entry] | None
+"""What a call returns."""
+
+
+class Workload:
+    """Calls of one client, each recorded.
+
+    Args:
+        recorder: records the calls.
+        name: the name of the client, which no other client has.
+        rng: draws the calls.
+        key: draws the key of a call.
+        calls: how often each is called, in proportion.
+        cancelled: how many of the calls are cancelled early. It may be changed.
+
+    Attributes:
+        kv: the client to call. It must be set first, and may be replaced by the next one.
+        open: the writes of unknown outcome, each with its id and its error, until it is found out.
+        tolerated: the errors that faults may cause, besides ``Unavailable``. They leave the
+            outcome of a call unknown.
+    """
+
+    kv: KV
+    tolerated: tuple[type[Exception], ...] = ()
+
+    def __init__(
+        self,
+        recorder: Recorder,
+        name: str,
+        rng: Random,
+        key: Callable[[], str],
+        calls: Mapping[str, float] = CALLS,
+        cancelled: float = CANCELLED,
+    ) -> None:
+        self.open: list[tuple[int, Unavailable]] = []
+        self._recorder = recorder
+        self._name = name
+        self._rng = rng
+        self._key = key
+        self._calls = calls
+        self.cancelled = cancelled
+        self._steps = count()
+        self._known: dict[str, int] = {}  # by key, the highest version that it was shown
+
+    async def step(self) -> None:
+        """Make one call. If its outcome is unknown, mostly try to find it out."""
+        (call,) = self._rng.choices([*self._calls], [*self._calls.values()])
+        await self.make(call, self._key())
+
+    async def make(self, call: str, key: str) -> None:
+        """Make a call, one of those in ``CALLS``."""
+        match call:
+            case "put":
+                await self.put(key)
+            case "update":
+                await self.update(key)
+            case "set" | "propose":
+                ver, value = self._version(key), self._value()
+                exclusive = call == "set" and value not in SAME and self._rng.random() < 0.3
+                await self._decide(call, key, ver, value, exclusive=exclusive)
+            case "delete":
+                await self._call("delete", key, lambda: self.kv.delete(key), cancel=False)
+            case "get":
+                await self._call("get", key, lambda: self.kv.get(key))
+            case "get_ver":
+                ver = self._version(key)
+                await self._call("get", key, lambda: self.kv.get(key, ver), ver=ver)
+            case "latest":
+                await self._call("latest", key, lambda: self.kv.latest(key))
+            case "history":
+                await self._call("history", key, lambda: self.kv.history(key))
+            case "scan":
+                await self._scan()
+            case "compact":
+                await self._compact(key)
+
+    async def put(self, key: str) -> bool:
+        """Put a new value. Return whether it was certainly written."""
+        value = self._value()
+        return await self._call("put", key, lambda: self.kv.put(key, value), val=value)
+
+    async def update(self, key: str) -> bool:
+        """Compute a new value from the latest. Return whether it was certainly written."""
+        step = next(self._steps)
+
+        def function(base: Any) -> Any:
+            counted = base[2] if isinstance(base, list) and len(base) > 2 else 0
+            value = [self._name, step, counted + 1]
+            self._recorder.attempt(operation, base, value)
+            return value
+
+        operation = self._recorder.invoke("update", key)
+        return await self._end(operation, "update", lambda: self.kv.update(key, function))
+
+    async def _decide(
+        self, call: str, key: str, ver: int, value: Any, *, exclusive: bool = False
+    ) -> bool:
+        make = self.kv.set if call == "set" else self.kv.propose
+        if exclusive:
+            make = self._set_exclusively
+        return await self._call(call, key, lambda: make(key, ver, value), ver=ver, val=value)
+
+    async def _set_exclusively(self, key: str, ver: int, value: Any) -> Entry:
+        try:
+            return await self.kv.set(key, ver, value, exclusive=True)
+        except Compacted as error:  # recorded as a failure, so that the value must never appear
+            raise Unavailable(str(error)) from None
+
+    async def _scan(self) -> None:
+        prefix, limit = self._rng.choice(["", "e", "g", HOT[0]]), self._rng.choice([None, 3])
+
+        async def scan() -> list[Entry]:
+            # Unrecorded keys come last, so they take no place of another.
+            entries = self.kv.scan(prefix, limit=limit)
+            return [entry async for entry in entries if not entry.key.startswith(UNRECORDED)]
+
+        await self._call("scan", prefix, scan, limit=limit)
+
+    async def _compact(self, key: str) -> None:
+        """Compact a key or all keys. This writes no version, so it is in no history."""
+        with trio.move_on_after(COMPACT_PATIENCE), suppress(Unavailable, *self.tolerated):
+            await self.kv.compact(self._rng.choice([key, ""]))
+
+    async def _call(
+        self,
+        call: str,
+        key: str,
+        make: Callable[[], Awaitable[LatestChosen]],
+        *,
+        cancel: bool = True,
+        **given: Any,
+    ) -> bool:
+        return await self._end(self._recorder.invoke(call, key, **given), call, make, cancel)
+
+    async def _end(
+        self,
+        operation: int,
+        call: str,
+        make: Callable[[], Awaitable[LatestChosen]],
+        cancel: bool = True,
+    ) -> bool:
+        """Make a call, and record how it ended. Return whether it succeeded."""
+        told: list[Entry] = []
+        outcome = Outcome.UNKNOWN
+        unavailable: Unavailable | None = None
+        early = cancel and self._rng.random() < self.cancelled
+        limit = self._rng.expovariate(100) if early else math.inf
+        with trio.move_on_after(limit), suppress(*self.tolerated):
+            try:
+                found = await make()
+            except VersionTaken as error:
+                outcome, told = Outcome.TAKEN, [error.entry]
+            except Compacted as error:
+                outcome, told = Outcome.COMPACTED, [error.latest]
+            except Unavailable as error:
+                unavailable = error
+            else:
+                told = found if isinstance(found, list) else [found] if found is not None else []
+                outcome = Outcome.OK if told or isinstance(found, list) else Outcome.NONE
+        if unavailable is not None:
+            if unavailable.maybe is None:
+                self._recorder.complete(operation, Outcome.FAILED)
+            else:
+                self._recorder.complete(operation, Outcome.UNKNOWN, unavailable.maybe)
+                await self._find_out(operation, call, unavailable, unavailable.maybe)
+            return False
+        self._recorder.complete(operation, outcome, *told)
+        for entry in told:
+            self._known[entry.key] = max(entry.ver, self._known.get(entry.key, -1))
+        return outcome is Outcome.OK
+
+    async def _find_out(self, write: int, call: str, error: Unavailable, maybe: Entry) -> None:
+        """Leave a write of unknown outcome alone, repeat it, or settle it."""
+        self.open.append((write, error))
+        what = self._rng.choice(["leave", "repeat", "settle", "settle", "settle"])
+        if what == "repeat" and call in {"set", "propose"}:
+            await self._decide(call, maybe.key, maybe.ver, maybe.val)
+        elif what == "settle":
+            for _ in range(SETTLE_TRIES):
+                if not self.open or await self.settle():
+                    return
+
+    async def settle(self) -> bool:
+        """Ask what became of the write that was left open last. Return whether that is known."""
+        write, error = self.open.pop()
+        maybe = error.maybe
+        assert maybe is not None
+        operation = self._recorder.invoke("settle", maybe.key, ver=maybe.ver, of=write)
+        try:
+            if await self.kv.settle(error):
+                self._recorder.complete(operation, Outcome.OK, maybe)
+            else:
+                self._recorder.complete(operation, Outcome.NONE)
+        except Compacted as compacted:
+            self._recorder.complete(operation, Outcome.COMPACTED, compacted.latest)
+        except Unavailable as again:
+            self._recorder.complete(operation, Outcome.UNKNOWN)
+            self.open.append((write, again))
+            return False
+        except self.tolerated:
+            self._recorder.complete(operation, Outcome.UNKNOWN)
+            self.open.append((write, error))
+            return False
+        return True
+
+    def _value(self) -> Any:
+        if self._rng.random() < 0.1:
+            return self._rng.choice(SAME)
+        return [self._name, next(self._steps)]
+
+    def _version(self, key: str) -> int:
+        """Draw the next version of a key, or one nearby."""
+        ahead = [0, 1, 1, 1, 2, 4] if key == "gaps" else [-20, -3, -1, 0, 1, 1, 1, 1]
+        return max(0, self._known.get(key, -1) + self._rng.choice(ahead))

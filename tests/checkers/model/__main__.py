@@ -1,0 +1,72 @@
+"""``python -m tests.checkers.model``: explore worlds, and say what was found."""
+
+from __future__ import annotations
+
+import sys
+
+import click
+
+from tests.paxos.schedules import run
+
+from .configs import LARGE, SMALL
+from .explore import explore
+from .locks import SCENES, explore_locks
+
+
+@click.command()
+@click.option("--only", help="Explore the worlds whose name contains this.")
+@click.option(
+    "--states",
+    type=click.IntRange(1),
+    default=1_000_000,
+    show_default=True,
+    help="How many states of a world to look at.",
+)
+@click.option(
+    "--faults",
+    type=click.IntRange(0),
+    default=2,
+    show_default=True,
+    help="How many faults a history of a lock may have.",
+)
+@click.option(
+    "--schedules",
+    type=click.IntRange(0),
+    default=1000,
+    show_default=True,
+    help="How many random schedules with changes of the members to run.",
+)
+def main(only: str | None, states: int, faults: int, schedules: int) -> None:
+    """Explore all worlds of the model checker; exit with 1 if something is wrong."""
+    wrong = False
+    for name, config in {**SMALL, **LARGE}.items():
+        if only is not None and only not in name:
+            continue
+        found = explore(
+            config,
+            most=states,
+            tell=lambda count, name=name: click.echo(f"{name}: {count} states …", err=True),
+        )
+        scope = "all" if found.complete else "the first"
+        click.echo(
+            f"{name}: {scope} {found.states} states, {found.ended} of them at the end, "
+            f"in {found.seconds:.1f} s, {found.states / found.seconds:.0f} states/s"
+        )
+        if found.violation is not None:
+            wrong = True
+            click.echo(found.violation)
+    for name, scene in SCENES.items():
+        if only is None or only in name:
+            count, violation = explore_locks(scene, faults)
+            click.echo(f"{name}: {count} histories with at most {faults} faults")
+            if violation is not None:
+                wrong = True
+                click.echo(violation)
+    if only is None or only in "random schedules":
+        run(schedules, changes=True)
+        click.echo(f"random schedules: {schedules}, with changes of the members")
+    sys.exit(wrong)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,99 @@
+"""Checks what the calls returned against what the observer heard.
+
+The observer knows when each proposal was chosen: when the last vote of its quorum was told. A
+history of calls shows that only once a call has returned the proposal. So these checks of the rules
+R6 and R7 are stricter than those of a history.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from paxoskv.paxos.messages import Instance
+from paxoskv.values import to_entry
+from tests.checkers.linearizability.history import (
+    APPENDS,
+    Entry,
+    Operation,
+    Outcome,
+    token,
+    token_of,
+)
+
+from .observer import Decided, Observer
+
+READS = {"get", "latest"}
+
+
+def check_calls(calls: list[Operation], observer: Observer) -> Iterator[str]:
+    """Yield all that is wrong with the calls, for people."""
+    by_key: dict[str, list[Decided]] = {}
+    for chosen in observer.chosen.values():
+        by_key.setdefault(chosen.instance.key, []).append(chosen)
+    for call in calls:
+        for problem in _check(call, observer, by_key.get(call.key, [])):
+            yield f"{problem}: {call}"
+
+
+def _check(call: Operation, observer: Observer, chosen: list[Decided]) -> Iterator[str]:
+    if call.outcome in (Outcome.UNKNOWN, Outcome.FAILED):
+        return
+    for told in call.entries:
+        found = observer.chosen.get(Instance(told.key, told.ver))
+        if found is None or found.order > call.ended:
+            yield f"version {told.ver} was told before it was chosen"
+        elif token_of(_entry(found)) != token_of(told):
+            yield f"version {told.ver} holds {found.proposal}"
+    if call.outcome not in (Outcome.OK, Outcome.NONE):
+        return
+    before = [each for each in chosen if each.order < call.began]
+    highest = max(before, key=lambda each: each.instance.ver, default=None)
+    entry = call.entries[0] if call.entries else None
+    if call.call == "get" and call.ver is not None:
+        if entry is None and any(each.instance.ver == call.ver for each in before):
+            yield "it did not see what was chosen before it began"
+    elif highest is None:
+        return
+    elif call.call in READS and not _is_fresh(call, entry, highest, chosen):
+        yield f"older than {highest}, which was chosen before it began"
+    elif call.call in APPENDS and entry is not None:
+        if highest.instance.ver >= entry.ver:
+            yield f"not newer than {highest}, which was chosen before it began"
+        yield from _check_append(call, entry, observer)
+    elif call.call == "history" and (entry is None or call.entries[-1].ver < highest.instance.ver):
+        yield f"it lacks {highest}, which was chosen before it began"
+
+
+def _is_fresh(
+    call: Operation, entry: Entry | None, highest: Decided, chosen: list[Decided]
+) -> bool:
+    """Return whether a read shows nothing older than ``highest``.
+
+    If a ``get`` returned None, it may have seen a tombstone.
+    """
+    if entry is not None:
+        return entry.ver >= highest.instance.ver
+    return call.call == "get" and any(
+        each.proposal.value is None
+        and each.order < call.ended
+        and each.instance >= highest.instance
+        for each in chosen
+    )
+
+
+def _check_append(call: Operation, entry: Entry, observer: Observer) -> Iterator[str]:
+    """Check that the version below is chosen, and that an update was computed from its value."""
+    previous: object = None
+    if entry.ver > 0:
+        found = observer.chosen.get(Instance(entry.key, entry.ver - 1))
+        if found is None or found.order > call.ended:
+            yield "nothing was chosen below it"
+            return
+        previous = _entry(found).val
+    if call.call == "update" and token(call.attempts[-1].base) != token(previous):
+        yield f"it was not made from {previous!r}, which is below it"
+
+
+def _entry(chosen: Decided) -> Entry:
+    told = to_entry(*chosen.instance, chosen.proposal.value)
+    return Entry(told.key, told.ver, told.val, told.deleted)

@@ -1,0 +1,219 @@
+"""The clients of a run, which come and go, and call at random."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from random import Random
+
+import trio
+
+from paxoskv.limits import TURN_TIME
+from tests.checkers.chaos.workload import CALLS, HOT, Workload
+from tests.checkers.linearizability.history import Event, Recorder
+
+from .cluster import Cluster
+from .network import Network
+from .processes import HERE
+
+PATIENCE = 20.0
+"""How many seconds a call may take when nothing fails any more."""
+
+AIM = 300
+"""About how many calls there are while things fail."""
+
+AT_ONCE = 1, 1, 3, 10, 30
+"""How many tasks may begin a call at the same moment."""
+
+CONTENDED = 2
+"""How often each client writes the key that all write at the end, at least."""
+
+SPREAD = 1.0
+"""How many seconds after the last write all acceptors must know what is chosen."""
+
+FAR = TURN_TIME / 5
+"""With such a latency, a turn to write may end before it is used, and writers may starve."""
+
+COLD = ["cold", "cool", "icy"]
+"""Keys that are written so rarely that a lone vote outlasts a change of the members."""
+
+LONER = "c0"
+"""The host of the clients that leave such votes."""
+
+
+class Clients:
+    """The hosts on which clients run. How they behave is drawn from the seed.
+
+    Args:
+        rng: draws everything.
+        cluster: the acceptors.
+        network: the network that connects the clients.
+        clock: gives the times of the calls. They are numbers from a counter, so no two are equal.
+        write: records the events of the calls.
+        seconds: for how many seconds things fail.
+
+    Attributes:
+        hosts: the hosts.
+        written: how often each host wrote the key that all write at the end.
+    """
+
+    def __init__(
+        self,
+        rng: Random,
+        cluster: Cluster,
+        network: Network,
+        clock: Callable[[], float],
+        write: Callable[[Event], object],
+        seconds: float,
+    ) -> None:
+        self.hosts = [f"c{number}" for number in range(1, rng.choice((2, 3, 4)) + 1)]
+        self.written = dict.fromkeys(self.hosts, 0)
+        self._rng = rng
+        self._cluster = cluster
+        self._network = network
+        self._pause = seconds / AIM * sum(AT_ONCE) / len(AT_ONCE)  # between two such moments
+        self._keys = rng.choice((["gaps"], ["hot"], ["gaps", "hot"], HOT))
+        self._timeout = rng.choice((0.05, 0.5, 2.0, 5.0, 5.0, math.inf))
+        self._life = rng.choice((4.0, 15.0, 100.0))  # how long a client lives on average
+        self._tasks = rng.choice((2, 5, 10))  # of one client
+        cancelled = rng.choice((0.0, 0.05, 0.2))
+        weights = {call: weight * rng.choice((0, 1, 1, 3)) for call, weight in CALLS.items()}
+        if not any(weights.values()):
+            weights = CALLS
+        self._workloads = {
+            host: Workload(Recorder(host, clock, write), host, rng, self.key, weights, cancelled)
+            for host in [*self.hosts, LONER]
+        }
+        self._over = trio.Event()
+        self._idle = trio.lowlevel.ParkingLot()  # tasks between two calls
+        self._focus = self._keys  # what calls are about at the moment
+
+    def key(self) -> str:
+        """Draw the key for a call."""
+        return self._rng.choice(self._focus)
+
+    async def run(self) -> None:
+        """Let all clients work, until they are told to stop and have ended their calls."""
+        async with trio.open_nursery() as nursery:
+            for host in self.hosts:
+                nursery.start_soon(self._live, host)
+            while not self._over.is_set():
+                with trio.move_on_after(self._rng.expovariate(1.0) * self._pause):
+                    await self._over.wait()
+                self._focus = self._rng.choice((self._keys, self._keys[:1], self._keys[:1]))
+                self._idle.unpark(count=self._rng.choice(AT_ONCE))
+            self._idle.unpark_all()
+
+    async def crowd(self, moments: trio.lowlevel.ParkingLot) -> None:
+        """Begin further calls just after these moments, until cancelled."""
+        while True:
+            await moments.park()
+            for _ in range(3):
+                self._idle.unpark(count=self._rng.randrange(4))
+                await trio.sleep(2 * self._rng.random() * self._network.latency())
+
+    async def leave_votes(self) -> None:
+        """Let one client after the other write to only some members and die, until told to stop."""
+        rng = self._rng
+        while not self._over.is_set():
+            members = self._cluster.members
+            cut = rng.sample(members, rng.randrange(len(members)))
+            await self._write_and_die([(LONER, machine.name) for machine in cut])
+            await trio.sleep(rng.random())
+
+    async def leave_untold(self) -> None:
+        """Let a client write to all members, and die before it has heard that this is chosen."""
+        await self._write_and_die([(machine.name, LONER) for machine in self._cluster.members])
+
+    async def _write_and_die(self, blocked: list[tuple[str, str]]) -> None:
+        rng, network = self._rng, self._network
+        key, timeout = rng.choice(COLD), 20 * (network.fair.latency + network.fair.jitter) + 0.02
+        async with self._open(LONER, self._cluster.addresses, timeout) as workload:
+            await workload.make(rng.choice(("latest", "history", "get_ver")), key)
+            for path in blocked:
+                network.block(*path)
+            await workload.make(rng.choice(("put", "set")), key)
+            network.kill(LONER, power=True)
+        network.light(LONER)
+        for path in blocked:
+            network.unblock(*path)
+
+    def stop(self) -> None:
+        """Begin no further calls."""
+        self._over.set()
+
+    async def _live(self, host: str) -> None:
+        """Run one client after the other. Each is closed at some time, or killed."""
+        rng = self._rng
+        while not self._over.is_set():
+            given = rng.sample(
+                self._cluster.addresses, rng.randint(1, len(self._cluster.addresses))
+            )
+            ends = trio.current_time() + rng.expovariate(1.0) * self._life
+            is_killed = rng.random() < 0.5
+            with trio.CancelScope() as life:
+                async with (
+                    self._open(host, given, self._timeout) as workload,
+                    trio.open_nursery() as nursery,
+                ):
+                    for _ in range(self._tasks):
+                        nursery.start_soon(self._work, workload, math.inf if is_killed else ends)
+                    if is_killed:
+                        with trio.move_on_at(ends):
+                            await self._over.wait()
+                        if not self._over.is_set():
+                            self._network.trace.note(host, "is killed")
+                            self._network.kill(host)
+                            life.cancel()
+            with trio.move_on_after(rng.random()):
+                await self._over.wait()
+
+    @asynccontextmanager
+    async def _open(
+        self, host: str, addresses: list[str], timeout: float
+    ) -> AsyncIterator[Workload]:
+        HERE.set(host)
+        workload = self._workloads[host]
+        rng = Random(self._rng.random())
+        async with self._cluster.client(addresses, timeout, rng) as workload.kv:
+            yield workload
+
+    async def _work(self, workload: Workload, ends: float) -> None:
+        while not self._over.is_set() and trio.current_time() < ends:
+            await self._idle.park()
+            if not self._over.is_set():
+                await workload.step()
+
+    async def finish(self) -> None:
+        """Do what must work when nothing fails any more.
+
+        First, all writes of unknown outcome are settled. Then all clients write the same key until
+        each has written it ``CONTENDED`` times. Then one of them looks at everything.
+        """
+        for workload in self._workloads.values():
+            workload.cancelled = 0.0
+        for last, hosts in ((self._settle, self._workloads), (self._contend, self.hosts)):
+            async with trio.open_nursery() as nursery:
+                for host in hosts:
+                    nursery.start_soon(last, host)
+        async with self._open(self.hosts[0], self._cluster.addresses, PATIENCE) as workload:
+            await trio.sleep(SPREAD)  # a distant acceptor hears nothing until it is connected
+            for key in self._keys + COLD:
+                for call in ("latest", "put"):
+                    await workload.make(call, key)
+            await trio.sleep(SPREAD)  # a client that closes does not wait for slow acceptors
+
+    async def _settle(self, host: str) -> None:
+        async with self._open(host, self._cluster.addresses, PATIENCE) as workload:
+            while workload.open:
+                await workload.settle()
+
+    async def _contend(self, host: str) -> None:
+        async with self._open(host, self._cluster.addresses, PATIENCE) as workload:
+            written = self.written
+            far = self._network.fair.latency >= FAR or self._network.distances
+            while (written[host] if far else min(written.values())) < CONTENDED:
+                # The outcome is unknown if the version was dropped meanwhile.
+                write = self._rng.choice((workload.put, workload.update))
+                written[host] += await write(self._keys[0])

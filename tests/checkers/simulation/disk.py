@@ -1,0 +1,100 @@
+"""The disk of a machine: that of `tests.storage.disks`, where things take time, and fail."""
+
+from __future__ import annotations
+
+import errno
+from collections.abc import Callable
+from random import Random
+
+import cbor2
+import trio
+
+from paxoskv._base.identity import Epoch
+from paxoskv.storage.changelog import NEW_LOG
+from paxoskv.storage.journal import Journal
+from paxoskv.storage.keys import COUNT, JOURNAL, MEMBERSHIP, Keys
+from paxoskv.storage.membership import membership_row
+from tests.storage import disks
+
+FILE_BYTES = 32 * disks.PAGE
+"""The size of each file of the journal: so small that the files turn often."""
+
+MAX_RECORD_BYTES = FILE_BYTES // 4
+"""The largest record of the journal."""
+
+SEED = b"of checksums"
+
+
+class Killed(BaseException):
+    """The process was killed in the middle of an access to its disk."""
+
+
+class Disk(disks.Disk):
+    """The disk of one acceptor, which outlives the acceptor's process.
+
+    Args:
+        rng: decides how long everything takes, and what a crash leaves.
+        sync_time: how many seconds a sync usually takes, on average.
+        joins: for a newcomer, the epoch of its cluster.
+
+    Attributes:
+        sync_time: how many seconds a sync takes at the moment, on average.
+        full: whether nothing can be saved to the rows. The files of the journal have their size.
+        failing: how many of the writes to the journal fail.
+        opened: how often it was opened.
+    """
+
+    def __init__(self, rng: Random, sync_time: float, joins: Epoch | None) -> None:
+        super().__init__(rng, FILE_BYTES, self._happens)
+        self.usual_sync_time = self.sync_time = sync_time
+        self.full = False
+        self.failing = 0.0
+        self.opened = 0
+        self._fatal: tuple[int, Callable[[], None]] | None = None
+        self._go_on = trio.Event()
+        rows = self.open_rows()
+        rows.write([(COUNT, cbor2.dumps(0)), (JOURNAL, bytes(8)), NEW_LOG])
+        if joins is not None:
+            rows.write([(MEMBERSHIP, membership_row(joins, has_served=False))])
+        rows.flush()
+
+    def open(self) -> tuple[Keys, Journal]:
+        """Open what an acceptor has on disk."""
+        self.opened += 1
+        return Keys(self.open_rows()), self.open_journal(SEED)
+
+    def crash(self, *, power: bool) -> None:
+        """End the process. What it still waits for ends at once."""
+        self._fatal = None
+        self.hurry()
+        super().crash(power=power)
+
+    def hurry(self) -> None:
+        """End a sync that is slow."""
+        self._go_on.set()
+        self._go_on = trio.Event()
+
+    def doom(self, crash: Callable[[], None] | None) -> None:
+        """Let one of the next accesses be the last: in its middle, ``crash`` is called.
+
+        None: that no longer happens.
+        """
+        self._fatal = None if crash is None else (self.rng.randrange(4), crash)
+
+    async def sync(self) -> None:
+        """Wait as long as a sync takes. Like a thread that waits, this cannot be cancelled."""
+        takes = self.rng.expovariate(1.0) * self.sync_time
+        with trio.CancelScope(shield=True), trio.move_on_after(takes):
+            await self._go_on.wait()
+
+    def _happens(self, access: str) -> None:
+        if self._fatal is not None:
+            left, crash = self._fatal
+            self._fatal = left - 1, crash
+            if not left:
+                crash()
+                raise Killed
+        if self.full and access in {"save", "flush"}:
+            raise OSError(errno.ENOSPC, "no space left on device")
+        if self.failing and access in {"write", "sync"} and self.rng.random() < self.failing:
+            raise OSError(errno.EIO, "input/output error")

@@ -1,0 +1,405 @@
+"""The observer, which hears all that is sent, and reports what must never happen.
+
+It uses only Lamport's definition: a proposal is chosen once a quorum has voted for it at one
+ballot. A vote counts from the time when its acceptor tells of it. What an acceptor has told, it
+must still know after each start (rule R1).
+
+The quorum of a ballot is one of the members with which its era ends. That a change also asks the
+old members only makes it safe to go by the new ones (rule R13).
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
+from itertools import count
+from typing import NamedTuple
+
+import trio
+
+from paxoskv._base.identity import Epoch
+from paxoskv.errors import PaxosKVError, ProtocolError
+from paxoskv.limits import MAX_NUMBER
+from paxoskv.paxos.messages import (
+    FAST,
+    MEMBERS,
+    NO_TOP,
+    Accept,
+    Ballot,
+    Chosen,
+    Commit,
+    Compacted,
+    Drop,
+    Fetch,
+    Fetched,
+    Found,
+    Instance,
+    Inventory,
+    Knowledge,
+    LatestChosen,
+    Observation,
+    Page,
+    Prepare,
+    Promise,
+    Proposal,
+    ProposalId,
+    Read,
+    Refusal,
+    Reply,
+    Report,
+    Request,
+    Status,
+    Survey,
+    Trace,
+    Unanimous,
+    Vote,
+    Voted,
+)
+from paxoskv.paxos.requests import implicit_reply
+from paxoskv.values import decode_value
+from paxoskv.wire.changelog import decode_entries
+from paxoskv.wire.epochs import NOTICE, open_notice, read_epoch
+from paxoskv.wire.frames import FrameBuffer, open_replies, open_requests
+from paxoskv.wire.greeting import decode_hello
+from paxoskv.wire.messages import read_request
+
+from .epochs import Epochs, stable_epoch, zero
+from .machines import Machine
+from .network import PORTS, Stream
+
+ONE_VERSION = Prepare | Accept | Read
+"""The requests about one version that show what an acceptor knows of it."""
+
+BINDING = ONE_VERSION | Status | Survey | Trace
+"""Who answers such a request has its epoch on disk, and all that the frame has told it."""
+
+
+class Decided(NamedTuple):
+    """What is chosen for an instance, and since when.
+
+    Attributes:
+        order: since when, as a number from the counter for all events of the run.
+        time: since when, in seconds.
+        ballot: at which ballot.
+    """
+
+    instance: Instance
+    proposal: Proposal
+    order: int
+    time: float
+    ballot: Ballot
+
+
+class _Frame(NamedTuple):
+    """A frame of a client: its requests come with their usual replies."""
+
+    payload: bytes
+    epoch: int
+    asked: list[tuple[Request, Reply | None]]
+    gone: list[Machine]  # those that had left its epoch before it was sent
+    binds: bool  # whether any request is ``BINDING``
+
+
+class _Word(NamedTuple):
+    """What an acceptor has told about an instance: its promise, and its vote or what is chosen."""
+
+    promised: Ballot = FAST
+    observation: Observation | None = None
+
+
+class Observer:
+    """Hears what is sent, and knows what is chosen.
+
+    Args:
+        machines: the machines of the acceptors, by their names.
+        note: writes to the trace what was chosen, and what is wrong.
+
+    Attributes:
+        order: the counter for all events of the run.
+        chosen: what is chosen, by its instance.
+        epochs: the epochs. The first one must be begun there.
+        violations: for people, what must not have happened.
+        alarm: is set at the first violation.
+    """
+
+    def __init__(
+        self, machines: Mapping[str, Machine], note: Callable[[str, str, object], None]
+    ) -> None:
+        self.order = count()
+        self.chosen: dict[Instance, Decided] = {}
+        self.epochs = Epochs()
+        self.violations: list[str] = []
+        self.alarm = trio.Event()
+        self._machines = machines
+        self._note = note
+        self._buffers: dict[Stream, FrameBuffer] = defaultdict(FrameBuffer)  # of what they send
+        self._clients: dict[Stream, bytes] = {}  # the ids of those that have greeted
+        self._frames: dict[tuple[object, ...], _Frame] = {}  # see `_name`
+        self._parts: dict[tuple[Stream, int], dict[int, Reply]] = defaultdict(dict)
+        self._proposed: dict[tuple[Instance, Ballot], Proposal] = {}
+        self._voters: dict[tuple[Instance, Ballot, Proposal], set[Machine]] = {}
+        self._told: dict[Machine, dict[Instance, _Word]] = defaultdict(dict)
+        self._tops: dict[tuple[Machine, str], int] = {}  # by acceptor and key
+        self._floors: dict[tuple[Machine, str], int] = {}
+        self._entered: dict[Machine, int] = defaultdict(int)  # the numbers of their epochs
+        self._opened: dict[Machine, int] = {}  # how often the disks were, when last looked at
+
+    def hear(self, end: Stream, data: bytes) -> None:
+        """Take note of what an end of a connection sends."""
+        for payload in self._buffers[end].feed(data):
+            if payload.startswith(NOTICE) and (end.port < PORTS or end in self._clients):
+                self._hear_notice(end, *open_notice(payload))
+            elif end.port < PORTS:
+                self._hear_acceptor(end, payload)
+            elif end in self._clients:
+                with suppress(ProtocolError):  # the acceptor will say so
+                    self._hear_client(end, payload)
+            else:
+                self._clients[end] = decode_hello(payload).client
+
+    def _hear_notice(self, end: Stream, epoch: Epoch, number: int | None) -> None:
+        if self.epochs.get(epoch.number) != epoch:
+            self.violated(f"{end.host} tells of an epoch that is not chosen: {epoch}")
+        elif epoch.number > self.epochs.latest.number:
+            self._note("observer", "sees epoch", epoch.number)
+            self.epochs.begin(epoch)
+            if not epoch.coming:
+                self._check_handover(epoch.number)
+        if number is not None:
+            self._bind(end, self._frames[self._name(end.incoming.source, number)], epoch.number)
+
+    def _bind(self, end: Stream, frame: _Frame, epoch: int) -> None:
+        """Take note of the epoch in which an acceptor has answered."""
+        who = self._machines[end.host]
+        if frame.binds:
+            self._entered[who] = max(self._entered[who], epoch)
+
+    def _check_handover(self, stable: int) -> None:
+        """Check that a quorum has told that it knows each older instance, or has dropped it."""
+        for instance, chosen in self.chosen.items():
+            knowing = (
+                who
+                for who, told in self._told.items()
+                if told.get(instance, _Word()).observation == chosen.proposal
+                or instance.ver < self._floors.get((who, instance.key), 0)
+            )
+            if chosen.ballot < zero(stable) and not self.epochs.is_quorum(knowing, stable):
+                self.violated(f"epoch {stable} begins without a handover", instance)
+
+    def _name(self, end: Stream, number: int) -> tuple[object, ...]:
+        """Name a frame of a client. Each link numbers its own frames, from the top down."""
+        return self._clients[end], number, end.peer_host if number > MAX_NUMBER // 2 else None
+
+    def _hear_client(self, end: Stream, payload: bytes) -> None:
+        epoch, number, arrays, chosen = open_requests(payload)
+        client, name = self._clients[end], self._name(end, number)
+        if name in self._frames:
+            if self._frames[name].payload != payload:
+                self.violated(f"two frames of one client have the number {number}")
+            return  # it is sent again
+        pairs = [(read_request(each, client), implicit_reply(each)) for each in arrays]
+        binds = any(isinstance(request, BINDING) for request, _ in pairs)
+        gone = [who for who, entered in self._entered.items() if entered > epoch]
+        self._frames[name] = _Frame(payload, epoch, pairs, gone, binds)
+        for request, _ in pairs:
+            if isinstance(request, Accept) and request.instance.key == MEMBERS:
+                self.epochs.moves.unpark_all()
+            if isinstance(request, Accept) and request.ballot == FAST:
+                self._voters.setdefault((request.instance, zero(epoch), request.proposal), set())
+            elif isinstance(request, Accept):
+                instance, ballot, proposal, _ = request
+                self._voters.setdefault((instance, ballot, proposal), set())
+                other = self._proposed.setdefault((instance, ballot), proposal)
+                if other != proposal:
+                    self.violated(f"{other} and {proposal} share {ballot}", instance)
+            elif isinstance(request, Commit):
+                self._believe("a client", request.instance, request.id)
+            elif isinstance(request, Unanimous):
+                for key, ver in decode_entries(request.entries).items():
+                    self._check_unanimous(Instance(key, ver), epoch)
+        for earlier, *parted in chosen:
+            for index, (request, _) in enumerate(self._frames[self._name(end, earlier)].asked):
+                if isinstance(request, Accept) and index not in parted:
+                    self._believe("a client", request.instance, request.proposal.id)
+
+    def _check_unanimous(self, instance: Instance, epoch: int) -> None:
+        chosen = self.chosen.get(instance)
+        voters = self._voters.get((instance, zero(epoch), chosen and chosen.proposal), ())
+        if len(voters) < len(self.epochs.get(epoch).members):
+            self.violated(f"only {len(voters)} votes are reported as unanimous", instance)
+
+    def _hear_acceptor(self, end: Stream, payload: bytes) -> None:
+        try:
+            number, replies, more = open_replies(payload)
+        except PaxosKVError:
+            return  # it greets, or says why it cannot serve
+        self._parts[end, number].update(replies)
+        if more:
+            return
+        replies = self._parts.pop((end, number))
+        machine = self._machines[end.host]
+        if self._opened[machine] != machine.disk.opened:  # after a failure
+            self.check_memory(machine)
+        frame = self._frames[self._name(end.incoming.source, number)]
+        if machine in frame.gone:
+            self.violated(f"{machine} answers in epoch {frame.epoch}, which it has left")
+        self._bind(end, frame, frame.epoch)
+        for index, (request, expected) in enumerate(frame.asked):
+            reply = replies.get(index, expected)
+            if reply is not None:
+                self._learn(machine, request, reply, frame.epoch)
+                if frame.binds:
+                    self._learn_copy(machine, request, reply)
+
+    def _learn(self, who: Machine, request: Request, reply: Reply, epoch: int) -> None:
+        for instance, observation in _sights(request, reply):
+            if isinstance(observation, Proposal):
+                self._believe(who, instance, observation.id)
+            else:
+                if observation.ballot == FAST:
+                    observation = observation._replace(ballot=zero(epoch))
+                self._count(who, instance, observation)
+            if not isinstance(reply, LatestChosen):  # that need not be on its disk
+                self._keep(who, instance, observation=observation)
+        if isinstance(reply, Promise | Voted | Refusal):
+            assert isinstance(request, Prepare | Accept)
+            ballot = reply.promised if isinstance(reply, Refusal) else request.ballot
+            self._keep(who, request.instance, promised=ballot)
+        if isinstance(request, ONE_VERSION):
+            key, ver = request.instance
+            top = getattr(reply, "top", NO_TOP)
+            self._tops[who, key] = max(self._tops.get((who, key), NO_TOP), top)
+            if isinstance(reply, Compacted):
+                self._keep_floor(who, key, ver + 1)
+
+    def _learn_copy(self, who: Machine, request: Request, reply: Reply) -> None:
+        """Take note of what an acceptor has told somebody who copies keys to new members."""
+        if isinstance(request, Commit) and request.proposal is not None:
+            self._keep(who, request.instance, observation=request.proposal)
+        elif isinstance(request, Drop):
+            self._keep_floor(who, *request.instance)
+        elif isinstance(reply, Inventory):
+            for key, ver, has in reply.items:
+                if has is not Knowledge.VOTE:
+                    instance = Instance(key, ver)
+                    self._keep(who, instance, observation=self.chosen[instance].proposal)
+                if has is Knowledge.FLOOR:
+                    self._keep_floor(who, key, ver)
+
+    def _keep_floor(self, who: Machine, key: str, floor: int) -> None:
+        self._floors[who, key] = max(self._floors.get((who, key), 0), floor)
+
+    def _keep(
+        self,
+        who: Machine,
+        instance: Instance,
+        promised: Ballot = FAST,
+        observation: Observation | None = None,
+    ) -> None:
+        """Remember the highest promise and the latest vote that an acceptor has told."""
+        before = self._told[who].get(instance, _Word())
+        latest = max(before.observation, observation, key=_rank)
+        self._told[who][instance] = _Word(max(before.promised, promised), latest)
+
+    def _count(self, who: Machine, instance: Instance, vote: Vote) -> None:
+        voters = self._voters.get((instance, vote.ballot, vote.proposal))
+        if voters is None:
+            self.violated(f"{who} shows a vote that nobody has asked for: {vote}", instance)
+            return
+        voters.add(who)
+        stable = stable_epoch(vote.ballot)
+        if not self.epochs.is_quorum(voters, stable, fast=vote.ballot == zero(stable)):
+            return
+        chosen = self.chosen.get(instance)
+        if chosen is None:
+            self.chosen[instance] = Decided(
+                instance, vote.proposal, next(self.order), trio.current_time(), vote.ballot
+            )
+            if instance.key == MEMBERS:
+                self.epochs.choose(read_epoch(decode_value(vote.proposal.value)))
+            self._note("observer", "sees chosen", f"{instance} {vote}")
+        elif chosen.proposal != vote.proposal:
+            self.violated(f"{vote} is chosen as well", instance)
+
+    def _believe(self, who: object, instance: Instance, id_: ProposalId) -> None:
+        chosen = self.chosen.get(instance)
+        if chosen is None or chosen.proposal.id != id_:
+            self.violated(f"{who} believes that {id_} is chosen", instance)
+
+    def violated(self, what: str, instance: Instance | None = None) -> None:
+        """Report what must not have happened. That ends the run."""
+        text = what
+        if instance is not None:
+            text += f" for {instance}; chosen is {self.chosen.get(instance)}"
+        self.violations.append(text)
+        self._note("observer", "sees a violation", text)
+        self.alarm.set()
+
+    def check_spread(self, machine: Machine) -> None:
+        """Check that an acceptor knows the latest version of each key."""
+        latest = dict(sorted(self.chosen))
+        for key, ver in latest.items():
+            if key != MEMBERS and machine.host.known(key) < ver:
+                self.violated(f"{machine.name} has not heard", Instance(key, ver))
+
+    def check_memory(self, machine: Machine) -> None:
+        """Check that an acceptor still knows all that it has ever told."""
+        self._opened[machine] = machine.disk.opened
+        keys, epoch = machine.host.acceptor.keys, machine.host.membership.epoch.number
+        if epoch < self._entered[machine]:
+            self.violated(f"{machine} is back in epoch {epoch} from {self._entered[machine]}")
+        for instance, (promised, observation) in self._told[machine].items():
+            key = keys.get(instance.key)
+            if instance.ver < key.floor:
+                continue
+            now = key.register(instance.ver)
+            if isinstance(observation, Vote) and observation.ballot < zero(epoch):
+                observation = None  # it is void
+            if (
+                (now.chosen is None and now.promised < promised)
+                or _rank(now.observation) < _rank(observation)
+                or (_rank(now.observation) == _rank(observation) and now.observation != observation)
+            ):
+                told = f"it had promised {promised}, and shown {observation}"
+                self.violated(f"{machine.name} has only {now}, but {told}", instance)
+        for (who, name), top in self._tops.items():
+            if who is machine:
+                key, floor = keys.get(name), self._floors.get((who, name), 0)
+                if key.top < top or key.floor < floor:
+                    told = f"{who} had told of version {top}, and dropped those below {floor}"
+                    self.violated(told, Instance(name, key.top))
+
+
+def _rank(observation: Observation | None) -> tuple[int, Ballot]:
+    """Return a number that only grows, however often an acceptor votes."""
+    if observation is None:
+        return 0, FAST
+    return (1, observation.ballot) if isinstance(observation, Vote) else (2, FAST)
+
+
+def _sights(request: Request, reply: Reply) -> Iterator[tuple[Instance, Observation]]:
+    """Yield the votes, and what is known to be chosen, that a reply shows."""
+    match reply:
+        case Voted():
+            assert isinstance(request, Accept)
+            yield request.instance, Vote(request.ballot, request.proposal, request.append)
+        case Promise(voted) | Report(voted) | Refusal(_, voted) if voted is not None:
+            assert isinstance(request, ONE_VERSION)
+            yield request.instance, voted
+        case Chosen(proposal):
+            assert isinstance(request, ONE_VERSION)
+            yield request.instance, proposal
+        case (
+            Compacted(ver, observation) | Found(ver, observation) | LatestChosen(ver, observation)
+        ) if observation is not None:
+            key = request.instance.key if isinstance(request, ONE_VERSION) else request.key
+            yield Instance(key, ver), observation
+        case Fetched(copies):
+            assert isinstance(request, Fetch)
+            for (key, _), copy in zip(request.instances, copies, strict=False):
+                if copy is not None:
+                    yield Instance(key, copy.ver), copy.proposal
+        case Page(items):
+            for key, ver, observation in items:
+                yield Instance(key, ver), observation

@@ -1,0 +1,369 @@
+"""Runs one seed: makes a world, lets things happen there, and checks what came of it."""
+
+from __future__ import annotations
+
+import gc
+import logging
+import traceback
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from random import Random
+
+import trio
+
+from paxoskv._base.tasks import unwrapped
+from tests.checkers.chaos.holder import LOCK, Skew
+from tests.checkers.chaos.workload import HOT
+from tests.checkers.linearizability.history import Event, operations
+from tests.checkers.linearizability.holds import holds
+from tests.checkers.linearizability.versions import check
+
+from . import backups
+from .absences import PASS_INTERVAL, WRITER, Absences
+from .checks import check_calls
+from .clients import CONTENDED, PATIENCE, Clients
+from .clock import Clock
+from .cluster import Cluster
+from .holders import Holders
+from .machines import Machine
+from .nemesis import STRANGER, Nemesis
+from .network import Network, Stream, Weather
+from .observer import Observer
+from .operators import Operators
+from .processes import FAST, SLOW, Processes
+from .seams import simulated
+from .strays import Strays
+from .trace import Trace
+from .watchers import SETTLED, Watcher
+
+SECONDS = 10.0
+"""How many simulated seconds things fail in one run."""
+
+CALM = 2.0
+"""How many simulated seconds the clients go on when nothing fails any more."""
+
+UNFAIR = 10
+"""How many times as often one client may write a key as another one that writes it as well."""
+
+WORKS = (
+    "calls",
+    "locks",
+    "calls+changes",
+    "locks+changes",
+    "calls+backups",
+    "calls+changes+backups",
+    "absences",
+    "absences+changes",
+)
+"""What the clients of a run do: they call; or they hold locks and keep values; or they write keys
+that members miss. And whether the members change, or backups are made, meanwhile. With calls and
+locks, others watch a key, and all keys."""
+
+
+@dataclass
+class Report:
+    """The result of one seed.
+
+    Attributes:
+        seed: the seed.
+        violations: for people, what is wrong; empty if nothing is.
+        outcomes: how many calls and backups ended in which way; how many blocks held something.
+        changes: how often the members were changed in which way.
+        seconds: how much simulated time passed.
+        trace: all that happened.
+    """
+
+    seed: int
+    violations: list[str]
+    outcomes: Counter[str]
+    changes: Counter[str]
+    seconds: float
+    trace: Trace
+
+
+def simulate(
+    seed: int,
+    seconds: float = SECONDS,
+    faults: Sequence[str] | None = None,
+    work: str = "calls",
+    *,
+    brief: bool = False,
+) -> Report:
+    """Run one seed, and check everything.
+
+    Args:
+        seed: decides all that happens.
+        seconds: for how many simulated seconds things fail.
+        faults: which of the ``FAULTS`` there are; None: the seed decides.
+        work: which of the ``WORKS`` the clients do.
+        brief: whether the run ends with the faults. Then nobody checks that all gets well again.
+    """
+    clock = Clock()
+    world = _World(str(seed), clock, seconds, faults, work)
+    with (
+        simulated(world.network, world.processes, str(seed), max(world.cluster.keep)),
+        _logged(world),
+        _uncollected(),
+    ):
+        try:
+            with unwrapped():
+                trio.run(world.run, brief, clock=clock)
+        except Exception as error:  # noqa: BLE001 - whatever it is, it is a finding
+            world.violations.append("".join(traceback.format_exception(error)))
+    return world.report(seed)
+
+
+class _World:
+    """Everything there is in one run."""
+
+    def __init__(
+        self, seed: str, clock: Clock, seconds: float, faults: Sequence[str] | None, work: str
+    ) -> None:
+        self.seed = seed
+        self.clock = clock
+        self.violations: list[str] = []
+        self.trace = Trace(clock)
+        rng = Random(f"{seed} world")
+        latency = rng.choice((0.0002, 0.001, 0.005, 0.02))
+        weather = Weather(
+            latency,
+            jitter=latency * rng.choice((0.1, 1.0, 5.0)),
+            spikes=rng.choice((0.0, 0.01, 0.1)),
+            spike=rng.choice((0.05, 0.5, 2.0)),
+            crumbs=rng.choice((0.0, 0.1)),
+        )
+        self.network = Network(clock, Random(f"{seed} network"), weather, self.trace)
+        if rng.random() < 0.3:
+            distances = {f"a{number}": rng.choice((0.0, 0.01, 0.03)) for number in range(1, 20)}
+            self.network.distances = distances
+        self.processes = Processes(clock, self._skew)
+        self._counts: Counter[str] = Counter()
+        self._seconds = seconds
+        self._faults = faults
+        self._work = work.split("+")
+        self._changes: Counter[str] = Counter()
+        self._events: list[Event] = []
+        self.cluster = Cluster(seed, self.network, self._check_memory)
+        self._machines = self.cluster.machines
+        self._observer = Observer(self._machines, self.trace.note)
+        self._strays = Strays(
+            Random(f"{seed} strays"), self.network, self._machines, self._observer.violated
+        )
+
+    def _skew(self, host: str) -> Skew:
+        rng = Random(f"{self.seed} clock of {host}")
+        return Skew(rng.uniform(1000, 2000), rng.choice((SLOW, 1.0, FAST)))
+
+    def _check_memory(self, machine: Machine) -> None:
+        self._observer.check_memory(machine)
+
+    def _hear(self, end: Stream, data: bytes) -> None:
+        if not self._strays.intercept(end):
+            self._observer.hear(end, data)
+
+    def _start_watchers(self, keys: list[str], nursery: trio.Nursery) -> list[Watcher]:
+        """Let one host watch one of these keys, and another host all keys."""
+        rng = Random(f"{self.seed} watchers")
+        watchers = [
+            Watcher(f"w{number}", key, rng, self.cluster, self.network, self._observer)
+            for number, key in enumerate([rng.choice(keys), None], start=1)
+        ]
+        for watcher in watchers:
+            nursery.start_soon(watcher.run)
+        return watchers
+
+    async def _check_watchers(self, watchers: list[Watcher]) -> None:
+        """Check that all watches catch up, and leave nothing behind when they end."""
+        await trio.sleep(SETTLED)
+        for watcher in watchers:
+            self.violations += watcher.check()
+            watcher.stop()
+        self.network.keep_alive()
+        await trio.sleep(1)
+        for machine in self.cluster.members:
+            if left := machine.host.watches.count:
+                self.violations.append(f"{machine} still has {left} watches")
+
+    def _write(self, event: Event) -> None:
+        self._events.append(event)
+        self.trace.note(event["client"], event["event"], event)
+
+    async def run(self, brief: bool) -> None:
+        """Run the cluster, its clients and the nemesis, and check how that ends."""
+        self._observer.epochs.begin(self.cluster.init())
+        self.network.watch = self._hear
+        async with trio.open_nursery() as nursery:
+            if brief:
+                nursery.cancel_scope.deadline = self._seconds
+            nursery.start_soon(self._end_early, nursery.cancel_scope)
+            nursery.start_soon(self.processes.run)
+            for machine in self._machines.values():
+                await machine.start(nursery)
+            works = {"calls": self._call, "locks": self._lock, "absences": self._miss}
+            await works[self._work[0]](nursery)
+            nursery.cancel_scope.cancel()
+        if self._observer.violations:
+            return
+        for machine in self._machines.values():
+            machine.disk.crash(power=True)
+            machine.open()
+
+    async def _fail(self, clients: list[str], nursery: trio.Nursery) -> None:
+        """Let things fail for a while, and mend them. Then the last change of members must end."""
+        hosts = Operators.hosts if "changes" in self._work else ()
+        if "backups" in self._work:
+            clients = [*clients, backups.HOST]
+            args = Random(f"{self.seed} backups"), self.cluster, self.network, self._observer
+            nursery.start_soon(backups.make_backups, *args, self._counts)
+        nemesis = Nemesis(
+            self.clock,
+            Random(f"{self.seed} nemesis"),
+            self.network,
+            self._machines,
+            lambda: [*clients, *hosts],
+            self.processes,
+            self._strays,
+            nursery,
+            self._faults,
+        )
+        rng = Random(f"{self.seed} operators")
+        operators = Operators(rng, self.cluster, self.network, self._observer.epochs, nursery)
+        self._changes = operators.done
+        async with trio.open_nursery() as changing:
+            if hosts:
+                changing.start_soon(operators.run, self._seconds)
+            await nemesis.run(self._seconds, self._observer.epochs.moves)
+            changing.cancel_scope.deadline = trio.current_time() + 6 * PATIENCE  # pages are small
+        if changing.cancel_scope.cancelled_caught:
+            self._observer.violated(f"a change of the members did not end: {operators.trouble}")
+            await trio.sleep_forever()
+        self.cluster.end_lost_clients()
+
+    async def _call(self, nursery: trio.Nursery) -> None:
+        """Let clients call and watch, while things fail and afterwards."""
+        clients = Clients(
+            Random(f"{self.seed} clients"),
+            self.cluster,
+            self.network,
+            self._observer.order.__next__,
+            self._write,
+            self._seconds,
+        )
+        nursery.start_soon(clients.crowd, self._observer.epochs.moves)
+        watchers = self._start_watchers(HOT, nursery)
+        async with trio.open_nursery() as calling:
+            calling.start_soon(clients.run)
+            if "changes" in self._work:
+                calling.start_soon(clients.leave_votes)
+            await self._fail(clients.hosts, nursery)
+            await trio.sleep(CALM)
+            clients.stop()
+            calling.cancel_scope.deadline = trio.current_time() + 3 * PATIENCE
+        if calling.cancel_scope.cancelled_caught:
+            self.violations.append("calls did not end")
+        for watcher in watchers:
+            watcher.calm()
+        await clients.leave_untold()
+        await self._check_watchers(watchers)
+        with trio.move_on_after(10 * PATIENCE) as finishing:
+            await clients.finish()
+        if finishing.cancelled_caught:
+            self.violations.append("calls did not end in the end")
+        if max(clients.written.values()) > UNFAIR * CONTENDED:
+            self.violations.append(f"some starved: {clients.written}")
+        for machine in self.cluster.members:
+            self._observer.check_spread(machine)
+            self.violations += machine.check_limits(HOT)
+
+    async def _lock(self, nursery: trio.Nursery) -> None:
+        """Let clients hold locks while things fail. Then all die, and what they held must go."""
+        rng = Random(f"{self.seed} holders")
+        holders = Holders(rng, self.cluster, self.network, self.processes)
+        nursery.start_soon(holders.run, nursery, self._seconds)
+        watchers = self._start_watchers([LOCK], nursery)
+        await self._fail(holders.hosts, nursery)
+        await trio.sleep(CALM)
+        for watcher in watchers:
+            watcher.calm()
+        with trio.move_on_after(PATIENCE):
+            while holders.check(self._observer):  # noqa: ASYNC110 - some have not expired yet
+                await trio.sleep(1)
+        self.violations += holders.check(self._observer)
+        await self._check_watchers(watchers)
+        self._counts["held"] = len(holds(holders.events))
+        self._counts["handed off"] = holders.count_handoffs(self._observer)
+
+    async def _miss(self, nursery: trio.Nursery) -> None:
+        """Let members miss writes. Then they must learn everything unaided, and become idle."""
+        absences = Absences(Random(f"{self.seed} absences"), self.cluster, self.network)
+        with absences.watching():
+            async with trio.open_nursery() as writing:
+                writing.start_soon(absences.run, self._seconds, nursery)
+                await self._fail([WRITER], nursery)
+            with trio.move_on_after(5 * PATIENCE) as catching_up:
+                reads = None
+                while reads != absences.reads:
+                    reads = absences.reads
+                    await trio.sleep(3 * PASS_INTERVAL)
+        if catching_up.cancelled_caught:
+            self.violations.append("the members of an idle cluster go on reading keys")
+        for machine in self.cluster.members:
+            self._observer.check_spread(machine)
+        self._counts += absences.seen
+
+    async def _end_early(self, run: trio.CancelScope) -> None:
+        """End the run at the first violation: the next ones would only be its effects."""
+        await self._observer.alarm.wait()
+        run.cancel()
+
+    def report(self, seed: int) -> Report:
+        """Check all that happened, and return the result."""
+        calls = operations(self._events)
+        self.violations += self._observer.violations
+        self.violations += check_calls(calls, self._observer)
+        self.violations += check(calls)
+        outcomes = Counter(str(call.outcome) for call in calls) + self._counts
+        return Report(seed, self.violations, outcomes, self._changes, self.clock.now, self.trace)
+
+
+@contextmanager
+def _uncollected() -> Iterator[None]:
+    """Collect no garbage: it would happen at random times, and what it finalizes may wake trio."""
+    was_enabled = gc.isenabled()
+    gc.disable()
+    try:
+        yield
+    finally:
+        if was_enabled:
+            gc.enable()
+
+
+@contextmanager
+def _logged(world: _World) -> Iterator[None]:
+    """Write what the real code logs to the trace. A client that broke the protocol is a
+    violation, and so is an unexpected error that was contained."""
+
+    class Handler(logging.Handler):
+        def emit(self, record: logging.LogRecord) -> None:
+            text = record.getMessage()
+            world.trace.note(record.name, record.levelname.lower(), text)
+            if record.exc_info:
+                world.violations.append(self.format(record))
+            if text.startswith("closed the connection from") and not (
+                "it stalled" in text or STRANGER in text
+            ):
+                world.violations.append(text)
+
+    logger, handler = logging.getLogger("paxoskv"), Handler()
+    level, propagates = logger.level, logger.propagate
+    logger.addHandler(handler)
+    logger.propagate = False
+    logger.setLevel(logging.DEBUG)
+    try:
+        yield
+    finally:
+        logger.removeHandler(handler)
+        logger.propagate = propagates
+        logger.setLevel(level)

@@ -1,0 +1,180 @@
+"""Where the real code meets the simulated world: the only place that replaces anything.
+
+The real code depends on name lookups, TCP connections, a thread in which to wait for the disk,
+random ids, clocks, the seal of leases, and the order in which trio runs its tasks. Each is replaced
+during a run, under the name by which the code finds it. Some limits are lowered so that the code
+reaches them. If such a name no longer exists, the run fails.
+"""
+
+from __future__ import annotations
+
+import random
+import socket
+import sys
+import time
+from collections import defaultdict
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from contextvars import ContextVar
+from types import SimpleNamespace
+from typing import Any
+
+import trio
+
+import paxoskv._base.identity
+from paxoskv import leases
+from paxoskv._base.identity import Address
+from paxoskv.acceptor import _commits, _upkeep, _vote_log, host, watches
+from paxoskv.backup import online
+from paxoskv.client import _unanimity, _watching
+from paxoskv.links import _dial, _names, link
+from paxoskv.links._names import Endpoint
+from paxoskv.members import _copier
+from paxoskv.paxos import keyspace
+from paxoskv.storage import journal, keys
+from paxoskv.wire import messages, stream
+
+from .disk import MAX_RECORD_BYTES, Disk
+from .network import Network, Stream
+from .processes import HERE, Processes
+
+DISK: ContextVar[Disk] = ContextVar("DISK")
+"""The disk of the host on which a task runs."""
+
+
+@contextmanager
+def simulated(network: Network, processes: Processes, seed: str, keep: int) -> Iterator[None]:
+    """Let the real code, and trio's scheduler, run in the simulated world of a seed.
+
+    Pages hold more than ``keep`` versions. Otherwise a copier may never get past a busy key.
+    """
+
+    caches: defaultdict[str, _names._Cache] = defaultdict(_names._Cache)  # one for each host
+
+    async def resolve(name: bytes) -> list[Endpoint]:
+        return [(socket.AF_INET, await network.resolve(name.decode()))]
+
+    async def connect(endpoints: list[Endpoint], port: int) -> tuple[Stream, Endpoint]:
+        (endpoint,) = endpoints
+        return await network.connect(HERE.get(), Address(endpoint[1], port)), endpoint
+
+    async def run_sync(
+        function: Callable[..., object], *args: object, limiter: trio.CapacityLimiter
+    ) -> object:
+        async with limiter:
+            await DISK.get().sync()
+            return function(*args)
+
+    rng = random.Random(f"{seed} seams")
+    ids = random.Random(f"{seed} ids")
+    few = rng.choice((1, 8))  # how much smaller some limits are, to reach them
+    page = rng.choice((keep + 2, keep + 3, keyspace.MAX_PAGE_KEYS))
+    vote_log_page = rng.choice((8, _vote_log.MAX_VOTE_LOG_PAGE))
+    with ExitStack() as stack:
+        for owner, name, double in (
+            (_names, "_in_thread", resolve),
+            (_names, "_cache", SimpleNamespace(get=lambda: caches[HERE.get()])),
+            (_dial, "_connect", connect),
+            (stream.Stream, "over", lambda accepted: accepted),
+            (trio.to_thread, "run_sync", run_sync),
+            (paxoskv._base.identity, "secrets", SimpleNamespace(token_bytes=ids.randbytes)),
+            # Simulated time does not pass while the event loop is held up.
+            (host, "QUICK_FLUSH", rng.choice((0.0, 0.0, host.QUICK_FLUSH))),
+            (host, "CHECKPOINT_STEP_VERSIONS", 1),
+            (_upkeep, "MAX_OBSOLETE_ROWS", 1),
+            (keyspace, "MAX_SKIPPED_KEYS", 1 if few > 1 else keyspace.MAX_SKIPPED_KEYS),
+            (host, "MAX_GROUP_COMMIT_BYTES", MAX_RECORD_BYTES // 2 // few),
+            (_commits, "MAX_GROUP_COMMIT_BYTES", MAX_RECORD_BYTES // 2 // few),
+            (
+                _commits,
+                "MAX_UNCOMMITTED_BYTES",
+                _commits.MAX_UNCOMMITTED_BYTES if few == 1 else 4000,
+            ),
+            (keys, "MAX_HOT_BYTES", keys.MAX_HOT_BYTES if few == 1 else 4000),
+            (journal, "MAX_RECORD_BYTES", MAX_RECORD_BYTES),
+            *[(each, "MAX_PAGE_KEYS", page) for each in (keyspace, messages, watches, _copier)],
+            *[
+                (each, "MAX_VOTE_LOG_PAGE", vote_log_page)
+                for each in (messages, _vote_log, _copier, online)
+            ],
+            (keyspace, "MAX_PAGE_BYTES", rng.choice((20, keyspace.MAX_PAGE_BYTES))),
+            (_vote_log, "MAX_VOTE_LOG", rng.choice((64, _vote_log.MAX_VOTE_LOG))),
+            (_copier, "_DIRTY_ALLOWANCE", rng.choice((0, _copier._DIRTY_ALLOWANCE))),
+            (_copier, "_SHORT_PASS", rng.choice((0.01, _copier._SHORT_PASS))),
+            (_unanimity, "REPORT_BYTES", 1 if few > 1 else 40),
+            (link, "WINDOW", rng.choice((1, 2, link.WINDOW))),
+            (_watching, "MAX_READS", rng.choice((1, 2, _watching.MAX_READS))),
+        ):
+            stack.enter_context(replaced(owner, name, double))
+        stack.enter_context(_simulated_clocks(trio.current_time))
+        stack.enter_context(as_processes(processes, seed))
+        yield
+
+
+@contextmanager
+def _simulated_clocks(now: Callable[[], float]) -> Iterator[None]:
+    """Replace the clocks of the ``time`` module, wherever the package has imported them.
+
+    With a real clock, a run would depend on the load of the machine.
+    """
+    clocks = dict.fromkeys(("time", "monotonic", "perf_counter"), now)
+    real = [getattr(time, name) for name in clocks]
+    double = SimpleNamespace(**vars(time) | clocks)
+    with ExitStack() as stack:
+        for module in [each for name, each in sys.modules.items() if name.startswith("paxoskv")]:
+            for name, value in [*vars(module).items()]:
+                if value is time:
+                    stack.enter_context(replaced(module, name, double))
+                elif any(value is clock for clock in real):
+                    stack.enter_context(replaced(module, name, now))
+        yield
+
+
+@contextmanager
+def as_processes(processes: Processes, seed: str) -> Iterator[None]:
+    """Let each host have leases of its own, and the seed decide in which order tasks run."""
+    with (
+        replaced(leases, "now", processes.now),
+        replaced(leases, "_seal", processes.seal),
+        _scheduled(f"{seed} scheduler"),
+    ):
+        yield
+
+
+@contextmanager
+def replaced(owner: Any, name: str, double: object) -> Iterator[None]:
+    """Replace an attribute, which must be there, for the time of a block."""
+    original = vars(owner)[name]
+    setattr(owner, name, double)
+    try:
+        yield
+    finally:
+        setattr(owner, name, original)
+
+
+@contextmanager
+def _scheduled(seed: str) -> Iterator[None]:
+    """Let the seed decide in which order trio runs its tasks.
+
+    There is no public way. hypothesis and pytest-trio use the same private names, except
+    ``TheIOManager``. That is replaced only to save time: no socket is real here, so trio need not
+    ask the system for events at each pass of its scheduler.
+    """
+    run = trio._core._run
+
+    class Unpolled(run.TheIOManager):  # type: ignore[misc, name-defined, unused-ignore]
+        def get_events(self, timeout: float) -> object:
+            return super().get_events(timeout) if timeout else []
+
+    assert isinstance(run._r, random.Random)
+    assert isinstance(run._ALLOW_DETERMINISTIC_SCHEDULING, bool)
+    state = run._r.getstate()
+    run._r.seed(seed)
+    try:
+        with (
+            replaced(run, "_ALLOW_DETERMINISTIC_SCHEDULING", True),
+            replaced(run, "TheIOManager", Unpolled),
+        ):
+            yield
+    finally:
+        run._r.setstate(state)

@@ -1,0 +1,43 @@
+"""The simulation finds what is broken on purpose for those who watch."""
+
+from __future__ import annotations
+
+import pytest
+
+from paxoskv.client.following import Following
+from paxoskv.jobs import settling
+from paxoskv.links.link import Link
+
+from .run import simulate
+
+MAX_SEEDS = 100
+"""Within how many seeds each break is found."""
+
+
+async def _find_nothing(*_: object) -> None:
+    """Settle no version."""
+
+
+def _trust_feeds(*_: object) -> bool:
+    """Look up no key, although an acceptor may tell a value that is deleted by now."""
+    return False
+
+
+@pytest.mark.parametrize(
+    ("owner", "name", "broken"),
+    [
+        (settling, "_look", _find_nothing),
+        (Following, "_needs_look_up", _trust_feeds),
+    ],
+)
+def test_what_is_broken_is_found(
+    monkeypatch: pytest.MonkeyPatch, owner: object, name: str, broken: object
+) -> None:
+    monkeypatch.setattr(owner, name, broken)
+    found = (simulate(seed, seconds=3.0).violations for seed in range(MAX_SEEDS))
+    assert any(found)
+
+
+def test_a_watch_that_stays_at_an_acceptor_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Link, "unsubscribe", lambda *_, **__: None)
+    assert any("still has" in each for each in simulate(0, 1.0, [], "locks").violations)

@@ -1,0 +1,224 @@
+"""What the documents say about the code: private modules, links, and examples that run."""
+
+from __future__ import annotations
+
+import ast
+import itertools
+import math
+import re
+import subprocess
+import sys
+from collections.abc import Callable, Iterator, Sequence
+from importlib.util import resolve_name
+from pathlib import Path
+from typing import Any
+
+import pytest
+import trio
+
+import paxoskv
+
+from . import examples as runner
+
+ROOT = Path(__file__).parents[2]
+PACKAGE = Path(paxoskv.__file__).parent
+
+
+def imported_modules(file: Path) -> Iterator[str]:
+    """Yield the full names of the modules that a file of the package imports."""
+    package = ".".join(file.parent.relative_to(PACKAGE.parent).parts)
+    for node in ast.walk(ast.parse(file.read_text(encoding="utf-8"))):
+        if isinstance(node, ast.Import):
+            yield from (alias.name for alias in node.names)
+        elif isinstance(node, ast.ImportFrom):
+            module = resolve_name("." * node.level + (node.module or ""), package)
+            yield from (f"{module}.{alias.name}" for alias in node.names)
+
+
+def test_a_private_module_is_used_by_its_folder_alone() -> None:
+    """The other rules for imports are in pyproject.toml; import-linter has no pattern for `_*`."""
+    for file in PACKAGE.rglob("*.py"):
+        for name in imported_modules(file):
+            folder, is_private, _ = name.partition("._")
+            if is_private and name.startswith("paxoskv."):
+                assert file.is_relative_to(PACKAGE.parent.joinpath(*folder.split("."))), (
+                    file,
+                    name,
+                )
+
+
+def test_no_private_module_imports_the_init_of_its_folder() -> None:
+    """That would be a cycle, but import-linter looks only for those among siblings."""
+    for file in PACKAGE.glob("*/_*.py"):
+        for name in imported_modules(file):
+            folder, _, last = name.rpartition(".")
+            if folder == f"paxoskv.{file.parent.name}":
+                assert file.with_name(f"{last}.py").exists(), (file, name)
+
+
+@pytest.mark.parametrize("init", sorted(PACKAGE.glob("*/__init__.py")), ids=lambda f: f.parent.name)
+def test_the_reading_order_of_a_folder_names_all_its_modules(init: Path) -> None:
+    text = ast.get_docstring(ast.parse(init.read_text(encoding="utf-8"))) or ""
+    modules = {file.stem for file in init.parent.glob("*.py")} - {"__init__"}
+    assert {*re.findall(r":mod:`\.(\w+)`", text)} == modules
+
+
+def examples() -> Iterator[tuple[str, str]]:
+    """Yield the Python examples in the documents, each with a name for the test."""
+    for file in (ROOT / "README.md", *sorted((ROOT / "docs").glob("*.md"))):
+        if file.name == "applications.md":  # tests/applications runs those
+            continue
+        text = file.read_text(encoding="utf-8")
+        for number, block in enumerate(
+            re.findall(r"^```python\n(.*?)^```", text, re.MULTILINE | re.DOTALL)
+        ):
+            yield f"{file.name}-{number}", block
+
+
+EXAMPLES = dict(examples())
+
+AROUND = """
+import paxoskv, trio
+async def example():
+    async with paxoskv.open_local_cluster(3) as cluster:
+        addresses = cluster.addresses
+        {}
+trio.run(example)
+"""
+
+
+@pytest.mark.parametrize("name", EXAMPLES)
+def test_an_example_runs(name: str) -> None:
+    code = EXAMPLES[name]
+    if "trio.run" not in code and re.search("^async with", code, re.MULTILINE):
+        # It is a part of a program. Replace its addresses with those of a running cluster.
+        code = re.sub(r"open_kv\(\[.*?\]", "open_kv(addresses", code)
+        code = AROUND.format(code.replace("\n", "\n        "))
+    done = subprocess.run(
+        [sys.executable, "-P", runner.__file__, code],
+        capture_output=True,
+        text=True,
+        timeout=60,
+        check=False,
+    )
+    assert done.returncode == 0, done.stderr
+
+
+@pytest.mark.parametrize(
+    "code", ["1 + 1  # 3", "x = [1, 2]  # [2, ...]", "print('a')  # 'b'", "if False:\n  1  # 1"]
+)
+def test_a_wrong_result_in_a_comment_is_noticed(code: str) -> None:
+    with pytest.raises(AssertionError):
+        runner.run(code)
+
+
+def test_one_import_is_enough() -> None:
+    names = "limits.MAX_VALUE_BYTES", "errors.Unavailable", "leases.now", "locks.Held", "kv.KV"
+    code = "import paxoskv; " + ", ".join(f"paxoskv.{name}" for name in names)
+    subprocess.run([sys.executable, "-c", code], timeout=60, check=True)
+
+
+def test_links_lead_somewhere() -> None:
+    for file in (*ROOT.glob("*.md"), *(ROOT / "docs").glob("*.md")):
+        text = file.read_text(encoding="utf-8")
+        for path, anchor in re.findall(r"\]\((?!https:)([^)#]*)#?([^)]*)\)", text):
+            target = file.parent / path if path else file
+            assert target.exists(), file
+            if anchor:
+                titles = re.findall("^#+ (.*)", target.read_text(encoding="utf-8"), re.MULTILINE)
+                anchors = [
+                    re.sub(r"[^\w -]", "", each).lower().replace(" ", "-") for each in titles
+                ]
+                assert anchor in anchors, file
+
+
+def test_there_are_examples() -> None:
+    assert {"README.md-0", "library.md-0"} <= EXAMPLES.keys()
+    assert any(map(runner.shown_results, EXAMPLES.values()))
+
+
+def example(begin: str) -> Any:
+    """Return the function of the example that begins with these words."""
+    (code,) = (code for code in EXAMPLES.values() if code.startswith(begin))
+    names: dict[str, Any] = {"paxoskv": paxoskv, "trio": trio}
+    exec(code, names)
+    return names[begin.split()[-1]]
+
+
+async def test_a_counter_counts_once_per_call_though_acceptors_stop() -> None:
+    count = example("async def count")
+    ids = itertools.count()
+    results: list[int] = []
+
+    async def call(addresses: Sequence[str]) -> None:
+        async with paxoskv.open_kv(addresses, timeout=math.inf, courtesy=False) as kv:
+            results.extend([await count(kv, "visits", str(next(ids))) for _ in range(5)])
+
+    async with paxoskv.open_local_cluster() as cluster, trio.open_nursery() as nursery:
+        for _ in range(6):
+            nursery.start_soon(call, cluster.addresses)
+        for index in (0, 1, 2) * 2:
+            await trio.sleep(0.05)
+            cluster.stop(index)
+            await cluster.start(index)
+    assert sorted(results) == [*range(1, 31)]
+
+
+@pytest.mark.parametrize("written", [True, False])
+async def test_a_counter_counts_again_only_if_it_has_not_counted(written: bool) -> None:
+    count = example("async def count")
+
+    class Indeterminate:
+        """Does not tell the first time whether it has written."""
+
+        val: object = None
+        updates = 0
+
+        async def update(self, key: str, function: Callable[[object], object]) -> paxoskv.Entry:
+            self.updates += 1
+            entry = paxoskv.Entry(key, self.updates, function(self.val))
+            if self.updates > 1 or written:
+                self.val = entry.val
+            if self.updates == 1:
+                raise paxoskv.Unavailable("others overtook it", entry)
+            return entry
+
+    kv = Indeterminate()
+    assert await count(kv, "visits", "a") == 1
+    assert await count(kv, "visits", "b") == 2
+
+
+async def test_a_watcher_prints_each_newer_entry(capsys: pytest.CaptureFixture[str]) -> None:
+    follow = example("async def follow")
+    printed = ""
+    async with (
+        paxoskv.open_local_cluster() as cluster,
+        paxoskv.open_kv(cluster.addresses) as kv,
+        trio.open_nursery() as nursery,
+    ):
+        nursery.start_soon(follow, kv, "flag")
+        for value in (1, 2):
+            entry = await kv.put("flag", value)
+            with trio.fail_after(10):
+                while not printed.endswith(f"{entry}\n"):
+                    await trio.sleep(0.01)
+                    printed += capsys.readouterr().out
+        nursery.cancel_scope.cancel()
+    assert len(printed.splitlines()) == 2
+
+
+async def test_a_cluster_is_copied_with_its_versions() -> None:
+    copy = example("async def copy")
+    async with (
+        paxoskv.open_local_cluster() as one,
+        paxoskv.open_local_cluster() as two,
+        paxoskv.open_kv(one.addresses) as old,
+        paxoskv.open_kv(two.addresses) as new,
+    ):
+        for ver in range(3):
+            await old.put("foo", ver)
+        await old.put("alive", True, ttl=60)
+        await copy(old, new)
+        assert (await new.get("alive")).ttl == 60
+        assert await new.get("foo") == paxoskv.Entry("foo", 2, 2)
+        assert await new.put("foo", "next") == paxoskv.Entry("foo", 3, "next")

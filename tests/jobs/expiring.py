@@ -1,0 +1,34 @@
+"""A cluster in memory that lets values expire, on a mock clock."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from random import Random
+
+import pytest
+import trio
+
+from paxoskv import KV, leases, open_kv
+from paxoskv.jobs.background import Background
+from paxoskv.jobs.expiry import expire
+from paxoskv.limits import DEFAULT_TIMEOUT
+from tests.client.network import Member, network
+
+
+@asynccontextmanager
+async def expiring(
+    n: int = 3, timeout: float = DEFAULT_TIMEOUT
+) -> AsyncIterator[tuple[list[Member], KV]]:
+    """Run a cluster that lets values expire, with a client."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(leases, "now", trio.current_time)
+        async with (
+            network(n) as members,
+            open_kv([members[0].address], timeout=timeout) as kv,
+            trio.open_nursery() as nursery,
+        ):
+            for number, member in enumerate(members):
+                nursery.start_soon(Background(member.host, [expire], Random(number)).run)
+            yield members, kv
+            nursery.cancel_scope.cancel()
