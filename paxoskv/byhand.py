@@ -46,8 +46,8 @@ from .paxos.messages import (
     Voted,
 )
 from .paxos.quorums import Quorums
-from .paxos.requests import to_array
 from .values import decode_value, encode_value
+from .wire.codec import to_array
 
 _ANY_IDS = [bytes([number]) for number in range(MAX_ACCEPTORS)]
 
@@ -401,7 +401,7 @@ class ManualProposer:
 
         async def ask(number: int) -> None:
             reply = await self._cluster.ask(links[number], array, epoch=epoch)
-            if reply is not None:
+            if isinstance(reply, Reply):
                 replies[number] = reply
                 self._phases.hear(number, reply)
 

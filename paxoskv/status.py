@@ -14,8 +14,7 @@ from ._base.identity import parse_addresses
 from ._base.tasks import background_nursery
 from .links.cluster import Cluster
 from .links.link import Link
-from .paxos.messages import State
-from .paxos.requests import STATUS
+from .wire.messages import STATUS, State
 from .wire.tls import connecting
 
 

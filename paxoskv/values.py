@@ -178,7 +178,7 @@ class _Validator:
             raise TooLarge(f"a value of so many items is over the limit of {MAX_VALUE_BYTES} bytes")
 
     def _check_key(self, key: object, where: str, size: int) -> None:
-        """Check one key of a dict with ``size`` items against the rules of :mod:`._base.strictcbor`."""
+        """Check one key of a dict with ``size`` items against the rules of ``strictcbor``."""
         match key:
             case str() | bytes():
                 pass

@@ -12,6 +12,7 @@ from typing import Final, NamedTuple, TypeAlias
 from paxoskv.paxos import messages
 from paxoskv.paxos.messages import FAST, Ballot, Proposal, Vote
 from paxoskv.paxos.quorums import Quorums
+from paxoskv.wire.messages import AnyRequest, Turn
 
 from .svg import GREY, GRID, INK, PAPER, Picture, text_width
 from .table import MEANINGS
@@ -170,13 +171,13 @@ class _Diagram:
     def _vote(self, vote: Vote) -> str:
         return f"{self._value(vote.proposal)} at {self._ballot(vote.ballot)}"
 
-    def _request(self, request: messages.Request | None) -> str:
+    def _request(self, request: AnyRequest | None) -> str:
         match request:
             case messages.Prepare(instance, ballot):
                 return f"Prepare v{instance.ver}, {self._ballot(ballot)}"
             case messages.Accept(instance, ballot, proposal):
                 return f"Accept v{instance.ver}, {self._vote(Vote(ballot, proposal))}"
-            case messages.Turn():
+            case Turn():
                 return "joins the wait queue"
             case None:
                 return "Commit"

@@ -19,10 +19,12 @@ import trio
 
 from paxoskv import KV
 from paxoskv._base.tasks import map_concurrently
-from paxoskv.paxos.messages import Accept, Find, Prepare, Read, Reply, Request
-from paxoskv.paxos.requests import COMMIT, implicit_reply, to_request
+from paxoskv.paxos.messages import Accept, Find, Prepare, Read
+from paxoskv.paxos.requests import COMMIT, implicit_reply
+from paxoskv.wire.codec import to_request
 from paxoskv.wire.frames import FrameBuffer, open_replies, open_requests
 from paxoskv.wire.greeting import decode_hello
+from paxoskv.wire.messages import AnyReply, AnyRequest
 
 from ..harness.relay import Link
 from .measure import REPLY_TIMEOUT, DuelError, acceptors
@@ -57,11 +59,11 @@ class Exchange:
     proposer: int
     acceptor: int
     frame: int
-    request: Request | None
+    request: AnyRequest | None
     commits: bool
     sent: float
     arrived: float
-    reply: Reply | None = None
+    reply: AnyReply | None = None
     returned: float = 0.0
 
 
@@ -172,7 +174,7 @@ class _Tap(Link):
         self._acceptor = acceptor
         self._requests, self._replies = FrameBuffer(), FrameBuffer()
         self._client = b""
-        self._waiting: dict[int, tuple[Exchange, Reply | None]] = {}  # with the implicit reply
+        self._waiting: dict[int, tuple[Exchange, AnyReply | None]] = {}  # with the implicit reply
 
     def delay(self) -> float:
         trace = self._recorder.trace
@@ -235,7 +237,7 @@ class _Draws(Random):
         return drawn
 
 
-def is_round(request: Request | None) -> bool:
+def is_round(request: AnyRequest | None) -> bool:
     """Return whether a request belongs to a round. Commits and the wait queue's do not."""
     return isinstance(request, Prepare | Accept | Read | Find)
 

@@ -15,8 +15,9 @@ from typing import Any, Final, NamedTuple, TypeAlias
 import trio
 
 from paxoskv._base.tasks import map_concurrently
-from paxoskv.paxos.messages import AcceptorId, Cursor
+from paxoskv.paxos.messages import AcceptorId
 from paxoskv.storage.directory import hold_directory
+from paxoskv.wire.messages import Cursor
 
 from ..harness.cluster import Acceptor
 from ..harness.load import Load, run

@@ -3,7 +3,8 @@
 Read the modules in this order:
 
 - :mod:`.host`: the interface; no reply leaves before its state is on disk (R1)
-- :mod:`.answers`: dispatches the requests of a frame
+- :mod:`.answers`: answers a frame, and has the fast path
+- :mod:`._handlers`: answers each kind of request
 - :mod:`._records`: what a group commit writes to the journal
 - :mod:`._commits`: learns what is chosen from commit notices (R8)
 - :mod:`.writer_queues`: write turns

@@ -18,7 +18,7 @@ from ..paxos.keyspace import Acceptor
 from ..paxos.messages import ProposalId
 from ..paxos.requests import ACCEPT, COMMIT, KIND
 from ..storage.keys import Keys
-from ..wire.frames import encode_requests
+from ..wire.frames import requests_payload
 from ._expiring import Expiring
 from ._records import RecordBuffer
 from .watches import Watches
@@ -135,7 +135,7 @@ class CommitTracker:
                 if needs_commits:
                     commits.append((COMMIT, name, ver, owner, serial))
             if commits:
-                record.add(sender, encode_requests(number, commits)[4:], len(commits))
+                record.add(sender, requests_payload(number, commits), len(commits))
 
     def old_votes(self) -> Iterator[tuple[str, int]]:
         """Yield the key and version of each vote that arrived before the previous call, once.

@@ -13,7 +13,7 @@ import trio
 
 from .._base.identity import new_id
 from ..limits import FEED_TIME, MAX_FEED_KEYS
-from ..paxos.messages import Follow
+from ..wire.messages import Follow
 
 
 class Feed:

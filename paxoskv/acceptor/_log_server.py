@@ -17,9 +17,10 @@ from typing import Final, NamedTuple
 import trio
 
 from ..limits import FEED_TIME, MAX_ACCEPTORS
-from ..paxos.messages import NO_TOP, Cursor, LogPage, ReadLog
+from ..paxos.messages import NO_TOP
 from ..storage.keys import Keys
 from ..wire.changelog import encode_entries
+from ..wire.messages import Cursor, LogPage, ReadLog
 
 LISTED_KEYS: Final = 1024
 """The maximum number of keys in a page of a listing."""

@@ -14,7 +14,8 @@ import trio
 
 from .._base.identity import new_id
 from ..limits import FEED_TIME, MAX_VOTE_LOG, MAX_VOTE_LOG_PAGE
-from ..paxos.messages import Instance, Trace, Traced
+from ..paxos.messages import Instance
+from ..wire.messages import Trace, Traced
 
 
 class VoteLog:

@@ -2,7 +2,7 @@
 
 The two most common requests take a fast path: the first Accept for a new version, and a Find from a
 client that already knows the latest version. Both have an implicit reply. All other requests go
-through the general algorithm (:mod:`paxoskv.paxos.keyspace`), which would give the same replies.
+to their handlers (:mod:`._handlers`), which would give the same replies.
 
 A frame that changes anything is journaled verbatim (:mod:`._records`). After a restart, a *replay*
 answers the same frames again, in the same order, each in its epoch. A refused request is refused
@@ -32,44 +32,31 @@ from ..paxos.eras import is_change, zero_of
 from ..paxos.keyspace import Acceptor
 from ..paxos.messages import (
     END,
-    Accept,
     Commit,
-    Drop,
-    Fetch,
     Find,
-    Follow,
-    Forget,
-    Pass,
-    Prepare,
     Read,
-    ReadLog,
-    Reclaim,
-    Reclaimed,
-    Reply,
-    Request,
-    Scan,
-    Status,
-    Survey,
-    Trace,
-    Turn,
-    Unanimous,
-    Voted,
-    Watch,
 )
 from ..paxos.quorums import Quorums
 from ..paxos.requests import ACCEPT, FIND, KIND, implicit_reply
 from ..storage.keys import Keys
 from ..storage.membership import MembershipState
-from ..wire.changelog import decode_entries
-from ..wire.epochs import NOTICE, encode_notice, open_notice
-from ..wire.frames import encode_replies, encode_requests, open_requests
-from ..wire.messages import read_request, size_of
+from ..wire.codec import read_request
+from ..wire.epochs import NOTICE, encode_notice, notice_payload, open_notice
+from ..wire.frames import encode_replies, open_requests, requests_payload
+from ..wire.messages import (
+    DEFER,
+    JOURNAL,
+    REQUESTS,
+    SYNC,
+    AnyReply,
+    AnyRequest,
+    kinds_with,
+    size_of,
+)
 from ._commits import CommitTracker, instances_in
 from ._expiring import Expiring
-from ._log_server import LogServer
+from ._handlers import Handlers
 from ._records import RecordBuffer, decode_record
-from ._upkeep import Upkeep
-from ._vote_log import VoteLog
 from .watches import Watches
 from .writer_queues import WriterQueues
 
@@ -78,9 +65,9 @@ _ACCEPT_TYPES: Final = [  # with a value, or with a tombstone
     [int, str, int, int, NoneType, int, value, bool] for value in (bytes, NoneType)
 ]
 _FIND_TYPES: Final = [int, str, int, int]
-_CHANGES: Final = Prepare, Commit, Drop  # these change the state, as votes do
-_NEED_NO_SYNC: Final = Commit, Pass, Turn, Watch, Forget, Follow, ReadLog, Unanimous
-_DEFERRED: Final = Reclaim, Scan, Status, Turn, Watch, Forget, Follow, Survey, Fetch, Trace, ReadLog
+_JOURNALED: Final = kinds_with(JOURNAL)
+_SYNCED: Final = kinds_with(SYNC)
+_DEFERRED: Final = {REQUESTS[kind].message for kind in kinds_with(DEFER)}
 
 
 class Answer(NamedTuple):
@@ -100,8 +87,8 @@ class Answer(NamedTuple):
     """
 
     number: int
-    replies: list[tuple[int, Reply]]
-    deferred: list[tuple[int, Request]]
+    replies: list[tuple[int, AnyReply]]
+    deferred: list[tuple[int, AnyRequest]]
     size: int
     request_count: int
     needs_sync: bool
@@ -112,7 +99,7 @@ class Answers:
     """Answers frames from an acceptor's state, and collects the frames that must be journaled.
 
     Args:
-        acceptor: answers the requests that do not take the fast path.
+        acceptor: the Paxos state.
         keys: its keys.
         queues: the clients that wait for their turn to write a key.
         watches: the clients that wait for newer versions.
@@ -122,8 +109,7 @@ class Answers:
     Attributes:
         record: the next record of the journal.
         commits: applies commit notices.
-        log_server: serves the change log.
-        upkeep: the background work on the store.
+        handlers: answers the requests that do not take the fast path.
     """
 
     def __init__(
@@ -137,15 +123,11 @@ class Answers:
     ) -> None:
         self.record = RecordBuffer()
         self.commits = CommitTracker(acceptor, keys, self.record, watches, expiring)
-        self.log_server = LogServer(keys)
-        self.upkeep = Upkeep(keys)
+        self.handlers = Handlers(acceptor, keys, queues, watches, expiring)
         self._acceptor = acceptor
         self._keys = keys
         self._queues = queues
-        self._watches = watches
-        self._expiring = expiring
         self._membership = membership
-        self._vote_log: VoteLog | None = None  # exists only while it has a reader
         self._adopt_epoch()
 
     def enter(self, epoch: Epoch) -> bool:
@@ -153,7 +135,7 @@ class Answers:
         if not self._membership.enter(epoch):
             return False
         self._adopt_epoch()
-        self.record.add(b"", encode_notice(epoch)[4:], 1)
+        self.record.add(b"", notice_payload(epoch), 1)
         return True
 
     def _adopt_epoch(self) -> None:
@@ -183,7 +165,7 @@ class Answers:
         # Reject the frame, but apply its commits: they hold in every epoch, and are not resent.
         commits = [each for each in requests if isinstance(read_request(each, sender), Commit)]
         if self._membership.is_member:
-            payload = encode_requests(number, commits, chosen, epoch)[4:]
+            payload = requests_payload(number, commits, chosen, epoch)
             self._dispatch(sender, payload, number, commits, chosen)
         return Answer(number, [], [], 0, len(requests), needs_sync=True, epoch=None)
 
@@ -200,8 +182,8 @@ class Answers:
         zero, is_stable = zero_of(epoch), not is_change(epoch)
         keys, queues = self._keys, self._queues
         keys.evict(len(payload))
-        replies: list[tuple[int, Reply]] = []
-        deferred: list[tuple[int, Request]] = []
+        replies: list[tuple[int, AnyReply]] = []
+        deferred: list[tuple[int, AnyRequest]] = []
         needs_sync = has_accepts = False
         has_changes = bool(chosen)
         size = index = 0
@@ -237,16 +219,16 @@ class Answers:
                     key = hot[name]
                     if below == END and (key.top <= known or key.top_from(zero) <= known):
                         continue  # fast path: the client is up to date
-                message = read_request(request, sender)
-                has_accepts = has_accepts or isinstance(message, Accept)
-                has_changes = has_changes or isinstance(message, _CHANGES)
-                needs_sync = needs_sync or not isinstance(message, _NEED_NO_SYNC)
+                message, kind = read_request(request, sender), request[KIND]
+                has_accepts = has_accepts or kind == ACCEPT
+                has_changes = has_changes or kind in _JOURNALED
+                needs_sync = needs_sync or kind in _SYNCED
                 if _is_deferred(message) or (
                     size >= MAX_BATCH_BYTES and isinstance(message, Read | Find)
                 ):
                     deferred.append((index, message))
                     continue
-                reply = self.reply(message, sender)
+                reply = self.handlers.reply(message, sender)
                 if reply == implicit_reply(request):
                     continue
                 if size >= MAX_BATCH_BYTES:  # requests are idempotent, so it can be answered again
@@ -263,8 +245,8 @@ class Answers:
             if has_accepts:
                 self.commits.track(sender, number, requests)
                 # In a joint epoch, the new members receive the Accepts themselves.
-                if self._vote_log is not None and is_stable:
-                    self._vote_log.add(instances_in(requests))
+                if self.handlers.vote_log is not None and is_stable:
+                    self.handlers.vote_log.add(instances_in(requests))
         return Answer(number, replies, deferred, size, len(requests), needs_sync, epoch)
 
     def pieces(self, answer: Answer, sender: bytes) -> Iterator[bytes]:
@@ -285,14 +267,14 @@ class Answers:
 
     def _pieces(
         self, answer: Answer, sender: bytes
-    ) -> Iterator[tuple[list[tuple[int, Reply]], bool]]:
+    ) -> Iterator[tuple[list[tuple[int, AnyReply]], bool]]:
         """Yield the parts of an answer, each with whether another one follows."""
-        part: list[tuple[int, Reply]] = []
+        part: list[tuple[int, AnyReply]] = []
         size = searches = 0
         for index, item in chain(answer.replies, answer.deferred):
-            if isinstance(item, Request):
+            if isinstance(item, AnyRequest):
                 searches += _is_deferred(item)
-                item = self.reply(item, sender)
+                item = self.handlers.reply(item, sender)
             part.append((index, item))
             size += size_of(item)
             if size >= MAX_BATCH_BYTES or searches >= MAX_SEARCHES:
@@ -300,13 +282,6 @@ class Answers:
                 part = []
                 size = searches = 0
         yield part, False
-
-    def sweep(self) -> None:
-        """Release an unused vote log and unused snapshots, and evict keys if the cache is full."""
-        self._keys.evict(0)  # catch-up loads keys even if no frame arrives
-        self.log_server.sweep()
-        if self._vote_log is not None and self._vote_log.is_abandoned:
-            self._vote_log = None
 
     def replay(self, body: bytes) -> None:
         """Apply a record of the journal again.
@@ -344,43 +319,7 @@ class Answers:
             self._keys.prefetch(absent)
         return hot
 
-    def reply(self, message: Request, sender: bytes) -> Reply:
-        """Answer a request that does not take the fast path."""
-        if isinstance(message, Follow):
-            return self._watches.changes(message, self._keys)
-        if isinstance(message, Trace):
-            self._vote_log = self._vote_log or VoteLog()
-            return self._vote_log.since(message)
-        if isinstance(message, ReadLog):
-            return self.log_server.read(message, sender, self._acceptor.epoch)
-        if isinstance(message, Reclaim):
-            return Reclaimed(self.upkeep.reclaim())
-        if isinstance(message, Unanimous) and self._keys.log is not None:
-            self._keys.changed.mark_unanimous(decode_entries(message.entries))
-        if isinstance(message, Drop):
-            self.upkeep.has_garbage = True
-        if isinstance(message, Fetch):
-            self._keys.prefetch(
-                {name: None for name, _ in message.instances if name not in self._keys.hot}
-            )
-        reply = self._acceptor.handle(message)
-        if isinstance(message, Accept) and isinstance(reply, Voted) and self._keys.log is not None:
-            self._keys.log.slow_votes.add(message.instance.key)
-        if isinstance(message, Commit):
-            name = message.instance.key
-            key = self._keys.get(name)
-            self._watches.notify(name, key.latest)
-            if message.instance.ver == key.latest:
-                self._expiring.update(name, key)
-        if self._queues:
-            if isinstance(message, Pass):
-                self._queues.pass_turn(message.key, sender)
-            elif isinstance(reply, Voted) and isinstance(message, Accept):
-                contended = self._queues.is_contended(message.instance.key, sender)
-                return Voted(reply.top, contended)
-        return reply
 
-
-def _is_deferred(message: Request) -> bool:
+def _is_deferred(message: AnyRequest) -> bool:
     """Return whether a request searches the store or concerns a wait. None changes a key."""
-    return isinstance(message, _DEFERRED) or (isinstance(message, Find) and message.below < END)
+    return type(message) in _DEFERRED or (type(message) is Find and message.below < END)

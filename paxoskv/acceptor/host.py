@@ -24,7 +24,6 @@ import trio
 
 from .._base.identity import Address, Epoch, Identity
 from .._base.tasks import leaves, process_ready_io
-from .._version import __version__
 from ..errors import PaxosKVError, StoreDamaged, StoreError
 from ..leases import lease_of
 from ..limits import (
@@ -37,13 +36,14 @@ from ..limits import (
     REPAIR_INTERVAL,
 )
 from ..paxos.keyspace import Acceptor
-from ..paxos.messages import AcceptorId, Commit, Cursor, Follow, ReadLog, Reply, Watch
-from ..paxos.requests import to_array
+from ..paxos.messages import AcceptorId, Commit
 from ..storage.changelog import ChangeLog
 from ..storage.journal import Journal
 from ..storage.keys import Keys
 from ..storage.membership import MembershipState
-from ..wire.frames import encode_requests
+from ..wire.codec import to_array
+from ..wire.frames import requests_payload
+from ..wire.messages import AnyReply, Cursor, Follow, ReadLog, Watch
 from ._expiring import Expiring
 from .answers import Answer, Answers
 from .counters import Counters
@@ -188,7 +188,7 @@ class Host:
     def _open(self) -> None:
         """Open the storage, replay the journal, and checkpoint the result."""
         keys, journal = self._storage.open()
-        acceptor = Acceptor(keys, self._keep, __version__)
+        acceptor = Acceptor(keys, self._keep)
         expiring = Expiring(keys)
         membership = MembershipState(self.identity, keys)
         answers = Answers(acceptor, keys, self.writer_queues, self.watches, expiring, membership)
@@ -341,13 +341,13 @@ class Host:
             return self.known(request.key) > request.known
         return self.watches.feed is None or self.watches.feed.since(request) != []
 
-    def tell(self, request: Watch | Follow | ReadLog) -> Reply:
+    def tell(self, request: Watch | Follow | ReadLog) -> AnyReply:
         """Answer a deferred request. The reply needs no sync: see :class:`.LatestChosen`.
 
         Raises:
             StoreError: the disk has failed.
         """
-        return self._guarded(self._answers.reply, request, b"")
+        return self._guarded(self._answers.handlers.reply, request, b"")
 
     def old_votes(self) -> Iterator[tuple[str, int]]:
         """Yield the keys and versions of votes: see :meth:`.CommitTracker.old_votes`."""
@@ -374,7 +374,7 @@ class Host:
         await self.room()
         me = self.identity.acceptor
         requests = [to_array(each, me) for each in commits]
-        self.answer(me, encode_requests(0, requests, epoch=self.acceptor.epoch)[4:])
+        self.answer(me, requests_payload(0, requests, epoch=self.acceptor.epoch))
         await self.durable(me)
 
     @property
@@ -534,7 +534,7 @@ class Host:
                 try:
                     await self._life.ended.wait()
                 finally:
-                    self._answers.log_server.close()
+                    self._answers.handlers.log_server.close()
                 nursery.cancel_scope.cancel()
             while self._writing:
                 await self._written.park()
@@ -601,7 +601,7 @@ class Host:
         """Run the upkeep of the store. Disk failures are left for checkpoints to report."""
         while self._journal is not None:
             try:
-                await self._answers.upkeep.run(self._in_thread, lambda: self.is_busy)
+                await self._answers.handlers.upkeep.run(self._in_thread, lambda: self.is_busy)
             except* StoreDamaged as group:
                 damage = next(leaves(group))
                 assert isinstance(damage, StoreDamaged)
@@ -615,7 +615,7 @@ class Host:
             await trio.sleep(HINT_FLUSH_INTERVAL)
             self.writer_queues.sweep()
             self.watches.sweep()
-            self._answers.sweep()
+            self._answers.handlers.sweep()
             self.is_busy, self._recent_requests = self._recent_requests > _IDLE_REQUESTS, 0
             with suppress(StoreError):  # `run_maintenance` reopens the storage
                 await self.durable()

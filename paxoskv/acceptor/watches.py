@@ -13,8 +13,9 @@ from typing import TypeAlias
 import trio
 
 from ..limits import MAX_PAGE_BYTES, MAX_PAGE_KEYS, MAX_WATCHES
-from ..paxos.messages import MEMBERS, Changes, Follow, Proposal, Watch
+from ..paxos.messages import MEMBERS, Proposal
 from ..storage.keys import Keys
+from ..wire.messages import Changes, Follow, Watch
 from ._feed import Feed
 
 _WatchId: TypeAlias = "tuple[ClientWatches, int]"

@@ -22,7 +22,7 @@ from .._base.strictcbor import NO_TAGS, decode_one, encode_one
 from ..errors import PaxosKVError, ProtocolError, TooLarge
 from ..limits import KIB, MAX_ENCODED_VALUE_BYTES, MAX_VERSION, MIB
 from ..storage.files import sync_directory
-from ..wire.messages import identifier, integer
+from ..wire.fields import identifier, integer
 
 FORMAT: Final = 1
 """The version of the file format."""

@@ -34,14 +34,12 @@ from ..paxos.messages import (
     Observation,
     Page,
     Proposal,
-    Request,
     Scan,
-    Status,
-    Trace,
-    Traced,
 )
 from ..paxos.operation import Latest
-from ..paxos.requests import implicit_reply, to_array
+from ..paxos.requests import implicit_reply
+from ..wire.codec import to_array
+from ..wire.messages import AnyRequest, Status, Trace, Traced
 from ._progress import Progress
 from .file import Guarantee, Summary, Writer
 
@@ -170,7 +168,7 @@ class _Snapshot:
             raise _WitnessLostError("; ".join(failures))
         return keys
 
-    async def _ask(self, acceptor: AcceptorId, requests: Sequence[Request]) -> list[Any]:
+    async def _ask(self, acceptor: AcceptorId, requests: Sequence[AnyRequest]) -> list[Any]:
         """Return the replies of one acceptor to some requests."""
         cluster, link = self._client.cluster, self._links[acceptor]
         arrays = [to_array(request, cluster.me) for request in requests]
@@ -187,7 +185,7 @@ class _Snapshot:
             asked.replies.get(index, implicit_reply(array)) for index, array in enumerate(arrays)
         ]
 
-    async def _ask_all(self, requests: Sequence[Request]) -> list[dict[AcceptorId, Any]]:
+    async def _ask_all(self, requests: Sequence[AnyRequest]) -> list[dict[AcceptorId, Any]]:
         """Return for each request the replies of all witnesses."""
         answers = await map_concurrently(lambda each: self._ask(each, requests), self._witnesses)
         return [

@@ -34,8 +34,9 @@ from ..links.pending import Pending
 from ..paxos.ballots import Ballots
 from ..paxos.messages import NO_TOP, AcceptorId
 from ..paxos.operation import Backoff, Done
-from ..paxos.requests import ACCEPT, KIND, PREPARE, to_array
+from ..paxos.requests import ACCEPT, KIND, PREPARE
 from ..paxos.round import Round, Steps, operation_of
+from ..wire.codec import to_array
 from ._call import CONFIRMED, UNFINISHED, Call, Outcome
 from ._commits import LAST_CHANCE, CommitNotices
 from ._unanimity import Unanimity

@@ -27,7 +27,8 @@ from ..links.link import Link
 from ..links.pending import Pending
 from ..paxos.messages import LatestChosen
 from ..paxos.operation import Known, to_known
-from ..paxos.requests import COMMIT, PASS, TURN, Array
+from ..paxos.requests import COMMIT, Array
+from ..wire.messages import PASS, TURN
 from ._rounds import Rounds
 from ._version_cache import VersionCache
 

@@ -17,10 +17,11 @@ from ..limits import KIB, MAX_BATCH_BYTES, MAX_KEY_BYTES, MAX_ROUND_CALLS
 from ..links.cluster import Cluster
 from ..links.pending import Pending
 from ..paxos.messages import AcceptorId
-from ..paxos.requests import ACCEPT, KIND, UNANIMOUS
+from ..paxos.requests import ACCEPT, KIND
 from ..paxos.round import Round
 from ..wire.changelog import encode_entries
 from ..wire.greeting import PROTOCOL_7
+from ..wire.messages import UNANIMOUS
 from .fanout import FanOut
 
 REPORT_BYTES: Final = 4 * KIB

@@ -11,9 +11,10 @@ from ..limits import MAX_VERSION
 from ..links.cluster import Cluster
 from ..links.link import Link
 from ..links.subscriptions import Subscription
-from ..paxos.messages import AcceptorId, Changes, LatestChosen, Reply
+from ..paxos.messages import AcceptorId, LatestChosen
 from ..paxos.operation import VERSION, Known, to_known
-from ..paxos.requests import FOLLOW, WATCH, Array
+from ..paxos.requests import Array
+from ..wire.messages import FOLLOW, WATCH, AnyReply, Changes
 
 
 class Wait:
@@ -80,7 +81,7 @@ class _Subscribing(Wait, ABC):
         """Return the request to subscribe with at an acceptor."""
 
     @abstractmethod
-    def _on_reply(self, acceptor: AcceptorId, reply: Reply) -> bool:
+    def _on_reply(self, acceptor: AcceptorId, reply: AnyReply) -> bool:
         """Process the reply of an acceptor, and return whether it reports a change."""
 
     def begin(self) -> None:
@@ -128,7 +129,7 @@ class KeyWait(_Subscribing):
     def _request(self, acceptor: AcceptorId) -> Array:
         return WATCH, self.key, self.ver
 
-    def _on_reply(self, acceptor: AcceptorId, reply: Reply) -> bool:
+    def _on_reply(self, acceptor: AcceptorId, reply: AnyReply) -> bool:
         assert isinstance(reply, LatestChosen)
         if reply.proposal is None or reply.ver <= self.ver:
             return False
@@ -175,7 +176,7 @@ class FeedWait(_Subscribing):
     def _request(self, acceptor: AcceptorId) -> Array:
         return FOLLOW, self.prefix, *self.offsets.get(acceptor, (b"", 0))
 
-    def _on_reply(self, acceptor: AcceptorId, reply: Reply) -> bool:
+    def _on_reply(self, acceptor: AcceptorId, reply: AnyReply) -> bool:
         assert isinstance(reply, Changes)
         if reply.items == ():
             self.offsets[acceptor] = reply.incarnation, reply.offset

@@ -23,9 +23,10 @@ import trio
 from ..errors import PaxosKVError, Unavailable
 from ..limits import MAX_ROUND_CALLS, WATCH_POLL_INTERVAL
 from ..links.cluster import Cluster
-from ..paxos.messages import END, AcceptorId, Changes
+from ..paxos.messages import END, AcceptorId
 from ..paxos.operation import Done, Known, to_known
 from ..paxos.requests import FIND
+from ..wire.messages import Changes
 from ._call import UNFINISHED, Call
 from ._rounds import Rounds
 from ._waits import FeedWait, KeyWait, Wait

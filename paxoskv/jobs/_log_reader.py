@@ -16,10 +16,11 @@ from ..client.client import Client
 from ..errors import ProtocolError
 from ..limits import CATCH_UP_REST, FEED_TIME
 from ..links.link import Link
-from ..paxos.messages import MEMBERS, AcceptorId, Cursor, LogPage, ReadLog
-from ..paxos.requests import to_array
+from ..paxos.messages import MEMBERS, AcceptorId
 from ..wire.changelog import decode_entries
+from ..wire.codec import to_array
 from ..wire.greeting import PROTOCOL_7
+from ..wire.messages import Cursor, LogPage, ReadLog
 from ._learner import Learner, logger
 from ._retry import try_each
 

@@ -16,10 +16,11 @@ import trio
 from .._base.identity import Address, Epoch, new_id
 from ..errors import PaxosKVError, WrongCluster
 from ..limits import FIRST_ONE_WAY
-from ..paxos.messages import AcceptorId, Reply
+from ..paxos.messages import AcceptorId
 from ..paxos.quorums import Quorums
 from ..paxos.requests import Array
 from ..wire.greeting import Greeting
+from ..wire.messages import AnyReply
 from ..wire.tls import Connect
 from ._discovery import Candidate, Discovery, other_acceptor, other_cluster
 from .link import GreetingHandler, Link
@@ -154,7 +155,7 @@ class Cluster:
         link.forget(pending.frame)
         return pending
 
-    async def ask(self, link: Link, request: Array, epoch: int) -> Reply | None:
+    async def ask(self, link: Link, request: Array, epoch: int) -> AnyReply | None:
         """Return one acceptor's reply, without a timeout; None: it has rejected the epoch."""
         with self.asking(link, [request], epoch) as pending:
             await pending.answered.wait()

@@ -41,11 +41,13 @@ from ..limits import (
     SILENCE_TIMEOUT,
     SLOWEST_LINK,
 )
-from ..paxos.messages import AcceptorId, Reply, answers
-from ..paxos.requests import FORGET, Array, to_request
+from ..paxos.messages import AcceptorId
+from ..paxos.requests import Array
+from ..wire.codec import is_answer
 from ..wire.epochs import NOTICE, encode_notice, open_notice
 from ..wire.frames import FrameBuffer, open_replies
 from ..wire.greeting import LOWEST, Greeting, encode_hello
+from ..wire.messages import FORGET, AnyReply
 from ..wire.stream import Stream
 from ..wire.tls import Connect
 from ._dial import Dialer
@@ -521,7 +523,7 @@ class Link:
                 self._subscriptions.forget_again(forgotten)
         self._on_answered(pending)
 
-    def _on_replies(self, number: int, replies: dict[int, Reply], more: bool) -> None:
+    def _on_replies(self, number: int, replies: dict[int, AnyReply], more: bool) -> None:
         """Process one part of a response.
 
         Raises:
@@ -534,9 +536,7 @@ class Link:
             raise ProtocolError("a response to a frame that is not outstanding")
         requests = pending.frame.requests
         for index, reply in replies.items():
-            if index >= len(requests) or not answers(
-                reply, to_request(requests[index], self._client)
-            ):
+            if index >= len(requests) or not is_answer(reply, requests[index], self._client):
                 raise ProtocolError("a reply that does not fit its request")
         pending.replies.update(replies)
         if more:

@@ -4,33 +4,22 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Sequence
-from typing import Final
+from typing import Any, Final
 
 import trio
 
-from ..paxos.messages import Reply
-from ..paxos.requests import (
-    FETCH,
-    FOLLOW,
-    KIND,
-    READ_LOG,
-    RECLAIM,
-    SCAN,
-    STATUS,
-    SURVEY,
-    TRACE,
-    TURN,
-    WATCH,
-    Array,
-    implicit_reply,
-    in_protocol_6,
-)
+from ..paxos.requests import KIND, Array, implicit_reply
+from ..wire.codec import in_protocol_6
 from ..wire.frames import encode_requests
 from ..wire.greeting import PROTOCOL_7
-
-_EXPLICIT: Final = frozenset(
-    {FETCH, FOLLOW, READ_LOG, RECLAIM, SCAN, STATUS, SURVEY, TRACE, TURN, WATCH}
+from ..wire.messages import (
+    IMPLICIT,
+    REQUESTS,
+    AnyReply,
+    kinds_with,
 )
+
+_EXPLICIT: Final = REQUESTS.keys() - kinds_with(IMPLICIT)
 """The kinds of requests that have no implicit reply: the response must contain one."""
 
 
@@ -84,7 +73,8 @@ class Pending:
         resent: whether it was sent more than once, so that the acceptor may have seen it before.
         sent: when it was last sent, on trio's clock; ``-inf`` if it was not sent yet.
         waits: whether it is a long poll, which is answered only with a turn or a new version.
-        replies: the explicit replies, by the index of their request.
+        replies: the explicit replies, by the index of their request. The link has checked that each
+            is of a type that answers that request.
         answered: set when the response is complete, or the frame was turned away.
         turned_away: whether the acceptor rejected the frame because its epoch is over. Then there
             are no replies, not even implicit ones.
@@ -108,7 +98,7 @@ class Pending:
         self.resent = False
         self.sent = -math.inf
         self.waits = waits
-        self.replies: dict[int, Reply] = {}
+        self.replies: dict[int, Any] = {}
         self.answered = trio.Event()
         self.turned_away = False
         self._callback: Callable[[Pending], None] | None = None
@@ -127,12 +117,13 @@ class Pending:
             self._callback(self)
 
     @property
-    def last_reply(self) -> Reply | None:
+    def last_reply(self) -> AnyReply | None:
         """The reply to the last request, implicit or explicit; None if there is no response."""
         if self.turned_away or not self.answered.is_set():
             return None
         requests = self.frame.requests
-        return self.replies.get(len(requests) - 1, implicit_reply(requests[-1]))
+        reply: AnyReply = self.replies.get(len(requests) - 1, implicit_reply(requests[-1]))
+        return reply
 
     @property
     def missed(self) -> bool:

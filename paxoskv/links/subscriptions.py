@@ -16,7 +16,7 @@ from typing import Final
 
 import trio
 
-from ..paxos.requests import FORGET
+from ..wire.messages import FORGET
 from .pending import Frame, Pending
 
 GRACE: Final = 0.1

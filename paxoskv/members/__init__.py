@@ -28,9 +28,10 @@ from .._base.tasks import map_concurrently
 from ..client.client import Client
 from ..errors import ChangeRefused, ProtocolError, Unavailable
 from ..limits import MAX_ACCEPTORS, MAX_EPOCH
-from ..paxos.messages import MEMBERS, Proposal, Status
+from ..paxos.messages import MEMBERS, Proposal
 from ..values import decode_value, encode_value
 from ..wire.epochs import epoch_array, read_epoch
+from ..wire.messages import Status
 from ._copier import Copier
 from ._participants import EpochOver, Participants, ask
 

@@ -40,10 +40,9 @@ from ..paxos.messages import (
     Instance,
     Read,
     Request,
-    Status,
     Survey,
-    Trace,
 )
+from ..wire.messages import Status, Trace
 from ._participants import Participants
 
 logger: Final = logging.getLogger(__name__)

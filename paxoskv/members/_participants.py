@@ -15,9 +15,10 @@ from ..client.client import Client
 from ..errors import Unavailable
 from ..limits import MAX_COPY_TIMEOUT
 from ..links.link import Link
-from ..paxos.messages import AcceptorId, Reply, Request, Status
+from ..paxos.messages import AcceptorId
 from ..paxos.quorums import Joint
-from ..paxos.requests import to_array
+from ..wire.codec import to_array
+from ..wire.messages import AnyReply, AnyRequest, Status
 
 logger: Final = logging.getLogger(__name__)
 
@@ -31,10 +32,10 @@ class EpochOver(Exception):  # noqa: N818 - not an error
 async def ask(
     client: Client,
     link: Link,
-    requests: Sequence[Request],
+    requests: Sequence[AnyRequest],
     epoch: int,
     should_give_up: Callable[[], bool],
-) -> Reply | None:
+) -> AnyReply | None:
     """Send requests to one acceptor, and return its reply to the last one.
 
     Returns:
@@ -100,7 +101,7 @@ class Participants:
         self.epoch, self.required = epoch.number, ()
         self._client.cluster.enter(self._client.cluster.id, epoch)
 
-    async def ask(self, acceptor: AcceptorId, *requests: Request) -> Any:
+    async def ask(self, acceptor: AcceptorId, *requests: AnyRequest) -> Any:
         """Return an acceptor's reply to the last request; None: it no longer participates.
 
         Raises:
@@ -132,7 +133,7 @@ class Participants:
         others = self.links.keys() - {acceptor}
         return acceptor not in self.required and self._quorums.reached(others)
 
-    async def ask_all(self, request: Request) -> dict[AcceptorId, Any]:
+    async def ask_all(self, request: AnyRequest) -> dict[AcceptorId, Any]:
         """Call :meth:`ask` for all participants concurrently, and return the replies received."""
         asked = [*self.links]
         replies = await map_concurrently(lambda acceptor: self.ask(acceptor, request), asked)

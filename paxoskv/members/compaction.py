@@ -17,8 +17,9 @@ from .._base.identity import Address
 from .._base.tasks import map_concurrently
 from ..client.client import Client
 from ..errors import ProtocolError
-from ..paxos.messages import AcceptorId, Copy, Reclaim, Reclaimed, Reply, Request, Status
+from ..paxos.messages import AcceptorId, Copy
 from ..wire.greeting import PROTOCOL_7
+from ..wire.messages import AnyReply, AnyRequest, Reclaim, Reclaimed, Status
 from . import current_epoch
 from ._copier import commit_frames
 from ._participants import EpochOver, ask
@@ -89,7 +90,7 @@ class _Compaction:
                 return
             await trio.sleep(_POLL_INTERVAL)
 
-    async def _ask(self, member: AcceptorId, *requests: Request) -> Reply | None:
+    async def _ask(self, member: AcceptorId, *requests: AnyRequest) -> AnyReply | None:
         """Return the reply of a member to the last request; None: it is down, and is skipped."""
         link, cluster = self._links[member], self._client.cluster
 

@@ -16,11 +16,9 @@ from .acceptor import BLANK, Register, answer
 from .eras import ballots_of, is_change, zero_of
 from .messages import (
     FAST,
-    MEMBERS,
     NO_TOP,
     Accept,
     Ballot,
-    Changes,
     Commit,
     Compacted,
     Copy,
@@ -28,37 +26,23 @@ from .messages import (
     Fetch,
     Fetched,
     Find,
-    Follow,
-    Forget,
     Found,
     Instance,
     Inventory,
     Knowledge,
     LatestChosen,
-    LogPage,
     Noted,
     Observation,
     Page,
-    Pass,
     Prepare,
     Proposal,
     ProposalId,
     Read,
-    ReadLog,
-    Reclaim,
-    Reclaimed,
     Reply,
     Request,
     Scan,
-    State,
-    Status,
     Survey,
-    Trace,
-    Traced,
-    Turn,
-    Unanimous,
     Vote,
-    Watch,
 )
 
 MAX_SKIPPED_KEYS: Final = 2048
@@ -281,7 +265,7 @@ class Key:
         return Compacted(latest, proposal, self.top_from(zero))
 
 
-class Keys(Protocol):
+class KeyStore(Protocol):
     """An acceptor's key store. ``paxoskv.storage.keys`` implements it, in memory and on disk."""
 
     def get(self, name: str) -> Key:
@@ -314,7 +298,6 @@ class Acceptor:
     Args:
         keys: the acceptor's key store.
         keep: how many of the newest chosen versions of a key it keeps (rule R9).
-        release: the release of paxoskv that it reports in reply to a :class:`~.messages.Status`.
 
     Attributes:
         keys, keep: the arguments.
@@ -325,14 +308,13 @@ class Acceptor:
             example, ``missed`` was full, or a commit notice referred to an unknown frame.
     """
 
-    __slots__ = ("_release", "epoch", "keep", "keys", "missed", "missed_unknown")
+    __slots__ = ("epoch", "keep", "keys", "missed", "missed_unknown")
 
-    def __init__(self, keys: Keys, keep: int = DEFAULT_KEEP, release: str = "") -> None:
+    def __init__(self, keys: KeyStore, keep: int = DEFAULT_KEEP) -> None:
         assert keep >= 1, "the latest version is always kept"
         self.keys = keys
         self.keep = keep
         self.epoch = 0
-        self._release = release
         self.missed: dict[str, None] = {}
         self.missed_unknown = False
 
@@ -364,18 +346,6 @@ class Acceptor:
                 return Noted()
             case Scan():
                 return self._scan(request, zero)
-            case Turn(name):
-                return self.keys.get(name).latest_chosen()
-            case Watch(name, known):
-                latest = self.keys.get(name).latest_chosen()
-                return latest if latest.ver > known else LatestChosen(NO_TOP, None)
-            case Follow():
-                return Changes(b"", 0, None)  # the feed is kept outside the Paxos core
-            case Pass() | Forget() | Unanimous():
-                return Noted()  # writer queues, watches and the change log are outside the core
-            case Status():
-                count, size = self.keys.statistics()
-                return State(self._release, count - (self.keys.get(MEMBERS).top != NO_TOP), size)
             case Survey(start, some):
                 return self._survey(start, some, zero)
             case Fetch(instances):
@@ -385,12 +355,6 @@ class Acceptor:
                 key.drop_below(ver)
                 self.keys.mark_changed(name, key)
                 return Noted()
-            case Reclaim():
-                return Reclaimed(done=True)  # the Paxos core has no disk space to free
-            case Trace():
-                return Traced(b"", 0, None)  # the vote log is kept outside the Paxos core
-            case ReadLog(cursor):
-                return LogPage(b"", cursor, 0, None, is_saved=False)  # so is the change log
             case _:
                 assert_never(request)
 

@@ -2,7 +2,8 @@
 
 All of them are immutable tuples: they can be compared, hashed, sent and stored.
 The terms are those of Lamport, *Paxos Made Simple* (2001), section 2, and, for
-ballot 0, of his *Fast Paxos* (2006).
+ballot 0, of his *Fast Paxos* (2006). The messages that have no part in consensus are in
+:mod:`paxoskv.wire.messages`.
 """
 
 from __future__ import annotations
@@ -124,51 +125,6 @@ class Scan(NamedTuple):
     live: bool = False
 
 
-class Turn(NamedTuple):
-    """Ask for the write turn of a key. Turns are granted in the order of the requests.
-
-    The reply is sent when the turn is granted. Safety does not depend on turns: the reply may also
-    come earlier, and a client may write the key without a turn.
-    """
-
-    key: str
-
-
-class Pass(NamedTuple):
-    """Pass the write turn of a key to the next client in the writer queue. See :class:`Turn`."""
-
-    key: str
-
-
-class Watch(NamedTuple):
-    """Ask for a version of a key above ``known``. The reply comes when one is chosen."""
-
-    key: str
-    known: int
-
-
-class Forget(NamedTuple):
-    """Cancel the Watch or Follow that the client sent in the frame with this number."""
-
-    number: int
-
-
-class Follow(NamedTuple):
-    """Ask which keys that begin with ``prefix`` have changed. The reply comes once there are some.
-
-    An acceptor numbers the changes of its keys: these numbers are *offsets* in its feed. A feed is
-    not permanent, and ``incarnation`` identifies it. A client that knows no feed yet sends ``b""``.
-    """
-
-    prefix: str
-    incarnation: bytes
-    offset: int
-
-
-class Status(NamedTuple):
-    """Ask an acceptor for its release, its number of keys, and its size on disk."""
-
-
 class Survey(NamedTuple):
     """Ask which instances from ``start`` on have a vote, or are known to be chosen.
 
@@ -191,71 +147,7 @@ class Drop(NamedTuple):
     instance: Instance
 
 
-class Trace(NamedTuple):
-    """Ask for the keys in the vote log since an offset. The fields are as in a :class:`Follow`."""
-
-    incarnation: bytes
-    offset: int
-
-
-class Cursor(NamedTuple):
-    """A reader's position in the change log of an acceptor.
-
-    Attributes:
-        epoch: the number of the epoch in which the cursor is valid.
-        offset: the offset of the next entries.
-        after: the key after which a listing of all keys continues; None: there is no listing.
-    """
-
-    epoch: int
-    offset: int
-    after: str | None
-
-
-class ReadLog(NamedTuple):
-    """Ask for the next page of an acceptor's change log, and for a checkpoint.
-
-    ``checkpoint``: the number from the last reply; None: a checkpoint of all changes so far.
-    """
-
-    cursor: Cursor
-    checkpoint: int | None
-
-
-class Reclaim(NamedTuple):
-    """Ask an acceptor to free the disk space of dropped versions, and whether it has done so."""
-
-
-class Unanimous(NamedTuple):
-    """A hint: every member of the epoch has voted for these versions at ballot 0.
-
-    ``entries`` has keys with versions, as :mod:`paxoskv.wire.changelog` encodes them.
-    """
-
-    entries: bytes
-
-
-Request: TypeAlias = (
-    Read
-    | Prepare
-    | Accept
-    | Commit
-    | Find
-    | Scan
-    | Status
-    | Turn
-    | Pass
-    | Watch
-    | Forget
-    | Follow
-    | Survey
-    | Fetch
-    | Drop
-    | Trace
-    | Reclaim
-    | ReadLog
-    | Unanimous
-)
+Request: TypeAlias = Read | Prepare | Accept | Commit | Find | Scan | Survey | Fetch | Drop
 
 # --- Replies. Most replies about one key carry the acceptor's ``top`` of that key -----
 
@@ -277,7 +169,7 @@ class Promise(NamedTuple):
 class Voted(NamedTuple):
     """Phase 2b: the acceptor has voted for the proposal.
 
-    ``contended``: other clients hold or await the write turn of the key; see :class:`Turn`.
+    ``contended``: a hint that other clients want to write the key. Safety does not depend on it.
     """
 
     top: int
@@ -316,7 +208,7 @@ class Compacted(NamedTuple):
 
 
 class Noted(NamedTuple):
-    """The acknowledgement of a Commit, a Pass, a Forget, a Drop or a Unanimous.
+    """The acknowledgement of a request that asks for nothing, such as a Commit.
 
     An acknowledged commit need not be durable (rule R8).
     """
@@ -334,31 +226,16 @@ class Found(NamedTuple):
 
 
 class LatestChosen(NamedTuple):
-    """The reply to a :class:`Turn`: the latest version that the acceptor knows to be chosen.
+    """The latest version of a key that an acceptor knows to be chosen.
 
-    If it knows none, ``ver`` is :data:`NO_TOP` and ``proposal`` is None. A :class:`Watch` gets
-    that empty reply if the acceptor knows no newer version and will not wait for one.
+    If it knows none, ``ver`` is :data:`NO_TOP` and ``proposal`` is None.
 
-    This reply need not wait for an fsync. The choice depends only on the votes of a quorum, which
-    are already durable, so it holds even if this acceptor loses its record of the choice.
+    As a reply, this need not wait for an fsync. The choice depends only on the votes of a quorum,
+    which are already durable, so it holds even if this acceptor loses its record of the choice.
     """
 
     ver: int
     proposal: Proposal | None
-
-
-class Changes(NamedTuple):
-    """The reply to a :class:`Follow`: the keys that have changed up to ``offset``, in feed order.
-
-    Each key comes with the latest version that the acceptor knows to be chosen, and its proposal.
-    ``items`` is None if the acceptor cannot determine what has changed since the client's offset.
-    The client must then read all keys, and can follow from the offset in this reply.
-    Like :class:`LatestChosen`, this reply need not wait for an fsync.
-    """
-
-    incarnation: bytes
-    offset: int
-    items: tuple[tuple[str, int, Proposal], ...] | None
 
 
 class Page(NamedTuple):
@@ -370,14 +247,6 @@ class Page(NamedTuple):
 
     items: tuple[tuple[str, int, Observation], ...]
     after: str | None
-
-
-class State(NamedTuple):
-    """The reply to a :class:`Status`: release, number of keys, bytes on disk."""
-
-    release: str
-    keys: int
-    size: int
 
 
 class Knowledge(IntEnum):
@@ -415,59 +284,12 @@ class Fetched(NamedTuple):
     items: tuple[Copy | None, ...]
 
 
-class Traced(NamedTuple):
-    """The reply to a :class:`Trace`: the keys up to ``offset``, each with its lowest version.
-
-    ``keys`` is None if the acceptor's vote log does not cover the requested offset.
-    """
-
-    incarnation: bytes
-    offset: int
-    keys: tuple[Instance, ...] | None
-
-
-class LogPage(NamedTuple):
-    """The reply to a :class:`ReadLog`.
-
-    Attributes:
-        entries: keys with their tops, as :mod:`paxoskv.wire.changelog` encodes them.
-        cursor: where the reader continues once it has learned these entries.
-        end: the offset at which the log ends.
-        checkpoint: the number of the requested checkpoint; None: the acceptor keeps no log.
-        is_saved: whether that checkpoint is durable, so that its entries are before ``end``.
-    """
-
-    entries: bytes
-    cursor: Cursor
-    end: int
-    checkpoint: int | None
-    is_saved: bool
-
-
-class Reclaimed(NamedTuple):
-    """The reply to a :class:`Reclaim`. Unless ``done``, the work continues in the background."""
-
-    done: bool
-
-
 WithTop: TypeAlias = Report | Promise | Voted | Refusal | Chosen | Compacted | Found
 
-Reply: TypeAlias = (
-    WithTop
-    | Noted
-    | LatestChosen
-    | Changes
-    | Page
-    | State
-    | Inventory
-    | Fetched
-    | Traced
-    | Reclaimed
-    | LogPage
-)
+Reply: TypeAlias = WithTop | Noted | Page | Inventory | Fetched
 
 
-def answers(reply: Reply, request: Request) -> bool:
+def answers(reply: object, request: Request) -> bool:
     """Return whether an acceptor that follows the protocol may give this reply to this request."""
     match request:
         case Accept() if isinstance(reply, Voted):
@@ -495,24 +317,8 @@ def answers(reply: Reply, request: Request) -> bool:
                     return True
                 case Compacted(latest):
                     return latest > instance.ver
-        case Commit() | Pass() | Forget() | Drop() | Unanimous():
+        case Commit() | Drop():
             return isinstance(reply, Noted)
-        case Turn():
-            match reply:
-                case LatestChosen(ver, proposal):
-                    return (proposal is None) == (ver == NO_TOP)
-        case Watch(_, known):
-            match reply:
-                case LatestChosen(ver, proposal):
-                    return ver == NO_TOP if proposal is None else ver > known
-        case Follow(prefix, incarnation, offset):
-            match reply:
-                case Changes(same, until, changed):
-                    return changed is None or (
-                        same == incarnation
-                        and until >= offset
-                        and all(key.startswith(prefix) for key, _, _ in changed)
-                    )
         case Scan(prefix, after):
             match reply:
                 case Page(items, last):
@@ -522,16 +328,8 @@ def answers(reply: Reply, request: Request) -> bool:
                         and all(low < high for low, high in pairwise((after, *keys)))
                         and (last is None or (last > after and last >= max(keys, default="")))
                     )
-        case Status():
-            return isinstance(reply, State)
         case Survey(start):
             return isinstance(reply, Inventory) and (reply.end is None or reply.end > start)
         case Fetch(instances):
             return isinstance(reply, Fetched) and 0 < len(reply.items) <= len(instances)
-        case Reclaim():
-            return isinstance(reply, Reclaimed)
-        case Trace():
-            return isinstance(reply, Traced)
-        case ReadLog():
-            return isinstance(reply, LogPage)
     return False

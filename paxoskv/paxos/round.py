@@ -21,7 +21,7 @@ from .operation import Backoff, Known, Operation, Outcome
 from .proposer import Proposer
 from .quorums import Quorums
 from .reader import Finder, Reader
-from .requests import ACCEPT, FIND, KIND, READ, Array, implicit_reply
+from .requests import ACCEPT, FETCH, FIND, KIND, READ, SCAN, SURVEY, Array, implicit_reply
 
 
 class Call:
@@ -204,7 +204,7 @@ class Round:
         assert call.operation is not None
         answer = implicit_reply(request) if reply is None else reply
         step: Step
-        if answer is None:
+        if reply is None and request[KIND] in (SCAN, SURVEY, FETCH):
             step = ProtocolError("an acceptor has left out a reply that nobody can guess")
         else:
             try:

@@ -37,10 +37,10 @@ from ..limits import (
     PROGRESS_INTERVAL,
     STALLED_FRAME_TIMEOUT,
 )
-from ..paxos.messages import Follow, Forget, Turn, Watch
 from ..wire.epochs import NOTICE, encode_notice, open_notice
 from ..wire.frames import FrameBuffer, encode_farewell, encode_replies
 from ..wire.greeting import LOWEST, decode_hello, encode_greeting
+from ..wire.messages import Follow, Forget, Turn, Watch
 from ..wire.stream import Stream
 from ..wire.tls import Accept, begins_tls
 from ._sender import Sender

@@ -24,8 +24,9 @@ import cbor2
 from ..errors import StoreDamaged
 from ..limits import KIB, MIB
 from ..paxos.keyspace import Key
-from ..paxos.messages import NO_TOP, AcceptorId, Cursor
+from ..paxos.messages import NO_TOP, AcceptorId
 from ..wire.changelog import encode_entries
+from ..wire.messages import Cursor
 
 if TYPE_CHECKING:
     from ._rocks import Rows

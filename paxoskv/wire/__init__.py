@@ -2,8 +2,9 @@
 
 All input is untrusted. Read the modules in this order:
 
-- :mod:`.messages`: requests and replies as arrays
-- :mod:`.frames`: batches of them, as length-prefixed CBOR
+- :mod:`.messages`: the table of all requests and replies
+- :mod:`.fields`, :mod:`.codec`: what its rows are made of, and the code that interprets them
+- :mod:`.frames`: batches of messages, as length-prefixed CBOR
 - :mod:`.greeting`, :mod:`.epochs`: the handshake, and notices of a new epoch
 - :mod:`.changelog`: the entries of a change log
 - :mod:`.stream`: byte streams

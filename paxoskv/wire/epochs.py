@@ -13,8 +13,8 @@ from .._base.strictcbor import NO_TAGS, decode_one, encode_one
 from ..errors import ProtocolError
 from ..limits import MAX_ACCEPTORS, MAX_ENVELOPE_DEPTH, MAX_EPOCH, MAX_NUMBER
 from ..paxos.eras import is_change
+from .fields import array_of, identifier, integer
 from .frames import frame
-from .messages import array_of, identifier, integer
 
 NOTICE: Final = b"\x82"
 """The first byte of a notice, and of no other payload: the CBOR header of a two-item array."""
@@ -22,7 +22,12 @@ NOTICE: Final = b"\x82"
 
 def encode_notice(epoch: Epoch, number: int | None = None) -> bytes:
     """Encode an epoch notice. ``number`` is that of the frame that it rejects, if any."""
-    return frame(encode_one((number, epoch_array(epoch))))
+    return frame(notice_payload(epoch, number))
+
+
+def notice_payload(epoch: Epoch, number: int | None = None) -> bytes:
+    """Return the payload of a notice: see :func:`encode_notice`."""
+    return encode_one((number, epoch_array(epoch)))
 
 
 def open_notice(payload: bytes) -> tuple[Epoch, int | None]:

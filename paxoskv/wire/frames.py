@@ -25,9 +25,10 @@ from ..limits import (
     MAX_NUMBER,
     MAX_REASON_LENGTH,
 )
-from ..paxos.messages import Reply
 from ..paxos.requests import Array
-from .messages import integer, read_reply, reply_array, shown, text
+from .codec import read_reply, reply_array
+from .fields import integer, shown, text
+from .messages import AnyReply
 
 _HEADER_BYTES: Final = 4
 
@@ -116,7 +117,14 @@ def encode_requests(
             followed by the indexes of any that were not.
         epoch: the number of the epoch that the requests belong to.
     """
-    return frame(encode_one((epoch, number, requests, chosen)))
+    return frame(requests_payload(number, requests, chosen, epoch))
+
+
+def requests_payload(
+    number: int, requests: Sequence[Array], chosen: Sequence[Sequence[int]] = (), epoch: int = 0
+) -> bytes:
+    """Return the payload of a frame of requests: see :func:`encode_requests`."""
+    return encode_one((epoch, number, requests, chosen))
 
 
 def open_requests(payload: bytes) -> tuple[int, int, list[Any], list[list[int]]]:
@@ -144,7 +152,7 @@ def open_requests(payload: bytes) -> tuple[int, int, list[Any], list[list[int]]]
 # --- From an acceptor to a client ----------------------------------------------------
 
 
-def encode_replies(number: int, replies: Sequence[tuple[int, Reply]], *, more: bool) -> bytes:
+def encode_replies(number: int, replies: Sequence[tuple[int, AnyReply]], *, more: bool) -> bytes:
     """Encode a response to a frame, or one part of that response.
 
     Args:
@@ -158,7 +166,7 @@ def encode_replies(number: int, replies: Sequence[tuple[int, Reply]], *, more: b
     return frame(encode_one((number, arrays, more)))
 
 
-def open_replies(payload: bytes) -> tuple[int, dict[int, Reply], bool]:
+def open_replies(payload: bytes) -> tuple[int, dict[int, AnyReply], bool]:
     """Decode a frame of replies.
 
     Returns:
@@ -173,7 +181,7 @@ def open_replies(payload: bytes) -> tuple[int, dict[int, Reply], bool]:
         return int.from_bytes(b"".join(found.groups(b"")), "big"), {}, False
     match decode_one(payload, NO_TAGS, MAX_ENVELOPE_DEPTH):
         case [number, pairs, more] if type(pairs) is list and type(more) is bool:
-            replies: dict[int, Reply] = {}
+            replies: dict[int, AnyReply] = {}
             for pair in pairs:
                 if type(pair) is not list or len(pair) != 2:
                     raise ProtocolError(f"expected [index, reply], not {shown(pair)}")

@@ -19,8 +19,8 @@ from .._base.strictcbor import NO_TAGS, decode_one, encode_one
 from ..errors import ProtocolError
 from ..limits import MAX_ENVELOPE_DEPTH, MAX_REASON_LENGTH, MAX_VERSION
 from .epochs import epoch_array, read_epoch
+from .fields import identifier, integer, shown, text
 from .frames import frame
-from .messages import identifier, integer, shown, text
 
 PROTOCOL: Final = "paxoskv"
 LOWEST: Final = 6

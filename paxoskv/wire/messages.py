@@ -1,611 +1,450 @@
-"""Conversion between messages and arrays of plain values, with validation of every field.
+"""Every message of the protocol, declared once: its kind, its fields, and how it is answered.
 
-A message is an array that begins with a small integer, its kind; ``docs/protocol.md`` lists them.
-Requests are described in :mod:`paxoskv.paxos.requests`. The functions that read messages treat
-their input as untrusted. They raise :class:`ProtocolError` for anything that is not exactly one of
-these arrays, with each number in its range.
+A message is an array that begins with a small integer, its kind. The classes of the Paxos messages
+are in :mod:`paxoskv.paxos.messages`. Those of an acceptor's other services come first here, and
+the two tables follow: ``docs/protocol.md`` has the same. :mod:`.codec` interprets them.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from inspect import signature
-from typing import Any, Final, TypeAlias, TypeVar, assert_never
+from enum import Flag, auto
+from typing import Any, Final, NamedTuple, TypeAlias
 
-from .._base.identity import ID_BYTES
+from .. import limits
 from ..errors import ProtocolError
-from ..limits import (
-    MAX_BALLOT,
-    MAX_BATCH_BYTES,
-    MAX_ENCODED_VALUE_BYTES,
-    MAX_EPOCH,
-    MAX_KEY_BYTES,
-    MAX_NUMBER,
-    MAX_PAGE_KEYS,
-    MAX_REASON_LENGTH,
-    MAX_STORE_BYTES,
-    MAX_VERSION,
-    MAX_VOTE_LOG_PAGE,
+from ..paxos import messages as paxos
+from ..paxos.messages import NO_TOP, Instance, Proposal, ProposalId, answers
+from ..paxos.requests import ACCEPT, COMMIT, DROP, FETCH, FIND, PREPARE, READ, SCAN, SURVEY
+from .fields import (
+    Field,
+    Item,
+    Record,
+    array_of,
+    between,
+    binary,
+    boolean,
+    identifier,
+    integer,
+    many,
+    nested,
+    optional,
+    string,
+    text,
+    trailing,
 )
-from ..paxos.messages import (
-    END,
-    FAST,
-    NO_TOP,
-    Accept,
-    Ballot,
-    Changes,
-    Chosen,
-    Commit,
-    Compacted,
-    Copy,
-    Cursor,
-    Drop,
-    Fetch,
-    Fetched,
-    Find,
-    Follow,
-    Forget,
-    Found,
-    Instance,
-    Inventory,
-    Knowledge,
-    LatestChosen,
-    LogPage,
-    Noted,
-    Observation,
-    Page,
-    Pass,
-    Prepare,
-    Promise,
-    Proposal,
-    ProposalId,
-    Read,
-    ReadLog,
-    Reclaim,
-    Reclaimed,
-    Refusal,
-    Reply,
-    Report,
-    Request,
-    Scan,
-    State,
-    Status,
-    Survey,
-    Trace,
-    Traced,
-    Turn,
-    Unanimous,
-    Vote,
-    Voted,
-    Watch,
-)
-from ..paxos.requests import KIND
 
-_MessageT = TypeVar("_MessageT")
-_Kinds: TypeAlias = Sequence[tuple[range, Callable[..., _MessageT]]]
-
-# --- Requests ----------------------------------------------------------------------
+# --- Write turns ----------------------------------------------------------------------
 
 
-def read_request(array: Any, sender: bytes) -> Request:
-    """Validate an untrusted array, and return the request that it encodes.
+class Turn(NamedTuple):
+    """Ask for the write turn of a key. Turns are granted in the order of the requests.
 
-    Args:
-        array: the array.
-        sender: the id of the client that sent it.
-
-    Raises:
-        ProtocolError: the array is not a valid request.
+    The reply is sent when the turn is granted. Safety does not depend on turns: the reply may also
+    come earlier, and a client may write the key without a turn.
     """
-    return _message(array, _REQUESTS, sender)
+
+    key: str
 
 
-def _message(array: Any, kinds: _Kinds[_MessageT], *given: bytes) -> _MessageT:
-    if type(array) is not list or not array:
-        raise ProtocolError("a message is an array that begins with its kind")
-    kind = array[KIND]
-    if type(kind) is not int or not 0 <= kind < len(kinds):
-        raise ProtocolError(f"there is no message of kind {shown(kind)} here")
-    fields, build = kinds[kind]
-    if len(array) not in fields:
-        raise ProtocolError(f"a message of kind {kind} does not have {len(array)} fields here")
-    return build(*given, *array[1:])
+class Pass(NamedTuple):
+    """Pass the write turn of a key to the next client in the writer queue. See :class:`Turn`."""
+
+    key: str
 
 
-def _read(_: bytes, key: Any, ver: Any) -> Read:
-    return Read(_instance(key, ver))
+# --- Watches --------------------------------------------------------------------------
 
 
-def _prepare(sender: bytes, key: Any, ver: Any, n: Any) -> Prepare:
-    return Prepare(_instance(key, ver), Ballot(integer(n, 1, MAX_BALLOT), sender))
+class Watch(NamedTuple):
+    """Ask for a version of a key above ``known``. The reply comes when one is chosen.
+
+    The reply is empty if the acceptor knows no newer version and will not wait for one.
+    """
+
+    key: str
+    known: int
 
 
-def _accept(
-    sender: bytes, key: Any, ver: Any, n: Any, owner: Any, serial: Any, value: Any, append: Any
-) -> Accept:
-    ballot = Ballot(integer(n, 1, MAX_BALLOT), sender) if n != 0 or type(n) is not int else FAST
-    proposal = _proposal(sender if owner is None else owner, serial, value)
-    return Accept(_instance(key, ver), ballot, proposal, _bool(append))
+class Follow(NamedTuple):
+    """Ask which keys that begin with ``prefix`` have changed. The reply comes once there are some.
+
+    An acceptor numbers the changes of its keys: these numbers are *offsets* in its feed. A feed is
+    not permanent, and ``incarnation`` identifies it. A client that knows no feed yet sends ``b""``.
+    """
+
+    prefix: str
+    incarnation: bytes
+    offset: int
 
 
-def _commit(sender: bytes, key: Any, ver: Any, owner: Any, serial: Any, *value: Any) -> Commit:
-    id_ = _proposal_id(sender if owner is None else owner, serial)
-    proposal = Proposal(id_, _value(value[0])) if value else None
-    return Commit(_instance(key, ver), id_, proposal)
+class Changes(NamedTuple):
+    """The reply to a :class:`Follow`: the keys that have changed up to ``offset``, in feed order.
+
+    Each key comes with the latest version that the acceptor knows to be chosen, and its proposal.
+    ``items`` is None if the acceptor cannot determine what has changed since the client's offset.
+    The client must then read all keys, and can follow from the offset in this reply.
+    Like :class:`.LatestChosen`, this reply need not wait for an fsync.
+    """
+
+    incarnation: bytes
+    offset: int
+    items: tuple[tuple[str, int, Proposal], ...] | None
 
 
-def _find(_: bytes, key: Any, below: Any, known: Any) -> Find:
-    integer(known, NO_TOP, MAX_VERSION)
-    return Find(_name(key), integer(below, 1, END))
+class Forget(NamedTuple):
+    """Cancel the Watch or Follow that the client sent in the frame with this number."""
+
+    number: int
 
 
-def _scan(_: bytes, prefix: Any, after: Any, *live: Any) -> Scan:
-    return Scan(_name(prefix), _name(after), *map(_bool, live))
+# --- The vote log ---------------------------------------------------------------------
 
 
-def _status(_: bytes) -> Status:
-    return Status()
+class Trace(NamedTuple):
+    """Ask for the keys in the vote log since an offset. The fields are as in a :class:`Follow`."""
+
+    incarnation: bytes
+    offset: int
 
 
-def _turn(_: bytes, key: Any) -> Turn:
-    return Turn(_key(key))
+class Traced(NamedTuple):
+    """The reply to a :class:`Trace`: the keys up to ``offset``, each with its lowest version.
+
+    ``keys`` is None if the acceptor's vote log does not cover the requested offset.
+    """
+
+    incarnation: bytes
+    offset: int
+    keys: tuple[Instance, ...] | None
 
 
-def _pass(_: bytes, key: Any) -> Pass:
-    return Pass(_key(key))
+# --- The change log -------------------------------------------------------------------
 
 
-def _watch(_: bytes, key: Any, known: Any) -> Watch:
-    return Watch(_key(key), _top(known))
+class Cursor(NamedTuple):
+    """A reader's position in the change log of an acceptor.
+
+    Attributes:
+        epoch: the number of the epoch in which the cursor is valid.
+        offset: the offset of the next entries.
+        after: the key after which a listing of all keys continues; None: there is no listing.
+    """
+
+    epoch: int
+    offset: int
+    after: str | None
 
 
-def _forget(_: bytes, number: Any) -> Forget:
-    return Forget(integer(number, 0, MAX_NUMBER))
+class ReadLog(NamedTuple):
+    """Ask for the next page of an acceptor's change log, and for a checkpoint.
+
+    ``checkpoint``: the number from the last reply; None: a checkpoint of all changes so far.
+    """
+
+    cursor: Cursor
+    checkpoint: int | None
 
 
-def _follow(_: bytes, prefix: Any, incarnation: Any, offset: Any) -> Follow:
-    return Follow(_name(prefix), _incarnation(incarnation), integer(offset, 0, MAX_NUMBER))
+class LogPage(NamedTuple):
+    """The reply to a :class:`ReadLog`.
+
+    Attributes:
+        entries: keys with their tops, as :mod:`paxoskv.wire.changelog` encodes them.
+        cursor: where the reader continues once it has learned these entries.
+        end: the offset at which the log ends.
+        checkpoint: the number of the requested checkpoint; None: the acceptor keeps no log.
+        is_saved: whether that checkpoint is durable, so that its entries are before ``end``.
+    """
+
+    entries: bytes
+    cursor: Cursor
+    end: int
+    checkpoint: int | None
+    is_saved: bool
 
 
-def _survey(_: bytes, key: Any, ver: Any, keys: Any) -> Survey:
-    return Survey(_instance(key, ver), _instances(keys, 0, MAX_PAGE_KEYS))
+class Unanimous(NamedTuple):
+    """A hint: every member of the epoch has voted for these versions at ballot 0.
+
+    ``entries`` has keys with versions, as :mod:`paxoskv.wire.changelog` encodes them.
+    """
+
+    entries: bytes
 
 
-def _fetch(_: bytes, instances: Any) -> Fetch:
-    return Fetch(_instances(instances, 1, MAX_PAGE_KEYS))
+# --- Operations -----------------------------------------------------------------------
 
 
-def _drop(_: bytes, key: Any, ver: Any) -> Drop:
-    return Drop(_instance(key, ver))
+class Status(NamedTuple):
+    """Ask an acceptor for its release, its number of keys, and its size on disk."""
 
 
-def _trace(_: bytes, incarnation: Any, offset: Any) -> Trace:
-    return Trace(_incarnation(incarnation), integer(offset, 0, MAX_NUMBER))
+class State(NamedTuple):
+    """The reply to a :class:`Status`: release, number of keys, bytes on disk."""
+
+    release: str
+    keys: int
+    size: int
 
 
-def _read_log(_: bytes, epoch: Any, offset: Any, after: Any, checkpoint: Any) -> ReadLog:
-    number = None if checkpoint is None else integer(checkpoint, 0, MAX_NUMBER)
-    return ReadLog(_cursor(epoch, offset, after), number)
+class Reclaim(NamedTuple):
+    """Ask an acceptor to free the disk space of dropped versions, and whether it has done so."""
 
 
-def _reclaim(_: bytes) -> Reclaim:
-    return Reclaim()
+class Reclaimed(NamedTuple):
+    """The reply to a :class:`Reclaim`. Unless ``done``, the work continues in the background."""
+
+    done: bool
 
 
-def _unanimous(_: bytes, entries: Any) -> Unanimous:
-    if type(entries) is not bytes or len(entries) > MAX_BATCH_BYTES:
-        raise ProtocolError(f"expected at most {MAX_BATCH_BYTES} bytes, not {shown(entries)}")
-    return Unanimous(entries)
+AnyRequest: TypeAlias = (
+    paxos.Request
+    | (Turn | Pass | Watch | Follow | Forget)
+    | (Trace | ReadLog | Unanimous | Status | Reclaim)
+)
+AnyReply: TypeAlias = (
+    paxos.Reply | paxos.LatestChosen | Changes | Traced | LogPage | State | Reclaimed
+)
+
+# --- Fields ---------------------------------------------------------------------------
 
 
-# --- Replies -----------------------------------------------------------------------
+def _ballot(n: int, proposer: bytes) -> paxos.Ballot:
+    if len(proposer) != (limits.ID_BYTES if n else 0):
+        raise ProtocolError("every ballot but 0 has the id of its proposer")
+    return paxos.Ballot(n, proposer) if n else paxos.FAST
 
 
-def reply_array(reply: Reply) -> tuple[object, ...]:
-    """Return the array for a reply."""
-    match reply:  # the most frequent first
-        case Voted():
-            return (2, *reply)
-        case Found():
-            ver, observation, top = reply
-            return (7, ver, _observation_array(observation), top)
-        case Report(voted, top):
-            return (0, _observation_array(voted), top)
-        case Promise(voted, top):
-            return (1, _observation_array(voted), top)
-        case Refusal((n, proposer), voted, top):
-            return (3, n, proposer, _observation_array(voted), top)
-        case Chosen(((owner, serial), value), top):
-            return (4, owner, serial, value, top)
-        case Compacted(latest, ((owner, serial), value), top):
-            return (5, latest, owner, serial, value, top)
-        case Noted():
-            return (6,)
-        case Page(items, after):
-            return (
-                8,
-                [(key, ver, _observation_array(observation)) for key, ver, observation in items],
-                after,
-            )
-        case State(release, keys, size):
-            return (9, release, keys, size)
-        case LatestChosen(ver, proposal):
-            return (10, ver, _observation_array(proposal))
-        case Changes(incarnation, offset, items):
-            changed = (
-                None
-                if items is None
-                else [(key, ver, _observation_array(chosen)) for key, ver, chosen in items]
-            )
-            return (11, incarnation, offset, changed)
-        case Inventory(inventory, end):
-            return (12, [(key, ver, int(has)) for key, ver, has in inventory], end)
-        case Fetched(copies):
-            return (13, [None if copy is None else _copy_array(copy) for copy in copies])
-        case Traced():
-            return (14, *reply)
-        case LogPage():
-            return (15, *reply)
-        case Reclaimed(done):
-            return (16, done)
-        case _:
-            assert_never(reply)
+BOOL: Final = Item(boolean)
+ID: Final = Item(identifier)
+KEY: Final = string(limits.MAX_KEY_BYTES, least=1)
+NAME: Final = string(limits.MAX_KEY_BYTES)  # a key, a prefix, or the membership key
+VALUE: Final = optional(binary(limits.MAX_ENCODED_VALUE_BYTES))
+VERSION: Final = between(0, limits.MAX_VERSION)
+TOP: Final = between(NO_TOP, limits.MAX_VERSION)
+N: Final = between(0, limits.MAX_BALLOT)  # the number of a ballot
+SERIAL: Final = between(1, limits.MAX_BALLOT)
+NUMBER: Final = between(0, limits.MAX_NUMBER)
+COUNT: Final = between(0, limits.MAX_STORE_BYTES)
+RELEASE: Final = Item(lambda item: text(item, limits.MAX_REASON_LENGTH))
+INCARNATION: Final = Item(lambda item: item if item == b"" else identifier(item))
+_KNOWLEDGE: Final = tuple(paxos.Knowledge)
+KNOWLEDGE: Final = Item(lambda item: _KNOWLEDGE[integer(item, 0, len(_KNOWLEDGE) - 1)], int)
+
+INSTANCE: Final = Record(Instance, NAME, VERSION)
+BALLOT: Final = Record(_ballot, N, binary(limits.ID_BYTES))
+PROPOSAL: Final = Record(Proposal, Record(ProposalId, ID, SERIAL), VALUE)
+CURSOR: Final = Record(Cursor, between(0, limits.MAX_EPOCH), NUMBER, optional(NAME))
+PAIR: Final = nested(INSTANCE)
+_VOTE: Final = Record(paxos.Vote, BALLOT, PROPOSAL, BOOL)
+VOTE: Final = nested(_VOTE)
+
+# Every uncached read has an observation, and every key of a scan or a copy has an entry. With
+# `nested`, they would take twice as long, so these fields are written out.
 
 
-def _copy_array(copy: Copy) -> tuple[object, ...]:
+def _read_observation(item: Any) -> Any:
+    match item:
+        case [owner, serial, value]:
+            return Proposal(ProposalId(identifier(owner), SERIAL.read(serial)), VALUE.read(value))
+    return VOTE.read(item)
+
+
+def _write_observation(observation: paxos.Observation) -> object:
+    if type(observation) is Proposal:
+        (owner, serial), value = observation
+        return owner, serial, value
+    return _VOTE.write(observation)
+
+
+def _read_chosen(item: Any) -> Any:
+    return _read_observation(array_of(item, 3, 3))
+
+
+def _read_copy(item: Any) -> paxos.Copy:
+    ver, *chosen, is_floor = array_of(item, 5, 5)
+    return paxos.Copy(VERSION.read(ver), _read_observation(chosen), boolean(is_floor))
+
+
+def _write_copy(copy: paxos.Copy) -> object:
     ver, ((owner, serial), value), is_floor = copy
     return ver, owner, serial, value, is_floor
 
 
-def _observation_array(observation: Observation | None) -> tuple[object, ...] | None:
-    match observation:
-        case None:
-            return None
-        case Proposal():
-            (owner, serial), value = observation
-            return (owner, serial, value)
-        case Vote():
-            (n, proposer), ((owner, serial), value), append = observation
-            return (n, proposer, owner, serial, value, append)
+def _entry(key: Item, content: Item) -> Item:
+    """Return a field for ``[key, version, content]``."""
+    read_key, read_version, (read_content, write_content, _) = key.read, VERSION.read, content
+
+    def read(item: Any) -> object:
+        name, ver, rest = array_of(item, 3, 3)
+        return read_key(name), read_version(ver), read_content(rest)
+
+    assert write_content is not None
+    return Item(read, lambda entry: (entry[0], entry[1], write_content(entry[2])))
 
 
-def read_reply(array: Any) -> Reply:
-    """Validate an untrusted array, and return the reply that it encodes.
+OBSERVATION: Final = Item(_read_observation, _write_observation)
+CHOSEN: Final = Item(_read_chosen, _write_observation)
+COPY: Final = Item(_read_copy, _write_copy)
 
-    Raises:
-        ProtocolError: the array is not a valid reply.
+
+def _page(field: Item, least: int = 0) -> Item:
+    return many(field, limits.MAX_PAGE_KEYS, least)
+
+
+# --- Requests -------------------------------------------------------------------------
+
+
+class Trait(Flag):
+    """How an acceptor answers a kind of request."""
+
+    SYNC = auto()  # the reply waits until the state behind it is on disk (R1)
+    JOURNAL = auto()  # it may change a key, so its frame goes into the journal
+    DEFER = auto()  # it searches the store, or concerns a wait; it must not change a key
+    IMPLICIT = auto()  # its usual reply is omitted: see `implicit_reply`
+
+
+SYNC, JOURNAL, DEFER, IMPLICIT = Trait
+
+
+class Kind(NamedTuple):
+    """A row of the table of requests.
+
+    Attributes:
+        message: the class of the request.
+        record: the items of its array, after the kind.
+        traits: how an acceptor answers it.
+        is_answer: takes a reply and the request; returns whether an acceptor may answer so.
     """
-    return _message(array, _REPLIES)
+
+    message: type[AnyRequest]
+    record: Record
+    traits: Trait
+    is_answer: Callable[[Any, Any], bool]
 
 
-def _report(voted: Any, top: Any) -> Report:
-    return Report(_vote(voted), _top(top))
+REQUESTS: Final[dict[int, Kind]] = {}
+"""The table of requests, by kind."""
 
 
-def _promise(voted: Any, top: Any) -> Promise:
-    return Promise(_vote(voted), _top(top))
+def _request(
+    kind: int,
+    message: type[AnyRequest],
+    fields: Sequence[Field],
+    traits: Trait,
+    is_answer: Callable[[Any, Any], bool] = answers,
+) -> int:
+    assert kind not in REQUESTS, "each request has a kind of its own"
+    REQUESTS[kind] = Kind(message, Record(message, *fields), traits, is_answer)
+    return kind
 
 
-def _voted(top: Any, contended: Any) -> Voted:
-    return Voted(_top(top), _bool(contended))
+def _any(reply_type: type[AnyReply]) -> Callable[[AnyReply, object], bool]:
+    return lambda reply, _: type(reply) is reply_type
 
 
-def _refusal(n: Any, proposer: Any, voted: Any, top: Any) -> Refusal:
-    return Refusal(_ballot(n, proposer), _vote(voted), _top(top))
+def _answers_turn(reply: AnyReply, _: Turn) -> bool:
+    return type(reply) is paxos.LatestChosen and (reply.proposal is None) == (reply.ver == NO_TOP)
 
 
-def _chosen(owner: Any, serial: Any, value: Any, top: Any) -> Chosen:
-    return Chosen(_proposal(owner, serial, value), _top(top))
-
-
-def _compacted(latest: Any, owner: Any, serial: Any, value: Any, top: Any) -> Compacted:
-    proposal = _proposal(owner, serial, value)
-    return Compacted(integer(latest, 0, MAX_VERSION), proposal, _top(top))
-
-
-def _noted() -> Noted:
-    return Noted()
-
-
-def _found(ver: Any, observation: Any, top: Any) -> Found:
-    return Found(_top(ver), _observation(observation), _top(top))
-
-
-def _page(items: Any, after: Any) -> Page:
-    if type(items) is not list or len(items) > MAX_PAGE_KEYS:
-        raise ProtocolError(f"expected at most {MAX_PAGE_KEYS} keys, not {shown(items)}")
-    return Page(tuple(map(_page_item, items)), None if after is None else _key(after))
-
-
-def _page_item(item: Any) -> tuple[str, int, Observation]:
-    if type(item) is not list or len(item) != 3:
-        raise ProtocolError(f"expected [key, version, sight], not {shown(item)}")
-    key, ver, encoded = item
-    observation = _observation(encoded)
-    if observation is None:
-        raise ProtocolError("a page shows only what there is")
-    return _key(key), integer(ver, 0, MAX_VERSION), observation
-
-
-def _state(release: Any, keys: Any, size: Any) -> State:
-    return State(
-        text(release, MAX_REASON_LENGTH),
-        integer(keys, 0, MAX_STORE_BYTES),
-        integer(size, 0, MAX_STORE_BYTES),
+def _answers_watch(reply: AnyReply, watch: Watch) -> bool:
+    return type(reply) is paxos.LatestChosen and (
+        reply.ver == NO_TOP if reply.proposal is None else reply.ver > watch.known
     )
 
 
-def _told(ver: Any, proposal: Any) -> LatestChosen:
-    observation = _observation(proposal)
-    if isinstance(observation, Vote):
-        raise ProtocolError("a vote is nothing that can be told")
-    return LatestChosen(_top(ver), observation)
-
-
-def _changes(incarnation: Any, offset: Any, items: Any) -> Changes:
-    changed = None if items is None else _page(items, None).items
-    if any(isinstance(observation, Vote) for _, _, observation in changed or ()):
-        raise ProtocolError("a vote is nothing that can be told")
-    return Changes(_incarnation(incarnation), integer(offset, 0, MAX_NUMBER), changed)  # type: ignore[arg-type]
-
-
-def _inventory(items: Any, end: Any) -> Inventory:
-    inventory = (*map(_inventory_item, array_of(items, 0, MAX_PAGE_KEYS)),)
-    return Inventory(inventory, None if end is None else _instance(*array_of(end, 2, 2)))
-
-
-_KNOWLEDGE: Final = tuple(Knowledge)
-
-
-def _inventory_item(item: Any) -> tuple[str, int, Knowledge]:
-    key, ver, has = array_of(item, 3, 3)
-    return (
-        _name(key),
-        integer(ver, 0, MAX_VERSION),
-        _KNOWLEDGE[integer(has, 0, len(_KNOWLEDGE) - 1)],
+def _answers_follow(reply: AnyReply, follow: Follow) -> bool:
+    return type(reply) is Changes and (
+        reply.items is None
+        or (
+            reply.incarnation == follow.incarnation
+            and reply.offset >= follow.offset
+            and all(key.startswith(follow.prefix) for key, _, _ in reply.items)
+        )
     )
 
 
-def _fetched(items: Any) -> Fetched:
-    return Fetched((*map(_copy, array_of(items, 1, MAX_PAGE_KEYS)),))
+_NOTED: Final = _any(paxos.Noted)
+_OWN_ID: Final = optional(ID), SERIAL  # of a proposal; null stands for the sender
+
+# fmt: off
+_request(READ,    paxos.Read,    [INSTANCE],                            SYNC | IMPLICIT)
+_request(PREPARE, paxos.Prepare, [INSTANCE, SERIAL],                    SYNC | IMPLICIT | JOURNAL)
+_request(ACCEPT,  paxos.Accept,  [INSTANCE, N, *_OWN_ID, VALUE, BOOL],  SYNC | IMPLICIT | JOURNAL)
+_request(COMMIT,  paxos.Commit,  [INSTANCE, *_OWN_ID, trailing(VALUE)],        IMPLICIT | JOURNAL)
+_request(FIND,    paxos.Find,    [NAME, between(1, paxos.END), TOP],    SYNC | IMPLICIT)
+_request(SCAN,    paxos.Scan,    [NAME, NAME, trailing(BOOL)],          SYNC | DEFER)
+_request(SURVEY,  paxos.Survey,  [INSTANCE, _page(PAIR)],               SYNC | DEFER)
+_request(FETCH,   paxos.Fetch,   [_page(PAIR, least=1)],                SYNC | DEFER)
+_request(DROP,    paxos.Drop,    [INSTANCE],                            SYNC | IMPLICIT | JOURNAL)
+
+STATUS    = _request(6,  Status,    [],                          SYNC | DEFER,     _any(State))
+TURN      = _request(7,  Turn,      [KEY],                       DEFER,            _answers_turn)
+PASS      = _request(8,  Pass,      [KEY],                       IMPLICIT,         _NOTED)
+WATCH     = _request(9,  Watch,     [KEY, TOP],                  DEFER,            _answers_watch)
+FORGET    = _request(10, Forget,    [NUMBER],                    DEFER | IMPLICIT, _NOTED)
+FOLLOW    = _request(11, Follow,    [NAME, INCARNATION, NUMBER], DEFER,            _answers_follow)
+TRACE     = _request(15, Trace,     [INCARNATION, NUMBER],       SYNC | DEFER,     _any(Traced))
+READ_LOG  = _request(16, ReadLog,   [CURSOR, optional(NUMBER)],  DEFER,            _any(LogPage))
+RECLAIM   = _request(17, Reclaim,   [],                          SYNC | DEFER,     _any(Reclaimed))
+UNANIMOUS = _request(18, Unanimous, [binary(limits.MAX_BATCH_BYTES)], IMPLICIT,    _NOTED)
+# fmt: on
 
 
-def _copy(item: Any) -> Copy | None:
-    if item is None:
-        return None
-    ver, owner, serial, value, is_floor = array_of(item, 5, 5)
-    return Copy(integer(ver, 0, MAX_VERSION), _proposal(owner, serial, value), _bool(is_floor))
+def kinds_with(trait: Trait) -> frozenset[int]:
+    """Return the kinds of the requests that have a trait."""
+    return frozenset(kind for kind, each in REQUESTS.items() if trait in each.traits)
 
 
-def _traced(incarnation: Any, offset: Any, keys: Any) -> Traced:
-    firsts = None if keys is None else _instances(keys, 0, MAX_VOTE_LOG_PAGE)
-    return Traced(_incarnation(incarnation), integer(offset, 0, MAX_NUMBER), firsts)
+# --- Replies --------------------------------------------------------------------------
+
+_ENTRIES: Final = binary(limits.MAX_FRAME_BYTES)
+
+REPLIES: Final = {
+    0: Record(paxos.Report, optional(VOTE), TOP),
+    1: Record(paxos.Promise, optional(VOTE), TOP),
+    2: Record(paxos.Voted, TOP, BOOL),
+    3: Record(paxos.Refusal, BALLOT, optional(VOTE), TOP),
+    4: Record(paxos.Chosen, PROPOSAL, TOP),
+    5: Record(paxos.Compacted, VERSION, PROPOSAL, TOP),
+    6: Record(paxos.Noted),
+    7: Record(paxos.Found, TOP, optional(OBSERVATION), TOP),
+    8: Record(paxos.Page, _page(_entry(KEY, OBSERVATION)), optional(KEY)),
+    9: Record(State, RELEASE, COUNT, COUNT),
+    10: Record(paxos.LatestChosen, TOP, optional(CHOSEN)),
+    11: Record(Changes, INCARNATION, NUMBER, optional(_page(_entry(KEY, CHOSEN)))),
+    12: Record(paxos.Inventory, _page(_entry(NAME, KNOWLEDGE)), optional(PAIR)),
+    13: Record(paxos.Fetched, _page(optional(COPY), least=1)),
+    14: Record(Traced, INCARNATION, NUMBER, optional(many(PAIR, limits.MAX_VOTE_LOG_PAGE))),
+    15: Record(LogPage, _ENTRIES, nested(CURSOR), NUMBER, optional(NUMBER), BOOL),
+    16: Record(Reclaimed, BOOL),
+}
+"""The table of replies, by kind."""
 
 
-def _log_page(entries: Any, cursor: Any, end: Any, checkpoint: Any, is_saved: Any) -> LogPage:
-    if type(entries) is not bytes:
-        raise ProtocolError(f"expected entries of a change log, not {shown(entries)}")
-    return LogPage(
-        entries,
-        _cursor(*array_of(cursor, 3, 3)),
-        integer(end, 0, MAX_NUMBER),
-        None if checkpoint is None else integer(checkpoint, 0, MAX_NUMBER),
-        _bool(is_saved),
-    )
-
-
-def _reclaimed(done: Any) -> Reclaimed:
-    return Reclaimed(_bool(done))
-
-
-def _by_kind(*functions: Callable[..., _MessageT], given: int = 0) -> _Kinds[_MessageT]:
-    """Pair each decoder function with the array lengths that it accepts.
-
-    Args:
-        *functions: take the items of the array after the first, which is the kind.
-        given: how many arguments they get before these items.
-    """
-    kinds = []
-    for function in functions:
-        parameters = signature(function).parameters.values()
-        most = 1 + len(parameters) - given
-        may_lack_one = any(each.kind is each.VAR_POSITIONAL for each in parameters)
-        kinds.append((range(most - may_lack_one, most + 1), function))
-    return kinds
-
-
-# The index is the kind of the message. Each function validates the fields and builds the message.
-_REQUESTS: Final[_Kinds[Request]] = _by_kind(
-    _read,
-    _prepare,
-    _accept,
-    _commit,
-    _find,
-    _scan,
-    _status,
-    _turn,
-    _pass,
-    _watch,
-    _forget,
-    _follow,
-    _survey,
-    _fetch,
-    _drop,
-    _trace,
-    _read_log,
-    _reclaim,
-    _unanimous,
-    given=1,
-)
-_REPLIES: Final[_Kinds[Reply]] = _by_kind(
-    _report,
-    _promise,
-    _voted,
-    _refusal,
-    _chosen,
-    _compacted,
-    _noted,
-    _found,
-    _page,
-    _state,
-    _told,
-    _changes,
-    _inventory,
-    _fetched,
-    _traced,
-    _log_page,
-    _reclaimed,
-)
-
-# --- Fields ------------------------------------------------------------------------
-
-
-def integer(item: Any, low: int, high: int) -> int:
-    """Return ``item`` if it is an integer in this range, or raise :class:`ProtocolError`."""
-    if type(item) is int and low <= item <= high:
-        return item
-    raise ProtocolError(f"expected an integer from {low} to {high}, not {shown(item)}")
-
-
-def array_of(item: Any, least: int, most: int) -> list[Any]:
-    """Return ``item`` if it is an array with a length in range, or raise :class:`ProtocolError`."""
-    if type(item) is list and least <= len(item) <= most:
-        return item
-    raise ProtocolError(f"expected an array of {least} to {most} items, not {shown(item)}")
-
-
-def identifier(item: Any) -> bytes:
-    """Return ``item`` if it is a valid id, or raise :class:`ProtocolError`."""
-    if type(item) is bytes and len(item) == ID_BYTES:
-        return item
-    raise ProtocolError(f"expected an id of {ID_BYTES} bytes, not {shown(item)}")
-
-
-def _incarnation(item: Any) -> bytes:
-    return b"" if item == b"" else identifier(item)
-
-
-def _bool(item: Any) -> bool:
-    if type(item) is bool:
-        return item
-    raise ProtocolError(f"expected true or false, not {shown(item)}")
-
-
-def text(item: Any, limit: int) -> str:
-    """Return ``item`` if it is a string of at most this length, or raise :class:`ProtocolError`."""
-    # The text is shown in a terminal, so control characters are refused.
-    if type(item) is str and len(item) <= limit and item.isprintable():
-        return item
-    raise ProtocolError(f"expected a text of at most {limit} characters, not {shown(item)}")
-
-
-def _top(item: Any) -> int:
-    return integer(item, NO_TOP, MAX_VERSION)
-
-
-def _name(item: Any) -> str:
-    """Return a key or "", which is both the empty prefix and the key that stores the membership."""
-    if type(item) is not str or _is_long(item):
-        raise ProtocolError(f"expected at most {MAX_KEY_BYTES} bytes, not {shown(item)}")
-    return item
-
-
-def _is_long(text: str) -> bool:
-    """Return whether a text is too long for a key."""
-    # No character takes more than four bytes, so most keys need not be encoded for this check.
-    return 4 * len(text) > MAX_KEY_BYTES and len(text.encode()) > MAX_KEY_BYTES
-
-
-def _key(item: Any) -> str:
-    if type(item) is not str or not item or _is_long(item):
-        raise ProtocolError(f"expected a key of 1 to {MAX_KEY_BYTES} bytes, not {shown(item)}")
-    return item
-
-
-def _instance(key: Any, ver: Any) -> Instance:
-    return Instance(_name(key), integer(ver, 0, MAX_VERSION))
-
-
-def _instances(item: Any, least: int, most: int) -> tuple[Instance, ...]:
-    return tuple(_instance(*array_of(pair, 2, 2)) for pair in array_of(item, least, most))
-
-
-def _cursor(epoch: Any, offset: Any, after: Any) -> Cursor:
-    key = None if after is None else _name(after)
-    return Cursor(integer(epoch, 0, MAX_EPOCH), integer(offset, 0, MAX_NUMBER), key)
-
-
-def _ballot(n: Any, proposer: Any) -> Ballot:
-    if n == 0 and type(n) is int:
-        if proposer != FAST.proposer:
-            raise ProtocolError("ballot 0 belongs to nobody")
-        return FAST
-    return Ballot(integer(n, 1, MAX_BALLOT), identifier(proposer))
-
-
-def _proposal_id(owner: Any, serial: Any) -> ProposalId:
-    return ProposalId(identifier(owner), integer(serial, 1, MAX_BALLOT))
-
-
-def _proposal(owner: Any, serial: Any, value: Any) -> Proposal:
-    return Proposal(_proposal_id(owner, serial), _value(value))
-
-
-def _value(item: Any) -> bytes | None:
-    if item is None or (type(item) is bytes and len(item) <= MAX_ENCODED_VALUE_BYTES):
-        return item
-    raise ProtocolError(
-        f"expected a value of at most {MAX_ENCODED_VALUE_BYTES} bytes, not {shown(item)}"
-    )
-
-
-def _vote(item: Any) -> Vote | None:
-    if item is None:
-        return None
-    if type(item) is not list or len(item) != 6:
-        raise ProtocolError(f"expected a vote, not {shown(item)}")
-    n, proposer, owner, serial, value, append = item
-    return Vote(_ballot(n, proposer), _proposal(owner, serial, value), _bool(append))
-
-
-def _observation(item: Any) -> Observation | None:
-    if type(item) is list and len(item) == 3:
-        return _proposal(*item)
-    return _vote(item)
-
-
-def shown(item: object) -> str:
-    """Return a short description of an untrusted item that is safe to log."""
-    match item:
-        case str() | bytes() | list() | dict():
-            return f"a {type(item).__name__} of length {len(item)}"
-        case int() if abs(item) >= 2**64:
-            return "a huge int"
-        case _:
-            return repr(item)[:40]
-
-
-# --- Sizes -------------------------------------------------------------------------
-
-
-def size_of(reply: Reply) -> int:
+def size_of(reply: AnyReply) -> int:
     """Return the approximate size of a reply in a frame, in bytes."""
     match reply:
         case (
-            Found(_, observation)
-            | Promise(observation)
-            | Report(observation)
-            | Refusal(_, observation)
+            paxos.Found(_, observation)
+            | paxos.Promise(observation)
+            | paxos.Report(observation)
+            | paxos.Refusal(_, observation)
         ):
             return _size_of_observation(observation)
-        case Chosen(observation) | Compacted(_, observation) | LatestChosen(_, observation):
+        case (
+            paxos.Chosen(observation)
+            | paxos.Compacted(_, observation)
+            | paxos.LatestChosen(_, observation)
+        ):
             return _size_of_observation(observation)
-        case Page(items) | Changes(_, _, tuple(items)):
+        case paxos.Page(items) | Changes(_, _, tuple(items)):
             return sum(
                 [4 * len(key) + _size_of_observation(observation) for key, _, observation in items]
             )
-        case Inventory() | Fetched() | Traced() | LogPage():
-            return MAX_BATCH_BYTES  # so that such a reply ends its frame
+        case paxos.Inventory() | paxos.Fetched() | Traced() | LogPage():
+            return limits.MAX_BATCH_BYTES  # so that such a reply ends its frame
         case _:
             return _FIXED_BYTES
 
@@ -613,6 +452,6 @@ def size_of(reply: Reply) -> int:
 _FIXED_BYTES: Final = 128  # of all fields but the value
 
 
-def _size_of_observation(observation: Observation | None) -> int:
-    proposal = observation.proposal if isinstance(observation, Vote) else observation
+def _size_of_observation(observation: paxos.Observation | None) -> int:
+    proposal = observation.proposal if isinstance(observation, paxos.Vote) else observation
     return _FIXED_BYTES + (0 if proposal is None else len(proposal.value or b""))

@@ -48,7 +48,7 @@ from paxoskv.paxos.requests import ACCEPT, COMMIT, FIND, PREPARE, READ, SCAN, Ar
 from paxoskv.storage import journal, keys
 from paxoskv.storage.journal import Journal
 from paxoskv.storage.keys import COUNT, JOURNAL, Keys
-from paxoskv.wire.frames import encode_requests, open_replies
+from paxoskv.wire.frames import open_replies, requests_payload
 from tests.storage.disks import PAGE, Disk
 
 CLIENTS = [bytes([each]) * 16 for each in b"abc"]
@@ -257,7 +257,7 @@ class Client:
         if rng.random() < 0.1:
             requests.insert(rng.randint(0, len(requests)), (READ, "k", -1))  # no such version
         self._count += 1
-        payload = encode_requests(self._count, requests, chosen)[4:]
+        payload = requests_payload(self._count, requests, chosen)
         self._sent = [*self._sent[-11:], (self._count, requests, payload)]
         return requests, payload
 
@@ -411,9 +411,7 @@ class History:
         replies = dict(answer.replies)
         for index, request in enumerate(requests):
             if request[0] not in (FIND, SCAN) and index not in late and index not in replies:
-                reply = implicit_reply(request)
-                assert reply is not None
-                replies[index] = reply
+                replies[index] = implicit_reply(request)
         told = self._check(requests, replies, me)
         for piece in acceptor.pieces(answer, me):
             _, replies, _ = open_replies(piece[4:])

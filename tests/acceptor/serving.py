@@ -21,10 +21,11 @@ from paxoskv.acceptor import host as module
 from paxoskv.acceptor.host import Host, Storage
 from paxoskv.limits import MAX_CONNECTIONS
 from paxoskv.paxos.messages import Accept, Ballot, Instance, Proposal, ProposalId, Reply, Request
-from paxoskv.paxos.requests import implicit_reply, to_array
+from paxoskv.paxos.requests import implicit_reply
 from paxoskv.server.server import Server
 from paxoskv.storage.journal import Journal
 from paxoskv.storage.keys import COUNT, JOURNAL, Keys, Memory
+from paxoskv.wire.codec import to_array
 from paxoskv.wire.epochs import NOTICE
 from paxoskv.wire.frames import FrameBuffer, encode_requests, open_replies
 from paxoskv.wire.greeting import decode_greeting, encode_hello

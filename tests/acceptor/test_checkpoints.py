@@ -13,9 +13,9 @@ from paxoskv.acceptor.host import CHECKPOINT_TIMEOUT, Host
 from paxoskv.errors import StoreError
 from paxoskv.limits import REPAIR_INTERVAL
 from paxoskv.paxos.messages import Voted
-from paxoskv.paxos.requests import to_array
 from paxoskv.storage.keys import Keys
-from paxoskv.wire.frames import encode_requests
+from paxoskv.wire.codec import to_array
+from paxoskv.wire.frames import requests_payload
 
 from .serving import IDENTITY, ME, Serving, SlowDisk, accept
 
@@ -107,7 +107,7 @@ async def test_clients_hear_the_current_reason_and_the_log_each_cause_once(
 
 
 async def vote(host: Host, key: str) -> None:
-    host.answer(ME, encode_requests(0, [to_array(accept(key), ME)])[4:])
+    host.answer(ME, requests_payload(0, [to_array(accept(key), ME)]))
     await host.durable()
 
 

@@ -47,16 +47,16 @@ from paxoskv.paxos.messages import (
     Report,
     Request,
     Scan,
-    Turn,
     Vote,
     Voted,
 )
 from paxoskv.paxos.requests import ACCEPT as ACCEPT_KIND
-from paxoskv.paxos.requests import to_array
 from paxoskv.storage import journal
 from paxoskv.storage.disk import Disk
 from paxoskv.storage.journal import Journal
-from paxoskv.wire.frames import encode_requests, open_replies
+from paxoskv.wire.codec import to_array
+from paxoskv.wire.frames import encode_requests, open_replies, requests_payload
+from paxoskv.wire.messages import Turn
 
 from .serving import IDENTITY, ME, Serving, SlowDisk, accept, serving
 
@@ -326,7 +326,7 @@ async def test_acceptors_with_the_same_requests_save_at_different_moments(
             host, ver = Host(IDENTITY, disk), 0
             while not host.full:
                 request = ACCEPT_KIND, "foo", ver, 0, None, 1, b"", False
-                host.answer(ME, encode_requests(ver, [request])[4:])
+                host.answer(ME, requests_payload(ver, [request]))
                 ver += 1
             moments.add(ver)
     assert 500 < min(moments) < max(moments) <= 1000
@@ -484,7 +484,7 @@ async def test_r12_the_largest_record_fits(tmp_path: Path, monkeypatch: pytest.M
 
     def frame(number: int, *sizes: int, chosen: Sequence[Sequence[int]] = ()) -> bytes:
         values = [(ACCEPT_KIND, "foo", 0, 0, None, 1, bytes(size), False) for size in sizes]
-        return encode_requests(number, values, chosen)[4:]
+        return requests_payload(number, values, chosen)
 
     Disk.create(tmp_path, IDENTITY)
     with closing(Disk(tmp_path, IDENTITY)) as disk:
@@ -492,7 +492,7 @@ async def test_r12_the_largest_record_fits(tmp_path: Path, monkeypatch: pytest.M
         keys = [f"{number:04}" + "k" * (MAX_KEY_BYTES - 4) for number in range(MAX_FRAME_REQUESTS)]
         accepts = [(ACCEPT_KIND, key, 0, 0, None, 1, b"", False) for key in keys]
         for number in range(8):  # then the files of the journal turn
-            host.answer(ME, encode_requests(number, accepts)[4:])
+            host.answer(ME, requests_payload(number, accepts))
             await host.durable()
         host.answer(
             ME, frame(8, MAX_GROUP_COMMIT_BYTES // 2 - 100, MAX_GROUP_COMMIT_BYTES // 2 - 100)

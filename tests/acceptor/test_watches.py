@@ -16,23 +16,20 @@ from paxoskv.acceptor.watches import ClientWatches
 from paxoskv.limits import KIB, MIB
 from paxoskv.paxos.messages import (
     NO_TOP,
-    Changes,
     Commit,
-    Follow,
-    Forget,
     Instance,
     LatestChosen,
     Proposal,
     ProposalId,
     Reply,
     Request,
-    Watch,
 )
-from paxoskv.paxos.requests import to_array
 from paxoskv.server.server import Server
 from paxoskv.storage.keys import Memory
+from paxoskv.wire.codec import to_array
 from paxoskv.wire.frames import FrameBuffer, encode_requests, open_replies
 from paxoskv.wire.greeting import encode_hello
+from paxoskv.wire.messages import Changes, Follow, Forget, Watch
 
 ME = b"m" * 16
 NOTHING = LatestChosen(NO_TOP, None)

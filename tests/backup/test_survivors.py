@@ -11,9 +11,9 @@ from paxoskv._base.identity import Address, Epoch, Member
 from paxoskv.acceptor.host import Host
 from paxoskv.backup.file import Guarantee
 from paxoskv.paxos.messages import FAST, Accept, Ballot, Commit, Instance, Proposal, ProposalId
-from paxoskv.paxos.requests import to_array
 from paxoskv.storage.directory import hold_directory, init_cluster
-from paxoskv.wire.frames import encode_requests
+from paxoskv.wire.codec import to_array
+from paxoskv.wire.frames import requests_payload
 
 from ..cli.shell import command
 from ..storage.format4 import unpack
@@ -48,7 +48,7 @@ async def hear(path, *requests, then=None):
     """Let an acceptor answer requests and enter an epoch, and stop it as a kill would."""
     with hold_directory(path) as held, closing(held.disk()) as disk:
         host = Host(held.identity, disk)
-        host.answer(ME, encode_requests(0, [to_array(each, ME) for each in requests])[4:])
+        host.answer(ME, requests_payload(0, [to_array(each, ME) for each in requests]))
         if then is not None:
             host.enter(then)
         await host.durable()

@@ -23,9 +23,10 @@ from paxoskv.acceptor.host import Host
 from paxoskv.limits import DEFAULT_KEEP
 from paxoskv.links._names import Endpoint, Found
 from paxoskv.paxos.messages import Chosen, Instance, Read, Reply, Request
-from paxoskv.paxos.requests import implicit_reply, to_array
+from paxoskv.paxos.requests import implicit_reply
 from paxoskv.server.server import Server
 from paxoskv.storage.keys import Memory
+from paxoskv.wire.codec import to_array
 from paxoskv.wire.epochs import NOTICE
 from paxoskv.wire.frames import FrameBuffer, encode_requests, open_replies, open_requests
 from paxoskv.wire.greeting import decode_hello, encode_hello

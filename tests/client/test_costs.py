@@ -13,8 +13,8 @@ from trio.testing import MockClock
 
 from paxoskv import KV, open_kv
 from paxoskv.limits import COMMIT_DELAY, FIRST_ONE_WAY, MAX_NUMBER, TURN_TIME
-from paxoskv.paxos.messages import Turn
-from paxoskv.paxos.requests import ACCEPT, COMMIT, PASS, TURN
+from paxoskv.paxos.requests import ACCEPT, COMMIT
+from paxoskv.wire.messages import PASS, TURN, Turn
 
 from .network import ROUND_TRIP, Member, network
 from .test_rounds import addresses, trips, warm

@@ -19,9 +19,10 @@ import paxoskv
 from paxoskv import KV, Entry, Unavailable, open_kv, open_local_cluster
 from paxoskv.limits import MAX_OPEN_ROUNDS, MAX_ROUND_CALLS
 from paxoskv.paxos.messages import Accept, Ballot, Instance, Proposal, ProposalId
-from paxoskv.paxos.requests import ACCEPT, TURN
+from paxoskv.paxos.requests import ACCEPT
 from paxoskv.paxos.round import Round
 from paxoskv.values import encode_value
+from paxoskv.wire.messages import TURN
 
 from .network import ROUND_TRIP, STRANGER, Member, network
 from .together import together

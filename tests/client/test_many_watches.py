@@ -15,7 +15,8 @@ from trio.testing import MockClock
 from paxoskv import KV, Entry, Unavailable, open_kv
 from paxoskv.limits import MAX_UNANSWERED_FRAMES, MAX_WATCHES
 from paxoskv.links.subscriptions import Subscription
-from paxoskv.paxos.requests import FOLLOW, FORGET, SCAN, WATCH
+from paxoskv.paxos.requests import SCAN
+from paxoskv.wire.messages import FOLLOW, FORGET, WATCH
 
 from ..members.world import at, world_of
 from .network import ROUND_TRIP, Member

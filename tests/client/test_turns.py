@@ -13,9 +13,9 @@ from trio.testing import MockClock
 
 from paxoskv import KV, Entry, VersionTaken, open_kv
 from paxoskv.limits import CONTENTION_MEMORY, MAX_QUEUED_WRITERS, TURN_TIME, TURN_TIMEOUT
-from paxoskv.paxos.messages import Accept, Ballot, Instance, Pass, Proposal, ProposalId, Turn
-from paxoskv.paxos.requests import TURN
+from paxoskv.paxos.messages import Accept, Ballot, Instance, Proposal, ProposalId
 from paxoskv.values import encode_value
+from paxoskv.wire.messages import TURN, Pass, Turn
 
 from .network import ROUND_TRIP, STRANGER, Member, network
 from .together import together

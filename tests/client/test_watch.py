@@ -19,8 +19,9 @@ from paxoskv import KV, Entry, ProtocolError, TooLarge, Unavailable, open_kv
 from paxoskv._base.tasks import unwrapped
 from paxoskv.limits import COMMIT_DELAY, MAX_WATCHES
 from paxoskv.paxos.messages import FAST, Accept, Commit, Instance, Proposal, ProposalId
-from paxoskv.paxos.requests import FIND, FORGET, WATCH
+from paxoskv.paxos.requests import FIND
 from paxoskv.values import encode_value
+from paxoskv.wire.messages import FORGET, WATCH
 
 from .network import ROUND_TRIP, STRANGER, Member, network
 

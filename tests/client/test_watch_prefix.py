@@ -16,8 +16,9 @@ from trio.testing import MockClock
 from paxoskv import KV, Entry, TooLarge, Unavailable, open_kv
 from paxoskv.limits import COMMIT_DELAY, RECONNECT_MAX
 from paxoskv.paxos.messages import Commit, Instance, Proposal, ProposalId
-from paxoskv.paxos.requests import FOLLOW, SCAN
+from paxoskv.paxos.requests import SCAN
 from paxoskv.values import encode_value
+from paxoskv.wire.messages import FOLLOW
 
 from ..members.world import at, world_of
 from .network import ROUND_TRIP, STRANGER, Member, network

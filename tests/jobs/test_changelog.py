@@ -30,20 +30,18 @@ from paxoskv.paxos.messages import (
     Accept,
     Ballot,
     Commit,
-    Cursor,
     Instance,
-    LogPage,
     Prepare,
     Proposal,
     ProposalId,
-    ReadLog,
 )
-from paxoskv.paxos.requests import FIND, PREPARE, READ_LOG, SCAN, UNANIMOUS
+from paxoskv.paxos.requests import FIND, PREPARE, SCAN
 from paxoskv.storage import changelog
 from paxoskv.storage.changelog import NEW_LOG
 from paxoskv.storage.disk import STORE, Disk
 from paxoskv.storage.keys import Memory
 from paxoskv.wire.changelog import decode_entries, encode_entries
+from paxoskv.wire.messages import READ_LOG, UNANIMOUS, Cursor, LogPage, ReadLog
 from tests.acceptor.serving import IDENTITY, ME, SlowDisk
 from tests.client.network import STRANGER, Member, Network, in_memory
 

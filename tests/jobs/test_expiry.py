@@ -22,11 +22,11 @@ from paxoskv.jobs.catchup import catch_up
 from paxoskv.jobs.settling import settle
 from paxoskv.limits import EXPIRY_INTERVAL
 from paxoskv.paxos.messages import FAST, Accept, Commit, Instance, Proposal, ProposalId
-from paxoskv.paxos.requests import to_array
 from paxoskv.storage.journal import Journal
 from paxoskv.storage.keys import COUNT, JOURNAL, Keys
 from paxoskv.values import encode_value
-from paxoskv.wire.frames import encode_requests
+from paxoskv.wire.codec import to_array
+from paxoskv.wire.frames import requests_payload
 from tests.client.network import STRANGER, in_memory
 from tests.storage import disks
 
@@ -211,7 +211,7 @@ async def test_a_value_expires_that_was_saved_before_its_commit_reached_the_jour
     await host.learn([commit("foo", 0, ttl_before), commit("foo", 1, None)])
     keys = host.acceptor.keys
     keys.begin_checkpoint()
-    host.answer(STRANGER, encode_requests(0, [to_array(commit("foo", 2, 10), STRANGER)])[4:])
+    host.answer(STRANGER, requests_payload(0, [to_array(commit("foo", 2, 10), STRANGER)]))
     keys.write_checkpoint(100)
     keys.flush_checkpoint(1)
     disk.crash(power=True)

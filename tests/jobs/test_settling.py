@@ -25,8 +25,9 @@ from paxoskv.paxos.messages import (
     Refusal,
     Voted,
 )
-from paxoskv.paxos.requests import ACCEPT, PREPARE, to_array
+from paxoskv.paxos.requests import ACCEPT, PREPARE
 from paxoskv.values import encode_value
+from paxoskv.wire.codec import to_array
 from paxoskv.wire.frames import encode_requests
 from paxoskv.wire.greeting import encode_hello
 from tests.client.network import STRANGER, Member, network

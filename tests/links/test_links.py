@@ -37,10 +37,11 @@ from paxoskv.paxos.messages import (
     Report,
     Voted,
 )
-from paxoskv.paxos.requests import ACCEPT, to_array
+from paxoskv.paxos.requests import ACCEPT
 from paxoskv.server.listening import listen
 from paxoskv.server.server import serve
 from paxoskv.storage.keys import Memory
+from paxoskv.wire.codec import to_array
 from paxoskv.wire.frames import (
     FrameBuffer,
     encode_farewell,

@@ -16,7 +16,8 @@ from trio.testing import MockClock
 from paxoskv import KV, LeaseLost, LockTimeout, Unavailable, open_kv
 from paxoskv.limits import EXPIRY_INTERVAL, LEASE_BYTES
 from paxoskv.locks import Held, _lock
-from paxoskv.paxos.requests import ACCEPT, WATCH
+from paxoskv.paxos.requests import ACCEPT
+from paxoskv.wire.messages import WATCH
 from tests.jobs.expiring import expiring
 
 from ..client.network import ROUND_TRIP, Member

@@ -13,13 +13,14 @@ from paxoskv import ChangeRefused, Entry, byhand, open_kv
 from paxoskv._base.identity import Address, new_cluster
 from paxoskv._base.tasks import map_concurrently
 from paxoskv.limits import LINGER, MAX_PAGE_KEYS, MAX_VALUE_BYTES, TURN_TIME
-from paxoskv.paxos.messages import FAST, Accept, Instance, Proposal, ProposalId, Turn
-from paxoskv.paxos.requests import SURVEY, TURN
+from paxoskv.paxos.messages import FAST, Accept, Instance, Proposal, ProposalId
+from paxoskv.paxos.requests import SURVEY
 from paxoskv.status import cluster_status
 from paxoskv.values import encode_value
 from paxoskv.wire.epochs import open_notice
 from paxoskv.wire.frames import FrameBuffer, encode_requests
 from paxoskv.wire.greeting import encode_hello
+from paxoskv.wire.messages import TURN, Turn
 
 from ..client.network import ROUND_TRIP, STRANGER
 from .world import at, world_of

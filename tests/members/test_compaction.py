@@ -8,8 +8,8 @@ import trio
 from paxoskv import Compacted, Unavailable, open_kv, sync
 from paxoskv._base.tasks import map_concurrently
 from paxoskv.client.client import Client
-from paxoskv.paxos.requests import RECLAIM
 from paxoskv.wire import greeting
+from paxoskv.wire.messages import RECLAIM
 
 from ..cli.shell import command
 from .world import at, world_of

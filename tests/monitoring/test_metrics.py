@@ -13,9 +13,10 @@ from trio.testing import MockClock
 from paxoskv.jobs.background import Background
 from paxoskv.monitoring._health import Health
 from paxoskv.monitoring._metrics import Metrics
-from paxoskv.paxos.messages import FAST, Accept, Watch
+from paxoskv.paxos.messages import FAST, Accept
 from paxoskv.server.server import Server
 from paxoskv.storage import journal
+from paxoskv.wire.messages import Watch
 from paxoskv.wire.tls import Certificates
 from tests.jobs.test_expiry import commit
 

@@ -22,8 +22,9 @@ from paxoskv.paxos.messages import (
 from paxoskv.paxos.operation import Backoff, Done, Indeterminate, Known, Latest, to_known, to_latest
 from paxoskv.paxos.proposer import Proposer
 from paxoskv.paxos.quorums import Quorums
-from paxoskv.paxos.requests import ACCEPT, FIND, PREPARE, READ, Array, to_array
+from paxoskv.paxos.requests import ACCEPT, FIND, PREPARE, READ, Array
 from paxoskv.paxos.round import Call, Round, Steps, operation_of
+from paxoskv.wire.codec import to_array
 
 from .frames import KEY
 from .moving import Handover

@@ -8,7 +8,8 @@ from typing import Final, NamedTuple, TypeAlias
 from paxoskv.paxos.eras import is_change, zero_of
 from paxoskv.paxos.keyspace import Acceptor, Key
 from paxoskv.paxos.messages import END, MEMBERS, Accept, Ballot, Proposal, Reply, Voted
-from paxoskv.paxos.requests import ACCEPT, COMMIT, FIND, Array, implicit_reply, to_request
+from paxoskv.paxos.requests import ACCEPT, COMMIT, FIND, Array, implicit_reply
+from paxoskv.wire.codec import to_request
 
 KEY: Final = "k"
 

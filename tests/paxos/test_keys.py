@@ -15,7 +15,8 @@ import pytest
 from paxoskv.paxos.eras import ballots_of, is_change, zero_of
 from paxoskv.paxos.keyspace import Key
 from paxoskv.paxos.messages import FAST, Accept, Ballot, Commit, Instance, Prepare
-from paxoskv.paxos.requests import implicit_reply, to_array
+from paxoskv.paxos.requests import implicit_reply
+from paxoskv.wire.codec import to_array
 from tests.checkers.model.frozen import copied
 
 from .pure import proposal_of

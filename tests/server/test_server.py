@@ -38,25 +38,22 @@ from paxoskv.paxos.messages import (
     Chosen,
     Instance,
     LatestChosen,
-    Pass,
     Prepare,
     Read,
     Refusal,
     Report,
     Request,
     Scan,
-    Status,
-    Turn,
     Vote,
     Voted,
-    Watch,
 )
-from paxoskv.paxos.requests import to_array
 from paxoskv.server import server
 from paxoskv.server.server import Server
 from paxoskv.storage.keys import Memory
-from paxoskv.wire.frames import encode_requests, frame
+from paxoskv.wire.codec import to_array
+from paxoskv.wire.frames import encode_requests, frame, requests_payload
 from paxoskv.wire.greeting import decode_greeting, encode_hello
+from paxoskv.wire.messages import Pass, Status, Turn, Watch
 from paxoskv.wire.stream import Stream
 from tests.acceptor.serving import IDENTITY, ME, Peer, SlowDisk, accept, serving
 from tests.waiting import eventually
@@ -426,7 +423,7 @@ async def test_r12_large_refusals_are_made_as_they_are_sent() -> None:
             await client.ask(accept(key, value=bytes(large), n=2))
         requests = [accept(key) for key in keys]
         answer = acceptor.host.answer(
-            ME, encode_requests(0, [to_array(each, ME) for each in requests])[4:]
+            ME, requests_payload(0, [to_array(each, ME) for each in requests])
         )
         assert len(answer.replies) == 2
         replies = await client.ask(*requests)
@@ -615,7 +612,7 @@ async def test_an_error_in_a_frame_leaves_nothing_for_the_garbage_collector() ->
     gc.disable()
     try:
         with pytest.raises(ProtocolError) as raised:
-            host.answer(ME, encode_requests(0, [(99,)])[4:])
+            host.answer(ME, requests_payload(0, [(99,)]))
         error = weakref.ref(raised.value)
         del raised
         assert error() is None

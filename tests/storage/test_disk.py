@@ -18,7 +18,7 @@ from paxoskv.paxos.requests import ACCEPT
 from paxoskv.storage import journal
 from paxoskv.storage.directory import IDENTITY_FILE, hold_directory, init_cluster
 from paxoskv.storage.disk import STORE
-from paxoskv.wire.frames import encode_requests
+from paxoskv.wire.frames import requests_payload
 
 KEYS = [f"key {number}" for number in range(100)]
 
@@ -38,7 +38,7 @@ async def use(directory: Path) -> None:
         for number, key in enumerate(KEYS):
             ver = host.known(key) + 1
             accept = ACCEPT, key, ver, 0, None, number + 1, b"v" * 100, False
-            host.answer(b"m" * 16, encode_requests(number, [accept])[4:])
+            host.answer(b"m" * 16, requests_payload(number, [accept]))
             await host.durable()
 
 

@@ -7,6 +7,7 @@ given by name and have distinct values, so that two fields cannot trade places u
 from __future__ import annotations
 
 from paxoskv.paxos import messages as m
+from paxoskv.wire import messages as w
 
 ME, OTHER, LIFE = b"m" * 16, b"o" * 16, b"l" * 16
 """The sender of the requests, another client, and the incarnation of a feed or a vote log."""
@@ -17,7 +18,7 @@ THEIRS = m.Proposal(id=m.ProposalId(OTHER, 4), value=None)
 BALLOT = m.Ballot(n=5, proposer=ME)
 VOTE = m.Vote(ballot=BALLOT, proposal=THEIRS, append=False)
 FAST_VOTE = m.Vote(ballot=m.FAST, proposal=MINE, append=True)
-CURSOR = m.Cursor(epoch=2, offset=9, after="foo")
+CURSOR = w.Cursor(epoch=2, offset=9, after="foo")
 
 _ME, _OTHER, _LIFE = "50" + "6d" * 16, "50" + "6f" * 16, "50" + "6c" * 16
 
@@ -38,20 +39,20 @@ REQUESTS = [
     (m.Find(key="foo", below=m.END), "840463666f6f1b002000000000000020"),
     (m.Scan(prefix="f", after="foo"), "8305616663666f6f"),
     (m.Scan(prefix="", after="foo", live=True), "84056063666f6ff5"),
-    (m.Status(), "8106"),
-    (m.Turn(key="foo"), "820763666f6f"),
-    (m.Pass(key="foo"), "820863666f6f"),
-    (m.Watch(key="foo", known=m.NO_TOP), "830963666f6f20"),
-    (m.Forget(number=11), "820a0b"),
-    (m.Follow(prefix="f", incarnation=LIFE, offset=9), f"840b6166 {_LIFE} 09"),
+    (w.Status(), "8106"),
+    (w.Turn(key="foo"), "820763666f6f"),
+    (w.Pass(key="foo"), "820863666f6f"),
+    (w.Watch(key="foo", known=m.NO_TOP), "830963666f6f20"),
+    (w.Forget(number=11), "820a0b"),
+    (w.Follow(prefix="f", incarnation=LIFE, offset=9), f"840b6166 {_LIFE} 09"),
     (m.Survey(start=FOO, keys=(BAR,)), "840c63666f6f0781826462c3a47219012c"),
     (m.Fetch(instances=(FOO, BAR)), "820d828263666f6f07826462c3a47219012c"),
     (m.Drop(instance=FOO), "830e63666f6f07"),
-    (m.Trace(incarnation=b"", offset=9), "830f4009"),
-    (m.ReadLog(cursor=CURSOR, checkpoint=6), "8510020963666f6f06"),
-    (m.ReadLog(cursor=CURSOR._replace(after=None), checkpoint=None), "85100209f6f6"),
-    (m.Reclaim(), "8111"),
-    (m.Unanimous(entries=b"foo\xff7\xff"), "821246666f6fff37ff"),
+    (w.Trace(incarnation=b"", offset=9), "830f4009"),
+    (w.ReadLog(cursor=CURSOR, checkpoint=6), "8510020963666f6f06"),
+    (w.ReadLog(cursor=CURSOR._replace(after=None), checkpoint=None), "85100209f6f6"),
+    (w.Reclaim(), "8111"),
+    (w.Unanimous(entries=b"foo\xff7\xff"), "821246666f6fff37ff"),
 ]
 
 REPLIES = [
@@ -72,14 +73,14 @@ REPLIES = [
         f"8308828361610183 {_ME} 034176836162028605 {_ME} {_OTHER} 04f6f46163",
     ),
     (m.Page(items=(), after=None), "830880f6"),
-    (m.State(release="0.3.0", keys=12, size=4096), "840965302e332e300c191000"),
+    (w.State(release="0.3.0", keys=12, size=4096), "840965302e332e300c191000"),
     (m.LatestChosen(ver=7, proposal=MINE), f"830a0783 {_ME} 034176"),
     (m.LatestChosen(ver=m.NO_TOP, proposal=None), "830a20f6"),
     (
-        m.Changes(incarnation=LIFE, offset=9, items=(("foo", 7, MINE),)),
+        w.Changes(incarnation=LIFE, offset=9, items=(("foo", 7, MINE),)),
         f"840b {_LIFE} 09818363666f6f0783 {_ME} 034176",
     ),
-    (m.Changes(incarnation=b"", offset=9, items=None), "840b4009f6"),
+    (w.Changes(incarnation=b"", offset=9, items=None), "840b4009f6"),
     (
         m.Inventory(items=tuple(("a", 5 + has, has) for has in m.Knowledge), end=BAR),
         "830c83836161050083616106018361610702826462c3a47219012c",
@@ -90,17 +91,17 @@ REPLIES = [
         f"820d828507 {_ME} 034176f5f6",
     ),
     (
-        m.Traced(incarnation=LIFE, offset=9, keys=(FOO, BAR)),
+        w.Traced(incarnation=LIFE, offset=9, keys=(FOO, BAR)),
         f"840e {_LIFE} 09828263666f6f07826462c3a47219012c",
     ),
-    (m.Traced(incarnation=LIFE, offset=9, keys=None), f"840e {_LIFE} 09f6"),
+    (w.Traced(incarnation=LIFE, offset=9, keys=None), f"840e {_LIFE} 09f6"),
     (
-        m.LogPage(entries=b"foo\xff7\xff", cursor=CURSOR, end=10, checkpoint=6, is_saved=True),
+        w.LogPage(entries=b"foo\xff7\xff", cursor=CURSOR, end=10, checkpoint=6, is_saved=True),
         "860f46666f6fff37ff83020963666f6f0a06f5",
     ),
     (
-        m.LogPage(entries=b"", cursor=CURSOR, end=10, checkpoint=None, is_saved=False),
+        w.LogPage(entries=b"", cursor=CURSOR, end=10, checkpoint=None, is_saved=False),
         "860f4083020963666f6f0af6f4",
     ),
-    (m.Reclaimed(done=True), "8210f5"),
+    (w.Reclaimed(done=True), "8210f5"),
 ]

@@ -9,8 +9,8 @@ import pytest
 
 from paxoskv._base.identity import Address, Epoch, Identity, Member
 from paxoskv.errors import StoreError
-from paxoskv.paxos.messages import Noted, Reply, Request
-from paxoskv.paxos.requests import to_array
+from paxoskv.paxos.messages import Noted
+from paxoskv.wire.codec import read_request, to_array
 from paxoskv.wire.epochs import encode_notice, open_notice
 from paxoskv.wire.frames import (
     FrameBuffer,
@@ -27,7 +27,7 @@ from paxoskv.wire.greeting import (
     encode_greeting,
     encode_hello,
 )
-from paxoskv.wire.messages import read_request
+from paxoskv.wire.messages import AnyReply, AnyRequest
 
 from .examples import ME, REPLIES, REQUESTS
 
@@ -49,12 +49,12 @@ def payload_of(data: bytes) -> bytes:
 
 
 def test_every_message_has_an_example() -> None:
-    assert {type(request) for request, _ in REQUESTS} == {*get_args(Request)}
-    assert {type(reply) for reply, _ in REPLIES} == {*get_args(Reply)}
+    assert {type(request) for request, _ in REQUESTS} == {*get_args(AnyRequest)}
+    assert {type(reply) for reply, _ in REPLIES} == {*get_args(AnyReply)}
 
 
 @pytest.mark.parametrize(("request_", "array"), named(REQUESTS))
-def test_a_request(request_: Request, array: str) -> None:
+def test_a_request(request_: AnyRequest, array: str) -> None:
     payload = bytes.fromhex(f"84 02 0b 81 {array} 80")
     assert payload_of(encode_requests(11, [to_array(request_, ME)], epoch=2)) == payload
     _, _, (received,), _ = open_requests(payload)
@@ -62,7 +62,7 @@ def test_a_request(request_: Request, array: str) -> None:
 
 
 @pytest.mark.parametrize(("reply", "array"), named(REPLIES))
-def test_a_reply(reply: Reply, array: str) -> None:
+def test_a_reply(reply: AnyReply, array: str) -> None:
     payload = bytes.fromhex(f"83 0b 81 82 01 {array} f4")
     assert payload_of(encode_replies(11, [(1, reply)], more=False)) == payload
     assert repr(open_replies(payload)) == repr((11, {1: reply}, False))

@@ -33,47 +33,30 @@ from paxoskv.paxos.messages import (
     Commit,
     Compacted,
     Copy,
-    Cursor,
     Drop,
     Fetch,
     Fetched,
     Find,
-    Follow,
-    Forget,
     Found,
     Instance,
     Inventory,
     Knowledge,
     LatestChosen,
-    LogPage,
     Noted,
     Page,
-    Pass,
     Prepare,
     Promise,
     Proposal,
     ProposalId,
     Read,
-    ReadLog,
-    Reclaim,
-    Reclaimed,
     Refusal,
-    Reply,
     Report,
-    Request,
     Scan,
-    State,
-    Status,
     Survey,
-    Trace,
-    Traced,
-    Turn,
-    Unanimous,
     Vote,
     Voted,
-    Watch,
 )
-from paxoskv.paxos.requests import to_array
+from paxoskv.wire.codec import read_request, to_array
 from paxoskv.wire.frames import (
     FrameBuffer,
     encode_farewell,
@@ -83,7 +66,25 @@ from paxoskv.wire.frames import (
     open_replies,
     open_requests,
 )
-from paxoskv.wire.messages import read_request
+from paxoskv.wire.messages import (
+    AnyReply,
+    AnyRequest,
+    Cursor,
+    Follow,
+    Forget,
+    LogPage,
+    Pass,
+    ReadLog,
+    Reclaim,
+    Reclaimed,
+    State,
+    Status,
+    Trace,
+    Traced,
+    Turn,
+    Unanimous,
+    Watch,
+)
 
 ME = b"m" * 16
 
@@ -109,7 +110,7 @@ commits = st.builds(
     st.booleans(),
 )
 cursors = st.builds(Cursor, st.integers(0, 9), st.integers(0, 2**40), st.none() | keys)
-requests: st.SearchStrategy[Request] = (
+requests: st.SearchStrategy[AnyRequest] = (
     st.builds(Read, instances)
     | st.builds(Prepare, instances, own_ballots)
     | st.builds(Accept, instances, st.just(FAST) | own_ballots, proposals, st.booleans())
@@ -131,7 +132,7 @@ requests: st.SearchStrategy[Request] = (
     | st.builds(ReadLog, cursors, st.none() | st.integers(0, 9))
 )
 items = st.tuples(keys, versions, votes | proposals)
-replies: st.SearchStrategy[Reply] = (
+replies: st.SearchStrategy[AnyReply] = (
     st.builds(Report, st.none() | votes, tops)
     | st.builds(Promise, st.none() | votes, tops)
     | st.builds(Voted, tops, st.booleans())
@@ -161,7 +162,7 @@ def payload_of(data: bytes) -> bytes:
 
 
 @given(st.integers(0, 2**40), st.lists(requests, max_size=5))
-def test_requests_survive_the_way(number: int, messages: list[Request]) -> None:
+def test_requests_survive_the_way(number: int, messages: list[AnyRequest]) -> None:
     arrays = [to_array(each, ME) for each in messages]
     _, opened, received, chosen = open_requests(
         payload_of(encode_requests(number, arrays, [(3, 1)]))
@@ -171,7 +172,7 @@ def test_requests_survive_the_way(number: int, messages: list[Request]) -> None:
 
 
 @given(st.integers(0, 2**40), st.lists(replies, max_size=5), st.booleans())
-def test_replies_survive_the_way(number: int, messages: list[Reply], more: bool) -> None:
+def test_replies_survive_the_way(number: int, messages: list[AnyReply], more: bool) -> None:
     pairs = [(2 * index, reply) for index, reply in enumerate(messages)]
     payload = payload_of(encode_replies(number, pairs, more=more))
     assert open_replies(payload) == (number, dict(pairs), more)
@@ -288,5 +289,5 @@ def test_a_frame_of_another_form_is_refused(items: Any) -> None:
 def test_a_page_has_a_limit() -> None:
     item = ["k", 0, [ME, 1, b""]]
     open_replies(cbor2.dumps([0, [[0, [8, [item] * MAX_PAGE_KEYS, None]]], False]))
-    with pytest.raises(ProtocolError, match="at most"):
+    with pytest.raises(ProtocolError, match=f"0 to {MAX_PAGE_KEYS} items"):
         open_replies(cbor2.dumps([0, [[0, [8, [item] * (MAX_PAGE_KEYS + 1), None]]], False]))

@@ -15,9 +15,10 @@ import pytest
 
 from paxoskv import limits
 from paxoskv.errors import ProtocolError
-from paxoskv.paxos.messages import NO_TOP, Reply, Request
-from paxoskv.paxos.requests import ACCEPT, COMMIT, FIND, SCAN, to_array
-from paxoskv.wire.messages import read_reply, read_request, reply_array
+from paxoskv.paxos.messages import NO_TOP
+from paxoskv.paxos.requests import ACCEPT, COMMIT, FIND, SCAN
+from paxoskv.wire.codec import read_reply, read_request, reply_array, to_array
+from paxoskv.wire.messages import AnyReply, AnyRequest
 
 from .examples import ME, OTHER, REPLIES, REQUESTS
 
@@ -67,9 +68,9 @@ def check(examples: list[str], read: Callable[[Any], Any], agree: Callable[..., 
     assert MUTATIONS / 20 < accepted < MUTATIONS / 2
 
 
-@pytest.mark.parametrize("kind", get_args(Request), ids=lambda kind: kind.__name__)
+@pytest.mark.parametrize("kind", get_args(AnyRequest), ids=lambda kind: kind.__name__)
 def test_a_changed_request(kind: type) -> None:
-    def agree(request: Request, array: list[Any]) -> None:
+    def agree(request: AnyRequest, array: list[Any]) -> None:
         assert type(request) is kind
         assert cbor2.dumps(to_array(request, ME)) == cbor2.dumps(shortest(array))
 
@@ -77,9 +78,9 @@ def test_a_changed_request(kind: type) -> None:
     check(examples, lambda array: read_request(array, ME), agree)
 
 
-@pytest.mark.parametrize("kind", get_args(Reply), ids=lambda kind: kind.__name__)
+@pytest.mark.parametrize("kind", get_args(AnyReply), ids=lambda kind: kind.__name__)
 def test_a_changed_reply(kind: type) -> None:
-    def agree(reply: Reply, array: list[Any]) -> None:
+    def agree(reply: AnyReply, array: list[Any]) -> None:
         assert type(reply) is kind
         assert cbor2.dumps(reply_array(reply)) == cbor2.dumps(array)
 

@@ -9,21 +9,20 @@ import pytest
 
 from paxoskv.errors import ProtocolError
 from paxoskv.limits import MAX_NUMBER, MAX_PAGE_KEYS, MAX_VERSION
-from paxoskv.paxos.messages import (
-    NO_TOP,
+from paxoskv.paxos.messages import NO_TOP, LatestChosen, Proposal, ProposalId
+from paxoskv.wire.codec import is_answer, read_reply, read_request, reply_array, to_array
+from paxoskv.wire.messages import (
+    FOLLOW,
+    FORGET,
+    WATCH,
+    AnyReply,
+    AnyRequest,
     Changes,
     Follow,
     Forget,
-    LatestChosen,
-    Proposal,
-    ProposalId,
-    Reply,
-    Request,
     Watch,
-    answers,
+    size_of,
 )
-from paxoskv.paxos.requests import FOLLOW, FORGET, WATCH, to_array
-from paxoskv.wire.messages import read_reply, read_request, reply_array, size_of
 
 ME = b"m" * 16
 LIFE = b"l" * 16
@@ -45,7 +44,7 @@ def travelled(array: object) -> Any:
         Follow("f", LIFE, MAX_NUMBER),
     ],
 )
-def test_a_request_arrives_as_it_was(request_: Request) -> None:
+def test_a_request_arrives_as_it_was(request_: AnyRequest) -> None:
     assert read_request(travelled(to_array(request_, ME)), ME) == request_
 
 
@@ -57,7 +56,7 @@ def test_a_request_arrives_as_it_was(request_: Request) -> None:
         Changes(LIFE, 5, (("foo", 1, KNOWN), ("far", 0, KNOWN._replace(value=None)))),
     ],
 )
-def test_a_reply_arrives_as_it_was(reply: Reply) -> None:
+def test_a_reply_arrives_as_it_was(reply: AnyReply) -> None:
     data = cbor2.dumps(reply_array(reply))
     assert read_reply(cbor2.loads(data)) == reply
     assert size_of(reply) + 64 >= len(data)
@@ -105,6 +104,10 @@ def test_anything_else_is_no_request(array: list[Any]) -> None:
 def test_anything_else_is_no_reply(array: list[Any]) -> None:
     with pytest.raises(ProtocolError):
         read_reply(array)
+
+
+def answers(reply: AnyReply, request: AnyRequest) -> bool:
+    return is_answer(reply, to_array(request, ME), ME)
 
 
 def test_a_reply_must_fit_its_request() -> None:

@@ -15,7 +15,7 @@ from paxoskv import KV
 from paxoskv.links.link import Link
 from paxoskv.paxos.messages import Chosen, Compacted, Instance, Read
 from paxoskv.paxos.operation import Latest
-from paxoskv.paxos.requests import to_array
+from paxoskv.wire.codec import to_array
 from tests.checkers.linearizability.history import Event, Operation
 
 from .keys import FOREIGN, UNRECORDED

@@ -8,7 +8,8 @@ from typing import Final, NamedTuple, TypeAlias
 
 from paxoskv.paxos.keyspace import Key
 from paxoskv.paxos.messages import FAST, Compacted, Reply, answers
-from paxoskv.paxos.requests import COMMIT, DROP, to_request
+from paxoskv.paxos.requests import COMMIT, DROP
+from paxoskv.wire.codec import to_request
 from tests.paxos.frames import Cast, Member
 from tests.paxos.rules import Chosen, check_beliefs, chosen
 

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
-from paxoskv.paxos.requests import to_request
+from paxoskv.wire.codec import to_request
 
 from .clients import Event
 from .config import ACCEPTORS, WRONG, Config, Frame

@@ -19,8 +19,8 @@ from paxoskv.acceptor import _log_server
 from paxoskv.acceptor._log_server import LogServer
 from paxoskv.client.client import Client
 from paxoskv.jobs import catchup
-from paxoskv.paxos.messages import LogPage, ReadLog
 from paxoskv.storage import changelog
+from paxoskv.wire.messages import LogPage, ReadLog
 
 from .cluster import Cluster
 from .machines import Machine

@@ -30,16 +30,18 @@ from paxoskv.paxos import acceptor, keyspace
 from paxoskv.paxos.acceptor import BLANK, Register
 from paxoskv.paxos.appender import Appender
 from paxoskv.paxos.keyspace import Key
-from paxoskv.paxos.messages import FAST, MEMBERS, Accept, Pass, Prepare, Report
+from paxoskv.paxos.messages import FAST, MEMBERS, Accept, Report
 from paxoskv.paxos.operation import Done
 from paxoskv.paxos.proposer import Proposer
 from paxoskv.paxos.quorums import Joint, Quorums
 from paxoskv.paxos.reader import Reader
+from paxoskv.paxos.requests import COMMIT, DROP
 from paxoskv.paxos.round import Round
 from paxoskv.storage import _stored, membership
 from paxoskv.storage.journal import Journal
 from paxoskv.storage.keys import Keys
 from paxoskv.wire.frames import open_requests
+from paxoskv.wire.messages import Pass
 from tests.paxos import breaks as pure
 
 from .processes import HERE
@@ -417,9 +419,9 @@ def r13_4_what_newcomers_learn_is_not_durable(right: Any) -> object:
     return Pass("nothing")
 
 
-@_breaks(answers, "_CHANGES", "kill", "power cut")
+@_breaks(answers, "_JOURNALED", "kill", "power cut")
 def r13_4_what_newcomers_learn_is_not_in_the_journal(right: Any) -> object:
-    return (Prepare,)
+    return right - {COMMIT, DROP}
 
 
 @_breaks(Register, "numbered")

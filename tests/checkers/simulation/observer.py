@@ -49,20 +49,18 @@ from paxoskv.paxos.messages import (
     Reply,
     Report,
     Request,
-    Status,
     Survey,
-    Trace,
-    Unanimous,
     Vote,
     Voted,
 )
 from paxoskv.paxos.requests import implicit_reply
 from paxoskv.values import decode_value
 from paxoskv.wire.changelog import decode_entries
+from paxoskv.wire.codec import read_request
 from paxoskv.wire.epochs import NOTICE, open_notice, read_epoch
 from paxoskv.wire.frames import FrameBuffer, open_replies, open_requests
 from paxoskv.wire.greeting import decode_hello
-from paxoskv.wire.messages import read_request
+from paxoskv.wire.messages import Status, Trace, Unanimous
 
 from .epochs import Epochs, stable_epoch, zero
 from .machines import Machine
@@ -247,10 +245,9 @@ class Observer:
         self._bind(end, frame, frame.epoch)
         for index, (request, expected) in enumerate(frame.asked):
             reply = replies.get(index, expected)
-            if reply is not None:
-                self._learn(machine, request, reply, frame.epoch)
-                if frame.binds:
-                    self._learn_copy(machine, request, reply)
+            self._learn(machine, request, reply, frame.epoch)
+            if frame.binds:
+                self._learn_copy(machine, request, reply)
 
     def _learn(self, who: Machine, request: Request, reply: Reply, epoch: int) -> None:
         for instance, observation in _sights(request, reply):

@@ -32,7 +32,7 @@ from paxoskv.links._names import Endpoint
 from paxoskv.members import _copier
 from paxoskv.paxos import keyspace
 from paxoskv.storage import journal, keys
-from paxoskv.wire import messages, stream
+from paxoskv.wire import fields, stream
 
 from .disk import MAX_RECORD_BYTES, Disk
 from .network import Network, Stream
@@ -70,6 +70,12 @@ def simulated(network: Network, processes: Processes, seed: str, keep: int) -> I
     few = rng.choice((1, 8))  # how much smaller some limits are, to reach them
     page = rng.choice((keep + 2, keep + 3, keyspace.MAX_PAGE_KEYS))
     vote_log_page = rng.choice((8, _vote_log.MAX_VOTE_LOG_PAGE))
+    lengths = {keyspace.MAX_PAGE_KEYS: page, _vote_log.MAX_VOTE_LOG_PAGE: vote_log_page}
+    array_of = fields.array_of
+
+    def shorter_array_of(item: object, least: int, most: int) -> list[Any]:
+        return array_of(item, least, lengths.get(most, most))
+
     with ExitStack() as stack:
         for owner, name, double in (
             (_names, "_in_thread", resolve),
@@ -92,11 +98,9 @@ def simulated(network: Network, processes: Processes, seed: str, keep: int) -> I
             ),
             (keys, "MAX_HOT_BYTES", keys.MAX_HOT_BYTES if few == 1 else 4000),
             (journal, "MAX_RECORD_BYTES", MAX_RECORD_BYTES),
-            *[(each, "MAX_PAGE_KEYS", page) for each in (keyspace, messages, watches, _copier)],
-            *[
-                (each, "MAX_VOTE_LOG_PAGE", vote_log_page)
-                for each in (messages, _vote_log, _copier, online)
-            ],
+            *[(each, "MAX_PAGE_KEYS", page) for each in (keyspace, watches, _copier)],
+            *[(each, "MAX_VOTE_LOG_PAGE", vote_log_page) for each in (_vote_log, _copier, online)],
+            (fields, "array_of", shorter_array_of),  # the message table binds its limits at import
             (keyspace, "MAX_PAGE_BYTES", rng.choice((20, keyspace.MAX_PAGE_BYTES))),
             (_vote_log, "MAX_VOTE_LOG", rng.choice((64, _vote_log.MAX_VOTE_LOG))),
             (_copier, "_DIRTY_ALLOWANCE", rng.choice((0, _copier._DIRTY_ALLOWANCE))),

@@ -1,8 +1,10 @@
-"""Requests as arrays, and their usual answers."""
+"""The table of requests: their arrays, their implicit replies, and how they are answered."""
 
 from __future__ import annotations
 
+import re
 from itertools import product
+from pathlib import Path
 from typing import get_args
 
 import pytest
@@ -13,38 +15,46 @@ from paxoskv.paxos.messages import (
     Accept,
     Ballot,
     Commit,
-    Cursor,
     Drop,
     Fetch,
     Find,
-    Follow,
-    Forget,
     Instance,
-    Pass,
     Prepare,
     Proposal,
     ProposalId,
     Read,
+    Scan,
+    Survey,
+)
+from paxoskv.paxos.requests import implicit_reply
+from paxoskv.wire import messages
+from paxoskv.wire.codec import is_answer, to_array, to_request
+from paxoskv.wire.messages import (
+    DEFER,
+    IMPLICIT,
+    JOURNAL,
+    SYNC,
+    AnyRequest,
+    Cursor,
+    Follow,
+    Forget,
+    Pass,
     ReadLog,
     Reclaim,
-    Request,
-    Scan,
     Status,
-    Survey,
     Trace,
     Turn,
     Unanimous,
     Watch,
-    answers,
+    kinds_with,
 )
-from paxoskv.paxos.requests import implicit_reply, to_array, to_request
 
 ME, OTHER = b"m" * 16, b"o" * 16
 FOO = Instance("foo", 7)
 PROPOSALS = [
     Proposal(ProposalId(owner, 3), value) for owner in (ME, OTHER) for value in (b"", b"x", None)
 ]
-REQUESTS: list[Request] = [
+REQUESTS: list[AnyRequest] = [
     Read(FOO),
     Prepare(FOO, Ballot(5, ME)),
     *[Accept(FOO, *each) for each in product([FAST, Ballot(5, ME)], PROPOSALS, [False, True])],
@@ -69,11 +79,11 @@ REQUESTS: list[Request] = [
 
 
 def test_every_kind_of_request_is_tried() -> None:
-    assert {type(request) for request in REQUESTS} == {*get_args(Request)}
+    assert {type(request) for request in REQUESTS} == {*get_args(AnyRequest)}
 
 
 @pytest.mark.parametrize("request_", REQUESTS, ids=str)
-def test_a_request_comes_back_equal(request_: Request) -> None:
+def test_a_request_comes_back_equal(request_: AnyRequest) -> None:
     array = to_array(request_, ME)
     back = to_request(array, ME)
     assert (type(back), back) == (type(request_), request_)
@@ -81,12 +91,32 @@ def test_a_request_comes_back_equal(request_: Request) -> None:
 
 
 @pytest.mark.parametrize("request_", REQUESTS, ids=str)
-def test_a_usual_answer_is_an_answer(request_: Request) -> None:
-    answer = implicit_reply(to_array(request_, ME))
+def test_a_usual_answer_is_an_answer(request_: AnyRequest) -> None:
+    array = to_array(request_, ME)
     has_none = isinstance(
         request_, Scan | Status | Turn | Watch | Follow | Survey | Fetch | Trace | ReadLog | Reclaim
     )
-    assert has_none if answer is None else answers(answer, request_)
+    assert (array[0] in kinds_with(IMPLICIT)) != has_none
+    assert is_answer(implicit_reply(array), array, ME) != has_none
+
+
+def test_r1_only_hints_and_chosen_values_are_sent_without_a_sync() -> None:
+    unsynced = {type(each) for each in REQUESTS if to_array(each, ME)[0] not in kinds_with(SYNC)}
+    assert unsynced == {Commit, Pass, Turn, Watch, Forget, Follow, ReadLog, Unanimous}
+
+
+def test_r1_no_request_that_changes_a_key_is_deferred() -> None:
+    """A frame is journaled when it is dispatched, and a replay skips what is deferred."""
+    assert not kinds_with(JOURNAL) & kinds_with(DEFER)
+
+
+def test_the_protocol_page_has_the_same_tables() -> None:
+    page = (Path(__file__).parents[2] / "docs/protocol.md").read_text(encoding="utf-8")
+    rows = {(name, int(kind)) for name, kind in re.findall(r"(?m)^\| (\w+) \| `\[(\d+)", page)}
+    assert rows == {
+        *[(each.message.__name__, kind) for kind, each in messages.REQUESTS.items()],
+        *[(each.build.__name__, kind) for kind, each in messages.REPLIES.items()],
+    }
 
 
 def test_r5_nobody_sends_a_ballot_of_another() -> None:

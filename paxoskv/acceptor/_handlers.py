@@ -1,0 +1,156 @@
+"""What an acceptor does for each kind of request that does not take the fast path."""
+
+from __future__ import annotations
+
+from typing import assert_never
+
+from .._version import __version__
+from ..paxos.keyspace import Acceptor
+from ..paxos.messages import (
+    MEMBERS,
+    NO_TOP,
+    Accept,
+    Commit,
+    Drop,
+    Fetch,
+    Find,
+    LatestChosen,
+    Noted,
+    Prepare,
+    Read,
+    Reply,
+    Scan,
+    Survey,
+    Voted,
+)
+from ..storage.keys import Keys
+from ..wire.changelog import decode_entries
+from ..wire.messages import (
+    AnyReply,
+    AnyRequest,
+    Follow,
+    Forget,
+    Pass,
+    ReadLog,
+    Reclaim,
+    Reclaimed,
+    State,
+    Status,
+    Trace,
+    Turn,
+    Unanimous,
+    Watch,
+)
+from ._expiring import Expiring
+from ._log_server import LogServer
+from ._upkeep import Upkeep
+from ._vote_log import VoteLog
+from .watches import Watches
+from .writer_queues import WriterQueues
+
+
+class Handlers:
+    """Answers single requests: by the rules of Paxos, or from the acceptor's other services.
+
+    Args:
+        acceptor: the Paxos state.
+        keys: its keys.
+        queues: the clients that wait for their turn to write a key.
+        watches: the clients that wait for newer versions.
+        expiring: the values that expire.
+
+    Attributes:
+        log_server: serves the change log.
+        upkeep: the background work on the store.
+        vote_log: the recent Accepts; None while nobody reads them.
+    """
+
+    def __init__(
+        self,
+        acceptor: Acceptor,
+        keys: Keys,
+        queues: WriterQueues,
+        watches: Watches,
+        expiring: Expiring,
+    ) -> None:
+        self.log_server = LogServer(keys)
+        self.upkeep = Upkeep(keys)
+        self.vote_log: VoteLog | None = None
+        self._acceptor = acceptor
+        self._keys = keys
+        self._queues = queues
+        self._watches = watches
+        self._expiring = expiring
+
+    def reply(self, request: AnyRequest, sender: bytes) -> AnyReply:
+        """Answer a request of the client with the id ``sender``. Any wait for it is over.
+
+        Raises:
+            ProtocolError: the request breaks the rules.
+            StoreError: the disk cannot be read.
+        """
+        acceptor, keys = self._acceptor, self._keys
+        match request:  # the most frequent first
+            case Find() | Read() | Prepare() | Scan() | Survey():
+                return acceptor.handle(request)
+            case Accept():
+                return self._accept(request, sender)
+            case Commit():
+                return self._commit(request)
+            case Turn(name):
+                return keys.get(name).latest_chosen()
+            case Pass(name):
+                self._queues.pass_turn(name, sender)
+                return Noted()
+            case Watch(name, known):
+                latest = keys.get(name).latest_chosen()
+                return latest if latest.ver > known else LatestChosen(NO_TOP, None)
+            case Follow():
+                return self._watches.changes(request, keys)
+            case Forget():
+                return Noted()  # a watch belongs to its connection, which has ended it
+            case Unanimous(entries):
+                if keys.log is not None:
+                    keys.changed.mark_unanimous(decode_entries(entries))
+                return Noted()
+            case ReadLog():
+                return self.log_server.read(request, sender, acceptor.epoch)
+            case Trace():
+                self.vote_log = self.vote_log or VoteLog()
+                return self.vote_log.since(request)
+            case Fetch(instances):
+                keys.prefetch({name: None for name, _ in instances if name not in keys.hot})
+                return acceptor.handle(request)
+            case Drop():
+                self.upkeep.has_garbage = True
+                return acceptor.handle(request)
+            case Reclaim():
+                return Reclaimed(self.upkeep.reclaim())
+            case Status():
+                count, size = keys.statistics()
+                return State(__version__, count - (keys.get(MEMBERS).top != NO_TOP), size)
+            case _:
+                assert_never(request)
+
+    def _accept(self, accept: Accept, sender: bytes) -> Reply:
+        reply, name = self._acceptor.handle(accept), accept.instance.key
+        if not isinstance(reply, Voted):
+            return reply
+        if self._keys.log is not None:
+            self._keys.log.slow_votes.add(name)
+        return Voted(reply.top, self._queues.is_contended(name, sender))
+
+    def _commit(self, commit: Commit) -> Reply:
+        reply, (name, ver) = self._acceptor.handle(commit), commit.instance
+        key = self._keys.get(name)
+        self._watches.notify(name, key.latest)
+        if ver == key.latest:
+            self._expiring.update(name, key)
+        return reply
+
+    def sweep(self) -> None:
+        """Release an unused vote log and unused snapshots, and evict keys if the cache is full."""
+        self._keys.evict(0)  # catch-up loads keys even if no frame arrives
+        self.log_server.sweep()
+        if self.vote_log is not None and self.vote_log.is_abandoned:
+            self.vote_log = None

@@ -1,0 +1,127 @@
+"""Converts between messages and their arrays, by the tables of :mod:`.messages`.
+
+Most arrays list the fields of their message in order. The five requests that are spelled out here
+do not: they are relative to their sender (:mod:`paxoskv.paxos.requests`), or vary in length.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+from ..errors import ProtocolError
+from ..paxos.messages import (
+    FAST,
+    NO_TOP,
+    Accept,
+    Ballot,
+    Commit,
+    Find,
+    Instance,
+    Prepare,
+    Proposal,
+    ProposalId,
+    Scan,
+)
+from ..paxos.requests import ACCEPT, COMMIT, FIND, KIND, PREPARE, SCAN, Array
+from .fields import Record, shown
+from .messages import REPLIES, REQUESTS, AnyReply, AnyRequest
+
+_REQUESTS: Final = {kind: each.record for kind, each in REQUESTS.items()}
+_BY_CLASS: Final = {
+    record.build: (kind, record) for table in (_REQUESTS, REPLIES) for kind, record in table.items()
+}
+
+
+def to_array(request: AnyRequest, sender: bytes) -> Array:
+    """Return the array for a request, relative to the id of its sender."""
+    match request:
+        case Accept((key, ver), ballot, ((owner, serial), value), append):
+            assert ballot.proposer == sender or ballot == FAST, "a ballot is its proposer's own"
+            own = None if owner == sender else owner
+            return ACCEPT, key, ver, ballot.n, own, serial, value, append
+        case Prepare((key, ver), ballot):
+            assert ballot.proposer == sender, "a ballot is its proposer's own"
+            return PREPARE, key, ver, ballot.n
+        case Find(key, below):
+            return FIND, key, below, NO_TOP
+        case Commit((key, ver), (owner, serial), proposal):
+            commit = COMMIT, key, ver, None if owner == sender else owner, serial
+            return commit if proposal is None else (*commit, proposal.value)
+        case Scan(prefix, after, live):
+            return (SCAN, prefix, after, True) if live else (SCAN, prefix, after)
+    kind, record = _BY_CLASS[type(request)]
+    return kind, *record.write(request)
+
+
+def to_request(array: Array, sender: bytes) -> AnyRequest:
+    """Return the request that a valid array represents: the inverse of :func:`to_array`."""
+    kind = array[KIND]
+    if kind == FIND:
+        _, key, below, _ = array
+        return Find(key, below)
+    if kind == ACCEPT:
+        _, key, ver, n, owner, serial, value, append = array
+        proposal = Proposal(ProposalId(owner or sender, serial), value)
+        return Accept(Instance(key, ver), Ballot(n, sender) if n else FAST, proposal, append)
+    if kind == COMMIT:
+        _, key, ver, owner, serial, *rest = array
+        id_ = ProposalId(owner or sender, serial)
+        return Commit(Instance(key, ver), id_, Proposal(id_, *rest) if rest else None)
+    if kind == PREPARE:
+        _, key, ver, n = array
+        return Prepare(Instance(key, ver), Ballot(n, sender))
+    if kind == SCAN:
+        return Scan(*array[1:])
+    request: AnyRequest = _REQUESTS[kind].take(iter(array[1:]))
+    return request
+
+
+def read_request(array: Any, sender: bytes) -> AnyRequest:
+    """Validate an untrusted array from the client with the id ``sender``, and return its request.
+
+    Raises:
+        ProtocolError: the array is not a valid request.
+    """
+    values = _record_of(array, _REQUESTS).validate(array[1:])
+    return to_request((array[KIND], *values), sender)
+
+
+def reply_array(reply: AnyReply) -> Array:
+    """Return the array for a reply."""
+    kind, record = _BY_CLASS[type(reply)]
+    return kind, *record.write(reply)
+
+
+def read_reply(array: Any) -> AnyReply:
+    """Validate an untrusted array, and return its reply.
+
+    Raises:
+        ProtocolError: the array is not a valid reply.
+    """
+    reply: AnyReply = _record_of(array, REPLIES).read(array[1:])
+    return reply
+
+
+def is_answer(reply: AnyReply, array: Array, sender: bytes) -> bool:
+    """Return whether an acceptor that follows the protocol may give this reply to a request."""
+    return REQUESTS[array[KIND]].is_answer(reply, to_request(array, sender))
+
+
+def in_protocol_6(array: Array) -> Array:
+    """Return the request to send to a protocol 6 acceptor. Its reply is valid for the original."""
+    return array[:3] if array[KIND] == SCAN else array
+
+
+def _record_of(array: Any, table: Mapping[int, Record]) -> Record:
+    """Return the row for an untrusted array, which must have a known kind and the right length."""
+    if type(array) is not list or not array:
+        raise ProtocolError("a message is an array that begins with its kind")
+    kind = array[KIND]
+    if type(kind) is not int or kind not in table:
+        raise ProtocolError(f"there is no message of kind {shown(kind)} here")
+    record = table[kind]
+    absent = 1 + len(record.items) - len(array)
+    if absent and not (absent == 1 and record.items[-1].is_trailing):
+        raise ProtocolError(f"a message of kind {kind} does not have {len(array)} fields here")
+    return record

@@ -1,0 +1,197 @@
+"""The building blocks of the message table: how a field is validated, read and written.
+
+All input is untrusted. Reading raises :class:`ProtocolError` for anything that does not have
+exactly the right type, length and range.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from operator import call
+from typing import Any, NamedTuple, TypeAlias
+
+from ..errors import ProtocolError
+from ..limits import ID_BYTES
+
+# --- Fields ------------------------------------------------------------------------
+
+
+class Item(NamedTuple):
+    """A field that is one item of an array.
+
+    Attributes:
+        read: validates the item, and returns the field's value.
+        write: the inverse; None: the value is written as it is.
+        is_trailing: whether the array may end before this item.
+    """
+
+    read: Callable[[Any], Any]
+    write: Callable[[Any], object] | None = None
+    is_trailing: bool = False
+
+
+class Record:
+    """A tuple of fields. Their items follow each other, without an array of their own.
+
+    Args:
+        build: makes the tuple from the values of its fields.
+        fields: the fields, in order.
+
+    Attributes:
+        build: the argument.
+        items: the items of all fields, including those of records within this one.
+        is_plain: whether the tuple is written as it is.
+    """
+
+    def __init__(self, build: Callable[..., Any], *fields: Field) -> None:
+        self.build = build
+        self.items: list[Item] = []
+        for field in fields:
+            self.items += field.items if isinstance(field, Record) else [field]
+        self._is_flat = all(isinstance(field, Item) for field in fields)
+        self.is_plain = self._is_flat and not any(item.write for item in self.items)
+        self._fields = fields
+        self._readers = [item.read for item in self.items]
+        self._takers = [field.take if isinstance(field, Record) else next for field in fields]
+
+    def read(self, items: Iterable[Any]) -> Any:
+        """Validate the items of a whole array, and return the tuple. The caller counts them."""
+        values = map(call, self._readers, items)
+        return self.build(*values) if self._is_flat else self.take(values)
+
+    def validate(self, items: Iterable[Any]) -> Iterator[Any]:
+        """Yield the value of each item. The caller counts them."""
+        return map(call, self._readers, items)
+
+    def take(self, values: Iterator[Any]) -> Any:
+        """Make the tuple from the next values, which are valid."""
+        return self.build(*[take(values) for take in self._takers])
+
+    def write(self, value: Any) -> list[object]:
+        """Return the items of a tuple."""
+        if self.is_plain:
+            return [*value]
+        items: list[object] = []
+        for field, part in zip(self._fields, value, strict=True):
+            if isinstance(field, Record):
+                items += field.write(part)
+            else:
+                items.append(field.write(part) if field.write else part)
+        return items
+
+
+Field: TypeAlias = Item | Record
+
+
+def nested(record: Record) -> Item:
+    """Return a field for a record that has an array of its own."""
+    length = len(record.items)
+    return Item(
+        lambda item: record.read(array_of(item, length, length)),
+        None if record.is_plain else record.write,
+    )
+
+
+def many(field: Item, most: int, least: int = 0) -> Item:
+    """Return a field for an array of ``least`` to ``most`` similar items."""
+    read, write, _ = field
+    return Item(
+        lambda item: (*map(read, array_of(item, least, most)),),
+        write and (lambda values: [*map(write, values)]),
+    )
+
+
+def optional(field: Item) -> Item:
+    """Return a field that may also be null."""
+    read, write, _ = field
+    return Item(
+        lambda item: None if item is None else read(item),
+        write and (lambda value: None if value is None else write(value)),
+    )
+
+
+def trailing(field: Item) -> Item:
+    """Return a field that may be absent. It must be the last one of a request."""
+    return field._replace(is_trailing=True)
+
+
+def between(low: int, high: int) -> Item:
+    """Return a field for an integer from ``low`` to ``high``."""
+
+    def read(item: Any) -> int:
+        # Most items are integers, so a valid one is spared the second call.
+        return item if type(item) is int and low <= item <= high else integer(item, low, high)
+
+    return Item(read)
+
+
+def binary(most: int) -> Item:
+    """Return a field for at most this many bytes."""
+
+    def read(item: Any) -> bytes:
+        if type(item) is bytes and len(item) <= most:
+            return item
+        raise ProtocolError(f"expected at most {most} bytes, not {shown(item)}")
+
+    return Item(read)
+
+
+def string(most: int, least: int = 0) -> Item:
+    """Return a field for a text of ``least`` to ``most`` bytes in UTF-8."""
+
+    def read(item: Any) -> str:
+        if type(item) is str and least <= len(item.encode()) <= most:
+            return item
+        raise ProtocolError(f"expected a text of {least} to {most} bytes, not {shown(item)}")
+
+    return Item(read)
+
+
+# --- Single items ------------------------------------------------------------------
+
+
+def integer(item: Any, low: int, high: int) -> int:
+    """Return ``item`` if it is an integer in this range, or raise :class:`ProtocolError`."""
+    if type(item) is int and low <= item <= high:
+        return item
+    raise ProtocolError(f"expected an integer from {low} to {high}, not {shown(item)}")
+
+
+def boolean(item: Any) -> bool:
+    """Return ``item`` if it is true or false, or raise :class:`ProtocolError`."""
+    if type(item) is bool:
+        return item
+    raise ProtocolError(f"expected true or false, not {shown(item)}")
+
+
+def array_of(item: Any, least: int, most: int) -> list[Any]:
+    """Return ``item`` if it is an array with a length in range, or raise :class:`ProtocolError`."""
+    if type(item) is list and least <= len(item) <= most:
+        return item
+    raise ProtocolError(f"expected an array of {least} to {most} items, not {shown(item)}")
+
+
+def identifier(item: Any) -> bytes:
+    """Return ``item`` if it is a valid id, or raise :class:`ProtocolError`."""
+    if type(item) is bytes and len(item) == ID_BYTES:
+        return item
+    raise ProtocolError(f"expected an id of {ID_BYTES} bytes, not {shown(item)}")
+
+
+def text(item: Any, limit: int) -> str:
+    """Return ``item`` if it is a string of at most this length, or raise :class:`ProtocolError`."""
+    # The text is shown in a terminal, so control characters are refused.
+    if type(item) is str and len(item) <= limit and item.isprintable():
+        return item
+    raise ProtocolError(f"expected a text of at most {limit} characters, not {shown(item)}")
+
+
+def shown(item: object) -> str:
+    """Return a short description of an untrusted item that is safe to log."""
+    match item:
+        case str() | bytes() | list() | dict():
+            return f"a {type(item).__name__} of length {len(item)}"
+        case int() if abs(item) >= 2**64:
+            return "a huge int"
+        case _:
+            return repr(item)[:40]
