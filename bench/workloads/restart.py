@@ -205,7 +205,7 @@ async def _restart_with(
             assert keys.log is not None
             previous.append(keys.log.cursors)
             unknown = {member.id: _UNKNOWN for member in directory.identity.members}
-            keys.log.save_cursors(unknown if own is None else own)
+            keys.log.write_cursors(unknown if own is None else own)
     for index, acceptor in enumerate(acceptors):
         acceptors[index] = await acceptor.start_again()
     return previous

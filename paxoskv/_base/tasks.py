@@ -1,14 +1,15 @@
-"""Task helpers: background nurseries, concurrent calls, and unwrapping of exception groups."""
+"""Task helpers: background nurseries, concurrent calls, threads, and exception groups."""
 
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
 from types import TracebackType
-from typing import TypeVar
+from typing import TypeVar, TypeVarTuple
 
 import trio
 
+_ArgsT = TypeVarTuple("_ArgsT")
 _ItemT = TypeVar("_ItemT")
 _ResultT = TypeVar("_ResultT")
 
@@ -129,6 +130,21 @@ async def map_concurrently(
     if failed:
         raise failed[0]
     return [results[index] for index in range(len(results))]
+
+
+async def run_in_thread(function: Callable[[*_ArgsT], _ResultT], *args: *_ArgsT) -> _ResultT:
+    """Call a blocking function in a thread, or in this one if the system has no thread left.
+
+    The call is shielded from cancellation, because other tasks may depend on its effect. It never
+    queues behind other threads, so the caller must limit how many calls it makes at a time.
+    """
+    limiter = trio.CapacityLimiter(1)  # DNS lookups may exhaust trio's default limiter
+    with trio.CancelScope(shield=True):
+        try:
+            result = await trio.to_thread.run_sync(function, *args, limiter=limiter)
+        except RuntimeError:
+            result = function(*args)
+    return result
 
 
 async def process_ready_io(tasks: int = 1) -> None:

@@ -1,7 +1,7 @@
 """The expiry timers of one acceptor.
 
 A value's timer starts when the acceptor first learns that it is the latest version, and restarts
-only with a new lease id. A restart of the acceptor restarts all timers: `Keys.may_expire` lists the
+only with a new lease id. A restart of the acceptor restarts all timers: `ExpiryIndex` lists the
 keys to check.
 
 Only the ``MAX_EXPIRING`` timers that are due first are in memory. After the first overflow, a scan
@@ -49,7 +49,7 @@ class Expiring:
         # By key: the lease id, when it was first seen, and when the value expires.
         self._leases: dict[str, tuple[bytes, float, float]] = {}
         self._due: SortedList[tuple[float, str]] = SortedList()
-        # Marks the timers that this object saves, because those of an earlier start may be from
+        # Marks the timers that this object stores, because those of an earlier start may be from
         # another clock. None: there was no overflow yet.
         self._incarnation: bytes | None = None
 
@@ -65,7 +65,7 @@ class Expiring:
         """Start, keep or stop a key's timer, according to its latest value. This is idempotent."""
         before = name in self._leases
         if self._update_timer(name, key) != before:
-            self._keys.expiring[name] = not before
+            self._keys.expiry.changed[name] = not before
 
     def _update_timer(self, name: str, key: Key) -> bool:
         """Set a key's timer from its latest value. Return whether that value expires."""
@@ -104,31 +104,32 @@ class Expiring:
             StoreError: the disk cannot be read.
         """
         keys = self._keys
-        names = keys.may_expire(after, _SCAN_KEYS)
+        names = keys.expiry.may_expire(after, _SCAN_KEYS)
         keys.evict(0)
         keys.prefetch([name for name in names if name not in keys.hot])
+        changed = keys.expiry.changed
         for name in names:
             # The next checkpoint may be far off, so limit these marks. A stale row costs one read.
-            if not self._update_timer(name, keys.hot[name]) and len(keys.expiring) < MAX_EXPIRING:
-                keys.expiring[name] = False
+            if not self._update_timer(name, keys.hot[name]) and len(changed) < MAX_EXPIRING:
+                changed[name] = False
         if self._incarnation is not None:
-            self._merge_saved_timers(names, self._incarnation)
+            self._merge_stored_timers(names, self._incarnation)
         return names[-1] if names else None
 
-    def _merge_saved_timers(self, names: list[str], incarnation: bytes) -> None:
-        """Resume the timers that are saved for these keys, and save one for each that has none."""
+    def _merge_stored_timers(self, names: list[str], incarnation: bytes) -> None:
+        """Resume the stored timers of these keys, and store one for each that has none."""
         now = leases.now()
         new = {}
-        for name, saved in zip(names, self._keys.timers(names), strict=True):
+        for name, stored in zip(names, self._keys.expiry.read_timers(names), strict=True):
             lease = _lease_of(self._keys.hot[name])
             if lease is None:
                 continue
             head = incarnation + lease.bytes
-            if saved is not None and saved.startswith(head):
-                self._set_timer(name, lease, *_SECONDS.unpack_from(saved, len(head)))
+            if stored is not None and stored.startswith(head):
+                self._set_timer(name, lease, *_SECONDS.unpack_from(stored, len(head)))
             else:
                 new[name] = head + _SECONDS.pack(now)
-        self._keys.save_timers(new)
+        self._keys.expiry.write_timers(new)
 
     def expired(self, *, newest_first: bool = False) -> Iterator[str]:
         """Yield the keys that have expired, by default in the order in which they expired."""

@@ -74,7 +74,10 @@ class LogServer:
     def _list(self, reader: bytes, after: str) -> tuple[bytes, str | None]:
         """Return a page of a listing, and the key after which to continue (None at the end)."""
         snapshot = self._snapshots.pop(reader, None)
-        tops = snapshot.tops if snapshot and snapshot.after == after else self._keys.tops(after)
+        if snapshot and snapshot.after == after:
+            tops = snapshot.tops
+        else:
+            tops = self._keys.summaries.tops(after)
         page = [*islice(tops, LISTED_KEYS)]
         entries = encode_entries([(key, top) for key, top in page if top != NO_TOP])
         if len(page) < LISTED_KEYS:

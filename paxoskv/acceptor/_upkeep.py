@@ -9,13 +9,15 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Callable
-from typing import Final, TypeAlias
+from collections.abc import Callable
+from typing import Final
 
 import trio
 
+from .._base.tasks import run_in_thread
 from ..errors import StoreDamaged, StoreError
 from ..storage.keys import Keys
+from ..storage.migration import migrate
 
 logger: Final = logging.getLogger(__name__)
 
@@ -29,16 +31,13 @@ in seconds. Each may cause a compaction."""
 MIGRATED_KEYS: Final = 64
 """How many keys the migration examines before yielding to other tasks."""
 
-MIGRATION_REST: Final = 9.0
+MIGRATION_PAUSE: Final = 9.0
 """While clients are active, the migration pauses for this multiple of the time that it worked."""
 
 RECLAIM_TIMEOUT: Final = 60.0
 """How many seconds space reclamation waits for a checkpoint before it proceeds without one."""
 
 _POLL: Final = 0.1  # seconds between checks whether a checkpoint or a compaction has ended
-
-InThread: TypeAlias = Callable[[Callable[[], None]], Awaitable[None]]
-"""Runs a function to completion in a thread."""
 
 
 class Upkeep:
@@ -63,11 +62,10 @@ class Upkeep:
             self._reclaiming.set()
         return not self._reclaiming.is_set()
 
-    async def run(self, in_thread: InThread, is_busy: Callable[[], bool]) -> None:
-        """Work until cancelled.
+    async def run(self, is_busy: Callable[[], bool]) -> None:
+        """Work until cancelled. The keys must have a store.
 
         Args:
-            in_thread: runs a step of a compaction.
             is_busy: returns whether clients are active.
 
         Raises:
@@ -76,20 +74,21 @@ class Upkeep:
         self._is_running = True
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._migrate, is_busy)
-            nursery.start_soon(self._save_deletions)
-            nursery.start_soon(self._reclaim_on_request, in_thread)
+            nursery.start_soon(self._checkpoint_deletions)
+            nursery.start_soon(self._reclaim_on_request)
 
     async def _migrate(self, is_busy: Callable[[], bool]) -> None:
+        assert self._keys.rows is not None
         while True:
             began = trio.current_time()
-            if self._keys.backlog():
+            if self._keys.rows.backlog():
                 await trio.sleep(_POLL)
-            elif self._keys.migrate(MIGRATED_KEYS):
-                await trio.sleep(MIGRATION_REST * (trio.current_time() - began) * is_busy())
+            elif migrate(self._keys, MIGRATED_KEYS):
+                await trio.sleep(MIGRATION_PAUSE * (trio.current_time() - began) * is_busy())
             else:
                 return
 
-    async def _save_deletions(self) -> None:
+    async def _checkpoint_deletions(self) -> None:
         keys = self._keys
         while True:
             before = keys.checkpoints
@@ -97,13 +96,13 @@ class Upkeep:
             if keys.obsolete >= MAX_OBSOLETE_ROWS and keys.checkpoints == before:
                 keys.request_checkpoint(keys.checkpoints + 1)
 
-    async def _reclaim_on_request(self, in_thread: InThread) -> None:
+    async def _reclaim_on_request(self) -> None:
         while True:
             await self._reclaiming.wait()
             self.has_garbage = False
             await self._wait_for_checkpoint()  # the checkpoint deletes the rows
             try:
-                await self._compact(in_thread)
+                await self._compact()
             except StoreDamaged:
                 raise
             except StoreError as error:
@@ -116,15 +115,10 @@ class Upkeep:
             while not self._keys.request_checkpoint(number):  # noqa: ASYNC110 - it has no event
                 await trio.sleep(_POLL)
 
-    async def _compact(self, in_thread: InThread) -> None:
+    async def _compact(self) -> None:
         """Compact the whole store, in steps between which the acceptor can stop."""
+        assert self._keys.rows is not None
         start: bytes | None = b""
-
-        def step() -> None:
-            nonlocal start
-            assert start is not None
-            start = self._keys.compact(start)
-
         while start is not None:
             await trio.lowlevel.checkpoint()
-            await in_thread(step)
+            start = await run_in_thread(self._keys.rows.compact, start)

@@ -23,7 +23,7 @@ from typing import Final, NoReturn, Protocol, TypeVar, TypeVarTuple
 import trio
 
 from .._base.identity import Address, Epoch, Identity
-from .._base.tasks import leaves, process_ready_io
+from .._base.tasks import leaves, process_ready_io, run_in_thread
 from ..errors import PaxosKVError, StoreDamaged, StoreError
 from ..leases import lease_of
 from ..limits import (
@@ -38,6 +38,7 @@ from ..limits import (
 from ..paxos.keyspace import Acceptor
 from ..paxos.messages import AcceptorId, Commit
 from ..storage.changelog import ChangeLog
+from ..storage.checkpoint import Checkpoint
 from ..storage.journal import Journal
 from ..storage.keys import Keys
 from ..storage.membership import MembershipState
@@ -129,14 +130,6 @@ class _Trouble:
         self._reasons.clear()
 
 
-def _checkpoint(keys: Keys, number: int) -> None:
-    """Finish the current checkpoint in one go. It covers the journal up to record ``number``."""
-    while keys.write_checkpoint(CHECKPOINT_STEP_VERSIONS):
-        pass
-    keys.flush_checkpoint(number)
-    keys.end_checkpoint()
-
-
 class Host:
     """An acceptor that answers frames, and makes the state that its replies depend on durable.
 
@@ -174,8 +167,6 @@ class Host:
         self._recent_requests = 0  # since `is_busy` was last updated
         self._storage = storage
         self._keep = keep
-        # For the journal, checkpoints and upkeep. DNS lookups may exhaust trio's default limiter.
-        self._threads = trio.CapacityLimiter(3)
         self._written = trio.lowlevel.ParkingLot()  # tasks that wait for the end of a write
         self._room = trio.lowlevel.ParkingLot()  # tasks that wait for the end of a checkpoint
         self._write_time = QUICK_FLUSH  # the expected latency of the next write, in seconds
@@ -196,8 +187,7 @@ class Host:
         if journal is not None:
             for body in journal.replay(keys.checkpointed_record):
                 answers.replay(body)
-            keys.begin_checkpoint()
-            _checkpoint(keys, journal.number)
+            Checkpoint(keys, journal.number).complete()
             journal.rotate()
             answers.record.on_rotation()
             self._durable = journal.number
@@ -224,10 +214,9 @@ class Host:
         if self._journal is None:
             return
         if self._checkpointing.is_set():
-            self._keys.restart_checkpoint()
-            _checkpoint(self._keys, self._last)
-        self._keys.begin_checkpoint()
-        _checkpoint(self._keys, self._journal.number)
+            self._checkpoint.restart()
+            self._checkpoint.complete()
+        Checkpoint(self._keys, self._journal.number).complete()
 
     # --- membership --------------------------------------------------------------------
 
@@ -317,7 +306,7 @@ class Host:
         members = self.membership.epoch.all_members
         cursors = {id_: each for id_, each in self.log.cursors.items() if id_ in members}
         self._life.check()
-        self.log.save_cursors(cursors | {member: cursor})
+        self.log.write_cursors(cursors | {member: cursor})
 
     def request_checkpoint(self) -> None:
         """Begin a checkpoint soon, even if the journal has room."""
@@ -477,7 +466,7 @@ class Host:
             if self._write_time < QUICK_FLUSH:
                 journal.sync()
             else:
-                await self._in_thread(journal.sync)
+                await run_in_thread(journal.sync)
             # A moving average: one slow write does not mean that the next one is slow.
             took = trio.current_time() - began
             self.counters.add_sync(took)
@@ -493,14 +482,6 @@ class Host:
             self._writing = False
             self._written.unpark_all()
 
-    async def _in_thread(self, function: Callable[..., None], *args: object) -> None:
-        """Run a function in a thread, shielded from cancellation: other tasks wait for it, too."""
-        with trio.CancelScope(shield=True):
-            try:
-                await trio.to_thread.run_sync(function, *args, limiter=self._threads)
-            except RuntimeError:  # the system has no thread left
-                function(*args)
-
     @property
     def _must_turn(self) -> bool:
         """Whether the journal must rotate before another record is written."""
@@ -514,9 +495,8 @@ class Host:
         if (early or self._must_turn) and not self._checkpointing.is_set():
             assert self._journal is not None
             self._journal.rotate()
-            self._keys.begin_checkpoint()
+            self._checkpoint = Checkpoint(self._keys, self._journal.number)
             self._record.on_rotation()
-            self._last = self._journal.number
             self._checkpointing.set()
 
     async def run_maintenance(self) -> NoReturn:
@@ -541,7 +521,7 @@ class Host:
             while self._life.ended.is_set():
                 await trio.sleep(REPAIR_INTERVAL)
                 try:
-                    await self._in_thread(self._open)  # meanwhile, clients get the failure reason
+                    await run_in_thread(self._open)  # meanwhile, clients get the failure reason
                 except StoreDamaged:
                     raise
                 except StoreError as error:
@@ -560,7 +540,8 @@ class Host:
         while True:
             await self._checkpointing.wait()
             try:
-                while reason := self._keys.backlog():
+                assert self._keys.rows is not None
+                while reason := self._keys.rows.backlog():
                     self._trouble.note(_NOT_CHECKPOINTING, reason)
                     await trio.sleep(_BACKLOG_POLL)
                 await self._write_checkpoint()
@@ -571,14 +552,14 @@ class Host:
                     self._fail(error)
                     return
                 self._trouble.note(_NOT_CHECKPOINTING, str(error))
-                self._keys.restart_checkpoint()
+                self._checkpoint.restart()
                 await trio.sleep(REPAIR_INTERVAL)
                 continue
             if self._trouble.reason(_NOT_SERVING):  # commits were among the refused requests
                 self.acceptor.missed_unknown = True
             self._trouble.end()
             self._refuse_at = math.inf
-            self._keys.end_checkpoint()
+            self._checkpoint.end()
             self._checkpointing = trio.Event()
             self._rotate()
             self._room.unpark_all()
@@ -590,18 +571,18 @@ class Host:
         at most two versions, so checkpoints keep up with any write load.
         """
         before = self._record.requests_since_rotation
-        while self._keys.write_checkpoint(
+        while self._checkpoint.write(
             CHECKPOINT_STEP_VERSIONS + 2 * (self._record.requests_since_rotation - before)
         ):
             before = self._record.requests_since_rotation
             await trio.lowlevel.checkpoint()
-        await self._in_thread(self._keys.flush_checkpoint, self._last)
+        await run_in_thread(self._checkpoint.flush)
 
     async def _maintain_store(self) -> None:
         """Run the upkeep of the store. Disk failures are left for checkpoints to report."""
         while self._journal is not None:
             try:
-                await self._answers.handlers.upkeep.run(self._in_thread, lambda: self.is_busy)
+                await self._answers.handlers.upkeep.run(lambda: self.is_busy)
             except* StoreDamaged as group:
                 damage = next(leaves(group))
                 assert isinstance(damage, StoreDamaged)

@@ -19,7 +19,8 @@ from typing import Final, NamedTuple
 from .._base.identity import Address, new_id
 from ..errors import StoreError
 from ..leases import lease_of
-from ..limits import CHECKPOINT_STEP_VERSIONS, MAX_VERSION, MIB
+from ..limits import MAX_VERSION, MIB
+from ..storage.checkpoint import Checkpoint
 from ..storage.directory import init_cluster
 from ..storage.keys import Keys
 from ._progress import Progress
@@ -86,10 +87,10 @@ def _load(reader: Reader, keys: Keys) -> None:
     for batch in reader.batches():
         size += _learn(keys, batch, proposer)
         if size >= CHECKPOINT_BYTES:
-            _checkpoint(keys)
+            _write_out(keys)
             size = 0
         progress.advance(len(batch))
-    _checkpoint(keys)
+    _write_out(keys)
 
 
 def _learn(keys: Keys, batch: list[Item], proposer: bytes) -> int:
@@ -103,20 +104,18 @@ def _learn(keys: Keys, batch: list[Item], proposer: bytes) -> int:
             key.drop_below(ver)
             keys.mark_changed(name, key)
             if lease_of(value) is not None:
-                keys.expiring[name] = True
+                keys.expiry.changed[name] = True
         size += _KEY_BYTES + len(name) + len(value or b"")
     return size
 
 
-def _checkpoint(keys: Keys) -> None:
-    keys.begin_checkpoint()
-    while keys.write_checkpoint(CHECKPOINT_STEP_VERSIONS):
-        pass
-    keys.flush_checkpoint(0)  # there is no journal yet
-    keys.end_checkpoint()
+def _write_out(keys: Keys) -> None:
+    """Checkpoint and evict the keys in memory, and wait until RocksDB can take more."""
+    assert keys.rows is not None
+    Checkpoint(keys, record=0).complete()  # there is no journal yet
     keys.hot.clear()  # few keys occur twice in a backup
     deadline = time.monotonic() + COMPACTION_TIMEOUT
-    while reason := keys.backlog():
+    while reason := keys.rows.backlog():
         if time.monotonic() > deadline:
             raise StoreError(reason)
         time.sleep(_BACKLOG_POLL)

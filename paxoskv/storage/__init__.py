@@ -5,10 +5,12 @@ Read the modules in this order:
 - :mod:`.directory`: the data directory, and the identity in it (R10)
 - :mod:`.disk`: opens the two parts that follow
 - :mod:`.journal`: the write-ahead log (R1)
-- :mod:`.keys`: the keys, in memory and in the store, with :mod:`._changed`
+- :mod:`.keys`: the keys, a cache over the store, with :mod:`._changed` and :mod:`._summaries`
+- :mod:`.checkpoint`: writes the dirty keys to the store
 - :mod:`._stored`, :mod:`.records`, :mod:`._rocks`: a key as rows, their encoding, and RocksDB
 - :mod:`.changelog`: the keys that another member may have missed
+- :mod:`.expiry`: the keys whose latest value expires
 - :mod:`.membership`: the acceptor's epoch (R13)
-- :mod:`._upgrade`: opens the formats of earlier releases
+- :mod:`._upgrade`, :mod:`.migration`: open and convert the formats of earlier releases
 - :mod:`.files`: file system operations
 """

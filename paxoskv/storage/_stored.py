@@ -147,7 +147,7 @@ def _dropped(before: StoredRegisters, key: Key) -> Iterable[int]:
 def is_dead(key: Key) -> bool:
     """Return whether a key is dead, without reading the disk.
 
-    Returns False for a dead key that :meth:`Keys.migrate` has not moved yet.
+    Returns False for a dead key that :func:`.migrate` has not moved yet.
     """
     top, registers = key.top, key.registers
     if top in registers:

@@ -7,9 +7,9 @@ on the log: it only tells catch-up where to look.
 A version is chosen in one of two ways, and each leaves the entries that catch-up needs:
 
 - On the slow path, by a majority. Each voter logs the key, and any quorum of logs includes one.
-- On the fast path. If every member has voted, only one that has not heard the outcome logs the key,
-  so a healthy cluster logs almost nothing. With up to three members, the fast path takes every
-  vote. With more, a voter logs the key unless the client has reported that all have voted.
+- On the fast path. If every member has voted, only one that has not learned the outcome logs the
+  key, so a healthy cluster logs almost nothing. With up to three members, the fast path takes
+  every vote. With more, a voter logs the key unless the client has reported that all have voted.
 
 Promises are not logged. Catch-up causes them when it settles a vote, and would never end.
 """
@@ -65,7 +65,7 @@ class ChangeLog:
         end: the offset up to which the log is durable. Nothing beyond it is served: after a crash,
             the same offsets would have other entries.
         is_unanimous: whether the fast path takes the vote of every member.
-        slow_votes: the keys with a vote on the slow path since they were last saved.
+        slow_votes: the keys with a vote on the slow path since they were last checkpointed.
         cursors: how far this acceptor has read the log of each member.
 
     Raises:
@@ -97,16 +97,16 @@ class ChangeLog:
 
         Args:
             rows: the rows of the keys.
-            keys: the name of each, its state, and its top when it was last saved.
+            keys: the name of each, its state, and its top when it was last checkpointed.
             unanimous: for some keys, a version for which every member is reported to have voted.
         """
         slow_votes, always = self.slow_votes, self.is_unanimous
         logged = [
             (name, key)
-            for name, key, saved_top in keys
+            for name, key, stored_top in keys
             if name in slow_votes
             or (
-                key.top > saved_top
+                key.top > stored_top
                 and not (key.top in key.chosen and (always or unanimous.get(name) == key.top))
             )
         ]
@@ -134,7 +134,7 @@ class ChangeLog:
     def without_recent(self, tops: Mapping[str, int]) -> dict[str, int]:
         """Return these entries, without those that this acceptor has lately logged as known.
 
-        The members log the same writes at about the same time, so this saves most reads of rows.
+        The members log the same writes at about the same time, so this avoids most reads of rows.
         """
         recent, older = self._recent, self._older
         return {
@@ -144,7 +144,7 @@ class ChangeLog:
         }
 
     def mark_durable(self) -> None:
-        """Take note that all that was written is durable."""
+        """Record that all that was written is durable."""
         self.end = self._next
 
     def read(self, offset: int) -> bytes | None:
@@ -158,7 +158,7 @@ class ChangeLog:
             page += self._block(offset + len(page))
         return page
 
-    def save_cursors(self, cursors: dict[AcceptorId, Cursor]) -> None:
+    def write_cursors(self, cursors: dict[AcceptorId, Cursor]) -> None:
         """Replace the cursors. They are durable after the next checkpoint, or perhaps earlier."""
         self._rows.write([(_CURSORS, cbor2.dumps(cursors))])
         self.cursors = cursors

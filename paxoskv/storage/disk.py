@@ -18,9 +18,9 @@ from ..errors import DirectoryError, StoreDamaged, StoreError
 from .changelog import NEW_LOG
 from .files import sync_all
 from .journal import Journal
-from .keys import COUNT, JOURNAL, MEMBERSHIP, Keys
+from .keys import Keys
 from .membership import membership_row
-from .records import REGISTER, owner_row
+from .records import COUNT, JOURNAL, MEMBERSHIP, REGISTER, owner_row
 
 if TYPE_CHECKING:  # imported where it is used: RocksDB may not be installed
     from ._rocks import Database
@@ -76,7 +76,7 @@ class Disk:
 
         Args:
             directories: their data directories, each with its identity.
-            load: saves the keys, durably. It is called once; the other stores are copies.
+            load: stores the keys, durably. It is called once; the other stores are copies.
 
         Raises:
             StoreError, OSError: the disk fails. The caller may remove the partial stores.

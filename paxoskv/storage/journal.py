@@ -215,7 +215,7 @@ class Journal:
         """
         self._check()
         assert self._waiting is None, "one record at a time"
-        assert not self.full, "the journal must turn first"
+        assert not self.full, "the journal must rotate first"
         assert len(body) <= MAX_RECORD_BYTES, "the record is too large"
         self.number += 1
         record = self._record(self.number, body)

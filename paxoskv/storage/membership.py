@@ -41,23 +41,23 @@ class MembershipState:
         self._keys = keys
         self._is_first = True
         if keys.membership is None:
-            self._take(identity.first_epoch, has_served=True)
+            self._adopt(identity.first_epoch, has_served=True)
         else:
             array, has_served, self._is_first = cbor2.loads(keys.membership)
-            self._take(read_epoch(array), has_served=has_served)
+            self._adopt(read_epoch(array), has_served=has_served)
 
     def enter(self, epoch: Epoch) -> bool:
         """Enter ``epoch`` if it is later than the current one. Return whether it was entered."""
         if epoch.number <= self.epoch.number:
             return False
         has_served = self.is_member or self.is_removed
-        self._take(epoch, has_served=has_served)
+        self._adopt(epoch, has_served=has_served)
         self._keys.membership = membership_row(
             epoch, has_served=has_served, is_first=self._is_first
         )
         return True
 
-    def _take(self, epoch: Epoch, *, has_served: bool) -> None:
+    def _adopt(self, epoch: Epoch, *, has_served: bool) -> None:
         known = dict(self._identity.members if self._is_first else ())
         members, coming = (
             tuple(Member(id_, known.get(id_, address)) for id_, address in each)

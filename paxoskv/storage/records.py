@@ -24,6 +24,18 @@ SUMMARY: Final = b"s"
 EXPIRING: Final = b"t"
 DEAD: Final = b"x"
 
+COUNT: Final = b"keys"
+"""Name of the row that counts the keys on disk that have more than promises."""
+
+JOURNAL: Final = b"journal"
+"""Name of the row with the number of the last checkpointed journal record."""
+
+MEMBERSHIP: Final = b"members"
+"""Name of the row with the epoch. A cluster's initial members have no such row in epoch 0."""
+
+MIGRATED: Final = b"migrated"
+"""Name of the row with the last key that :func:`.migrate` examined; empty when finished."""
+
 _NONE: Final = struct.Struct(">c3q")  # a summary without a chosen version
 _RUN: Final = struct.Struct(">c5q")  # a summary whose chosen versions are consecutive
 _ONLY: Final = struct.Struct(">cq?")  # a key's only version, and whether it is known as chosen

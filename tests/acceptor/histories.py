@@ -45,9 +45,10 @@ from paxoskv.paxos.messages import (
     Voted,
 )
 from paxoskv.paxos.requests import ACCEPT, COMMIT, FIND, PREPARE, READ, SCAN, Array, implicit_reply
-from paxoskv.storage import journal, keys
+from paxoskv.storage import checkpoint, journal, keys
 from paxoskv.storage.journal import Journal
-from paxoskv.storage.keys import COUNT, JOURNAL, Keys
+from paxoskv.storage.keys import Keys
+from paxoskv.storage.records import COUNT, JOURNAL
 from paxoskv.wire.frames import open_replies, requests_payload
 from tests.storage.disks import PAGE, Disk
 
@@ -63,6 +64,7 @@ LIMITS: tuple[tuple[Any, str, float], ...] = (
     (host, "MAX_DIRTY_KEYS", 60),
     (host, "REPAIR_INTERVAL", 0.01),
     (host, "CHECKPOINT_STEP_VERSIONS", 1),
+    (checkpoint, "CHECKPOINT_STEP_VERSIONS", 1),
     (_commits, "MAX_GROUP_COMMIT_BYTES", PAGE),
     (_commits, "MAX_UNCOMMITTED_BYTES", 3000),
     (answers, "MAX_BATCH_BYTES", 300),

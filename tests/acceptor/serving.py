@@ -24,7 +24,8 @@ from paxoskv.paxos.messages import Accept, Ballot, Instance, Proposal, ProposalI
 from paxoskv.paxos.requests import implicit_reply
 from paxoskv.server.server import Server
 from paxoskv.storage.journal import Journal
-from paxoskv.storage.keys import COUNT, JOURNAL, Keys, Memory
+from paxoskv.storage.keys import Keys, Memory
+from paxoskv.storage.records import COUNT, JOURNAL
 from paxoskv.wire.codec import to_array
 from paxoskv.wire.epochs import NOTICE
 from paxoskv.wire.frames import FrameBuffer, encode_requests, open_replies

@@ -75,7 +75,7 @@ async def test_r12_each_flush_that_hangs_is_explained_after_a_while(
     disk: SlowDisk, acceptor: Serving, autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
 ) -> None:
     for _ in range(2):
-        disk.hold("flush_checkpoint")
+        disk.hold("flush")
         began = trio.current_time()
         assert "waits for a checkpoint" in await refusal(acceptor)
         assert trio.current_time() == pytest.approx(began + CHECKPOINT_TIMEOUT)

@@ -338,7 +338,7 @@ async def test_who_writes_while_all_is_saved_waits_for_that(
     """Between two turns, only so many requests may change something."""
     monkeypatch.setattr(module, "MAX_DIRTY_KEYS", 10)
     client = await acceptor.connect()
-    disk.hold("flush_checkpoint")
+    disk.hold("flush")
     for ver in range(20):
         await client.ask(accept("foo", ver))
     await client.send(accept("foo", 20))
@@ -357,7 +357,7 @@ async def test_r7_a_start_votes_for_the_same_appends_again(
     """It reads frames again that were forgotten by then, and must not learn more from them."""
     monkeypatch.setattr(module, "MAX_DIRTY_KEYS", 3)
     client, other = await acceptor.connect(), await acceptor.connect(b"o" * 16)
-    disk.hold("flush_checkpoint")
+    disk.hold("flush")
     await other.ask(Prepare(Instance("foo", 9), Ballot(5, other.me)))
     number = await client.send(accept("foo", 9))
     assert isinstance((await client.replies(accept("foo", 9)))[0], Refusal)

@@ -17,6 +17,7 @@ from paxoskv.acceptor._records import RecordBuffer
 from paxoskv.acceptor.answers import Answer, Answers
 from paxoskv.acceptor.host import Host
 from paxoskv.errors import ProtocolError, StoreDamaged
+from paxoskv.storage.checkpoint import Checkpoint
 from paxoskv.storage.keys import Keys
 from tests.storage import disks
 
@@ -67,12 +68,12 @@ def _forget_how_many_were_kept(self: RecordBuffer, keep: int) -> bytes:
     return take(self, 99)
 
 
-def _leave_out_the_first(self: Keys) -> None:
-    turn(self)
-    next(self._unsaved, None)
+def _leave_out_the_first(self: Checkpoint, keys: Keys, record: int) -> None:
+    begin(self, keys, record)
+    next(self._unwritten, None)
 
 
-answer, take, turn = Answers.answer, RecordBuffer.take, Keys.begin_checkpoint
+answer, take, begin = Answers.answer, RecordBuffer.take, Checkpoint.__init__
 sync, durable = disks.File.sync, Host.durable
 
 BREAKS: dict[str, Callable[[], AbstractContextManager[object]]] = {
@@ -90,7 +91,7 @@ BREAKS: dict[str, Callable[[], AbstractContextManager[object]]] = {
         RecordBuffer, "on_rotation", lambda self: setattr(self, "requests_since_rotation", 0)
     ),
     "a changed key is not saved": lambda: patch.object(
-        Keys, "begin_checkpoint", _leave_out_the_first
+        Checkpoint, "__init__", _leave_out_the_first
     ),
     "keys are not flushed": lambda: patch.object(disks.Rows, "flush", lambda self: None),
 }

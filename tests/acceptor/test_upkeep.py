@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from pathlib import Path
-from unittest.mock import create_autospec
 
 import pytest
 import trio
@@ -21,6 +20,7 @@ from paxoskv.storage.keys import Keys
 
 from ..storage.format5 import unpack
 from ..storage.format5.make import SMALL_JOURNAL
+from ..storage.test_keys import new_rows
 from ..storage.test_upgrade import large_journals, served
 
 
@@ -77,17 +77,18 @@ async def test_obsolete_rows_cause_a_checkpoint_only_if_none_happens_anyway(
     autojump_clock: MockClock,
 ) -> None:
     """Each checkpoint may cause a compaction, so a busy acceptor must not get additional ones."""
-    keys = create_autospec(Keys, instance=True)
-    keys.obsolete, keys.checkpoints = _upkeep.MAX_OBSOLETE_ROWS, 0
-    keys.backlog.return_value, keys.migrate.return_value = None, False
+    keys = Keys(new_rows())
+    keys.obsolete = _upkeep.MAX_OBSOLETE_ROWS
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(_upkeep.Upkeep(keys).run, trio.to_thread.run_sync, lambda: True)
+        nursery.start_soon(_upkeep.Upkeep(keys).run, lambda: True)
         for _ in range(10):
             await trio.sleep(0.9 * _upkeep.OBSOLETE_INTERVAL)
+            assert not keys.wants_checkpoint()
             keys.checkpoints += 1
-        keys.request_checkpoint.assert_not_called()
         await trio.sleep(2.05 * _upkeep.OBSOLETE_INTERVAL)
-        keys.request_checkpoint.assert_called_with(11)
+        assert keys.wants_checkpoint()
+        keys.checkpoints += 1
+        assert not keys.wants_checkpoint(), "one is enough"
         nursery.cancel_scope.cancel()
 
 

@@ -98,7 +98,7 @@ def test_every_member_has_the_highest_versions_and_knows_what_expires(tmp_path, 
                 for name, key in keys.after("", "")
             }
             assert found == read(make(items)).latest
-            assert keys.may_expire("", 9) == ["b"]
+            assert keys.expiry.may_expire("", 9) == ["b"]
 
 
 def test_a_token_base_cannot_be_edited_away(tmp_path):

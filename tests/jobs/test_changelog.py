@@ -382,7 +382,7 @@ async def test_entries_are_served_only_once_they_are_durable(autojump_clock: Moc
     with disk.used():
         async with tended(disk) as host:
             await host.learn(commits("a"))
-            disk.hold("flush_checkpoint")
+            disk.hold("flush")
             await checkpoint(host)
             page = host.tell(ReadLog(START, None))
             disk.go_on()

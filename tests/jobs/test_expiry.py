@@ -22,8 +22,11 @@ from paxoskv.jobs.catchup import catch_up
 from paxoskv.jobs.settling import settle
 from paxoskv.limits import EXPIRY_INTERVAL
 from paxoskv.paxos.messages import FAST, Accept, Commit, Instance, Proposal, ProposalId
+from paxoskv.storage.checkpoint import Checkpoint
+from paxoskv.storage.expiry import ExpiryIndex
 from paxoskv.storage.journal import Journal
-from paxoskv.storage.keys import COUNT, JOURNAL, Keys
+from paxoskv.storage.keys import Keys
+from paxoskv.storage.records import COUNT, JOURNAL
 from paxoskv.values import encode_value
 from paxoskv.wire.codec import to_array
 from paxoskv.wire.frames import requests_payload
@@ -210,10 +213,10 @@ async def test_a_value_expires_that_was_saved_before_its_commit_reached_the_jour
     host = Host(IDENTITY, disk)
     await host.learn([commit("foo", 0, ttl_before), commit("foo", 1, None)])
     keys = host.acceptor.keys
-    keys.begin_checkpoint()
+    checkpoint = Checkpoint(keys, 1)
     host.answer(STRANGER, requests_payload(0, [to_array(commit("foo", 2, 10), STRANGER)]))
-    keys.write_checkpoint(100)
-    keys.flush_checkpoint(1)
+    checkpoint.write(100)
+    checkpoint.flush()
     disk.crash(power=True)
     host = Host(IDENTITY, disk)
     look_at_all(host)
@@ -286,7 +289,7 @@ async def test_a_saved_timer_does_not_count_after_a_restart(
         look_at_all(host)
         await trio.sleep(9)
         assert not [*host.expiring.expired()]
-        assert all(host.acceptor.keys.timers([f"key {number}" for number in range(5)]))
+        assert all(host.acceptor.keys.expiry.read_timers([f"key {number}" for number in range(5)]))
         host.stop()
 
 
@@ -319,10 +322,10 @@ async def test_r12_looking_at_all_keeps_a_limited_number_in_memory(
         await host.learn([commit(f"key {number}", ver, each) for number in range(100)])
     host = Host(IDENTITY, disk)
     look_at_all(host)
-    assert len(host.expiring) + len(host.acceptor.keys.expiring) == 10
+    assert len(host.expiring) + len(host.acceptor.keys.expiry.changed) == 10
 
 
-@pytest.mark.parametrize(("owner", "name"), [(Host, "known"), (Keys, "may_expire")])
+@pytest.mark.parametrize(("owner", "name"), [(Host, "known"), (ExpiryIndex, "may_expire")])
 async def test_expiry_goes_on_after_the_disk_has_failed(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, owner: type, name: str
 ) -> None:

@@ -17,7 +17,7 @@ from paxoskv.locks._lock import Contender, LockAgent
 from paxoskv.locks._queue import offer_of
 from paxoskv.paxos.messages import Commit, Instance
 from paxoskv.paxos.operation import to_latest
-from paxoskv.storage.keys import Keys
+from paxoskv.storage.expiry import ExpiryIndex
 from tests.paxos.breaks import Break, replaces
 
 BREAKS: Final[dict[str, Break]] = {}
@@ -95,7 +95,7 @@ def _a_tombstone_takes_any_later_version(_: Any) -> Any:
     return broken
 
 
-@_replaces(Keys, "may_expire")
+@_replaces(ExpiryIndex, "may_expire")
 def _a_restart_forgets_what_expires(_: Any) -> Any:
     return lambda self, after, most: []
 

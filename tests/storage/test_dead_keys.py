@@ -15,11 +15,12 @@ from paxoskv.paxos.keyspace import Acceptor
 from paxoskv.paxos.messages import Ballot, Commit, Instance, Prepare, Proposal, ProposalId
 from paxoskv.storage import _rocks
 from paxoskv.storage._rocks import Database
-from paxoskv.storage.keys import COUNT, JOURNAL, MIGRATED, Keys
-from paxoskv.storage.records import DEAD, REGISTER, SUMMARY
+from paxoskv.storage.keys import Keys
+from paxoskv.storage.migration import migrate
+from paxoskv.storage.records import COUNT, DEAD, JOURNAL, MIGRATED, REGISTER, SUMMARY
 
 from .disks import PAGE, Disk, Rows
-from .test_keys import ME, new_rows, save_all
+from .test_keys import ME, checkpoint_all, new_rows
 
 NAMES = [f"jobs/{number:02}" for number in range(40)]
 
@@ -57,14 +58,14 @@ def test_saved_keys_that_die_are_not_visited_after_a_checkpoint() -> None:
     rows = new_rows()
     keys = Keys(rows)
     write(keys, NAMES, b"x")
-    save_all(keys, 1)
+    checkpoint_all(keys, 1)
     write(keys, NAMES[1:], None)
     assert keys.obsolete == len(NAMES) - 1
-    save_all(keys, 2)
+    checkpoint_all(keys, 2)
     keys = Keys(rows)
     assert visited(keys) == NAMES[:1]
     write(keys, NAMES[-1:], b"again")
-    save_all(keys, 3)
+    checkpoint_all(keys, 3)
     assert visited(Keys(rows)) == [NAMES[0], NAMES[-1]]
     assert [key.latest for _, key in Keys(rows).after("", "")] == [0, *[1] * 38, 2]
     assert summaries(rows) == NAMES
@@ -79,7 +80,7 @@ def test_the_migration_survives_crashes_and_writes(seed: int) -> None:
     keys = Keys(rows)
     write(keys, NAMES, b"x")
     write(keys, NAMES[5:], None)
-    save_all(keys, 1)
+    checkpoint_all(keys, 1)
     for name, data in [*rows.rows(DEAD)]:  # as format 5 has them
         rows.write([(name, None), (SUMMARY + name[1:], data)])
     rows.write([(MIGRATED, None)])
@@ -93,14 +94,14 @@ def test_the_migration_survives_crashes_and_writes(seed: int) -> None:
         write(keys, some, rng.choice((None, b"again")))
         expected |= {name: keys.get(name).latest_chosen() for name in some}
         keys.get(rng.choice(NAMES))
-        keys.migrate(4)
-        save_all(keys, 2)
-        more = keys.migrate(4)
+        migrate(keys, 4)
+        checkpoint_all(keys, 2)
+        more = migrate(keys, 4)
         if more and rng.random() < 0.3:
             rows = disk.open_rows()
             keys = Keys(rows)
     keys = Keys(rows)
-    assert not keys.migrate(4)
+    assert not migrate(keys, 4)
     assert {name: key.latest_chosen() for name, key in keys.after("", "")} == expected
     assert visited(keys) == [name for name, (_, last) in expected.items() if last and last.value]
     assert summaries(rows) == NAMES

@@ -29,8 +29,16 @@ from paxoskv.paxos.messages import (
     Scan,
 )
 from paxoskv.storage import keys as module
-from paxoskv.storage.keys import COUNT, JOURNAL, Keys
-from paxoskv.storage.records import dump_summary, register_name, registers_prefix, summary_name
+from paxoskv.storage.checkpoint import Checkpoint
+from paxoskv.storage.keys import Keys
+from paxoskv.storage.records import (
+    COUNT,
+    JOURNAL,
+    dump_summary,
+    register_name,
+    registers_prefix,
+    summary_name,
+)
 
 from .disks import PAGE, Disk, Rows
 
@@ -43,12 +51,11 @@ def new_rows(seed: int = 0) -> Rows:
     return rows
 
 
-def save_all(keys: Keys, number: int) -> None:
-    keys.begin_checkpoint()
-    while keys.write_checkpoint(3):
+def checkpoint_all(keys: Keys, number: int) -> None:
+    checkpoint = Checkpoint(keys, number)
+    while checkpoint.write(3):
         pass
-    keys.flush_checkpoint(number)
-    keys.end_checkpoint()
+    checkpoint.complete()
 
 
 def most_memory(work: Callable[[], None]) -> int:
@@ -101,7 +108,8 @@ def test_keys_on_disk_are_as_good_as_keys_in_memory(
     keys, memory = Keys(rows), Keys()
     keep = rng.randint(1, 4)
     on_disk, in_memory = Acceptor(keys, keep), Acceptor(memory, keep)
-    saving, number = False, 0
+    checkpoint: Checkpoint | None = None
+    number = 0
     for _ in range(500):
         keys.evict(rng.randint(0, 500))
         request = any_request(rng)
@@ -110,15 +118,15 @@ def test_keys_on_disk_are_as_good_as_keys_in_memory(
         live = [name for name, key in memory.after("", "") if not is_dead(key)]
         for each in keys, memory:
             assert [name for name, key in each.live("", "") if key] == live
-        if not saving and rng.random() < 0.1:
-            keys.begin_checkpoint()
-            saving, number = True, number + 1
-        elif saving and rng.random() < 0.5 and not keys.write_checkpoint(1):
-            keys.flush_checkpoint(number)
-            keys.end_checkpoint()
-            saving = False
-        elif not saving and rng.random() < 0.05:
-            save_all(keys, number)
+        if not checkpoint and rng.random() < 0.1:
+            number += 1
+            checkpoint = Checkpoint(keys, number)
+        elif checkpoint and rng.random() < 0.5 and not checkpoint.write(1):
+            checkpoint.flush()
+            checkpoint.end()
+            checkpoint = None
+        elif not checkpoint and rng.random() < 0.05:
+            checkpoint_all(keys, number)
             keys = on_disk.keys = Keys(rows)
             assert keys.checkpointed_record == number
 
@@ -132,8 +140,8 @@ def test_r12_what_is_in_memory_has_a_limit(monkeypatch: pytest.MonkeyPatch) -> N
     for number, name in enumerate(names):
         accept = Accept(Instance(name, 0), FAST, Proposal(ProposalId(ME, number + 1), bytes(1000)))
         acceptor.handle(accept)
-    save_all(keys, 1)
-    keys = Keys(keys._rows)
+    checkpoint_all(keys, 1)
+    keys = Keys(keys.rows)
 
     def read() -> None:
         for used in range(0, len(names), 100):
@@ -192,7 +200,7 @@ def test_r12_a_small_change_does_not_keep_a_large_value_in_memory() -> None:
 
     keys = Keys(rows)
     write(keys, 0, bytes(100_000))
-    save_all(keys, 1)
+    checkpoint_all(keys, 1)
     assert most_memory(lambda: write(Keys(rows), 1, None)) < 1_000_000
 
 
@@ -219,7 +227,7 @@ def test_rows_of_dropped_versions_are_deleted() -> None:
     for ver in (*range(10), 200, 201, 202):
         proposal = Proposal(ProposalId(ME, ver + 1), b"x")
         acceptor.handle(Commit(Instance("a", ver), proposal.id, proposal))
-        save_all(keys, ver)
+        checkpoint_all(keys, ver)
     prefix = registers_prefix("a")
     assert [name for name, _ in rows.rows(prefix) if name.startswith(prefix)] == [
         register_name(prefix, ver) for ver in (201, 202)
@@ -231,10 +239,9 @@ def test_that_a_value_expires_is_saved_with_it_even_if_saving_is_never_finished(
     keys = Keys(rows)
     proposal = Proposal(ProposalId(ME, 1), b"x")
     Acceptor(keys).handle(Commit(Instance("a", 0), proposal.id, proposal))
-    keys.expiring["a"] = True
-    keys.begin_checkpoint()
-    keys.write_checkpoint(1)
-    assert Keys(rows).may_expire("", 10) == ["a"]
+    keys.expiry.changed["a"] = True
+    Checkpoint(keys, 1).write(1)
+    assert Keys(rows).expiry.may_expire("", 10) == ["a"]
 
 
 def test_a_scan_sees_keys_that_came_since_the_last_one() -> None:
@@ -267,5 +274,5 @@ def test_r12_of_keys_with_many_versions_fewer_are_saved_at_a_time(
     for number in range(64):
         for ver in range(versions):
             acceptor.handle(Commit(Instance(f"{number}", ver), proposal.id, proposal))
-    keys.begin_checkpoint()
-    assert sum(keys.write_checkpoint(32) for _ in range(100)) == steps
+    checkpoint = Checkpoint(keys, 1)
+    assert sum(checkpoint.write(32) for _ in range(100)) == steps

@@ -38,6 +38,7 @@ from paxoskv.paxos.reader import Reader
 from paxoskv.paxos.requests import COMMIT, DROP
 from paxoskv.paxos.round import Round
 from paxoskv.storage import _stored, membership
+from paxoskv.storage.checkpoint import Checkpoint
 from paxoskv.storage.journal import Journal
 from paxoskv.storage.keys import Keys
 from paxoskv.wire.frames import open_requests
@@ -133,9 +134,9 @@ def r1_what_comes_before_a_malformed_request_is_not_journaled(right: Any) -> obj
     return broken
 
 
-@_breaks(Keys, "flush_checkpoint", "kill", "power cut")
+@_breaks(Checkpoint, "__init__", "kill", "power cut")
 def r1_rows_claim_a_record_too_many(right: Any) -> object:
-    return lambda self, number: right(self, number + 1)
+    return lambda self, keys, record: right(self, keys, record + 1)
 
 
 # --- R2, promise, and R3, vote --------------------------------------------------------
@@ -367,7 +368,7 @@ def r13_1_the_epoch_is_not_in_the_rows(right: Any) -> object:
     return broken
 
 
-@_breaks(Keys, "_bring_stored", "kill")
+@_breaks(Keys, "_load", "kill")
 def r9_dead_keys_are_forgotten(right: Any) -> object:
     return lambda self, names, dead: names if dead else right(self, names, dead=dead)
 

@@ -12,8 +12,9 @@ import trio
 from paxoskv._base.identity import Epoch
 from paxoskv.storage.changelog import NEW_LOG
 from paxoskv.storage.journal import Journal
-from paxoskv.storage.keys import COUNT, JOURNAL, MEMBERSHIP, Keys
+from paxoskv.storage.keys import Keys
 from paxoskv.storage.membership import membership_row
+from paxoskv.storage.records import COUNT, JOURNAL, MEMBERSHIP
 from tests.storage import disks
 
 FILE_BYTES = 32 * disks.PAGE

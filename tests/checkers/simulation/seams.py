@@ -31,7 +31,7 @@ from paxoskv.links import _dial, _names, link
 from paxoskv.links._names import Endpoint
 from paxoskv.members import _copier
 from paxoskv.paxos import keyspace
-from paxoskv.storage import journal, keys
+from paxoskv.storage import checkpoint, journal, keys
 from paxoskv.wire import fields, stream
 
 from .disk import MAX_RECORD_BYTES, Disk
@@ -86,7 +86,7 @@ def simulated(network: Network, processes: Processes, seed: str, keep: int) -> I
             (paxoskv._base.identity, "secrets", SimpleNamespace(token_bytes=ids.randbytes)),
             # Simulated time does not pass while the event loop is held up.
             (host, "QUICK_FLUSH", rng.choice((0.0, 0.0, host.QUICK_FLUSH))),
-            (host, "CHECKPOINT_STEP_VERSIONS", 1),
+            *[(each, "CHECKPOINT_STEP_VERSIONS", 1) for each in (host, checkpoint)],
             (_upkeep, "MAX_OBSOLETE_ROWS", 1),
             (keyspace, "MAX_SKIPPED_KEYS", 1 if few > 1 else keyspace.MAX_SKIPPED_KEYS),
             (host, "MAX_GROUP_COMMIT_BYTES", MAX_RECORD_BYTES // 2 // few),

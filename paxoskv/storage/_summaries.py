@@ -1,0 +1,76 @@
+"""The keys that are on disk, as checkpoints have written them: each has one summary row."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from heapq import merge
+from operator import itemgetter
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+import cbor2
+
+from ._stored import damaged
+from .records import COUNT, DEAD, MIGRATED, load_summary, summary_name
+
+if TYPE_CHECKING:  # an acceptor in memory works without RocksDB
+    from ._rocks import Rows
+
+_BEYOND: Final = b"\xff"  # sorts above every byte of UTF-8
+
+
+class Summary(NamedTuple):
+    """A key's summary as stored on disk, and whether it is stored among the dead keys."""
+
+    data: bytes
+    dead: bool
+
+
+class Summaries:
+    """The summary rows of a store, and what is known about them as a whole.
+
+    Args:
+        rows: the store, or None for an acceptor in memory, which has no summaries.
+
+    Attributes:
+        count: how many of the keys have more than promises.
+        has_dead: whether any of them may be dead. If not, a new key needs one lookup, not two.
+        migrated: the key after which :func:`.migrate` resumes, or None if it has finished.
+
+    Raises:
+        StoreDamaged, StoreError: the store cannot be read. All methods may raise these.
+    """
+
+    def __init__(self, rows: Rows | None) -> None:
+        self._rows = rows
+        self.count = 0
+        self.has_dead = False
+        self.migrated: str | None = None
+        if rows is None:
+            return
+        count, migrated = rows.get([COUNT, MIGRATED])
+        if count is None:
+            raise damaged(COUNT)
+        self.count = cbor2.loads(count)
+        self.has_dead = any(rows.rows(DEAD, DEAD + _BEYOND))
+        if self.count:
+            self.migrated = "" if migrated is None else migrated.decode() or None
+
+    def after(self, prefix: str, after: str, *, dead: bool) -> Iterator[tuple[str, Summary]]:
+        """Yield in order the live or the dead keys with ``prefix`` that sort after ``after``."""
+        if self._rows is None:
+            return
+        first = summary_name(prefix, dead=dead)
+        start, end = max(first, summary_name(after, dead=dead) + b"\0"), first + _BEYOND
+        if start < end:
+            for name, data in self._rows.rows(start, end):
+                yield name[1:].decode(), Summary(data, dead)
+
+    def tops(self, after: str) -> Iterator[tuple[str, int]]:
+        """Iterate in order over a snapshot of all keys after ``after``, with their tops."""
+        stored = [self.after("", after, dead=dead) for dead in (False, True)]
+        for name, (data, dead) in merge(*stored, key=itemgetter(0)):
+            try:
+                top, *_ = load_summary(data)
+            except ValueError as error:
+                raise damaged(summary_name(name, dead=dead)) from error
+            yield name, top

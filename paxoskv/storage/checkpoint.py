@@ -1,0 +1,91 @@
+"""A checkpoint: writes the dirty keys to the store, so that the journal may be overwritten.
+
+It writes a few keys at a time, and requests may be answered in between. So a key is written in its
+current state, which may be newer than the checkpoint. A frequently changed key is written once.
+"""
+
+from __future__ import annotations
+
+import cbor2
+
+from ..limits import CHECKPOINT_STEP_VERSIONS
+from ..paxos.keyspace import Key
+from ..paxos.messages import NO_TOP
+from ._stored import dump_key, is_counted, stored_top
+from .keys import Keys
+from .records import COUNT, JOURNAL, MEMBERSHIP, MIGRATED
+
+
+class Checkpoint:
+    """Begins a checkpoint of all changes so far. The previous checkpoint must have ended.
+
+    Call :meth:`write` until no key is left, then :meth:`flush`, then :meth:`end`. After a failure,
+    call :meth:`restart` before trying again.
+
+    Args:
+        keys: the keys of an acceptor with a disk.
+        record: the number of the last journal record before the rotation. Afterwards, the store has
+            all changes up to and including that record.
+
+    Raises:
+        StoreDamaged, StoreError: the disk has failed. All methods may raise these.
+    """
+
+    def __init__(self, keys: Keys, record: int) -> None:
+        assert keys.rows is not None
+        assert keys.log is not None
+        self._keys, self._rows, self._log = keys, keys.rows, keys.log
+        self._record = record
+        keys.rotate()
+        self.restart()
+
+    def restart(self) -> None:
+        """Continue with the first key again."""
+        self._unwritten = self._keys.checkpointing.each()
+
+    def write(self, most: int) -> bool:
+        """Write the next keys, about ``most`` versions in all. Return False if none was left."""
+        batch = []
+        for name, key in self._unwritten:
+            batch.append((name, key))
+            most -= len(key.registers) or 1
+            if most <= 0:
+                break
+        if batch:
+            self._write_batch(batch)
+        return bool(batch)
+
+    def _write_batch(self, batch: list[tuple[str, Key]]) -> None:
+        """Write some keys atomically, with their expiry rows and their change log entries."""
+        keys, summaries = self._keys, self._keys.summaries
+        rows: list[tuple[bytes, bytes | None]] = []
+        kept = [dump_key(self._rows, name, key, rows) for name, key in batch]
+        summaries.has_dead = summaries.has_dead or any(registers.dead for registers in kept)
+        new = sum([key.top != NO_TOP and not is_counted(key) for _, key in batch])
+        rows += keys.expiry.new_rows([name for name, _ in batch])
+        rows += [(COUNT, cbor2.dumps(summaries.count + new)), (MEMBERSHIP, keys.membership)]
+        with_tops = [(name, key, stored_top(key)) for name, key in batch]
+        self._log.write(rows, with_tops, keys.checkpointing.unanimous)
+        summaries.count += new
+        for (_, key), registers in zip(batch, kept, strict=True):
+            key.registers = registers
+
+    def flush(self) -> None:
+        """Make the checkpoint durable. This may run in another thread."""
+        keys = self._keys
+        keys.expiry.write_changes()
+        last = [(JOURNAL, self._record.to_bytes(8, "big")), (MEMBERSHIP, keys.membership)]
+        self._rows.write([*last, (MIGRATED, b"")] if keys.summaries.migrated is None else last)
+        self._rows.flush()
+
+    def end(self) -> None:
+        """Let the keys be evicted, and their log entries be served, now that they are durable."""
+        self._keys.mark_durable()
+        self._log.mark_durable()
+
+    def complete(self) -> None:
+        """Write the remaining keys, flush and end, in one blocking call."""
+        while self.write(CHECKPOINT_STEP_VERSIONS):
+            pass
+        self.flush()
+        self.end()
