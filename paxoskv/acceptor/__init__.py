@@ -6,6 +6,9 @@ Read the modules in this order:
 - :mod:`.answers`: answers a frame, and has the fast path
 - :mod:`._handlers`: answers each kind of request
 - :mod:`._records`: what a group commit writes to the journal
+- :mod:`._group_commit`: writes and syncs those records
+- :mod:`._checkpointer`: rotates the journal, and runs checkpoints
+- :mod:`.failures`, :mod:`._recovery`: what a disk failure ends, and how the state is loaded again
 - :mod:`._commits`: learns what is chosen from commit notices (R8)
 - :mod:`.writer_queues`: write turns
 - :mod:`.watches`, :mod:`._feed`: watches on keys and on prefixes

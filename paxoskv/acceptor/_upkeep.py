@@ -14,10 +14,12 @@ from typing import Final
 
 import trio
 
-from .._base.tasks import run_in_thread
+from .._base.tasks import leaves, run_in_thread
 from ..errors import StoreDamaged, StoreError
+from ..limits import REPAIR_INTERVAL
 from ..storage.keys import Keys
 from ..storage.migration import migrate
+from .failures import Lifetime
 
 logger: Final = logging.getLogger(__name__)
 
@@ -62,20 +64,32 @@ class Upkeep:
             self._reclaiming.set()
         return not self._reclaiming.is_set()
 
-    async def run(self, is_busy: Callable[[], bool]) -> None:
-        """Work until cancelled. The keys must have a store.
+    async def run(self, lifetime: Lifetime, is_busy: Callable[[], bool]) -> None:
+        """Work until cancelled, or return if there is no store.
 
         Args:
+            lifetime: is ended if the store is damaged. Other disk failures are retried, and left
+                for checkpoints to report.
             is_busy: returns whether clients are active.
 
         Raises:
-            StoreDamaged, StoreError: the disk has failed. The error comes in an exception group.
+            StoreDamaged: the data on disk is corrupt.
         """
+        if self._keys.rows is None:
+            return
         self._is_running = True
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._migrate, is_busy)
-            nursery.start_soon(self._checkpoint_deletions)
-            nursery.start_soon(self._reclaim_on_request)
+        while True:
+            try:
+                async with trio.open_nursery() as nursery:
+                    nursery.start_soon(self._migrate, is_busy)
+                    nursery.start_soon(self._checkpoint_deletions)
+                    nursery.start_soon(self._reclaim_on_request)
+            except* StoreDamaged as group:
+                damage = next(leaves(group))
+                assert isinstance(damage, StoreDamaged)
+                raise lifetime.fail(damage) from None
+            except* StoreError:
+                await trio.sleep(REPAIR_INTERVAL)
 
     async def _migrate(self, is_busy: Callable[[], bool]) -> None:
         assert self._keys.rows is not None

@@ -159,7 +159,7 @@ class LogReader:
             await host.durable()  # including the commits that caused an entry to be skipped
             if host.log is not log:  # the disk has failed, so those commits may be lost
                 return
-            host.save_cursor(member, page.cursor)
+            host.write_cursor(member, page.cursor)
         progress.checkpoint = page.checkpoint
         if page.is_saved:
             progress.goal = min(progress.goal, page.end)
@@ -199,7 +199,7 @@ class LogReader:
         if not self._epoch == cluster.epoch.number == host.membership.epoch.number:
             return None
         if member == host.identity.acceptor:
-            reply = host.tell(request)
+            reply = host.reply(request)
             return reply if isinstance(reply, LogPage) else None
         return await self._ask_over(cluster.links[member], request)
 

@@ -12,7 +12,7 @@ from typing import Final, NoReturn, TypeVar
 import trio
 
 from .._base.tasks import leaves
-from ..acceptor.host import FATAL
+from ..acceptor.failures import FATAL
 from ..errors import PaxosKVError
 from ..limits import MAX_BACKGROUND_BACKOFF, MAX_ROUND_CALLS, WARNING_INTERVAL
 

@@ -20,7 +20,8 @@ import trio
 from .._base.tasks import leaves
 from ..acceptor.answers import Answer
 from ..acceptor.counters import Reason
-from ..acceptor.host import FATAL, Host
+from ..acceptor.failures import FATAL
+from ..acceptor.host import Host
 from ..acceptor.watches import ClientWatches
 from ..acceptor.writer_queues import Waiter
 from ..errors import ProtocolError, StoreError
@@ -283,7 +284,7 @@ class Connection:
             if waiter is not None:
                 nursery.start_soon(self._answer_turn, answer, waiter)
             return waiter is not None
-        if isinstance(request, Watch | Follow) and not host.has_news(request):
+        if isinstance(request, Watch | Follow) and not host.can_reply(request):
             if self._watches is None:
                 self._watches = ClientWatches(host.watches)
                 nursery.start_soon(self._answer_watches, self._watches)
@@ -325,5 +326,5 @@ class Connection:
     async def _answer_watch(self, number: int, request: Watch | Follow) -> None:
         """Answer a watch that has fired or was cancelled. This needs no fsync either."""
         await self._sender.send_lazily(
-            lambda: encode_replies(number, [(0, self._host.tell(request))], more=False)
+            lambda: encode_replies(number, [(0, self._host.reply(request))], more=False)
         )

@@ -17,7 +17,8 @@ import trio
 
 from .._base.identity import Address, Identity
 from ..acceptor.counters import Reason
-from ..acceptor.host import FATAL, Host, Storage
+from ..acceptor.failures import FATAL
+from ..acceptor.host import Host, Storage
 from ..limits import (
     COMPLAINT_INTERVAL,
     DEFAULT_KEEP,

@@ -21,7 +21,16 @@ from trio.testing import MockClock
 
 from paxoskv._base.identity import Address, Identity, new_cluster
 from paxoskv._base.tasks import leaves
-from paxoskv.acceptor import _commits, answers, host
+from paxoskv.acceptor import (
+    _checkpointer,
+    _commits,
+    _group_commit,
+    _recovery,
+    _upkeep,
+    answers,
+    failures,
+    host,
+)
 from paxoskv.acceptor.host import Host
 from paxoskv.errors import ProtocolError, StoreDamaged, StoreError
 from paxoskv.paxos.keyspace import Acceptor
@@ -61,10 +70,9 @@ IDENTITY: Identity
 LIMITS: tuple[tuple[Any, str, float], ...] = (
     (journal, "MAX_RECORD_BYTES", 2 * PAGE),
     (host, "MAX_GROUP_COMMIT_BYTES", PAGE),
-    (host, "MAX_DIRTY_KEYS", 60),
-    (host, "REPAIR_INTERVAL", 0.01),
-    (host, "CHECKPOINT_STEP_VERSIONS", 1),
-    (checkpoint, "CHECKPOINT_STEP_VERSIONS", 1),
+    (_checkpointer, "MAX_DIRTY_KEYS", 60),
+    *[(each, "REPAIR_INTERVAL", 0.01) for each in (_checkpointer, _recovery, _upkeep)],
+    *[(each, "CHECKPOINT_STEP_VERSIONS", 1) for each in (_checkpointer, checkpoint)],
     (_commits, "MAX_GROUP_COMMIT_BYTES", PAGE),
     (_commits, "MAX_UNCOMMITTED_BYTES", 3000),
     (answers, "MAX_BATCH_BYTES", 300),
@@ -452,8 +460,8 @@ def _small_and_in_order(rng: Random) -> Iterator[None]:
         for owner, name, value in LIMITS:
             patched.enter_context(patch.object(owner, name, value))
         patched.enter_context(patch.object(trio.to_thread, "run_sync", run_sync))
-        patched.enter_context(patch.object(host.logger, "disabled", True))
-        patched.enter_context(patch.object(host, "QUICK_FLUSH", rng.choice((0.0, 0.005))))
+        patched.enter_context(patch.object(failures.logger, "disabled", True))
+        patched.enter_context(patch.object(_group_commit, "QUICK_FLUSH", rng.choice((0.0, 0.005))))
         patched.enter_context(patch.object(run, "_ALLOW_DETERMINISTIC_SCHEDULING", True))
         patched.enter_context(patch.object(run, "_r", random.Random(rng.random())))
         yield

@@ -17,7 +17,7 @@ import trio
 from trio.testing import lockstep_stream_pair, memory_stream_pair, wait_all_tasks_blocked
 
 from paxoskv._base.identity import Address, Identity, new_cluster
-from paxoskv.acceptor import host as module
+from paxoskv.acceptor import _group_commit
 from paxoskv.acceptor.host import Host, Storage
 from paxoskv.limits import MAX_CONNECTIONS
 from paxoskv.paxos.messages import Accept, Ballot, Instance, Proposal, ProposalId, Reply, Request
@@ -103,7 +103,7 @@ class SlowDisk(disks.Disk):
 
         with (
             patch.object(trio.to_thread, "run_sync", run_sync),
-            patch.object(module, "QUICK_FLUSH", 0.0),  # always in a thread
+            patch.object(_group_commit, "QUICK_FLUSH", 0.0),  # always in a thread
         ):
             yield
 

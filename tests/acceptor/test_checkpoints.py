@@ -8,8 +8,9 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from paxoskv.acceptor import host as module
-from paxoskv.acceptor.host import CHECKPOINT_TIMEOUT, Host
+from paxoskv.acceptor import _checkpointer
+from paxoskv.acceptor._checkpointer import CHECKPOINT_TIMEOUT
+from paxoskv.acceptor.host import Host
 from paxoskv.errors import StoreError
 from paxoskv.limits import REPAIR_INTERVAL
 from paxoskv.paxos.messages import Voted
@@ -25,7 +26,7 @@ CHANGES = 5
 
 @pytest.fixture(autouse=True)
 def _frequent_rotations(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "MAX_DIRTY_KEYS", CHANGES)
+    monkeypatch.setattr(_checkpointer, "MAX_DIRTY_KEYS", CHANGES)
 
 
 async def refusal(acceptor: Serving) -> str:

@@ -15,8 +15,7 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 
 from paxoskv import StoreDamaged
 from paxoskv._base.tasks import unwrapped
-from paxoskv.acceptor import answers
-from paxoskv.acceptor import host as module
+from paxoskv.acceptor import _checkpointer, answers
 from paxoskv.acceptor.host import Host
 from paxoskv.errors import StoreError
 from paxoskv.limits import (
@@ -318,7 +317,7 @@ async def test_acceptors_with_the_same_requests_save_at_different_moments(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.undo()
-    monkeypatch.setattr(module, "MAX_DIRTY_KEYS", 1000)
+    monkeypatch.setattr(_checkpointer, "MAX_DIRTY_KEYS", 1000)
     Disk.create(tmp_path, IDENTITY)
     moments = set()
     with closing(Disk(tmp_path, IDENTITY)) as disk:
@@ -336,7 +335,7 @@ async def test_who_writes_while_all_is_saved_waits_for_that(
     disk: SlowDisk, acceptor: Serving, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Between two turns, only so many requests may change something."""
-    monkeypatch.setattr(module, "MAX_DIRTY_KEYS", 10)
+    monkeypatch.setattr(_checkpointer, "MAX_DIRTY_KEYS", 10)
     client = await acceptor.connect()
     disk.hold("flush")
     for ver in range(20):
@@ -355,7 +354,7 @@ async def test_r7_a_start_votes_for_the_same_appends_again(
     disk: SlowDisk, acceptor: Serving, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It reads frames again that were forgotten by then, and must not learn more from them."""
-    monkeypatch.setattr(module, "MAX_DIRTY_KEYS", 3)
+    monkeypatch.setattr(_checkpointer, "MAX_DIRTY_KEYS", 3)
     client, other = await acceptor.connect(), await acceptor.connect(b"o" * 16)
     disk.hold("flush")
     await other.ask(Prepare(Instance("foo", 9), Ballot(5, other.me)))
@@ -480,7 +479,7 @@ async def test_r12_the_largest_record_fits(tmp_path: Path, monkeypatch: pytest.M
     """It names proposals of earlier frames, and has a frame after all that may be gathered."""
     monkeypatch.undo()
     monkeypatch.setattr(journal, "MIN_JOURNAL_FILL", 1.0)
-    monkeypatch.setattr(module, "MAX_DIRTY_KEYS", 8 * MAX_FRAME_REQUESTS)
+    monkeypatch.setattr(_checkpointer, "MAX_DIRTY_KEYS", 8 * MAX_FRAME_REQUESTS)
 
     def frame(number: int, *sizes: int, chosen: Sequence[Sequence[int]] = ()) -> bytes:
         values = [(ACCEPT_KIND, "foo", 0, 0, None, 1, bytes(size), False) for size in sizes]

@@ -13,6 +13,7 @@ from paxoskv import open_kv
 from paxoskv._base.identity import Address
 from paxoskv._base.tasks import map_concurrently
 from paxoskv.acceptor import _upkeep
+from paxoskv.acceptor.failures import Lifetime, Trouble
 from paxoskv.limits import KIB, MIB
 from paxoskv.storage import journal
 from paxoskv.storage.directory import init_cluster
@@ -80,7 +81,7 @@ async def test_obsolete_rows_cause_a_checkpoint_only_if_none_happens_anyway(
     keys = Keys(new_rows())
     keys.obsolete = _upkeep.MAX_OBSOLETE_ROWS
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(_upkeep.Upkeep(keys).run, lambda: True)
+        nursery.start_soon(_upkeep.Upkeep(keys).run, Lifetime(Trouble()), lambda: True)
         for _ in range(10):
             await trio.sleep(0.9 * _upkeep.OBSOLETE_INTERVAL)
             assert not keys.wants_checkpoint()

@@ -173,7 +173,7 @@ async def test_three_healthy_members_log_nothing_and_read_no_keys(
                 await kv.delete(f"key {number}", 1)
         await trio.sleep(7)
         assert not cluster.take_requests(FIND, SCAN)
-        page = cluster.members[0].host.tell(ReadLog(START, None))
+        page = cluster.members[0].host.reply(ReadLog(START, None))
         assert (page.is_saved, page.end) == (True, 0)
 
 
@@ -340,7 +340,7 @@ async def test_a_listing_does_not_pause_for_the_time_that_its_pages_travel(
 
 
 def read(host: Host, cursor: Cursor) -> LogPage:
-    page = host.tell(ReadLog(cursor, 0))
+    page = host.reply(ReadLog(cursor, 0))
     assert isinstance(page, LogPage)
     return page
 
@@ -384,7 +384,7 @@ async def test_entries_are_served_only_once_they_are_durable(autojump_clock: Moc
             await host.learn(commits("a"))
             disk.hold("flush")
             await checkpoint(host)
-            page = host.tell(ReadLog(START, None))
+            page = host.reply(ReadLog(START, None))
             disk.go_on()
             await trio.sleep(0.1)
             assert (page.entries, page.is_saved) == (b"", False)

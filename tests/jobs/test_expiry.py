@@ -334,7 +334,8 @@ async def test_expiry_goes_on_after_the_disk_has_failed(
 
     async with expiring(1) as ((member,), kv):
         await member.host.learn([commit("foo", 0, 1)])
-        member.host.expiring = _expiring.Expiring(member.host.acceptor.keys)  # as after a start
+        state = member.host._state
+        state.expiring = _expiring.Expiring(state.keys)  # as after a start
         with monkeypatch.context() as patch:
             patch.setattr(owner, name, fail)
             await trio.sleep(3)

@@ -96,10 +96,10 @@ class Writers:
 
 
 _ALWAYS_SAVING = """
-from paxoskv.acceptor import host
+from paxoskv.acceptor import _checkpointer
 from paxoskv.cli import main
 
-host.MAX_DIRTY_KEYS //= 1000  # so that many kills come while the files turn and keys are saved
+_checkpointer.MAX_DIRTY_KEYS //= 1000  # so that many kills come during a checkpoint
 main()
 """
 

@@ -15,6 +15,7 @@ import trio
 from paxoskv import KV, Unavailable, VersionTaken, members
 from paxoskv._base.identity import ID_BYTES
 from paxoskv.acceptor import answers
+from paxoskv.acceptor._checkpointer import Checkpointer
 from paxoskv.acceptor._commits import CommitTracker
 from paxoskv.acceptor._records import RecordBuffer
 from paxoskv.acceptor._vote_log import VoteLog
@@ -329,7 +330,7 @@ def r11_a_settle_takes_any_value_for_its_own(right: Any) -> object:
 # --- R12, bounded ---------------------------------------------------------------------
 
 
-@_breaks(Host, "_must_turn")
+@_breaks(Checkpointer, "must_rotate")
 def r12_the_journal_grows_without_end(right: Any) -> object:
     return False
 

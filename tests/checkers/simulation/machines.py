@@ -120,7 +120,7 @@ class Machine:
 
     def check_limits(self, keys: Iterable[str]) -> Iterator[str]:
         """Yield what the acceptor has too much of (rule R12)."""
-        pending = self.host._answers.commits._pending
+        pending = self.host._state.answers.commits._pending
         tracked = sum(len(requests) for _, requests in pending.values())
         if tracked * _commits._REQUEST_BYTES > _commits.MAX_UNCOMMITTED_BYTES:
             yield f"{self.name} tracks {tracked} requests"

@@ -24,7 +24,15 @@ import trio
 import paxoskv._base.identity
 from paxoskv import leases
 from paxoskv._base.identity import Address
-from paxoskv.acceptor import _commits, _upkeep, _vote_log, host, watches
+from paxoskv.acceptor import (
+    _checkpointer,
+    _commits,
+    _group_commit,
+    _upkeep,
+    _vote_log,
+    host,
+    watches,
+)
 from paxoskv.backup import online
 from paxoskv.client import _unanimity, _watching
 from paxoskv.links import _dial, _names, link
@@ -85,8 +93,8 @@ def simulated(network: Network, processes: Processes, seed: str, keep: int) -> I
             (trio.to_thread, "run_sync", run_sync),
             (paxoskv._base.identity, "secrets", SimpleNamespace(token_bytes=ids.randbytes)),
             # Simulated time does not pass while the event loop is held up.
-            (host, "QUICK_FLUSH", rng.choice((0.0, 0.0, host.QUICK_FLUSH))),
-            *[(each, "CHECKPOINT_STEP_VERSIONS", 1) for each in (host, checkpoint)],
+            (_group_commit, "QUICK_FLUSH", rng.choice((0.0, 0.0, _group_commit.QUICK_FLUSH))),
+            *[(each, "CHECKPOINT_STEP_VERSIONS", 1) for each in (_checkpointer, checkpoint)],
             (_upkeep, "MAX_OBSOLETE_ROWS", 1),
             (keyspace, "MAX_SKIPPED_KEYS", 1 if few > 1 else keyspace.MAX_SKIPPED_KEYS),
             (host, "MAX_GROUP_COMMIT_BYTES", MAX_RECORD_BYTES // 2 // few),

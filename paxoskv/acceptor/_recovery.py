@@ -1,0 +1,125 @@
+"""Recovery: loads an acceptor's state from its storage, at the start and after each disk failure.
+
+The store has the state of the last checkpoint, and a replay of the journal adds the rest. Nothing
+is repaired in place: after a failure, a new :class:`LoadedState` replaces the old one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import trio
+
+from .._base.identity import Identity
+from .._base.tasks import run_in_thread
+from ..errors import StoreDamaged, StoreError
+from ..limits import REPAIR_INTERVAL
+from ..paxos.keyspace import Acceptor
+from ..storage.checkpoint import Checkpoint
+from ..storage.journal import Journal
+from ..storage.keys import Keys
+from ..storage.membership import MembershipState
+from ._checkpointer import Checkpointer
+from ._expiring import Expiring
+from ._group_commit import GroupCommit
+from .answers import Answers
+from .counters import Counters
+from .failures import Lifetime, Trouble
+from .watches import Watches
+from .writer_queues import WriterQueues
+
+
+class LoadedState:
+    """All that lives from one opening of an acceptor's storage until it fails or the host stops.
+
+    Creating it replays the journal and checkpoints the result. That may run in a thread.
+
+    Args:
+        keys: the keys of the storage that was just opened.
+        journal: its journal, or None for an acceptor in memory.
+        identity, keep, queues, watches, counters, trouble: those of the host, which outlast this.
+
+    Attributes:
+        lifetime: says whether the other attributes may still be used.
+        keys: the keys.
+        acceptor: the Paxos algorithm on those keys.
+        expiring: the timers of their values.
+        membership: the epoch.
+        answers: answers frames.
+        handlers: answer single requests.
+        record: the frames that were answered, and are not in the journal yet.
+        group_commit: writes them to the journal, or None if there is no journal.
+        checkpointer: writes the keys to the store, or None if there is no journal.
+
+    Raises:
+        StoreDamaged: the data on disk is corrupt.
+        StoreError: the disk has failed.
+    """
+
+    def __init__(
+        self,
+        keys: Keys,
+        journal: Journal | None,
+        *,
+        identity: Identity,
+        keep: int,
+        queues: WriterQueues,
+        watches: Watches,
+        counters: Counters,
+        trouble: Trouble,
+    ) -> None:
+        self.lifetime = lifetime = Lifetime(trouble)
+        self.keys = keys
+        self.acceptor = Acceptor(keys, keep)
+        self.expiring = Expiring(keys)
+        self.membership = MembershipState(identity, keys)
+        self.answers = Answers(self.acceptor, keys, queues, watches, self.expiring, self.membership)
+        self.handlers = self.answers.handlers
+        self.record = record = self.answers.record
+        self.checkpointer: Checkpointer | None = None
+        self.group_commit: GroupCommit | None = None
+        if journal is not None:
+            self._replay(journal)
+            self.checkpointer = Checkpointer(journal, record, keys, self.acceptor, lifetime)
+            self.group_commit = GroupCommit(
+                journal, record, keep, self.checkpointer, lifetime, counters
+            )
+
+    def _replay(self, journal: Journal) -> None:
+        """Apply the records that the store lacks, checkpoint them, and begin a new journal file."""
+        for body in journal.replay(self.keys.checkpointed_record):
+            self.answers.replay(body)
+        Checkpoint(self.keys, journal.number).complete()
+        journal.rotate()
+        self.record.on_rotation()
+
+
+async def recover(failed: LoadedState, load: Callable[[], LoadedState]) -> LoadedState:
+    """Return the state that replaces a failed one. This retries until the disk works again.
+
+    Meanwhile, clients of the failed state are refused with the current reason.
+
+    Args:
+        failed: a state whose lifetime has ended, and whose background tasks have ended too.
+        load: closes the storage, opens it again, and loads its state. It runs in a thread.
+
+    Raises:
+        StoreDamaged: the data on disk is corrupt.
+    """
+    trouble = failed.lifetime.trouble
+    if failed.group_commit is not None:
+        await failed.group_commit.wait_until_idle()
+    while True:
+        await trio.sleep(REPAIR_INTERVAL)
+        try:
+            state = await run_in_thread(load)
+        except StoreDamaged:
+            raise
+        except StoreError as error:
+            failed.lifetime.why = str(error)
+            trouble.cannot_serve(str(error))
+        else:
+            trouble.end()
+            # Commits may have been lost, and clients do not resend them, so catch-up is needed.
+            state.acceptor.missed_unknown = True
+            return state
