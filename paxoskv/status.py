@@ -113,7 +113,7 @@ async def cluster_status(
                             asking.start_soon(ask, link)
                     missing = [link for link in cluster.members() if not link.up]
                     may_connect = cluster.searching or not all(each.unreachable for each in missing)
-                    if cluster.sure and not (missing and may_connect):
+                    if cluster.decided and not (missing and may_connect):
                         break
                     await changed.wait()
                     changed = trio.Event()

@@ -61,7 +61,7 @@ _CONCURRENT_LOOKUPS: Final = (
 _FEW_KEYS: Final = (
     256  # fewer changed keys justify another pass even if their number did not shrink
 )
-_TRAIL_INTERVAL: Final = 0.2  # seconds between two reads of the vote logs
+_VOTE_LOG_INTERVAL: Final = 0.2  # seconds between two reads of the vote logs
 
 
 class _WitnessLostError(Exception):
@@ -126,7 +126,7 @@ class _Snapshot:
         progress = Progress("reading the keys", await self._choose_witnesses())
         while self.after is not None:
             progress.advance(await self._copy_page(self.after))
-            await self._read_vote_logs(every=_TRAIL_INTERVAL)
+            await self._read_vote_logs(every=_VOTE_LOG_INTERVAL)
         await self._read_vote_logs()
         before = math.inf
         for _ in range(MAX_PASSES):
@@ -177,7 +177,7 @@ class _Snapshot:
             trio.move_on_after(min(self._client.timeout, MAX_COPY_TIMEOUT)),
         ):
             await asked.answered.wait()
-        if asked.turned_away:
+        if asked.rejected:
             raise _WitnessLostError("the members have changed")
         if not asked.answered.is_set():
             raise _WitnessLostError(f"{link.reached}: {link.explain()}")
@@ -254,7 +254,7 @@ class _Snapshot:
         progress = Progress("reading again what was written meanwhile", len(keys), quiet=True)
         for batch in self._batches(keys):
             await self._copy_keys(batch)
-            await self._read_vote_logs(every=_TRAIL_INTERVAL)
+            await self._read_vote_logs(every=_VOTE_LOG_INTERVAL)
             progress.advance(len(batch))
         await self._read_vote_logs()
 

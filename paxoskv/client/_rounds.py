@@ -333,7 +333,7 @@ class Rounds:
 
     def _on_response(self, round_: _OpenRound, acceptor: AcceptorId, response: Pending) -> bool:
         """Process the response of an acceptor. Return whether no call needs another one."""
-        if not response.turned_away:
+        if not response.rejected:
             self._count(round_, acceptor, response)
         elif response.missed:
             round_.missed.append(acceptor)

@@ -212,7 +212,7 @@ class Turns:
                 if isinstance(latest, LatestChosen) and latest.proposal is not None:
                     self._cache.keep(key, to_known(latest.ver, latest.proposal))
                 _put_last(self._granted_by, key, coordinator)
-                return not request.turned_away
+                return not request.rejected
             return False
         finally:
             del self._waiting[scope]

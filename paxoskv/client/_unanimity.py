@@ -54,7 +54,7 @@ class Unanimity:
         missing = fan_out.links.keys() - round_.responded.keys()
 
         def count(acceptor: AcceptorId, response: Pending) -> None:
-            if not response.turned_away:
+            if not response.rejected:
                 missing.remove(acceptor)
                 for index in response.replies:
                     versions.pop(index, None)

@@ -110,7 +110,7 @@ class _Subscribing(Wait, ABC):
         if reply is not None and self._on_reply(acceptor, reply):
             self._notified = True
             self.over.set()
-        elif subscription.turned_away or subscription.forgotten:
+        elif subscription.rejected or subscription.forgotten:
             self._ask(acceptor)
         # Otherwise the acceptor is at its limit of watches. The next poll subscribes again.
 

@@ -14,7 +14,7 @@ import trio
 from ..acceptor.host import Host
 from ..client.client import Client
 from ..errors import ProtocolError
-from ..limits import CATCH_UP_REST, FEED_TIME
+from ..limits import CATCH_UP_PAUSE, FEED_TIME
 from ..links.link import Link
 from ..paxos.messages import MEMBERS, AcceptorId
 from ..wire.changelog import decode_entries
@@ -29,10 +29,10 @@ SETTLE_DELAY: Final = 2.0
 
 _START: Final = Cursor(0, 0, None)  # of every log in a new cluster
 _LINK_POLL: Final = 0.1  # seconds between two checks whether a link is still up
-_MAX_REST: Final = 10.0  # seconds
-assert _MAX_REST < FEED_TIME / 2, "a listing's snapshot must outlast the pause between its pages"
+_MAX_PAUSE: Final = 10.0  # seconds
+assert _MAX_PAUSE < FEED_TIME / 2, "a listing's snapshot must outlast the pause between its pages"
 _LISTING_COST: Final = 3.0  # of a page for both members, as a multiple of the reader's comparison
-_LEARNING_REST: Final = 10  # seconds of pause for each second of learning in a full comparison
+_LEARNING_PAUSE: Final = 10  # seconds of pause for each second of learning in a full comparison
 
 
 async def yield_to_clients(host: Host, reading: float, learning: float) -> None:
@@ -43,8 +43,10 @@ async def yield_to_clients(host: Host, reading: float, learning: float) -> None:
         reading: how many seconds it took to compare the keys. All members may do that at once.
         learning: how many seconds it took to learn what was missing.
     """
-    rest = CATCH_UP_REST * len(host.membership.epoch.members) * reading + _LEARNING_REST * learning
-    await trio.sleep(min(rest, _MAX_REST) if host.is_busy else 0)
+    pause = (
+        CATCH_UP_PAUSE * len(host.membership.epoch.members) * reading + _LEARNING_PAUSE * learning
+    )
+    await trio.sleep(min(pause, _MAX_PAUSE) if host.is_busy else 0)
 
 
 @dataclass

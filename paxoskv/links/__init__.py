@@ -6,7 +6,7 @@ Read the modules in this order:
 - :mod:`.pending`: a frame, and one acceptor's response to it
 - :mod:`.link`: carries frames to one acceptor, and reconnects
 - :mod:`._names`, :mod:`._dial`, :mod:`._handshake`: the steps of connecting
-- :mod:`._sender`: writes frames without blocking
+- :mod:`._sending`: writes frames without blocking
 - :mod:`.subscriptions`: the watches at one acceptor, and their flow control
 - :mod:`._discovery`: which cluster the user's addresses mean (R10)
 """

@@ -44,7 +44,7 @@ Endpoint: TypeAlias = tuple[int, Any]
 """An address family and a socket address, as :func:`socket.getaddrinfo` returns them."""
 
 
-class Found(NamedTuple):
+class Resolved(NamedTuple):
     """The addresses of a host.
 
     Attributes:
@@ -56,7 +56,7 @@ class Found(NamedTuple):
     stale: str = ""
 
 
-async def look_up(host: str, *, allow_stale: bool) -> Found:
+async def look_up(host: str, *, allow_stale: bool) -> Resolved:
     """Return the addresses of a host. A numeric address needs no thread.
 
     Args:
@@ -72,7 +72,7 @@ async def look_up(host: str, *, allow_stale: bool) -> Found:
     except idna.IDNAError as error:
         raise OSError(f"its name is not valid: {error}") from None
     with suppress(socket.gaierror):
-        return Found(_endpoints(encoded, socket.AI_NUMERICHOST))
+        return Resolved(_endpoints(encoded, socket.AI_NUMERICHOST))
     try:
         cache = _cache.get()
     except LookupError:
@@ -103,7 +103,7 @@ class _Name:
         self._began = self._ended = -math.inf
         self._expires = -math.inf  # when the result expires; infinite while the lookup runs
 
-    async def look_up(self, *, allow_stale: bool) -> Found:
+    async def look_up(self, *, allow_stale: bool) -> Resolved:
         """Use the latest lookup, or start one if that has expired. See :func:`look_up`."""
         now = trio.current_time()
         if self._expires <= now:
@@ -114,12 +114,12 @@ class _Name:
             await self._done.wait()
         if not self._done.is_set():
             if fallback:
-                return Found(fallback, "the look-up of its name is slow")
+                return Resolved(fallback, "the look-up of its name is slow")
             raise TimeoutError(f"the look-up of its name takes longer than {CONNECT_TIMEOUT} s")
         self._expires = self._ended + LOOK_UP_INTERVAL
         if self._problem and not fallback:
             raise OSError(self._problem)
-        return Found(self._endpoints, self._problem)
+        return Resolved(self._endpoints, self._problem)
 
     async def _run(self) -> None:
         try:

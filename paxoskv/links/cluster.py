@@ -218,7 +218,7 @@ class Cluster:
     # --- diagnosis, for status reports and error messages --------------------------------
 
     @property
-    def sure(self) -> bool:
+    def decided(self) -> bool:
         """See :attr:`.Discovery.decided`."""
         return self._discovery.decided
 

@@ -53,7 +53,7 @@ from ..wire.tls import Connect
 from ._dial import Dialer
 from ._handshake import Greeted, receive_greeting
 from ._names import why
-from ._sender import Sender
+from ._sending import WriteBuffer
 from .pending import Frame, Pending
 from .subscriptions import Subscription, Subscriptions
 
@@ -137,7 +137,7 @@ class Link:
         self._unanswered = 0  # how many of those are not long polls
         self._unanswered_bytes = 0  # and their total size
         self._grace_period: Callable[[], float] | None = None  # see `mark_slow`
-        self._sender: Sender | None = None  # while the link is up
+        self._sender: WriteBuffer | None = None  # while the link is up
         self._subscriptions = Subscriptions(WINDOW, self._sent, self._send, self._own_frame)
 
     @property
@@ -453,7 +453,7 @@ class Link:
         self._last_received = trio.current_time()
         self._silence_reason = ""
         self._grace_period = None
-        self._sender = sender = Sender(stream)
+        self._sender = sender = WriteBuffer(stream)
         reason = "the connection broke"
         try:
             sender.send(encode_hello(self._client))
@@ -516,7 +516,7 @@ class Link:
             raise ProtocolError("it rejected an unknown frame, or one of its own epoch")
         pending.resent |= bool(pending.replies)  # the acceptor had begun to process it
         pending.replies.clear()
-        pending.turned_away = True
+        pending.rejected = True
         match pending.frame.requests:
             # A former member rejects every frame. Its link is about to be closed.
             case [(kind, forgotten)] if kind == FORGET and is_member:
@@ -557,7 +557,7 @@ class Link:
         if was_congested and not self._congested:
             self._send_queued()
         was_probe = self._subscriptions.answered(pending)
-        if not (was_probe or pending.waits or pending.turned_away):
+        if not (was_probe or pending.waits or pending.rejected):
             self.served = self._last_received
         if self._failures:
             self._failures = 0

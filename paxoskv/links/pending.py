@@ -75,8 +75,8 @@ class Pending:
         waits: whether it is a long poll, which is answered only with a turn or a new version.
         replies: the explicit replies, by the index of their request. The link has checked that each
             is of a type that answers that request.
-        answered: set when the response is complete, or the frame was turned away.
-        turned_away: whether the acceptor rejected the frame because its epoch is over. Then there
+        answered: set when the response is complete, or the frame was rejected.
+        rejected: whether the acceptor rejected the frame because its epoch is over. Then there
             are no replies, not even implicit ones.
     """
 
@@ -85,10 +85,10 @@ class Pending:
         "answered",
         "frame",
         "position",
+        "rejected",
         "replies",
         "resent",
         "sent",
-        "turned_away",
         "waits",
     )
 
@@ -100,7 +100,7 @@ class Pending:
         self.waits = waits
         self.replies: dict[int, Any] = {}
         self.answered = trio.Event()
-        self.turned_away = False
+        self.rejected = False
         self._callback: Callable[[Pending], None] | None = None
 
     def when_answered(self, callback: Callable[[Pending], None]) -> None:
@@ -119,7 +119,7 @@ class Pending:
     @property
     def last_reply(self) -> AnyReply | None:
         """The reply to the last request, implicit or explicit; None if there is no response."""
-        if self.turned_away or not self.answered.is_set():
+        if self.rejected or not self.answered.is_set():
             return None
         requests = self.frame.requests
         reply: AnyReply = self.replies.get(len(requests) - 1, implicit_reply(requests[-1]))
@@ -128,4 +128,4 @@ class Pending:
     @property
     def missed(self) -> bool:
         """Whether the acceptor has certainly not processed the frame so far."""
-        return self.sent == -math.inf or (self.turned_away and not self.resent)
+        return self.sent == -math.inf or (self.rejected and not self.resent)

@@ -55,7 +55,7 @@ async def ask(
             with trio.move_on_after(_POLL_INTERVAL):
                 await asked.answered.wait()
             client.begin()
-    if asked.turned_away:
+    if asked.rejected:
         raise EpochOver
     return asked.last_reply
 

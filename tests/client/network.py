@@ -21,7 +21,7 @@ from paxoskv._base.identity import Address, Identity, new_cluster
 from paxoskv._base.tasks import unwrapped
 from paxoskv.acceptor.host import Host
 from paxoskv.limits import DEFAULT_KEEP
-from paxoskv.links._names import Endpoint, Found
+from paxoskv.links._names import Endpoint, Resolved
 from paxoskv.paxos.messages import Chosen, Instance, Read, Reply, Request
 from paxoskv.paxos.requests import implicit_reply
 from paxoskv.server.server import Server
@@ -255,9 +255,9 @@ class Network:
         return await self.dial(Address(endpoints[0][1], port)), endpoints[0]
 
 
-async def _itself(host: str, **_: object) -> Found:
+async def _itself(host: str, **_: object) -> Resolved:
     """Look up a name: in memory, each is its own address."""
-    return Found([(0, host)])
+    return Resolved([(0, host)])
 
 
 def refused() -> OSError:

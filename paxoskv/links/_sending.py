@@ -9,7 +9,7 @@ import trio
 from ..wire.stream import Stream
 
 
-class Sender:
+class WriteBuffer:
     """Writes to a stream without waiting. :meth:`run` sends what the socket did not take at once.
 
     Attributes:
