@@ -43,9 +43,8 @@ async def yield_to_clients(host: Host, reading: float, learning: float) -> None:
         reading: how many seconds it took to compare the keys. All members may do that at once.
         learning: how many seconds it took to learn what was missing.
     """
-    pause = (
-        CATCH_UP_PAUSE * len(host.membership.epoch.members) * reading + _LEARNING_PAUSE * learning
-    )
+    members = len(host.membership.epoch.members)
+    pause = CATCH_UP_PAUSE * members * reading + _LEARNING_PAUSE * learning
     await trio.sleep(min(pause, _MAX_PAUSE) if host.is_busy else 0)
 
 

@@ -6,7 +6,8 @@ Read the modules in this order:
 - :mod:`.pending`: a frame, and one acceptor's response to it
 - :mod:`.link`: carries frames to one acceptor, and reconnects
 - :mod:`._names`, :mod:`._dial`, :mod:`._handshake`: the steps of connecting
-- :mod:`._sending`: writes frames without blocking
+- :mod:`._connection`: one connection: receives the responses, and detects silence
+- :mod:`._sending`: writes frames without blocking, and limits how many are unanswered
 - :mod:`.subscriptions`: the watches at one acceptor, and their flow control
 - :mod:`._discovery`: which cluster the user's addresses mean (R10)
 """

@@ -1,12 +1,15 @@
-"""The sending half of one connection: writes that never block, and never tear a frame."""
+"""The sending half of one connection: writes that never block, and their flow control."""
 
 from __future__ import annotations
 
+import math
 from collections import deque
 
 import trio
 
+from ..limits import MAX_UNANSWERED_BYTES, MAX_UNANSWERED_FRAMES
 from ..wire.stream import Stream
+from .pending import Pending
 
 
 class WriteBuffer:
@@ -47,3 +50,63 @@ class WriteBuffer:
                 raise self._error
             await self._stream.send_all(self.backlog[0])  # still queued, so `send` cannot overtake
             self.backlog.popleft()
+
+
+class InFlight:
+    """Sends frames on one connection, and tracks them until they are answered.
+
+    Long polls do not count as congestion, because their responses may take any time.
+
+    Args:
+        output: writes to the connection.
+        protocol: its version of the protocol.
+
+    Attributes:
+        frames: the unanswered frames by number, the oldest first.
+        size: the bytes of those that are not long polls.
+        congested: whether so much is unanswered that the callers' frames must be queued (R12).
+        paced: how many paced frames were sent; see :mod:`.subscriptions`.
+    """
+
+    __slots__ = ("_count", "_output", "_protocol", "congested", "frames", "paced", "size")
+
+    def __init__(self, output: WriteBuffer, protocol: int) -> None:
+        self.frames: dict[int, Pending] = {}
+        self.size = 0
+        self.congested = False
+        self.paced = 0
+        self._count = 0  # of the frames that are not long polls
+        self._output = output
+        self._protocol = protocol
+
+    def send(self, pending: Pending) -> None:
+        """Send a frame, even if the connection is congested."""
+        frame = pending.frame
+        pending.resent = pending.sent > -math.inf
+        pending.replies.clear()  # part of the response may have come on the previous connection
+        pending.sent = trio.current_time()
+        pending.position = self.paced
+        self.frames[frame.number] = pending
+        if not pending.waits:
+            self._add(1, len(frame.data))
+        self._output.send(frame.data_for(self._protocol))
+
+    def send_paced(self, pending: Pending) -> None:
+        """Send a frame, and count it in :attr:`paced`."""
+        self.paced += 1
+        self.send(pending)
+
+    def remove(self, pending: Pending) -> None:
+        """Stop tracking a frame that was answered."""
+        del self.frames[pending.frame.number]
+        if not pending.waits:
+            self._add(-1, -len(pending.frame.data))
+
+    def _add(self, count: int, size: int) -> None:
+        self._count += count
+        self.size += size
+        self.congested = self._count >= MAX_UNANSWERED_FRAMES or self.size >= MAX_UNANSWERED_BYTES
+
+    def oldest(self) -> Pending | None:
+        """Return the oldest unanswered frame that is not a long poll, if there is any."""
+        return next((each for each in self.frames.values() if not each.waits), None)

@@ -1,14 +1,11 @@
-"""The connection to one acceptor: it carries the client's frames, and reconnects when it is lost.
+"""The link to one acceptor: it carries the client's frames, over one connection after another.
 
 Callers hand a frame to :meth:`Link.ask`, which never waits, so a cancelled caller never leaves half
 a frame behind. If the connection is lost before the response arrives, the frame is resent on the
 next one. That is safe because requests are idempotent. Watches go through :meth:`Link.subscribe`,
 which has its own flow control.
 
-Only received data shows that a connection is alive. If a response is outstanding and the acceptor
-sends nothing for ``SILENCE_TIMEOUT``, the connection is replaced. While it receives a large frame,
-the acceptor reports its progress. Sent bytes prove nothing: socket buffers, tunnels and proxies all
-accept data that they may never deliver.
+A link holds what outlives a connection. All the rest is in a :class:`.ClientConnection`.
 
 An error on a connection ends only that connection. The exception is an ``AssertionError``, which
 means that the client's state is corrupt, and ends the client.
@@ -26,36 +23,27 @@ from typing import Final, TypeAlias
 import trio
 
 from .._base.identity import Address, Epoch
-from .._base.tasks import leaves, process_ready_io
-from ..errors import PaxosKVError, ProtocolError, StoreError
+from .._base.tasks import leaves
+from ..errors import PaxosKVError
 from ..limits import (
     CONNECT_TIMEOUT,
     FIRST_ONE_WAY,
     MAX_LINK_ADDRESSES,
-    MAX_UNANSWERED_BYTES,
-    MAX_UNANSWERED_FRAMES,
-    PROGRESS_BYTES,
     RECONNECT_FIRST,
     RECONNECT_MAX,
     RECONNECT_URGENT,
-    SILENCE_TIMEOUT,
-    SLOWEST_LINK,
 )
 from ..paxos.messages import AcceptorId
 from ..paxos.requests import Array
-from ..wire.codec import is_answer
-from ..wire.epochs import NOTICE, encode_notice, open_notice
-from ..wire.frames import FrameBuffer, open_replies
-from ..wire.greeting import LOWEST, Greeting, encode_hello
-from ..wire.messages import FORGET, AnyReply
-from ..wire.stream import Stream
+from ..wire.epochs import encode_notice
+from ..wire.greeting import LOWEST, Greeting
 from ..wire.tls import Connect
+from ._connection import BROKEN, ClientConnection
 from ._dial import Dialer
 from ._handshake import Greeted, receive_greeting
 from ._names import why
-from ._sending import WriteBuffer
 from .pending import Frame, Pending
-from .subscriptions import Subscription, Subscriptions
+from .subscriptions import Subscription
 
 logger: Final = logging.getLogger("paxoskv.client.link")
 
@@ -64,14 +52,11 @@ GreetingHandler: TypeAlias = Callable[["Link", Greeting], "Link | None"]
 If that is another link, or None, this link ends. Raises a :class:`PaxosKVError` if the link must
 not lead to this acceptor."""
 
-WINDOW: Final = 256
-"""The maximum number of unacknowledged subscriptions and Forgets on a connection."""
-
 _RECONNECTING: Final = "is being reconnected"
 
 
 class Link:
-    """A client's connection to one acceptor, across reconnects.
+    """A client's link to one acceptor, across reconnects.
 
     Args:
         client: the client's id.
@@ -128,22 +113,16 @@ class Link:
         self._attempt = trio.CancelScope()  # around one connection
         self._backoff = trio.CancelScope()  # around the wait before a connection
         self._lifetime = trio.CancelScope()  # around all connections
-        self._down: str | None = "not reached yet"  # why the link is down; None: it is up
+        self._connection: ClientConnection | None = None  # while the link is up
+        self._down = "not reached yet"  # otherwise, why it is down
         self._lost = ""  # why the last connection was lost
-        self._last_received = 0.0
-        self._silence_reason = ""  # set if a silence timeout has ended the connection
-        self._pending: dict[int, Pending] = {}  # frames whose response is awaited, by number
-        self._sent: dict[int, Pending] = {}  # frames sent on this connection, and unanswered
-        self._unanswered = 0  # how many of those are not long polls
-        self._unanswered_bytes = 0  # and their total size
-        self._grace_period: Callable[[], float] | None = None  # see `mark_slow`
-        self._sender: WriteBuffer | None = None  # while the link is up
-        self._subscriptions = Subscriptions(WINDOW, self._sent, self._send, self._own_frame)
+        self._awaited: dict[int, Pending] = {}  # the frames that need a response, by number
+        self._subscribed: dict[int, Subscription] = {}  # those still wanted, by frame number
 
     @property
     def up(self) -> bool:
         """Whether the acceptor has greeted on a connection that is still open."""
-        return self._down is None
+        return self._connection is not None
 
     @property
     def protocol(self) -> int:
@@ -160,16 +139,17 @@ class Link:
         After a lost connection it must first respond to a frame, because it may greet and then
         hang.
         """
-        return self._down is None and self._grace_period is None and not self._failures
+        connection = self._connection
+        return connection is not None and connection.grace_period is None and not self._failures
 
     def mark_slow(self, grace_period: Callable[[], float]) -> None:
-        """Stop relying on the acceptor, until it responds in time again.
+        """Stop relying on the acceptor, until it responds in time or the connection is replaced.
 
         Args:
             grace_period: returns how many seconds a response may take.
         """
-        if self._grace_period is None:
-            self._grace_period = grace_period
+        if self._connection is not None and self._connection.grace_period is None:
+            self._connection.grace_period = grace_period
             self._changed()
 
     @property
@@ -197,13 +177,10 @@ class Link:
 
     def explain(self) -> str:
         """Describe why the acceptor has not responded, for an error message."""
-        if self._down is not None:
+        if self._connection is None:
             return self._down
         before = f"{self._lost}; connected again" if self._failures else "connected"
-        silent = trio.current_time() - self._last_received
-        size = self._unanswered_bytes
-        backlog = f", with {size} bytes unanswered" if size > PROGRESS_BYTES else ""
-        return f"{before}, but silent for {silent:.1f} s{backlog}"
+        return f"{before}, but {self._connection.describe_silence()}"
 
     # --- for callers -----------------------------------------------------------------
 
@@ -220,9 +197,9 @@ class Link:
         pending = Pending(frame, waits=waits)
         if self._is_past_removal(frame):
             return pending
-        self._pending[frame.number] = pending
-        if self._sender is not None and not self._congested:
-            self._send(pending)
+        self._awaited[frame.number] = pending
+        if self._connection is not None and not self._connection.in_flight.congested:
+            self._connection.in_flight.send(pending)
         return pending
 
     @property
@@ -232,16 +209,18 @@ class Link:
         A slow acceptor must get frames that it responds to, or it could never prove that it has
         recovered. So must one with a backlog, because responses are the link's flow control.
         """
-        sender = self._sender
-        return self.responsive and not (sender and sender.backlog) and not self._congested
+        connection = self._connection
+        if connection is None or connection.output.backlog or connection.in_flight.congested:
+            return False
+        return self.responsive
 
     def send_once(self, frame: Frame) -> None:
         """Send a frame if that is possible now. It is never resent, and no response is awaited."""
         if frame.number < FIRST_ONE_WAY:
             self.ask(frame)
             self.forget(frame)
-        elif self._sender is not None and not self._is_past_removal(frame):
-            self._sender.send(frame.data)
+        elif self._connection is not None and not self._is_past_removal(frame):
+            self._connection.output.send(frame.data)
 
     def _is_past_removal(self, frame: Frame) -> bool:
         """Return whether a frame's epoch is later than the one that removed this acceptor."""
@@ -255,62 +234,44 @@ class Link:
         self._announced = cluster, epoch
         self._dialer.allow_stale = True  # from now on, no other cluster can be mistaken for ours
         theirs = self.greeting
-        if self._sender is None or theirs is None or theirs.cluster != cluster:
+        if self._connection is None or theirs is None or theirs.cluster != cluster:
             return
         if theirs.epoch.number < epoch.number:
             self.greeting = theirs._replace(epoch=epoch)
-            self._sender.send(encode_notice(epoch))
+            self._connection.output.send(encode_notice(epoch))
 
     def forget(self, frame: Frame) -> None:
         """Stop waiting for the response to a frame. The frame is never sent again."""
-        self._pending.pop(frame.number, None)
-
-    @property
-    def _congested(self) -> bool:
-        """Whether so much is unanswered that further frames are queued."""
-        return (
-            self._unanswered >= MAX_UNANSWERED_FRAMES
-            or self._unanswered_bytes >= MAX_UNANSWERED_BYTES
-        )
-
-    def _send(self, pending: Pending) -> None:
-        data = pending.frame.data_for(self.protocol)
-        pending.resent = pending.sent > -math.inf
-        pending.replies.clear()  # part of the response may have come on the previous connection
-        pending.sent = trio.current_time()
-        pending.position = self._subscriptions.paced
-        self._sent[pending.frame.number] = pending
-        if not pending.waits:
-            self._unanswered += 1
-            self._unanswered_bytes += len(pending.frame.data)
-        assert self._sender is not None
-        self._sender.send(data)
-
-    def _send_queued(self) -> None:
-        """Send the frames that were queued while the link was down or congested."""
-        for number, pending in [*self._pending.items()]:
-            if self._congested:
-                break
-            if number not in self._sent:
-                self._send(pending)
+        self._awaited.pop(frame.number, None)
 
     # --- subscriptions ---------------------------------------------------------------
 
     def subscribe(self, subscription: Subscription) -> None:
-        """See :meth:`.Subscriptions.subscribe`."""
-        if not self._is_past_removal(subscription.frame):
-            self._subscriptions.subscribe(subscription)
+        """Keep a subscription at the acceptor until it is answered, or until :meth:`unsubscribe`.
+
+        It may be one that was unsubscribed earlier. If that is still unanswered, it is not resent.
+        """
+        if self._is_past_removal(subscription.frame):
+            return
+        self._subscribed[subscription.frame.number] = subscription
+        if self._connection is not None:
+            self._connection.pacer.add(subscription)
 
     def unsubscribe(self, subscription: Subscription, *, expected: bool) -> None:
-        """See :meth:`.Subscriptions.unsubscribe`."""
-        self._subscriptions.unsubscribe(subscription, expected=expected)
+        """Make sure that the acceptor drops a subscription.
 
-    def _own_frame(self, *requests: Array) -> Frame:
-        """Create a frame for this acceptor alone, in the latest epoch that it knows."""
-        assert self.greeting is not None
-        return Frame(next(self._numbers), requests, (), self.greeting.epoch.number)
+        If it was sent, its response still arrives, unless the connection is lost.
 
-    # --- the connection --------------------------------------------------------------
+        Args:
+            subscription: the subscription.
+            expected: whether the response is likely to arrive soon, which would make a Forget
+                unnecessary.
+        """
+        self._subscribed.pop(subscription.frame.number, None)
+        if self._connection is not None:
+            self._connection.pacer.remove(subscription, expected=expected)
+
+    # --- connecting ------------------------------------------------------------------
 
     @trio.lowlevel.enable_ki_protection
     async def run(self, after: float) -> None:
@@ -348,7 +309,7 @@ class Link:
                 except* AssertionError:
                     raise
                 except* (trio.BrokenResourceError, trio.ClosedResourceError):
-                    reason = "the connection broke"
+                    reason = BROKEN
                 except* Exception as group:
                     reason = f"the connection failed unexpectedly: {next(leaves(group))!r}"
                     if not self._failures or reason != self._lost:  # not for every retry
@@ -368,8 +329,8 @@ class Link:
                 self._unreachable.add(self.reached)
             self._changed()
             delay = min(RECONNECT_FIRST * 2.0 ** min(self._failures - 1, 16), RECONNECT_MAX)
-            awaited = self._subscriptions or any(each.waits for each in self._pending.values())
-            if failed_to_connect and awaited and self.all_down():
+            waiting = self._subscribed or any(each.waits for each in self._awaited.values())
+            if failed_to_connect and waiting and self.all_down():
                 delay = min(delay, RECONNECT_URGENT)
             await self._back_off(delay)
 
@@ -407,7 +368,7 @@ class Link:
             if owner is self:
                 self._dialer.confirm()
                 self.greeting = greeted.greeting
-                return await self._serve(greeted.stream)
+                return await self._serve(greeted)
             if owner is not None and owner._inherit(greeted):
                 cleanup.pop_all()
             return None
@@ -441,149 +402,52 @@ class Link:
         self._backoff.cancel()
         return True
 
-    async def _serve(self, stream: Stream) -> str:
-        """Send and receive on a connection until it is lost, and return the reason.
+    # --- while connected -------------------------------------------------------------
 
-        Raises:
-            ExceptionGroup: the errors of the stream.
-        """
-        self._down = None
+    async def _serve(self, greeted: Greeted) -> str:
+        """Use a connection until it is lost. See :meth:`.ClientConnection.run`."""
         self._refusals.clear()
         self._unreachable.clear()
-        self._last_received = trio.current_time()
-        self._silence_reason = ""
-        self._grace_period = None
-        self._sender = sender = WriteBuffer(stream)
-        reason = "the connection broke"
+        self._connection = connection = ClientConnection(
+            greeted,
+            self._client,
+            self._awaited,
+            self._subscribed,
+            self._own_frame,
+            self._on_notice,
+            self._on_response,
+        )
         try:
-            sender.send(encode_hello(self._client))
             if self._announced is not None:
                 self.announce_epoch(*self._announced)
-            self._send_queued()
-            self._subscriptions.connected()
+            connection.send_queued()
+            connection.pacer.send_queued()
             self._changed()
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(sender.run)
-                nursery.start_soon(self._detect_silence, nursery.cancel_scope)
-                nursery.start_soon(self._subscriptions.forget_later)
-                reason = await self._read(stream)
-                nursery.cancel_scope.cancel()
-            if self._silence_reason:
-                reason = self._silence_reason
-                stream.reset()  # its unsent data would compete with the next connection
+            return await connection.run()
         finally:
-            self._down = reason
-            self._sender = None
-            self._sent.clear()
-            self._unanswered = self._unanswered_bytes = 0
-            self._subscriptions.disconnected()
-        return reason
+            self._connection, self._down = None, BROKEN
 
-    async def _read(self, stream: Stream) -> str:
-        """Process responses until the connection is lost, and return the reason."""
-        buffer = FrameBuffer()
-        while True:
-            data = await stream.receive()
-            if not data:
-                return "closed the connection"
-            self._last_received = trio.current_time()
-            try:
-                for payload in buffer.feed(data):
-                    if payload.startswith(NOTICE):
-                        self._on_notice(*open_notice(payload))
-                    else:
-                        self._on_replies(*open_replies(payload))
-            except StoreError as error:
-                return f"cannot serve now: {error}"
-            except ProtocolError as error:
-                return f"broke the protocol: {error}"
+    def _own_frame(self, *requests: Array) -> Frame:
+        """Create a frame for this acceptor alone, in the latest epoch that it knows."""
+        assert self.greeting is not None
+        return Frame(next(self._numbers), requests, (), self.greeting.epoch.number)
 
-    def _on_notice(self, epoch: Epoch, number: int | None) -> None:
-        """Process an epoch notice, which rejects the frame with this number, if any.
-
-        Raises:
-            ProtocolError: there is no such frame, or no reason to reject it.
-        """
+    def _on_notice(self, epoch: Epoch) -> None:
         assert self.greeting is not None
         if epoch.number > self.greeting.epoch.number:
             self.greeting = self.greeting._replace(epoch=epoch)
         self._on_epoch(self.greeting.cluster, epoch)
-        if number is None or number >= FIRST_ONE_WAY:
-            return
-        pending = self._sent.get(number)
-        is_member = self.greeting.acceptor in epoch.all_members
-        if pending is None or (is_member and epoch.number <= pending.frame.epoch):
-            raise ProtocolError("it rejected an unknown frame, or one of its own epoch")
-        pending.resent |= bool(pending.replies)  # the acceptor had begun to process it
-        pending.replies.clear()
-        pending.rejected = True
-        match pending.frame.requests:
-            # A former member rejects every frame. Its link is about to be closed.
-            case [(kind, forgotten)] if kind == FORGET and is_member:
-                self._subscriptions.forget_again(forgotten)
-        self._on_answered(pending)
 
-    def _on_replies(self, number: int, replies: dict[int, AnyReply], more: bool) -> None:
-        """Process one part of a response.
-
-        Raises:
-            ProtocolError: it does not match an outstanding request.
-        """
-        pending = self._sent.get(number)
-        if pending is None:
-            if number >= FIRST_ONE_WAY:
-                return  # older acceptors respond to every frame
-            raise ProtocolError("a response to a frame that is not outstanding")
-        requests = pending.frame.requests
-        for index, reply in replies.items():
-            if index >= len(requests) or not is_answer(reply, requests[index], self._client):
-                raise ProtocolError("a reply that does not fit its request")
-        pending.replies.update(replies)
-        if more:
-            return
-        if not pending.replies.keys() >= pending.frame.explicit:
-            raise ProtocolError("it omitted a reply that cannot be implicit")
-        self._on_answered(pending)
-
-    def _on_answered(self, pending: Pending) -> None:
-        """Complete a frame whose response or rejection has fully arrived."""
-        number, was_congested = pending.frame.number, self._congested
-        del self._sent[number]
-        if not pending.waits:
-            self._unanswered -= 1
-            self._unanswered_bytes -= len(pending.frame.data)
-        self._pending.pop(number, None)
-        pending.complete()
-        if was_congested and not self._congested:
-            self._send_queued()
-        was_probe = self._subscriptions.answered(pending)
+    def _on_response(self, pending: Pending, received: float, was_probe: bool) -> None:
+        """Take a response as evidence that the acceptor works."""
+        connection = self._connection
+        assert connection is not None
         if not (was_probe or pending.waits or pending.rejected):
-            self.served = self._last_received
+            self.served = received
         if self._failures:
             self._failures = 0
             self._changed()
-        if (
-            self._grace_period is not None
-            and self._last_received - pending.sent < self._grace_period()
-        ):
-            self._grace_period = None
+        grace_period = connection.grace_period
+        if grace_period is not None and received - pending.sent < grace_period():
+            connection.grace_period = None
             self._changed()
-
-    @trio.lowlevel.enable_ki_protection
-    async def _detect_silence(self, connection: trio.CancelScope) -> None:
-        """Cancel the connection if a response is outstanding and the acceptor stays silent."""
-        while True:
-            now = trio.current_time()
-            due = now + SILENCE_TIMEOUT  # the earliest deadline of frames sent from now on
-            oldest = next((each for each in self._sent.values() if not each.waits), None)
-            if oldest is not None:
-                timeout = SILENCE_TIMEOUT
-                if oldest.resent:  # the previous connection may have been slow rather than dead
-                    timeout += self._unanswered_bytes / SLOWEST_LINK
-                due = max(self._last_received, oldest.sent) + timeout
-                if due <= now:
-                    self._silence_reason = f"owed an answer, and was silent for {timeout:.1f} s"
-                    connection.cancel()
-                    return
-            await trio.sleep_until(min(due, now + SILENCE_TIMEOUT))  # the next may be due sooner
-            await process_ready_io()

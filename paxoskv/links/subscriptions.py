@@ -11,13 +11,17 @@ response.
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from typing import Final
 
 import trio
 
 from ..wire.messages import FORGET
+from ._sending import InFlight
 from .pending import Frame, Pending
+
+WINDOW: Final = 256
+"""The maximum number of unacknowledged paced frames on a connection."""
 
 GRACE: Final = 0.1
 """If a response is expected soon, the Forget is delayed by one to two times this many seconds."""
@@ -43,57 +47,31 @@ class Subscription(Pending):
         self.forgotten = False
 
 
-class Subscriptions:
-    """The subscriptions of one link. They survive reconnects.
+class SubscriptionPacer:
+    """Sends a link's subscriptions and their Forgets on one connection, a window at a time.
 
     Args:
-        window: the maximum number of unacknowledged paced frames on a connection.
-        sent: the unanswered frames of the connection, by number. The link updates it.
-        send: sends a frame on the connection.
+        subscribed: the subscriptions that are still wanted, by frame number. They belong to the
+            link, and so survive a reconnect. Answered ones are removed.
+        in_flight: sends frames on the connection.
         own_frame: creates a frame from the requests that it is called with.
-
-    Attributes:
-        paced: how many paced frames the connection has carried.
     """
 
     def __init__(
         self,
-        window: int,
-        sent: Mapping[int, Pending],
-        send: Callable[[Pending], None],
+        subscribed: dict[int, Subscription],
+        in_flight: InFlight,
         own_frame: Callable[..., Frame],
     ) -> None:
-        self._window = window
-        self._sent = sent
-        self._send = send
+        self._subscribed = subscribed
+        self._in_flight = in_flight
         self._own_frame = own_frame
-        self._subscribed: dict[int, Subscription] = {}  # those still wanted, by frame number
-        self._connected = False
-        # The remaining attributes belong to one connection.
-        self._to_subscribe: OrderedDict[int, Subscription] = OrderedDict()  # waits for the window
+        self._to_subscribe = OrderedDict(subscribed)  # waits for the window
         self._to_forget: OrderedDict[int, None] = OrderedDict()  # likewise
         self._to_forget_later: list[int] = []
         self._forgetter = trio.lowlevel.ParkingLot()  # `forget_later`, while it has no work
-        self.paced = self._acknowledged = 0
+        self._acknowledged = 0  # how many paced frames the acceptor has processed
         self._probe: Pending | None = None  # until it is answered
-
-    def __len__(self) -> int:
-        return len(self._subscribed)
-
-    def connected(self) -> None:
-        """Send all wanted subscriptions on a new connection."""
-        self._connected = True
-        self._to_subscribe.update(self._subscribed)
-        self._send_paced()
-
-    def disconnected(self) -> None:
-        """Drop the state of a connection that has ended."""
-        self._connected = False
-        self._to_subscribe.clear()
-        self._to_forget.clear()
-        self._to_forget_later.clear()
-        self.paced = self._acknowledged = 0
-        self._probe = None
 
     def answered(self, pending: Pending) -> bool:
         """Treat any response as an acknowledgement. Return whether it answered the probe."""
@@ -101,44 +79,31 @@ class Subscriptions:
         if was_probe:
             self._probe = None
         self._acknowledged = max(self._acknowledged, pending.position)
-        self._send_paced()
+        self.send_queued()
         if isinstance(pending, Subscription):
             self._subscribed.pop(pending.frame.number, None)
             pending.on_answer(pending)
         return was_probe
 
-    def subscribe(self, subscription: Subscription) -> None:
-        """Keep a subscription at the acceptor until it is answered, or until :meth:`unsubscribe`.
-
-        It may be one that was unsubscribed earlier. If that is still unanswered, it is not resent.
-        """
+    def add(self, subscription: Subscription) -> None:
+        """Send a subscription when the window allows, unless it is still in flight."""
         number = subscription.frame.number
-        self._subscribed[number] = subscription
-        if self._connected and number not in self._sent:
+        if number not in self._in_flight.frames:
             self._to_subscribe[number] = subscription
-            self._send_paced()
+            self.send_queued()
 
-    def unsubscribe(self, subscription: Subscription, *, expected: bool) -> None:
-        """Make sure that the acceptor drops a subscription.
-
-        If it was sent, its response still arrives, unless the connection is lost.
-
-        Args:
-            subscription: the subscription.
-            expected: whether the response is likely to arrive soon, which would make a Forget
-                unnecessary.
-        """
+    def remove(self, subscription: Subscription, *, expected: bool) -> None:
+        """Send a Forget if a subscription is in flight: later, if its response is ``expected``."""
         number = subscription.frame.number
-        self._subscribed.pop(number, None)
         self._to_subscribe.pop(number, None)
-        if number not in self._sent:
+        if number not in self._in_flight.frames:
             return
         if expected:
             self._to_forget_later.append(number)
             self._forgetter.unpark()
         else:
             self._to_forget[number] = None
-            self._send_paced()
+            self.send_queued()
 
     @trio.lowlevel.enable_ki_protection
     async def forget_later(self) -> None:
@@ -148,16 +113,17 @@ class Subscriptions:
                 await self._forgetter.park()
             numbers, self._to_forget_later = self._to_forget_later, []
             await trio.sleep(GRACE)
-            self._to_forget.update((number, None) for number in numbers if number in self._sent)
-            self._send_paced()
+            unanswered = self._in_flight.frames
+            self._to_forget.update((number, None) for number in numbers if number in unanswered)
+            self.send_queued()
 
-    def _send_paced(self) -> None:
+    def send_queued(self) -> None:
         """Send as much as the window allows. Forgets go first: they free the acceptor's slots."""
         while self._to_forget or self._to_subscribe:
-            if self.paced - self._acknowledged >= self._window:
+            if self._in_flight.paced - self._acknowledged >= WINDOW:
                 if self._probe is None:
                     self._probe = Pending(self._own_frame(), waits=False)
-                    self._send(self._probe)
+                    self._in_flight.send(self._probe)
                 return
             if self._to_forget:
                 number, _ = self._to_forget.popitem(last=False)
@@ -165,23 +131,21 @@ class Subscriptions:
             else:
                 _, subscription = self._to_subscribe.popitem(last=False)
                 subscription.forgotten = False
-                self.paced += 1
-                self._send(subscription)
+                self._in_flight.send_paced(subscription)
 
     def _send_forget(self, number: int) -> None:
         """Send the Forget for a subscription, if it still needs one."""
-        subscription = self._sent.get(number)
+        subscription = self._in_flight.frames.get(number)
         if not isinstance(subscription, Subscription):
             return
         if not subscription.forgotten and number not in self._subscribed:
             subscription.forgotten = True
-            self.paced += 1
             # Marked as a long poll, so that many Forgets do not make the link count as congested.
-            self._send(Pending(self._own_frame((FORGET, number)), waits=True))
+            self._in_flight.send_paced(Pending(self._own_frame((FORGET, number)), waits=True))
 
     def forget_again(self, number: int) -> None:
         """Repeat a Forget that was rejected: the subscription has outlived its epoch."""
-        subscription = self._sent.get(number)
+        subscription = self._in_flight.frames.get(number)
         if isinstance(subscription, Subscription):
             subscription.forgotten = False
             self._to_forget[number] = None

@@ -29,7 +29,7 @@ TIMEOUT = 3.0
 @pytest.fixture(autouse=True)
 def small_limits(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let a few dozen watches be many."""
-    monkeypatch.setattr("paxoskv.links.link.WINDOW", WINDOW)
+    monkeypatch.setattr("paxoskv.links.subscriptions.WINDOW", WINDOW)
     monkeypatch.setattr("paxoskv.client._watching.MAX_READS", READS)
 
 

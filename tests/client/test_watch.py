@@ -302,7 +302,7 @@ async def test_a_look_that_is_late_ends_no_watch_while_a_quorum_answers(
             await other.put("foo", 1)
 
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr("paxoskv.links.link.SILENCE_TIMEOUT", 2 * TIMEOUT)
+            patch.setattr("paxoskv.links._connection.SILENCE_TIMEOUT", 2 * TIMEOUT)
             patch.setattr("paxoskv.client._rounds.MAX_OPEN_ROUNDS", 20)
             async with open_kv([members[0].address], timeout=TIMEOUT) as kv:
                 entry, _ = await during(kv.watch("foo", 0), slow_down)

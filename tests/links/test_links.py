@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import ssl
 import time
+import weakref
 from collections.abc import Awaitable, Callable
 from functools import partial
 from itertools import pairwise
@@ -533,3 +535,20 @@ async def test_a_failed_assertion_ends_the_client(
             async with open_kv([member.address]):
                 await trio.sleep(10)
         assert [str(leaf) for leaf in leaves(caught.value)] == ["injected"]
+
+
+async def test_r12_a_lost_connection_is_freed_without_the_garbage_collector(
+    autojump_clock: MockClock,
+) -> None:
+    """It may hold megabytes of unanswered frames, and an acceptor rarely collects all garbage."""
+    async with network(1) as (member,), open_kv([member.address]) as kv:
+        await kv.set("foo", 0, 0)
+        (link,) = kv._client.cluster.members()
+        lost = weakref.ref(link._connection)
+        gc.disable()
+        try:
+            member.cut()
+            await kv.set("foo", 1, 1)
+            assert lost() is None
+        finally:
+            gc.enable()

@@ -35,7 +35,7 @@ from paxoskv.acceptor import (
 )
 from paxoskv.backup import online
 from paxoskv.client import _unanimity, _watching
-from paxoskv.links import _dial, _names, link
+from paxoskv.links import _dial, _names, subscriptions
 from paxoskv.links._names import Endpoint
 from paxoskv.members import _copier
 from paxoskv.paxos import keyspace
@@ -114,7 +114,7 @@ def simulated(network: Network, processes: Processes, seed: str, keep: int) -> I
             (_copier, "_DIRTY_ALLOWANCE", rng.choice((0, _copier._DIRTY_ALLOWANCE))),
             (_copier, "_SHORT_PASS", rng.choice((0.01, _copier._SHORT_PASS))),
             (_unanimity, "REPORT_BYTES", 1 if few > 1 else 40),
-            (link, "WINDOW", rng.choice((1, 2, link.WINDOW))),
+            (subscriptions, "WINDOW", rng.choice((1, 2, subscriptions.WINDOW))),
             (_watching, "MAX_READS", rng.choice((1, 2, _watching.MAX_READS))),
         ):
             stack.enter_context(replaced(owner, name, double))

@@ -1,0 +1,203 @@
+"""One connection to an acceptor, from its greeting until it is lost.
+
+Only received data shows that a connection is alive. If a response is outstanding and the acceptor
+sends nothing for ``SILENCE_TIMEOUT``, the connection ends. While it receives a large frame, the
+acceptor reports its progress. Sent bytes prove nothing: socket buffers, tunnels and proxies all
+accept data that they may never deliver.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+import trio
+
+from .._base.identity import Epoch
+from .._base.tasks import process_ready_io
+from ..errors import ProtocolError, StoreError
+from ..limits import FIRST_ONE_WAY, PROGRESS_BYTES, SILENCE_TIMEOUT, SLOWEST_LINK
+from ..wire.codec import is_answer
+from ..wire.epochs import NOTICE, open_notice
+from ..wire.frames import FrameBuffer, open_replies
+from ..wire.greeting import encode_hello
+from ..wire.messages import FORGET, AnyReply
+from ._handshake import Greeted
+from ._sending import InFlight, WriteBuffer
+from .pending import Frame, Pending
+from .subscriptions import Subscription, SubscriptionPacer
+
+BROKEN: Final = "the connection broke"
+"""Why a connection has ended, if nothing more is known."""
+
+
+class ClientConnection:
+    """The client's end of a connection. Creating it sends the hello; :meth:`run` does the rest.
+
+    Args:
+        greeted: the stream, and the acceptor's greeting. The caller closes the stream.
+        client: the client's id.
+        awaited: the link's frames that need a response, by number. Answered ones are removed.
+        subscribed: likewise, its subscriptions.
+        own_frame: creates a frame for this acceptor from the requests that it is called with.
+        on_epoch: called with each epoch that the acceptor reports.
+        on_response: called after each response or rejection, with its frame, when it arrived, and
+            whether the frame was the pacer's probe.
+
+    Attributes:
+        output: takes the data that gets no response.
+        in_flight: takes the frames that get one.
+        pacer: takes the subscriptions.
+        grace_period: while the acceptor is marked as slow, returns how many seconds a response may
+            take; otherwise None.
+    """
+
+    def __init__(
+        self,
+        greeted: Greeted,
+        client: bytes,
+        awaited: dict[int, Pending],
+        subscribed: dict[int, Subscription],
+        own_frame: Callable[..., Frame],
+        on_epoch: Callable[[Epoch], None],
+        on_response: Callable[[Pending, float, bool], None],
+    ) -> None:
+        self.output = WriteBuffer(greeted.stream)
+        self.in_flight = InFlight(self.output, greeted.greeting.protocol)
+        self.pacer = SubscriptionPacer(subscribed, self.in_flight, own_frame)
+        self.grace_period: Callable[[], float] | None = None
+        self._stream = greeted.stream
+        self._acceptor = greeted.greeting.acceptor
+        self._client = client
+        self._awaited = awaited
+        self._on_epoch = on_epoch
+        self._on_response = on_response
+        self._last_received = trio.current_time()
+        self._silence = ""  # the reason, once a silence timeout has ended the connection
+        self.output.send(encode_hello(client))
+
+    def send_queued(self) -> None:
+        """Send the awaited frames that this connection has not carried, until it is congested."""
+        for number, pending in [*self._awaited.items()]:
+            if self.in_flight.congested:
+                break
+            if number not in self.in_flight.frames:
+                self.in_flight.send(pending)
+
+    def describe_silence(self) -> str:
+        """Describe for how long nothing has arrived, for an error message."""
+        size = self.in_flight.size
+        backlog = f", with {size} bytes unanswered" if size > PROGRESS_BYTES else ""
+        return f"silent for {trio.current_time() - self._last_received:.1f} s{backlog}"
+
+    async def run(self) -> str:
+        """Send and receive until the connection is lost, and return the reason.
+
+        If this is cancelled, a frame may be torn, so the stream cannot be used again.
+
+        Raises:
+            ExceptionGroup: the errors of the stream.
+        """
+        reason = BROKEN
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self.output.run)
+            nursery.start_soon(self._detect_silence, nursery.cancel_scope)
+            nursery.start_soon(self.pacer.forget_later)
+            reason = await self._read()
+            nursery.cancel_scope.cancel()
+        if self._silence:
+            self._stream.reset()  # its unsent data would compete with the next connection
+        return self._silence or reason
+
+    async def _read(self) -> str:
+        """Process responses until the connection is lost, and return the reason."""
+        buffer = FrameBuffer()
+        while True:
+            data = await self._stream.receive()
+            if not data:
+                return "closed the connection"
+            self._last_received = trio.current_time()
+            try:
+                for payload in buffer.feed(data):
+                    if payload.startswith(NOTICE):
+                        self._on_notice(*open_notice(payload))
+                    else:
+                        self._on_replies(*open_replies(payload))
+            except StoreError as error:
+                return f"cannot serve now: {error}"
+            except ProtocolError as error:
+                return f"broke the protocol: {error}"
+
+    def _on_notice(self, epoch: Epoch, number: int | None) -> None:
+        """Process an epoch notice, which rejects the frame with this number, if any.
+
+        Raises:
+            ProtocolError: there is no such frame, or no reason to reject it.
+        """
+        self._on_epoch(epoch)
+        if number is None or number >= FIRST_ONE_WAY:
+            return
+        pending = self.in_flight.frames.get(number)
+        is_member = self._acceptor in epoch.all_members
+        if pending is None or (is_member and epoch.number <= pending.frame.epoch):
+            raise ProtocolError("it rejected an unknown frame, or one of its own epoch")
+        pending.resent |= bool(pending.replies)  # the acceptor had begun to process it
+        pending.replies.clear()
+        pending.rejected = True
+        match pending.frame.requests:
+            # A former member rejects every frame. Its link is about to be closed.
+            case [(kind, forgotten)] if kind == FORGET and is_member:
+                self.pacer.forget_again(forgotten)
+        self._on_answered(pending)
+
+    def _on_replies(self, number: int, replies: dict[int, AnyReply], more: bool) -> None:
+        """Process one part of a response.
+
+        Raises:
+            ProtocolError: it does not match an outstanding request.
+        """
+        pending = self.in_flight.frames.get(number)
+        if pending is None:
+            if number >= FIRST_ONE_WAY:
+                return  # older acceptors respond to every frame
+            raise ProtocolError("a response to a frame that is not outstanding")
+        requests = pending.frame.requests
+        for index, reply in replies.items():
+            if index >= len(requests) or not is_answer(reply, requests[index], self._client):
+                raise ProtocolError("a reply that does not fit its request")
+        pending.replies.update(replies)
+        if more:
+            return
+        if not pending.replies.keys() >= pending.frame.explicit:
+            raise ProtocolError("it omitted a reply that cannot be implicit")
+        self._on_answered(pending)
+
+    def _on_answered(self, pending: Pending) -> None:
+        """Complete a frame whose response or rejection has fully arrived."""
+        was_congested = self.in_flight.congested
+        self.in_flight.remove(pending)
+        self._awaited.pop(pending.frame.number, None)
+        pending.complete()
+        if was_congested and not self.in_flight.congested:
+            self.send_queued()
+        was_probe = self.pacer.answered(pending)
+        self._on_response(pending, self._last_received, was_probe)
+
+    @trio.lowlevel.enable_ki_protection
+    async def _detect_silence(self, connection: trio.CancelScope) -> None:
+        """Cancel the connection if a response is outstanding and the acceptor stays silent."""
+        while True:
+            now = trio.current_time()
+            due = now + SILENCE_TIMEOUT  # the earliest deadline of frames sent from now on
+            oldest = self.in_flight.oldest()
+            if oldest is not None:
+                timeout = SILENCE_TIMEOUT
+                if oldest.resent:  # the previous connection may have been slow rather than dead
+                    timeout += self.in_flight.size / SLOWEST_LINK
+                due = max(self._last_received, oldest.sent) + timeout
+                if due <= now:
+                    self._silence = f"owed an answer, and was silent for {timeout:.1f} s"
+                    connection.cancel()
+                    return
+            await trio.sleep_until(min(due, now + SILENCE_TIMEOUT))  # the next may be due sooner
+            await process_ready_io()
