@@ -6,4 +6,5 @@ Read the modules in this order:
 - :mod:`.arguments`: validates what a user passes
 - :mod:`.strictcbor`: decodes untrusted CBOR
 - :mod:`.tasks`: helpers for nurseries and exception groups
+- :mod:`.progress`: when to report on long work
 """

@@ -6,9 +6,9 @@ import logging
 import time
 from typing import Final
 
-logger: Final = logging.getLogger(__name__)
+from .._base.progress import ProgressTimer
 
-_INTERVAL: Final = 2.0  # seconds between two reports
+logger: Final = logging.getLogger(__name__)
 
 
 class Progress:
@@ -24,14 +24,13 @@ class Progress:
         self._what = what
         self._total = total
         self._done = 0
-        self._due = time.monotonic() + _INTERVAL
+        self._timer = ProgressTimer(time.monotonic)
         if not quiet:
             logger.info("%s", what)
 
     def advance(self, entries: int) -> None:
         """Count further entries as done."""
         self._done += entries
-        if time.monotonic() >= self._due:
-            self._due = time.monotonic() + _INTERVAL
+        if self._timer.should_report():
             total = f" of {max(self._total, self._done)}" if self._total else ""
             logger.info("%s: %d%s entries", self._what, self._done, total)

@@ -14,16 +14,17 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Mapping, Sequence
-from typing import Any, Final
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any, Final, NoReturn
 
 import trio
 
 from .._base.tasks import map_concurrently
 from ..client.client import Client
 from ..errors import ProtocolError
-from ..limits import MAX_COPY_TIMEOUT, MAX_VOTE_LOG_PAGE, MIB
+from ..limits import MAX_COPY_TIMEOUT, MIB
 from ..members import current_epoch
+from ..members.vote_logs import START_LOG, VoteLogReader
 from ..paxos.messages import (
     END,
     NO_TOP,
@@ -31,6 +32,7 @@ from ..paxos.messages import (
     Compacted,
     Find,
     Found,
+    Instance,
     Observation,
     Page,
     Proposal,
@@ -55,12 +57,8 @@ MAX_CHANGED_BYTES: Final = 64 * MIB
 """The memory limit for the names of those keys. Above it, the backup is not a snapshot."""
 
 _NAME_BYTES: Final = 128  # the memory overhead of a key in a set
-_CONCURRENT_LOOKUPS: Final = (
-    64  # replies that are awaited at a time; each may have a value of 1 MiB
-)
-_FEW_KEYS: Final = (
-    256  # fewer changed keys justify another pass even if their number did not shrink
-)
+_CONCURRENT_LOOKUPS: Final = 64  # replies awaited at a time; each may have a value of 1 MiB
+_FEW_KEYS: Final = 256  # fewer changed keys justify another pass, even without a decrease
 _VOTE_LOG_INTERVAL: Final = 0.2  # seconds between two reads of the vote logs
 
 
@@ -112,7 +110,8 @@ class _Snapshot:
         self._writer = writer
         self._links = client.cluster.links
         self._quorums = client.cluster.quorums
-        self._witnesses: dict[AcceptorId, Trace] = {}  # each with its vote log position
+        self._witnesses: list[AcceptorId] = []
+        self._vote_logs = VoteLogReader(self._ask_for_votes, self._mark_changed, self._on_gap)
         self._changed: set[str] = set()  # keys that may have changed since they were read
         self._changed_bytes = 0
         self._vote_logs_read_at = -math.inf  # the time of the last read
@@ -151,12 +150,13 @@ class _Snapshot:
         async def invite(acceptor: AcceptorId) -> None:
             nonlocal keys
             try:
-                state, traced = await self._ask(acceptor, [Status(), Trace(b"", 0)])
+                state, traced = await self._ask(acceptor, [Status(), START_LOG])
             except _WitnessLostError as error:
                 failures.append(str(error))
                 return
             if not self._quorums.reached(self._witnesses):
-                self._witnesses[acceptor] = Trace(traced.incarnation, traced.offset)
+                self._witnesses.append(acceptor)
+                self._vote_logs.continue_after(acceptor, traced)
                 keys = max(keys, state.keys)
             if self._quorums.reached(self._witnesses):
                 nursery.cancel_scope.cancel()
@@ -199,25 +199,26 @@ class _Snapshot:
     async def _read_vote_logs(self, every: float = 0.0) -> None:
         """Read all vote logs to the end, unless they were read in the last ``every`` seconds."""
         if trio.current_time() >= self._vote_logs_read_at + every:
-            await map_concurrently(self._read_vote_log, [*self._witnesses])
+            await self._vote_logs.read(self._witnesses)
             self._vote_logs_read_at = trio.current_time()
 
-    async def _read_vote_log(self, acceptor: AcceptorId) -> None:
-        while not self._has_overflowed:
-            trace = self._witnesses[acceptor]
-            traced: Traced
-            (traced,) = await self._ask(acceptor, [trace])
-            if traced.keys is None:
-                address = self._links[acceptor].reached
-                raise _WitnessLostError(f"{address} has restarted, or could not keep up")
-            self._witnesses[acceptor] = Trace(traced.incarnation, traced.offset)
-            for key, _ in traced.keys:
-                # Later pages show the votes for keys that are still ahead. "" is not a user's key.
-                if key and key not in self._changed and (self.after is None or key <= self.after):
-                    self._changed.add(key)
-                    self._changed_bytes += _NAME_BYTES + len(key)
-            if traced.offset - trace.offset < MAX_VOTE_LOG_PAGE:
-                return
+    async def _ask_for_votes(self, acceptor: AcceptorId, trace: Trace) -> Traced | None:
+        if self._has_overflowed:
+            return None
+        traced: Traced
+        (traced,) = await self._ask(acceptor, [trace])
+        return traced
+
+    def _mark_changed(self, instances: Iterable[Instance]) -> None:
+        for key, _ in instances:
+            # Later pages show the votes for keys that are still ahead. "" is not a user's key.
+            if key and key not in self._changed and (self.after is None or key <= self.after):
+                self._changed.add(key)
+                self._changed_bytes += _NAME_BYTES + len(key)
+
+    def _on_gap(self, acceptor: AcceptorId) -> NoReturn:
+        address = self._links[acceptor].reached
+        raise _WitnessLostError(f"{address} has restarted, or could not keep up")
 
     # --- copying -----------------------------------------------------------------------
 

@@ -6,8 +6,8 @@ from contextlib import suppress
 from typing import Final
 
 import click
-import trio
 
+from .._base.progress import ProgressTimer
 from .._base.tasks import map_concurrently
 from ..errors import Compacted, Unavailable, VersionTaken
 from ..kv import KV
@@ -17,7 +17,6 @@ from ._output import count, note, show_deleted, show_entry, show_nothing
 from ._params import JSON_OPTION, KEY, PREFIX
 
 _BATCH_KEYS: Final = 1000  # how many keys are deleted concurrently
-_PROGRESS_INTERVAL: Final = 2.0  # seconds between two progress reports
 
 
 @click.command()
@@ -61,7 +60,7 @@ async def delete_prefix(kv: KV, prefix: str) -> int:
         if await _delete_after(kv, *scanned):
             deleted += 1
 
-    next_report = trio.current_time() + _PROGRESS_INTERVAL
+    progress = ProgressTimer()
     batch: list[tuple[str, int]] = []  # not entries: their values may be large
     try:
         async for entry in kv.scan(prefix):
@@ -70,9 +69,8 @@ async def delete_prefix(kv: KV, prefix: str) -> int:
                 continue
             await map_concurrently(delete_one, batch)
             batch.clear()
-            if trio.current_time() >= next_report:
+            if progress.should_report():
                 note(f"deleted {count(deleted, 'key')} so far, up to {entry.key!r}")
-                next_report = trio.current_time() + _PROGRESS_INTERVAL
         await map_concurrently(delete_one, batch)
     except BaseException as error:
         note(f"stopped after deleting at least {count(deleted, 'key')}; run it again to finish")

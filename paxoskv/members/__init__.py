@@ -13,6 +13,7 @@ Read this module first, then:
 
 - :mod:`._participants`: the old and the new members, and the checks of step 1
 - :mod:`._copier`: the copy of steps 2 and 4
+- :mod:`.vote_logs`: finds the keys that changed during a copy; backups use it too
 - :mod:`.compaction`: ``compact``, which also addresses each member
 """
 

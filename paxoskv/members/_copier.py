@@ -16,6 +16,7 @@ from typing import Final
 
 import trio
 
+from .._base.progress import REPORT_INTERVAL, ProgressTimer
 from .._base.tasks import map_concurrently
 from ..client.client import Client
 from ..errors import Unavailable
@@ -25,7 +26,6 @@ from ..limits import (
     MAX_FRAME_REQUESTS,
     MAX_PAGE_KEYS,
     MAX_VERSION,
-    MAX_VOTE_LOG_PAGE,
     MAX_WRITTEN_KEYS,
 )
 from ..paxos.handover import Gap, compare
@@ -42,8 +42,9 @@ from ..paxos.messages import (
     Request,
     Survey,
 )
-from ..wire.messages import Status, Trace
+from ..wire.messages import Status
 from ._participants import Participants
+from .vote_logs import VoteLogReader
 
 logger: Final = logging.getLogger(__name__)
 
@@ -53,7 +54,6 @@ _SYNC_BARRIER: Final = Read(Instance(MEMBERS, MAX_VERSION))
 _SETTLE_BATCH: Final = 32  # instances settled concurrently; their values may be large
 _DIRTY_ALLOWANCE: Final = 32_768  # dirty keys tolerated at the start, when few were copied
 _SHORT_PASS: Final = 1.0  # seconds; after such a pass, the next can run in the joint epoch
-_PROGRESS_INTERVAL: Final = 2.0  # seconds between progress reports
 
 
 class Copier:
@@ -67,11 +67,10 @@ class Copier:
         self._participants = participants
         self._next: Instance | None = _FIRST  # the position of the full pass; None: complete
         self._dirty: OrderedDict[str, int] = OrderedDict()  # keys to copy again, from a version
-        self._log_positions: dict[AcceptorId, Trace] = {}  # the position reached in each vote log
-        self._votes = 0  # votes read from those logs
+        self._vote_logs = VoteLogReader(participants.ask, self._mark_dirty, self._start_over)
         self._keys = 0  # keys in the cluster
         self._done = 0  # keys compared so far
-        self._reported = trio.current_time()
+        self._progress = ProgressTimer()
 
     async def check_participants(self) -> None:
         """Check which participants respond, and find out how many keys there are."""
@@ -104,11 +103,11 @@ class Copier:
 
     async def _precopy_step(self, *, may_pause: bool) -> None:
         """Copy a page. If clients wrote in the meantime, pause to limit the impact on them."""
-        started, votes = trio.current_time(), self._votes
+        started, votes = trio.current_time(), self._vote_logs.votes
         await self._step()
         await self._read_vote_logs()
-        if may_pause and self._votes > votes:
-            await trio.sleep(min(COPY_PAUSE * (trio.current_time() - started), _PROGRESS_INTERVAL))
+        if may_pause and self._vote_logs.votes > votes:
+            await trio.sleep(min(COPY_PAUSE * (trio.current_time() - started), REPORT_INTERVAL))
 
     async def finish(self) -> None:
         """Copy the remainder, in the joint epoch. The vote logs end where that epoch started."""
@@ -117,23 +116,16 @@ class Copier:
             await self._step()
 
     async def _read_vote_logs(self) -> None:
-        await map_concurrently(self._read_vote_log, self._participants.old)
+        await self._vote_logs.read(self._participants.old)
 
-    async def _read_vote_log(self, acceptor: AcceptorId) -> None:
-        """Read a vote log to its end. If it has a gap, the full pass must start over."""
-        trace = self._log_positions.get(acceptor, Trace(b"", 0))
-        while traced := await self._participants.ask(acceptor, trace):
-            votes = traced.offset - trace.offset
-            trace = self._log_positions[acceptor] = Trace(traced.incarnation, traced.offset)
-            if traced.keys is None:
-                self._next, self._done = _FIRST, 0
-                self._dirty.clear()
-                return
-            for key, ver in traced.keys:
-                self._dirty[key] = min(ver, self._dirty.get(key, ver))
-            self._votes += votes
-            if votes < MAX_VOTE_LOG_PAGE:
-                return
+    def _mark_dirty(self, instances: Iterable[Instance]) -> None:
+        for key, ver in instances:
+            self._dirty[key] = min(ver, self._dirty.get(key, ver))
+
+    def _start_over(self, _: AcceptorId) -> None:
+        """Restart the full pass, because a vote log has a gap."""
+        self._next, self._done = _FIRST, 0
+        self._dirty.clear()
 
     async def _step(self) -> None:
         """Copy the next page of the full pass or, once that is complete, a page of dirty keys."""
@@ -147,8 +139,7 @@ class Copier:
             while start is not None:
                 start = await self._copy(Survey(start, keys))
             left = len(self._dirty)
-        if trio.current_time() >= self._reported + _PROGRESS_INTERVAL:
-            self._reported = trio.current_time()
+        if self._progress.should_report():
             done = self._done
             logger.info(
                 "copied %d of %d keys (%d %%)", done, done + left, 100 * done // (done + left or 1)

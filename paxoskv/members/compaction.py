@@ -14,6 +14,7 @@ from typing import Final
 import trio
 
 from .._base.identity import Address
+from .._base.progress import ProgressTimer
 from .._base.tasks import map_concurrently
 from ..client.client import Client
 from ..errors import ProtocolError
@@ -26,7 +27,6 @@ from ._participants import EpochOver, ask
 
 logger: Final = logging.getLogger(__name__)
 
-_PROGRESS_INTERVAL: Final = 2.0  # seconds between progress reports
 _POLL_INTERVAL: Final = 0.1  # seconds between checks of whether a member has freed its space
 
 
@@ -57,7 +57,7 @@ class _Compaction:
     async def run(self, prefix: str) -> list[Address]:
         """Compact the keys with a prefix, and return the members that were unreachable."""
         after: str | None = ""
-        count, reported = 0, trio.current_time()
+        count, progress = 0, ProgressTimer()
         while after is not None:
             page, after = await self._client.page(prefix, after)
             floors = []
@@ -68,8 +68,7 @@ class _Compaction:
                     floors.append((key, Copy(latest.ver, latest.proposal, is_floor=True)))
             await map_concurrently(partial(self._drop, floors), [*self._links])
             count += len(page)
-            if after is not None and trio.current_time() >= reported + _PROGRESS_INTERVAL:
-                reported = trio.current_time()
+            if after is not None and progress.should_report():
                 logger.info("compacted %d keys so far, up to %r", count, after)
         logger.info("compacted %d keys; the members free their disk space", count)
         await map_concurrently(self._reclaim, [*self._links])

@@ -18,7 +18,7 @@ KEYS = [f"a/{number}" for number in range(7)]
 def cluster(paxoskv_cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch) -> list[str]:
     """Return the addresses of a cluster that has several batches of keys."""
     monkeypatch.setattr("paxoskv.cli._delete._BATCH_KEYS", 3)
-    monkeypatch.setattr("paxoskv.cli._delete._PROGRESS_INTERVAL", 0)
+    monkeypatch.setattr("paxoskv._base.progress.REPORT_INTERVAL", 0)
     with open_kv(paxoskv_cluster.addresses) as kv:
         for key in ("a", *KEYS, "a0"):
             kv.put(key, 0)

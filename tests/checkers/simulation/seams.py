@@ -33,11 +33,10 @@ from paxoskv.acceptor import (
     host,
     watches,
 )
-from paxoskv.backup import online
 from paxoskv.client import _unanimity, _watching
 from paxoskv.links import _dial, _names, subscriptions
 from paxoskv.links._names import Endpoint
-from paxoskv.members import _copier
+from paxoskv.members import _copier, vote_logs
 from paxoskv.paxos import keyspace
 from paxoskv.storage import checkpoint, journal, keys
 from paxoskv.wire import fields, stream
@@ -107,7 +106,7 @@ def simulated(network: Network, processes: Processes, seed: str, keep: int) -> I
             (keys, "MAX_HOT_BYTES", keys.MAX_HOT_BYTES if few == 1 else 4000),
             (journal, "MAX_RECORD_BYTES", MAX_RECORD_BYTES),
             *[(each, "MAX_PAGE_KEYS", page) for each in (keyspace, watches, _copier)],
-            *[(each, "MAX_VOTE_LOG_PAGE", vote_log_page) for each in (_vote_log, _copier, online)],
+            *[(each, "MAX_VOTE_LOG_PAGE", vote_log_page) for each in (_vote_log, vote_logs)],
             (fields, "array_of", shorter_array_of),  # the message table binds its limits at import
             (keyspace, "MAX_PAGE_BYTES", rng.choice((20, keyspace.MAX_PAGE_BYTES))),
             (_vote_log, "MAX_VOTE_LOG", rng.choice((64, _vote_log.MAX_VOTE_LOG))),
