@@ -47,7 +47,6 @@ from .paxos.messages import (
 )
 from .paxos.quorums import Quorums
 from .values import decode_value, encode_value
-from .wire.codec import to_array
 
 _ANY_IDS = [bytes([number]) for number in range(MAX_ACCEPTORS)]
 
@@ -397,11 +396,10 @@ class ManualProposer:
         """Send a request to acceptors, and return the timely replies by acceptor number."""
         replies: dict[int, Reply] = {}
         links, epoch = [*self._links.values()], self._cluster.epoch.number
-        array = to_array(request, self.id)
 
         async def ask(number: int) -> None:
-            reply = await self._cluster.ask(links[number], array, epoch=epoch)
-            if isinstance(reply, Reply):
+            response = await self._cluster.ask(links[number], [request], epoch)
+            if isinstance(reply := response.last_reply, Reply):
                 replies[number] = reply
                 self._phases.hear(number, reply)
 

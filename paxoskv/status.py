@@ -14,7 +14,7 @@ from ._base.identity import parse_addresses
 from ._base.tasks import background_nursery
 from .links.cluster import Cluster
 from .links.link import Link
-from .wire.messages import STATUS, State
+from .wire.messages import State, Status
 from .wire.tls import connecting
 
 
@@ -95,7 +95,8 @@ async def cluster_status(
             started = trio.current_time()
             state = None
             while state is None and link.greeting is not None and link in cluster.members():
-                state = await cluster.ask(link, (STATUS,), epoch=link.greeting.epoch.number)
+                response = await cluster.ask(link, [Status()], link.greeting.epoch.number)
+                state = response.last_reply
             if isinstance(state, State):
                 latency = trio.current_time() - started
                 found[link] = AcceptorStatus(

@@ -39,8 +39,6 @@ from ..paxos.messages import (
     Scan,
 )
 from ..paxos.operation import Latest
-from ..paxos.requests import implicit_reply
-from ..wire.codec import to_array
 from ..wire.messages import AnyRequest, Status, Trace, Traced
 from ._progress import Progress
 from .file import Guarantee, Summary, Writer
@@ -170,20 +168,14 @@ class _Snapshot:
 
     async def _ask(self, acceptor: AcceptorId, requests: Sequence[AnyRequest]) -> list[Any]:
         """Return the replies of one acceptor to some requests."""
-        cluster, link = self._client.cluster, self._links[acceptor]
-        arrays = [to_array(request, cluster.me) for request in requests]
-        with (
-            cluster.asking(link, arrays, self._quorums.epoch) as asked,
-            trio.move_on_after(min(self._client.timeout, MAX_COPY_TIMEOUT)),
-        ):
-            await asked.answered.wait()
-        if asked.rejected:
+        client, link = self._client, self._links[acceptor]
+        timeout = min(client.timeout, MAX_COPY_TIMEOUT)
+        response = await client.cluster.ask(link, requests, self._quorums.epoch, timeout=timeout)
+        if response.rejected:
             raise _WitnessLostError("the members have changed")
-        if not asked.answered.is_set():
+        if not response.answered.is_set():
             raise _WitnessLostError(f"{link.reached}: {link.explain()}")
-        return [
-            asked.replies.get(index, implicit_reply(array)) for index, array in enumerate(arrays)
-        ]
+        return response.all_replies
 
     async def _ask_all(self, requests: Sequence[AnyRequest]) -> list[dict[AcceptorId, Any]]:
         """Return for each request the replies of all witnesses."""
@@ -205,9 +197,8 @@ class _Snapshot:
     async def _ask_for_votes(self, acceptor: AcceptorId, trace: Trace) -> Traced | None:
         if self._has_overflowed:
             return None
-        traced: Traced
-        (traced,) = await self._ask(acceptor, [trace])
-        return traced
+        replies: list[Traced] = await self._ask(acceptor, [trace])
+        return replies[0]
 
     def _mark_changed(self, instances: Iterable[Instance]) -> None:
         for key, _ in instances:

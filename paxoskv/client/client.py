@@ -184,6 +184,7 @@ class Client:
         self.rounds.close()
         self.watching.end()
         self._turns.close()
+        self.cluster.recheck()
 
     def begin(self) -> float:
         """Check that a call can begin, and return its deadline.

@@ -18,7 +18,6 @@ from ..limits import CATCH_UP_PAUSE, FEED_TIME
 from ..links.link import Link
 from ..paxos.messages import MEMBERS, AcceptorId
 from ..wire.changelog import decode_entries
-from ..wire.codec import to_array
 from ..wire.greeting import PROTOCOL_7
 from ..wire.messages import Cursor, LogPage, ReadLog
 from ._learner import Learner, logger
@@ -28,7 +27,6 @@ SETTLE_DELAY: Final = 2.0
 """How long an undecided vote is left to its proposer before catch-up settles it, in seconds."""
 
 _START: Final = Cursor(0, 0, None)  # of every log in a new cluster
-_LINK_POLL: Final = 0.1  # seconds between two checks whether a link is still up
 _MAX_PAUSE: Final = 10.0  # seconds
 assert _MAX_PAUSE < FEED_TIME / 2, "a listing's snapshot must outlast the pause between its pages"
 _LISTING_COST: Final = 3.0  # of a page for both members, as a multiple of the reader's comparison
@@ -207,13 +205,9 @@ class LogReader:
     async def _ask_over(self, link: Link, request: ReadLog) -> LogPage | None:
         if not link.up or link.failed or link.protocol < PROTOCOL_7:
             return None
-        cluster = self._client.cluster
-        with (
-            cluster.asking(link, [to_array(request, cluster.me)], self._epoch) as asked,
-            trio.move_on_after(self._client.timeout),
-        ):
-            while link.up and not asked.answered.is_set():
-                with trio.move_on_after(_LINK_POLL):
-                    await asked.answered.wait()
-        reply = asked.last_reply
+        client = self._client
+        response = await client.cluster.ask(
+            link, [request], self._epoch, timeout=client.timeout, should_give_up=lambda: not link.up
+        )
+        reply = response.last_reply
         return reply if isinstance(reply, LogPage) else None

@@ -2,7 +2,7 @@
 
 Read the modules in this order:
 
-- :mod:`.cluster`: the current epoch, and a link to each member
+- :mod:`.cluster`: the current epoch, a link to each member, and how to ask one of them
 - :mod:`.pending`: a frame, and one acceptor's response to it
 - :mod:`.link`: carries frames to one acceptor, and reconnects
 - :mod:`._names`, :mod:`._dial`, :mod:`._handshake`: the steps of connecting

@@ -6,10 +6,12 @@ cluster reports a later epoch, the client enters it and forwards it to the other
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from itertools import count
 from random import Random
+from typing import Final
 
 import trio
 
@@ -19,12 +21,17 @@ from ..limits import FIRST_ONE_WAY
 from ..paxos.messages import AcceptorId
 from ..paxos.quorums import Quorums
 from ..paxos.requests import Array
+from ..wire.codec import to_array
 from ..wire.greeting import Greeting
-from ..wire.messages import AnyReply
+from ..wire.messages import AnyRequest
 from ..wire.tls import Connect
 from ._discovery import Candidate, Discovery, other_acceptor, other_cluster
 from .link import GreetingHandler, Link
 from .pending import Frame, Pending
+
+GIVE_UP_DELAY: Final = 0.05
+"""The seconds from a change until :meth:`Cluster.ask` checks whether to give up. A nearby member is
+reconnected within that time, so one lost connection does not make it count as down."""
 
 
 class Cluster:
@@ -64,6 +71,7 @@ class Cluster:
         self._ours: Candidate | None = None  # the adopted cluster
         self._adopted = trio.Event()
         self._links: dict[AcceptorId, Link] = {}  # in the order of the members
+        self._asking: set[trio.CancelScope] = set()  # around each wait in `ask`
         self._discovery = Discovery(self._open_link, self._on_adopt)
         self._discovery.start(addresses, pinned)
 
@@ -138,28 +146,60 @@ class Cluster:
         numbers = self._one_way_numbers if one_way else self._frame_numbers
         return Frame(next(numbers), requests, chosen, self.quorums.epoch)
 
-    @contextmanager
-    def asking(self, link: Link, requests: Sequence[Array], epoch: int) -> Iterator[Pending]:
-        """Send requests to one acceptor, and resend them after a reconnect during the block."""
+    async def ask(
+        self,
+        link: Link,
+        requests: Sequence[AnyRequest],
+        epoch: int,
+        *,
+        timeout: float = math.inf,
+        should_give_up: Callable[[], bool] = lambda: False,
+    ) -> Pending:
+        """Send requests to one acceptor in one frame, and wait for its response.
+
+        The frame is resent after a reconnect, but not once this has returned or was cancelled.
+
+        Args:
+            link: the link to the acceptor.
+            requests: the requests.
+            epoch: the number of the frame's epoch.
+            timeout: the longest wait, in seconds.
+            should_give_up: returns whether to stop waiting. It is called at once, and after the
+                epoch or the state of a link has changed; for other changes, see :meth:`recheck`.
+
+        Returns:
+            The response, which may be a rejection. It is not ``answered`` if the wait ended first.
+        """
         if self._ours is not None:
             link.announce_epoch(self.id, self.epoch)
-        frame = Frame(next(self._frame_numbers), requests, (), epoch)
+        arrays = [to_array(request, self.me) for request in requests]
+        pending = link.ask(Frame(next(self._frame_numbers), arrays, (), epoch))
         try:
-            yield link.ask(frame)
+            with trio.move_on_after(timeout):
+                while not (pending.answered.is_set() or should_give_up()):
+                    await self._wait_until_recheck(pending.answered)
         finally:
-            link.forget(frame)
+            link.forget(pending.frame)
+        return pending
+
+    async def _wait_until_recheck(self, event: trio.Event) -> None:
+        with trio.CancelScope() as scope:
+            self._asking.add(scope)
+            try:
+                await event.wait()
+            finally:
+                self._asking.remove(scope)
+
+    def recheck(self) -> None:
+        """Let each waiting :meth:`ask` call its ``should_give_up`` within ``GIVE_UP_DELAY``."""
+        for scope in self._asking:
+            scope.deadline = min(scope.deadline, trio.current_time() + GIVE_UP_DELAY)
 
     def ask_once(self, link: Link, *requests: Array) -> Pending:
         """Send a frame to one acceptor if that is possible now. It is never resent."""
         pending = link.ask(self.frame(requests))
         link.forget(pending.frame)
         return pending
-
-    async def ask(self, link: Link, request: Array, epoch: int) -> AnyReply | None:
-        """Return one acceptor's reply, without a timeout; None: it has rejected the epoch."""
-        with self.asking(link, [request], epoch) as pending:
-            await pending.answered.wait()
-        return pending.last_reply
 
     # --- links ---------------------------------------------------------------------------
 
@@ -214,6 +254,7 @@ class Cluster:
     def _changed(self) -> None:
         self._discovery.try_adopt()  # a seed that has failed no longer prevents adoption
         self._on_change()
+        self.recheck()
 
     # --- diagnosis, for status reports and error messages --------------------------------
 

@@ -126,6 +126,16 @@ class Pending:
         return reply
 
     @property
+    def all_replies(self) -> list[AnyReply]:
+        """The reply to each request, implicit or explicit. There must be a response."""
+        assert self.answered.is_set()
+        assert not self.rejected
+        return [
+            self.replies.get(index, implicit_reply(request))
+            for index, request in enumerate(self.frame.requests)
+        ]
+
+    @property
     def missed(self) -> bool:
         """Whether the acceptor has certainly not processed the frame so far."""
         return self.sent == -math.inf or (self.rejected and not self.resent)

@@ -7,8 +7,6 @@ from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from typing import Any, Final
 
-import trio
-
 from .._base.identity import Epoch
 from .._base.tasks import map_concurrently
 from ..client.client import Client
@@ -17,12 +15,9 @@ from ..limits import MAX_COPY_TIMEOUT
 from ..links.link import Link
 from ..paxos.messages import AcceptorId
 from ..paxos.quorums import Joint
-from ..wire.codec import to_array
 from ..wire.messages import AnyReply, AnyRequest, Status
 
 logger: Final = logging.getLogger(__name__)
-
-_POLL_INTERVAL: Final = 0.05  # seconds between checks of whether to give up waiting
 
 
 class EpochOver(Exception):  # noqa: N818 - not an error
@@ -46,18 +41,17 @@ async def ask(
         trio.ClosedResourceError: the client is closed.
     """
     client.begin()
-    arrays = [to_array(request, client.cluster.me) for request in requests]
-    with (
-        client.cluster.asking(link, arrays, epoch) as asked,
-        trio.move_on_after(min(client.timeout, MAX_COPY_TIMEOUT)),
-    ):
-        while not asked.answered.is_set() and not should_give_up():
-            with trio.move_on_after(_POLL_INTERVAL):
-                await asked.answered.wait()
-            client.begin()
-    if asked.rejected:
+    response = await client.cluster.ask(
+        link,
+        requests,
+        epoch,
+        timeout=min(client.timeout, MAX_COPY_TIMEOUT),
+        should_give_up=lambda: client.rounds.refusal is not None or should_give_up(),
+    )
+    client.begin()  # raises the refusal, if that has ended the wait
+    if response.rejected:
         raise EpochOver
-    return asked.last_reply
+    return response.last_reply
 
 
 class Participants:

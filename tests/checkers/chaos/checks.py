@@ -15,7 +15,6 @@ from paxoskv import KV
 from paxoskv.links.link import Link
 from paxoskv.paxos.messages import Chosen, Compacted, Instance, Read
 from paxoskv.paxos.operation import Latest
-from paxoskv.wire.codec import to_array
 from tests.checkers.linearizability.history import Event, Operation
 
 from .keys import FOREIGN, UNRECORDED
@@ -83,8 +82,8 @@ async def unlearned(kv: KV, patience: float = PATIENCE) -> list[str]:
     left = [(link, instance) for link in cluster.members() for instance in latest]
 
     async def knows(link: Link, instance: Instance) -> bool:
-        reply = await cluster.ask(link, to_array(Read(instance), cluster.me), cluster.epoch.number)
-        return isinstance(reply, Chosen | Compacted)
+        response = await cluster.ask(link, [Read(instance)], cluster.epoch.number)
+        return isinstance(response.last_reply, Chosen | Compacted)
 
     with trio.move_on_after(patience):
         while left := [each for each in left if not await knows(*each)]:  # noqa: ASYNC110
