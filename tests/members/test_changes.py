@@ -115,7 +115,7 @@ async def test_a_watch_that_waits_through_a_change_is_told_at_once(autojump_cloc
         assert not nursery.child_tasks
 
 
-async def test_who_waits_for_a_turn_is_turned_away_at_the_end_of_the_epoch(autojump_clock):
+async def test_who_waits_for_a_turn_is_rejected_at_the_end_of_the_epoch(autojump_clock):
     async with world_of() as world, trio.open_nursery() as nursery:
         await world["a"].ask(Turn("foo"))
         began = trio.current_time()
@@ -123,9 +123,9 @@ async def test_who_waits_for_a_turn_is_turned_away_at_the_end_of_the_epoch(autoj
         with await world["a"].connect() as stream:
             await stream.receive()
             await stream.send_all(encode_hello(b"n" * 16) + encode_requests(7, [(TURN, "foo")]))
-            turned_away = []
-            while 7 not in turned_away:
-                turned_away += [
+            rejected = []
+            while 7 not in rejected:
+                rejected += [
                     open_notice(each)[1] for each in FrameBuffer().feed(await stream.receive())
                 ]
         assert trio.current_time() - began < TURN_TIME / 2
