@@ -433,7 +433,7 @@ ABSENCE_THRESHOLD: Final = 3.0
 CATCH_UP_INTERVAL: Final = 600.0
 """The interval of the periodic scan of all keys, which runs while no quorum keeps change logs."""
 
-CATCH_UP_PAUSE: Final = 20
+CATCH_UP_REST: Final = 20
 """The periodic scan reads this many times slower. Also, while clients are active, any comparison of
 all keys pauses for this multiple of its working time, per member, because all members may compare
 at once."""
@@ -454,7 +454,7 @@ MAX_WRITTEN_KEYS: Final = 512 * KIB
 """If this many keys are written during the pre-copy to new members, the joint epoch starts at
 once."""
 
-COPY_PAUSE: Final = 2.0
+COPY_REST: Final = 2.0
 """While clients write, the pre-copy to new members pauses for this multiple of its working time."""
 
 MAX_COPY_TIMEOUT: Final = 60.0

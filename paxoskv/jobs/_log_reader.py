@@ -14,7 +14,7 @@ import trio
 from ..acceptor.host import Host
 from ..client.client import Client
 from ..errors import ProtocolError
-from ..limits import CATCH_UP_PAUSE, FEED_TIME
+from ..limits import CATCH_UP_REST, FEED_TIME
 from ..links.link import Link
 from ..paxos.messages import MEMBERS, AcceptorId
 from ..wire.changelog import decode_entries
@@ -42,7 +42,7 @@ async def yield_to_clients(host: Host, reading: float, learning: float) -> None:
         learning: how many seconds it took to learn what was missing.
     """
     members = len(host.membership.epoch.members)
-    pause = CATCH_UP_PAUSE * members * reading + _LEARNING_PAUSE * learning
+    pause = CATCH_UP_REST * members * reading + _LEARNING_PAUSE * learning
     await trio.sleep(min(pause, _MAX_PAUSE) if host.is_busy else 0)
 
 

@@ -28,7 +28,7 @@ from ..limits import (
     ABSENCE_THRESHOLD,
     CATCH_UP_CHECK_INTERVAL,
     CATCH_UP_INTERVAL,
-    CATCH_UP_PAUSE,
+    CATCH_UP_REST,
     MAX_VERSION,
     MIN_CATCH_UP_INTERVAL,
 )
@@ -184,7 +184,7 @@ class CatchUp:
             size = await self._learner.learn_page(page)
             self._after = after
             await yield_to_clients(self._host, read - began, trio.current_time() - read)
-            await self._learner.pace(size * CATCH_UP_PAUSE if self._is_routine else size, began)
+            await self._learner.pace(size * CATCH_UP_REST if self._is_routine else size, began)
             await self.learn_missed()
         self._end_pass()
 

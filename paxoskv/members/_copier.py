@@ -21,7 +21,7 @@ from .._base.tasks import map_concurrently
 from ..client.client import Client
 from ..errors import Unavailable
 from ..limits import (
-    COPY_PAUSE,
+    COPY_REST,
     MAX_BATCH_BYTES,
     MAX_FRAME_REQUESTS,
     MAX_PAGE_KEYS,
@@ -107,7 +107,7 @@ class Copier:
         await self._step()
         await self._read_vote_logs()
         if may_pause and self._vote_logs.votes > votes:
-            await trio.sleep(min(COPY_PAUSE * (trio.current_time() - started), REPORT_INTERVAL))
+            await trio.sleep(min(COPY_REST * (trio.current_time() - started), REPORT_INTERVAL))
 
     async def finish(self) -> None:
         """Copy the remainder, in the joint epoch. The vote logs end where that epoch started."""
