@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from typing import Any, Final, Generic, TypeVar
 
 from ._acquisition import Acquisition
-from ._statements import Statement, is_on_stack
+from ._statements import Statement, may_be_on_stack
 
 StateT = TypeVar("StateT")
 
@@ -59,7 +59,7 @@ def check_not_nested(acquisition: Acquisition, caller: object) -> None:
     That is certain only inside a ``with`` statement. Any other block may be ended from elsewhere.
     """
     if any(
-        acquisition.would_deadlock_on(use.acquisition) and is_on_stack(use.frame)
+        acquisition.would_deadlock_on(use.acquisition) and may_be_on_stack(use.frame)
         for use in enclosing_uses(caller)
     ):
         raise RuntimeError(
