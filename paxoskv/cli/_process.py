@@ -2,12 +2,19 @@
 
 from __future__ import annotations
 
+import json
 import mmap
 import resource
+import shlex
 import signal
+import sys
+import sysconfig
 from collections.abc import AsyncIterator, Iterator
 from contextlib import contextmanager, suppress
+from importlib.util import find_spec
+from pathlib import Path
 from typing import Final
+from urllib.parse import unquote
 
 import click
 import trio
@@ -32,9 +39,9 @@ def check_rocksdb() -> None:
         import rocksdict  # noqa: F401
     except ImportError as error:
         raise StoreError(
-            f"an acceptor's directory needs the package rocksdict ({error}); install paxoskv with "
-            "Python 3.11 to 3.14 for this command, or run `pip install 'rocksdict < 0.4'` if it "
-            "has a wheel for this Python. Clients work without it"
+            f"an acceptor's directory needs the package rocksdict ({error}), which exists for "
+            "Python 3.11 to 3.14, except free-threaded builds. Clients work without it. "
+            f"{_how_to_get_rocksdict(error)}"
         ) from None
     flags = mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS
     try:
@@ -44,6 +51,35 @@ def check_rocksdb() -> None:
             f"too little memory: this process cannot reserve {_ADDRESS_SPACE // MIB} MiB more of "
             "address space; raise the limit (ulimit -v; for systemd, LimitAS=)"
         ) from None
+
+
+def _how_to_get_rocksdict(error: ImportError) -> str:
+    """Return advice whose last line is a shell command."""
+    has_wheel = sys.version_info < (3, 15) and not sysconfig.get_config_var("Py_GIL_DISABLED")
+    if has_wheel and isinstance(error, ModuleNotFoundError) and find_spec("pip"):
+        install = [sys.executable, "-m", "pip", "install", "rocksdict >= 0.3.29, < 0.4"]
+        return f"Install it:\n  {shlex.join(install)}"
+    # By its name alone, uv would look for paxoskv in a package index, where it is not published.
+    source = _installed_from()
+    where = "" if source else ", where CLONE is the path of a clone of paxoskv"
+    # Without "+gil", uv may choose the free-threaded Python that is running now.
+    run = ["uvx", "--python", "3.14+gil", "--from", source or "CLONE", "paxoskv", *sys.argv[1:]]
+    return (
+        f"Run this command on Python 3.14 with uv (`pip install uv`){where}:\n  {shlex.join(run)}"
+    )
+
+
+def _installed_from() -> str | None:
+    """Return the directory or archive that paxoskv was installed from, if it still exists."""
+    from importlib import metadata  # slow to import, and every command imports this module
+
+    with suppress(ImportError, OSError, ValueError, KeyError):
+        record = metadata.distribution("paxoskv").read_text("direct_url.json")
+        url: str = json.loads(record or "{}")["url"]
+        path = unquote(url.removeprefix("file://"))
+        if url.startswith("file://") and Path(path).exists():
+            return path
+    return None
 
 
 def raise_open_file_limit() -> int:
