@@ -299,10 +299,11 @@ async def nest(lock: Any, depth: int) -> None:
 
 
 @pytest.mark.parametrize("depth", [0, 1, 2])
+@pytest.mark.timeout(PATIENCE)  # only a wait without a limit is refused
 def test_a_nested_lock_is_refused(with_client: Any, depth: int) -> None:
     async def scenario(kv: Any) -> None:
         with pytest.raises(RuntimeError, match="not reentrant"):
-            await nest(kv.lock("lock", wait=5), depth)
+            await nest(kv.lock("lock"), depth)
         assert await result(kv.contenders("lock")) == []
 
     with_client(scenario)
@@ -329,12 +330,13 @@ def test_the_trial_at_import_notices(surprise: str, monkeypatch: pytest.MonkeyPa
     assert not _statements._try_statements()
 
 
+@pytest.mark.timeout(PATIENCE)
 def test_after_a_failed_trial_locks_work_and_do_not_hang(
     with_client: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def scenario(kv: Any) -> None:
         with pytest.raises(RuntimeError, match="not reentrant"):
-            await nest(kv.lock("lock", wait=5), depth=1)
+            await nest(kv.lock("lock"), depth=1)
         assert await result(kv.contenders("lock")) == []
 
     monkeypatch.setattr(_statements, "_recognized", False)
