@@ -7,6 +7,7 @@ import socket
 import sys
 from collections.abc import Generator, Iterator
 from importlib.util import find_spec
+from shutil import which
 from types import FrameType
 
 import pytest
@@ -59,6 +60,8 @@ _REASON = "needs rocksdict, which this Python does not have"
 
 needs_rocksdict = pytest.mark.skipif(NO_ROCKSDICT, reason=_REASON)
 """For a test whose failure would not show the cause. All others are skipped without a mark."""
+
+needs_openssl = pytest.mark.skipif(not which("openssl"), reason="openssl makes the certificates")
 
 
 def _skip_for_rocksdict(report: pytest.CollectReport | pytest.TestReport, more: str = "") -> None:

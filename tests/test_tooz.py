@@ -15,6 +15,7 @@ from typing import Any
 import pytest
 import trio
 
+from bench.harness.certificates import certify, install, make_ca
 from bench.harness.cluster import acceptor_processes, start_acceptor
 from paxoskv.sync import LocalCluster, open_kv
 
@@ -22,7 +23,7 @@ from .bridge import scripts
 from .bridge.interrupts import Interrupts
 from .bridge.test_interrupts import ctrl_c as press_ctrl_c
 from .bridge.test_interrupts import raised, returns
-from .certificates import certify, install, make_ca, needs_openssl
+from .conftest import needs_openssl
 
 coordination = pytest.importorskip("tooz.coordination")
 

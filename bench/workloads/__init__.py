@@ -152,7 +152,7 @@ class Conditions:
             directory = None
             if self.tls:
                 directory = Path(stack.enter_context(TemporaryDirectory()))
-                await certificates.create(directory)
+                await trio.to_thread.run_sync(certificates.create, directory)
             if self.tls or self.delay_ms:
                 assert isinstance(system, PaxosKV | Etcd)
                 starting = system.start(delay=self.delay_ms / 1e3, certificates=directory)

@@ -19,10 +19,10 @@ from typing import Any, NamedTuple
 import trio
 
 import paxoskv
+from bench.harness.certificates import certify, make_ca
 from bench.harness.cluster import Acceptor, acceptor_processes, free_addresses
 from paxoskv.wire.certificates import client_context
 
-from ..certificates import certify, make_ca
 from . import work
 
 PAGE = (Path(__file__).parents[2] / "docs" / "applications.md").read_text(encoding="utf-8")

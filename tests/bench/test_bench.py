@@ -56,8 +56,7 @@ from bench.workloads import (
 )
 from paxoskv import open_kv, open_local_cluster
 from paxoskv.status import cluster_status
-from tests.certificates import needs_openssl
-from tests.conftest import needs_rocksdict
+from tests.conftest import needs_openssl, needs_rocksdict
 
 MACHINE = {"cores": "2", "processor": "a", "memory": "1 GiB", "system": "Linux", "python": "3"}
 

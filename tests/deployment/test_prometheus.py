@@ -13,11 +13,11 @@ from pathlib import Path
 
 import trio
 
+from bench.harness.certificates import certify, make_ca
 from bench.harness.cluster import acceptor_processes, free_addresses
 from paxoskv import Unavailable, open_kv
 from paxoskv._base.identity import Address
 
-from ..certificates import certify, make_ca
 from ..monitoring.scraping import endpoint, exchange, get, until
 
 RULES = Path(__file__).parents[2] / "docs/deploy/alerts.yml"

@@ -14,6 +14,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from bench.harness.certificates import DAY, certify, make_ca
 from paxoskv._base.identity import Epoch
 from paxoskv.acceptor.host import Host
 from paxoskv.jobs.background import Background
@@ -22,8 +23,8 @@ from paxoskv.storage import journal
 from paxoskv.wire.tls import Certificates
 
 from ..acceptor.serving import SlowDisk, accept, serving
-from ..certificates import DAY, certify, make_ca, needs_openssl
 from ..client.network import Member, in_memory, network
+from ..conftest import needs_openssl
 from ..storage.disks import PAGE
 
 SOON = 5

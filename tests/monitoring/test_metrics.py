@@ -10,6 +10,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from bench.harness.certificates import certify, make_ca
 from paxoskv.jobs.background import Background
 from paxoskv.monitoring._health import Health
 from paxoskv.monitoring._metrics import Metrics
@@ -21,8 +22,8 @@ from paxoskv.wire.tls import Certificates
 from tests.jobs.test_expiry import commit
 
 from ..acceptor.serving import SlowDisk, accept, serving
-from ..certificates import certify, make_ca, needs_openssl
 from ..client.network import network
+from ..conftest import needs_openssl
 from ..storage.disks import PAGE
 from .scraping import Page
 

@@ -13,11 +13,12 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from bench.harness.certificates import DAY, certify, install, make_ca
 from bench.harness.cluster import acceptor_processes, free_addresses, start_acceptor
 from paxoskv.cli._systemd import ServiceManager
 from paxoskv.storage.directory import init_cluster
 
-from ..certificates import DAY, certify, install, make_ca, needs_openssl
+from ..conftest import needs_openssl
 from .scraping import endpoint, get, until
 
 EXPIRY = "certificate_expiry_timestamp_seconds"

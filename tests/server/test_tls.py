@@ -25,7 +25,7 @@ from paxoskv.server.server import Server
 from paxoskv.storage.keys import Memory
 from paxoskv.wire.stream import Stream
 from paxoskv.wire.tls import Certificates, client_context, connect
-from tests.certificates import needs_openssl
+from tests.conftest import needs_openssl
 from tests.waiting import eventually
 
 pytestmark = needs_openssl

@@ -14,11 +14,12 @@ from pathlib import Path
 import pytest
 import trio
 
+from bench.harness.certificates import Files, certify, install, make_ca
 from bench.harness.cluster import PAXOSKV, Acceptor, acceptor_processes, free_addresses
 from paxoskv import KV, ProtocolError, open_kv
 from paxoskv.wire.tls import client_context
-from tests.certificates import Files, certify, install, make_ca, needs_openssl
 from tests.cli.shell import command
+from tests.conftest import needs_openssl
 from tests.waiting import eventually
 
 pytestmark = needs_openssl

@@ -11,9 +11,10 @@ import pytest
 import trio
 from trio.testing import MockClock, memory_stream_pair, wait_all_tasks_blocked
 
+from bench.harness.certificates import DAY, Files, certify, install, make_ca
 from paxoskv.wire.stream import Stream
 from paxoskv.wire.tls import Certificates
-from tests.certificates import DAY, Files, certify, install, make_ca, needs_openssl
+from tests.conftest import needs_openssl
 
 pytestmark = needs_openssl
 

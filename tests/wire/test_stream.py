@@ -19,10 +19,11 @@ from trio.testing import (
     wait_all_tasks_blocked,
 )
 
+from bench.harness.certificates import Files, certify, make_ca
 from paxoskv import ProtocolError
 from paxoskv.wire.stream import Stream
 from paxoskv.wire.tls import Certificates, client_context, connect
-from tests.certificates import Files, certify, make_ca, needs_openssl
+from tests.conftest import needs_openssl
 
 pytestmark = needs_openssl
 

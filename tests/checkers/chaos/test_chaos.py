@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.certificates import needs_openssl
+from tests.conftest import needs_openssl
 
 from .features import APIS, Feature, draw
 from .run import run

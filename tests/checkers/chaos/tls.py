@@ -6,6 +6,8 @@ import ssl
 from dataclasses import dataclass
 from pathlib import Path
 
+from bench.harness.certificates import certify, make_ca
+
 
 @dataclass(frozen=True)
 class Tls:
@@ -16,8 +18,6 @@ class Tls:
     @classmethod
     def create(cls, directory: Path) -> Tls:
         """Issue the certificates."""
-        from tests.certificates import certify, make_ca  # it imports pytest, which clients need not
-
         directory.mkdir()
         ca = make_ca(directory, "ca")
         for name in ("acceptor", "client"):
