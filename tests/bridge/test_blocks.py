@@ -9,9 +9,9 @@ import math
 import threading
 import time
 import weakref
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager, suppress
+from contextlib import AsyncExitStack, ExitStack, contextmanager, suppress
 from contextvars import copy_context
 from functools import wraps
 from typing import Any
@@ -23,13 +23,12 @@ from paxoskv import Held, LeaseLost, LockTimeout, Unavailable, aio, sync
 from paxoskv.locks import _agent
 from paxoskv.sync import LocalCluster
 
+from .apis import both, close, in_asyncio, result, stop_two, using
 from .scripts import run
 
 PATIENCE = 30
 LONG = 600  # a ttl that no test outlasts: what is free has been freed
 SHORT = 1.5  # a ttl with which a loss is soon noticed
-
-both = pytest.mark.parametrize("api", [sync, aio], ids=["sync", "aio"])
 
 
 @pytest.fixture
@@ -43,30 +42,6 @@ def kv(api: Any, paxoskv_cluster: LocalCluster) -> Iterator[Any]:
     client = api.connect(paxoskv_cluster.addresses, timeout=PATIENCE)
     yield client
     asyncio.run(close(client))
-
-
-def in_asyncio(test: Callable[..., Coroutine[Any, Any, None]]) -> Callable[..., None]:
-    """Run a test in asyncio. A client for threads blocks that loop, which has no other task."""
-    return wraps(test)(lambda **fixtures: asyncio.run(test(**fixtures)))
-
-
-async def result(call: Any) -> Any:
-    return await call if inspect.isawaitable(call) else call
-
-
-async def close(kv: Any) -> None:
-    await result(kv.aclose() if isinstance(kv, aio.KV) else kv.close())
-
-
-def using(block: Any) -> Any:
-    """Return what ``async with`` takes, for a block of either client."""
-
-    @asynccontextmanager
-    async def blocking() -> AsyncIterator[Held]:
-        with block as held:
-            yield held
-
-    return block if isinstance(block, aio.Block) else blocking()
 
 
 def until(condition: Callable[[], object]) -> None:
@@ -106,8 +81,7 @@ class Holder:
 
 @contextmanager
 def outage(cluster: LocalCluster) -> Iterator[None]:
-    cluster.stop(0)
-    cluster.stop(1)
+    stop_two(cluster)
     yield
     cluster.start(0)
     cluster.start(1)
@@ -117,21 +91,36 @@ def outage(cluster: LocalCluster) -> Iterator[None]:
 
 
 @both
-def test_a_stored_lock_has_one_holder_at_a_time(kv: Any, other: sync.KV) -> None:
+@pytest.mark.parametrize("stored", [True, False], ids=["stored", "new"])
+def test_a_lock_has_one_holder_at_a_time(kv: Any, other: sync.KV, stored: bool) -> None:
     async def work() -> None:
-        for _ in range(5):
-            async with using(lock) as held:
+        for _ in range(3):
+            async with using(lock if stored else kv.lock("lock")) as held:
+                inside.append(held)
                 tokens.append(held.token)
                 await asyncio.sleep(0.001)
                 assert tokens[-1] == held.token
+                assert inside.pop() is held
+                assert not inside
             assert held.lost
 
-    lock, tokens = kv.lock("lock", ttl=LONG), []
-    with ThreadPoolExecutor(4) as pool:
-        list(pool.map(asyncio.run, [work() for _ in range(4)]))
+    lock, inside, tokens = kv.lock("lock", ttl=LONG), [], []
+    with ThreadPoolExecutor(8) as pool:
+        list(pool.map(asyncio.run, [work() for _ in range(8)]))
     assert tokens == sorted({*tokens})
-    assert len(tokens) == 20
+    assert len(tokens) == 24
     assert other.contenders("lock") == []
+
+
+@both
+@in_asyncio
+async def test_a_value_and_a_lock_are_kept_while_their_block_runs(kv: Any) -> None:
+    async with using(kv.keep("key", 5, ttl=SHORT)) as kept, using(kv.lock("lock")) as held:
+        await asyncio.sleep(SHORT + 1)
+        assert (await result(kv.get("key"))).val == 5
+        assert not kept.lost
+        assert not held.lost
+    assert await result(kv.get("key")) is None
 
 
 @both
@@ -205,6 +194,15 @@ def test_a_block_that_has_ended_does_not_keep_its_client(paxoskv_cluster: LocalC
 
 
 # --- entry and exit in different threads or tasks ----------------------------------------
+
+
+def test_another_thread_may_end_the_block(paxoskv_cluster: LocalCluster) -> None:
+    """Web frameworks do that, with their pools of threads."""
+    with sync.open_kv(paxoskv_cluster.addresses) as kv, ThreadPoolExecutor(1) as pool:
+        lock = kv.lock("foo")
+        pool.submit(lock.__enter__).result()
+        lock.__exit__(None, None, None)
+        assert pool.submit(kv.get, "foo").result() is None
 
 
 @pytest.mark.parametrize("api", [sync])
@@ -372,6 +370,62 @@ async def test_a_loss_ends_a_call_in_the_block_even_of_another_client(
     await close(second)
 
 
+def lose(kv: sync.KV, cluster: LocalCluster, call: Callable[[], object]) -> None:
+    """Make a call in a block that has lost its lock."""
+    with kv.lock("foo", ttl=0.5) as held:
+        stop_two(cluster)
+        while not held.lost:
+            time.sleep(0.01)
+        call()
+
+
+@pytest.mark.parametrize(
+    "call",
+    [
+        lambda kv: kv.get("bar"),
+        lambda kv: kv.update("bar", lambda old: old),
+        lambda kv: next(kv.scan()),
+        lambda kv: kv.lock("bar").__enter__(),
+        lambda _: None,
+    ],
+)
+def test_a_thread_that_lost_its_lock_is_told_by_its_next_call_or_at_the_end(
+    paxoskv_cluster: LocalCluster, call: Callable[[sync.KV], object]
+) -> None:
+    with sync.open_kv(paxoskv_cluster.addresses, timeout=30) as kv:
+        with pytest.raises(LeaseLost, match="the lock 'foo'") as raised:
+            lose(kv, paxoskv_cluster, lambda: call(kv))
+        assert not hasattr(raised.value, "__notes__")
+
+
+@pytest.mark.parametrize(
+    "wait", [lambda kv: [*kv.watch("bar")], lambda kv: kv.lock("taken").__enter__()]
+)
+def test_a_thread_that_waits_is_told_at_once(
+    paxoskv_cluster: LocalCluster, wait: Callable[[sync.KV], object]
+) -> None:
+    def work() -> None:
+        with kv.lock("foo", ttl=0.5):
+            threading.Timer(0.1, stop_two, [paxoskv_cluster]).start()
+            wait(kv)
+
+    with sync.open_kv(paxoskv_cluster.addresses, timeout=30) as kv:
+        kv.put("taken", [bytes(16)], ttl=60)
+        began = time.monotonic()
+        with pytest.raises(LeaseLost):
+            work()
+        assert time.monotonic() - began < 10
+
+
+@in_asyncio
+async def test_a_task_that_lost_its_lock_is_cancelled(paxoskv_cluster: LocalCluster) -> None:
+    with pytest.raises(LeaseLost, match="the lock 'foo'"):  # noqa: PT012
+        async with aio.open_kv(paxoskv_cluster.addresses) as kv, kv.lock("foo", ttl=0.5):
+            stop_two(paxoskv_cluster)
+            await asyncio.sleep(PATIENCE)
+            pytest.fail("the block went on")
+
+
 @pytest.mark.parametrize("api", [aio])
 @in_asyncio
 async def test_a_loss_does_not_swallow_another_cancellation(kv: aio.KV, other: sync.KV) -> None:
@@ -402,6 +456,19 @@ async def test_an_error_of_the_block_outranks_the_loss(kv: Any, other: sync.KV) 
 
 @both
 @in_asyncio
+async def test_an_error_of_the_block_outranks_a_loss_by_an_outage(
+    kv: Any, paxoskv_cluster: LocalCluster
+) -> None:
+    with pytest.raises(KeyError) as raised:  # noqa: PT012
+        async with using(kv.lock("lock", ttl=0.5)) as held:
+            stop_two(paxoskv_cluster)
+            until(lambda: held.lost)
+            raise KeyError
+    assert "LeaseLost" in raised.value.__notes__[0]
+
+
+@both
+@in_asyncio
 async def test_a_restored_value_outlasts_an_outage(
     kv: Any, paxoskv_cluster: LocalCluster, other: sync.KV
 ) -> None:
@@ -425,9 +492,10 @@ async def test_waiting_for_oneself_raises(kv: Any) -> None:
         with pytest.raises(RuntimeError, match="already holds"):
             async with using(lock):
                 pass
-        with pytest.raises(LockTimeout):
-            async with using(kv.lock("lock", wait=0.01)):
-                pass
+        for wait in (0, 0.01):
+            with pytest.raises(LockTimeout):
+                async with using(kv.lock("lock", wait=wait)):
+                    pytest.fail("it has the lock twice")
         assert not held.lost
 
 
@@ -461,6 +529,40 @@ def test_wait_bounds_an_acquisition_without_a_quorum(paxoskv_cluster: LocalClust
 
 
 # --- nothing is left behind --------------------------------------------------------------
+
+
+@both
+@in_asyncio
+async def test_a_block_that_raises_frees_its_key(kv: Any) -> None:
+    with pytest.raises(KeyError):
+        async with using(kv.keep("key", 5)):
+            raise KeyError
+    assert await result(kv.get("key")) is None
+
+
+def test_if_all_tasks_are_cancelled_a_block_has_its_lock_to_its_end(
+    paxoskv_cluster: LocalCluster,
+) -> None:
+    """``asyncio.run`` does that at its end, and so do many programs on SIGTERM."""
+
+    async def work(inside: asyncio.Event) -> None:
+        async with aio.open_kv(paxoskv_cluster.addresses) as kv, kv.lock("foo") as held:
+            try:
+                inside.set()
+                await asyncio.sleep(60)
+            finally:
+                await asyncio.sleep(0.05)
+                await kv.put("cleaned up", not held.lost)
+
+    async def main() -> asyncio.Task[None]:
+        inside = asyncio.Event()
+        task = asyncio.create_task(work(inside))
+        await inside.wait()
+        return task
+
+    assert asyncio.run(main()).cancelled()
+    with sync.open_kv(paxoskv_cluster.addresses) as kv:
+        assert {entry.key: entry.val for entry in kv.scan()} == {"cleaned up": True}
 
 
 @both
@@ -644,6 +746,23 @@ def test_a_child_holds_and_frees_no_lock_of_its_parent(
             print(pids())
     """
     assert run(script, paxoskv_cluster.addresses).split() == ["True", "False", "[]"]
+
+
+def test_a_child_that_is_forked_in_a_block_may_have_a_client_of_its_own(
+    paxoskv_cluster: LocalCluster,
+) -> None:
+    script = """
+        from paxoskv import sync
+        addresses = os.environ["PAXOSKV_CLUSTER"].split(",")
+        with sync.open_kv(addresses) as kv, kv.lock("foo", ttl=1) as held:
+            if not os.fork():
+                until(lambda: held.lost)  # nobody renews this copy
+                with sync.open_kv(addresses) as own:
+                    print(own.put("bar", 5).val)
+                sys.exit()
+            os.wait()
+    """
+    assert run(script, paxoskv_cluster.addresses) == "5\n"
 
 
 def test_a_child_does_not_renew_the_lock_of_its_parent(paxoskv_cluster: LocalCluster) -> None:

@@ -1,4 +1,4 @@
-"""The client for threads."""
+"""The client for threads. ``test_calls.py`` has what it shares with the client for asyncio."""
 
 from __future__ import annotations
 
@@ -6,12 +6,10 @@ import errno
 import inspect
 import os
 import signal
-import socket
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, nullcontext, suppress
-from itertools import chain
 from random import Random
 
 import pytest
@@ -19,13 +17,13 @@ import trio
 from outcome import Value
 
 import paxoskv
-from paxoskv import Entry, Unavailable, VersionTaken
+from paxoskv import Entry
 from paxoskv._bridge.portal import Call, Portal
-from paxoskv.limits import MAX_PAGE_KEYS
 from paxoskv.sync import KV, LocalCluster, open_kv
 from tests.waiting import eventually
 
 from . import scripts
+from .apis import Broken, stop_two
 
 
 @pytest.fixture
@@ -55,47 +53,7 @@ def interrupt() -> None:
     os.kill(os.getpid(), signal.SIGINT)
 
 
-def stop_two(cluster: LocalCluster) -> None:
-    cluster.stop(0)
-    cluster.stop(1)
-
-
-# --- the same calls ----------------------------------------------------------------------
-
-
-def test_calls_return_and_raise_what_they_do_on_trio(kv: KV) -> None:
-    assert kv.put("a", 1) == Entry("a", 0, 1)
-    assert kv.set("a", 1, [2]) == kv.get("a") == Entry("a", 1, [2])
-    assert kv.propose("a", 1, 3) == Entry("a", 1, [2])
-    with pytest.raises(VersionTaken) as taken:
-        kv.set("a", 0, 2)
-    assert taken.value.entry == Entry("a", 0, 1)
-    assert kv.update("a", lambda old: [*old, 3]) == Entry("a", 2, [2, 3])
-    assert kv.delete("a") == kv.latest("a") == Entry("a", 3, None, deleted=True)
-    assert kv.get("a") is None
-    assert [entry.val for entry in kv.history("a")] == [1, [2], [2, 3], None]
-    assert kv.settle(Unavailable("it wrote nothing")) is False
-    assert kv.rounds > 0
-    assert kv.attempts > 0
-
-
-@pytest.mark.parametrize(
-    ("door", "like"),
-    [(KV, paxoskv.KV), (LocalCluster, paxoskv.LocalCluster)],
-)
-def test_every_call_looks_as_on_trio(door: type, like: type) -> None:
-    names = [name for name in vars(like) if name[0] != "_"]
-    assert names
-    for name in names:
-        ours, theirs = getattr(door, name), getattr(like, name)
-        assert (ours.__doc__ == theirs.__doc__) == (name not in ("lock", "keep"))
-        if not callable(theirs):
-            continue
-        assert (ours.__name__, ours.__module__) == (name, "paxoskv.sync")
-        shown, original = inspect.signature(ours), inspect.signature(theirs)
-        assert shown.parameters == original.parameters
-        returns = original.return_annotation.replace("Async", "")
-        assert shown.return_annotation == ("Watch" if name.startswith("watch") else returns)
+# --- arguments ---------------------------------------------------------------------------
 
 
 def test_what_opens_a_client_looks_as_on_trio() -> None:
@@ -114,17 +72,6 @@ def test_a_wrong_argument_raises_at_the_call(kv: KV) -> None:
         kv.get(3)  # type: ignore[arg-type]
     with pytest.raises(TypeError, match="a function"):
         kv.update("a", 3)  # type: ignore[arg-type]
-
-
-def test_a_scan_has_all_keys_in_order_and_may_be_shared_by_threads(kv: KV) -> None:
-    keys = [f"key-{number:03}" for number in range(MAX_PAGE_KEYS + 10)]
-    with ThreadPoolExecutor(64) as pool:
-        list(pool.map(kv.put, keys, keys))
-        assert [entry.key for entry in kv.scan("key-")] == keys
-        assert [entry.key for entry in kv.scan(after=keys[2], limit=2)] == keys[3:5]
-        shared = kv.scan()
-        found = pool.map(lambda _: [entry.val for entry in shared], range(8))
-        assert sorted(chain.from_iterable(found)) == keys
 
 
 # --- watches -----------------------------------------------------------------------------
@@ -184,33 +131,6 @@ def test_one_client_serves_a_thousand_threads(kv: KV) -> None:
     with ThreadPoolExecutor(1000) as pool:
         written = list(pool.map(write, range(1000)))
     assert written == [Entry(f"{number}", 0, number) for number in range(1000)]
-
-
-def test_an_update_runs_its_function_in_the_thread_of_the_caller_once(kv: KV) -> None:
-    ran: list[int] = []
-
-    def count(old: int | None) -> int:
-        ran.append(threading.get_ident())
-        return (old or 0) + 1
-
-    def update(_: int) -> bool:
-        me = threading.get_ident()
-        before = ran.count(me)
-        kv.update("n", count)
-        return ran.count(me) == before + 1
-
-    with ThreadPoolExecutor(20) as pool:
-        assert all(pool.map(update, range(100)))
-    latest = kv.get("n")
-    assert latest is not None
-    assert latest.val == len(ran) == 100
-
-
-def test_the_error_of_an_update_ends_it_alone(kv: KV) -> None:
-    kv.put("a", "text")
-    with pytest.raises(TypeError, match="can only concatenate str"):
-        kv.update("a", lambda old: old + 1)
-    assert kv.update("a", str.upper) == Entry("a", 1, "TEXT")
 
 
 # --- how calls end -----------------------------------------------------------------------
@@ -302,21 +222,6 @@ def test_the_end_of_the_block_ends_calls(paxoskv_cluster: LocalCluster) -> None:
             computes.result()
         with pytest.raises(trio.ClosedResourceError):
             kv.get("a")
-
-
-class Broken(Random):
-    """Ends a client: the task that waits before it connects again fails."""
-
-    def uniform(self, _a: float, _b: float) -> float:
-        raise ZeroDivisionError
-
-
-@pytest.fixture
-def nobody() -> Iterator[str]:
-    """Return an address where nobody listens."""
-    with socket.socket() as taken:
-        taken.bind(("127.0.0.1", 0))
-        yield f"127.0.0.1:{taken.getsockname()[1]}"
 
 
 def test_a_call_in_the_own_thread_of_the_client_raises_an_error(nobody: str) -> None:
