@@ -6,6 +6,7 @@ import pytest
 
 from paxoskv.backup.online import _Snapshot
 
+from .conftest import Search
 from .run import simulate
 from .seams import replaced
 
@@ -21,13 +22,14 @@ def test_backups_are_made_while_things_fail() -> None:
     pytest.fail("no backup was a snapshot")
 
 
-def test_a_backup_that_overlooks_votes_is_caught() -> None:
+@pytest.mark.slow
+def test_a_backup_that_overlooks_votes_is_caught(search: Search) -> None:
     async def skip(self: _Snapshot, keys: list[str]) -> None:
         pass
 
-    for seed in SEEDS:
+    def find(seed: int) -> list[str]:
         with replaced(_Snapshot, "_copy_keys", skip):
             violations = simulate(seed, 4.0, work="calls+backups", brief=True).violations
-        if "chosen before it began" in str(violations):
-            return
-    pytest.fail("it was not found")
+        return [each for each in violations if "chosen before it began" in each]
+
+    search(SEEDS.stop, find)

@@ -14,6 +14,7 @@ from paxoskv.acceptor._log_server import LogServer
 from paxoskv.client._unanimity import Unanimity
 from paxoskv.storage.changelog import ChangeLog
 
+from .conftest import Search
 from .run import simulate
 
 MAX_SEEDS = 60
@@ -51,26 +52,25 @@ def a_fast_quorum_is_reported_as_unanimous(right: Any) -> Any:
     return broken
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
-    ("owner", "name", "bug", "first_seed"),
+    ("owner", "name", "bug"),
     [
-        (LogServer, "_list", a_trimmed_log_is_not_noticed, 6),
-        (ChangeLog, "write", slow_votes_are_not_logged, 2),
-        (Unanimity, "track", a_fast_quorum_is_reported_as_unanimous, 1),
+        (LogServer, "_list", a_trimmed_log_is_not_noticed),
+        (ChangeLog, "write", slow_votes_are_not_logged),
+        (Unanimity, "track", a_fast_quorum_is_reported_as_unanimous),
     ],
 )
 def test_a_planted_bug_is_found(
     owner: type,
     name: str,
     bug: Callable[[Any], Any],
-    first_seed: int,
     monkeypatch: pytest.MonkeyPatch,
+    search: Search,
 ) -> None:
-    """``first_seed`` only saves time. If the test gets slow, ``-rP`` shows a better one."""
-    monkeypatch.setattr(owner, name, bug(getattr(owner, name)))
-    for seed in dict.fromkeys([first_seed, *range(MAX_SEEDS)]):
+    def find(seed: int) -> object:
         violations = simulate(seed, 5.0, (), "absences").violations
-        if re.search("has not heard|reported as unanimous", str(violations)):
-            print(f"found with seed {seed}")
-            return
-    pytest.fail(f"not found within {MAX_SEEDS} seeds")
+        return re.search("has not heard|reported as unanimous", str(violations))
+
+    monkeypatch.setattr(owner, name, bug(getattr(owner, name)))
+    search(MAX_SEEDS, find)

@@ -9,6 +9,7 @@ from paxoskv.jobs.catchup import CatchUp
 from tests.locks.breaks import BREAKS
 
 from . import holders
+from .conftest import Search
 from .run import simulate
 
 MAX_SEEDS = 60
@@ -48,11 +49,17 @@ async def _learn_nothing(self: CatchUp) -> None:
     await trio.lowlevel.checkpoint()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", FOUND)
-def test_what_is_broken_is_found(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_what_is_broken_is_found(
+    name: str, monkeypatch: pytest.MonkeyPatch, search: Search
+) -> None:
+    def find(seed: int) -> list[str]:
+        violations = simulate(seed, 5.0, faults, "locks").violations
+        return [each for each in violations if each.startswith(wrong)]
+
     faults, wrong = FOUND[name]
     BREAKS[name].apply(monkeypatch)
     if "not settled" in name:  # catch-up would settle these votes too, and hide the bug
         monkeypatch.setattr(CatchUp, "learn_all", _learn_nothing)
-    reports = (simulate(seed, 5.0, faults, "locks") for seed in range(MAX_SEEDS))
-    assert any(each.startswith(wrong) for report in reports for each in report.violations)
+    search(MAX_SEEDS, find)

@@ -12,6 +12,7 @@ from paxoskv.paxos.messages import Commit, Copy, Request
 from paxoskv.paxos.scanner import Scanner
 
 from . import clients
+from .conftest import Search
 from .run import simulate
 
 MAX_SEEDS = 150
@@ -40,21 +41,21 @@ def test_nothing_is_wrong(work: str) -> None:
     assert not simulate(7, 3.0, work=work).violations
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
-    ("owner", "name", "broken", "first_seed"),
+    ("owner", "name", "broken"),
     [
-        (Scanner, "_is_complete", _trust_omissions, 16),
-        (compaction, "commit_frames", _drop_without_commits, 12),
+        (Scanner, "_is_complete", _trust_omissions),
+        (compaction, "commit_frames", _drop_without_commits),
     ],
 )
 def test_what_is_broken_is_found(
-    monkeypatch: pytest.MonkeyPatch, owner: object, name: str, broken: object, first_seed: int
+    monkeypatch: pytest.MonkeyPatch, search: Search, owner: object, name: str, broken: object
 ) -> None:
-    """The first seed only saves time. If this gets slow, ``-rP`` shows a better one."""
+    def find(seed: int) -> list[str]:
+        first = simulate(seed, 3.0, FAULTS, brief=True).violations[:1]
+        assert "Error" not in str(first), "the break is out of date"
+        return first
+
     monkeypatch.setattr(owner, name, broken)
-    for seed in dict.fromkeys([first_seed, *range(MAX_SEEDS)]):
-        if violations := simulate(seed, 3.0, FAULTS, brief=True).violations:
-            print(f"found with seed {seed}: {violations[0]}")
-            assert "Error" not in violations[0], "the break is out of date"
-            return
-    pytest.fail(f"not found within {MAX_SEEDS} seeds")
+    search(MAX_SEEDS, find)

@@ -8,6 +8,7 @@ from paxoskv.client.following import Following
 from paxoskv.jobs import settling
 from paxoskv.links.link import Link
 
+from .conftest import Search
 from .run import simulate
 
 MAX_SEEDS = 100
@@ -23,6 +24,7 @@ def _trust_feeds(*_: object) -> bool:
     return False
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("owner", "name", "broken"),
     [
@@ -31,11 +33,10 @@ def _trust_feeds(*_: object) -> bool:
     ],
 )
 def test_what_is_broken_is_found(
-    monkeypatch: pytest.MonkeyPatch, owner: object, name: str, broken: object
+    monkeypatch: pytest.MonkeyPatch, search: Search, owner: object, name: str, broken: object
 ) -> None:
     monkeypatch.setattr(owner, name, broken)
-    found = (simulate(seed, seconds=3.0).violations for seed in range(MAX_SEEDS))
-    assert any(found)
+    search(MAX_SEEDS, lambda seed: simulate(seed, seconds=3.0).violations[:1])
 
 
 def test_a_watch_that_stays_at_an_acceptor_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
