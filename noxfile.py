@@ -1,4 +1,4 @@
-"""Development tasks. A plain ``nox`` runs lint, types, tests and lowest."""
+"""Development tasks. A plain ``nox`` runs ``check``: lint, types and the quick tests."""
 
 from __future__ import annotations
 
@@ -11,13 +11,33 @@ from pathlib import Path
 
 import nox
 
-nox.options.sessions = ["lint", "types", "tests", "lowest"]
-nox.options.default_venv_backend = "virtualenv"
+nox.options.sessions = ["check"]
+nox.options.default_venv_backend = "uv|virtualenv"
 nox.options.reuse_existing_virtualenvs = True
 
-OLDEST, NEWEST = 11, 15  # Python 3.x; 3.15 has no rocksdict, and skips the tests that need it
+# Without cached bytecode, each of the many processes that tests start compiles its imports.
+os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 
-PREVIOUS_RELEASE = "8b7f8bb"  # the commit of release 0.2.0
+OLDEST, NEWEST = 11, 15  # Python 3.x
+NO_ROCKSDICT = 15  # from this one on, mypy and the tests that need rocksdict are skipped
+
+RELEASES = {"0.3.0": "c0c4153", "0.2.0": "8b7f8bb"}
+"""The commits of the releases that a cluster can be upgraded from."""
+
+LINTERS = "ruff", "import-linter >= 2.7"
+
+NOT_IN_FULL = {
+    *("hosts", "deployment"),  # they need root, or other programs
+    *("lint", "types", "tests", "duel", "full"),  # `check` and `bench` include these
+}
+"""``full`` runs every other session, so a new one cannot be forgotten."""
+
+SIZES_IN_FULL = {
+    "model": ["--states", "10000", "--schedules", "200"],
+    "simulate": ["--seeds", "8"],
+    "bench": ["smoke"],
+}
+"""The arguments of the sessions whose defaults would take too long."""
 
 DEPENDENCY_TESTS = (
     *("client/test_calls.py", "links/test_dial.py", "links/test_names.py", "wire"),  # trio, idna
@@ -25,7 +45,7 @@ DEPENDENCY_TESTS = (
     *("cli/test_commands.py", "cli/test_values.py"),  # click
     *("storage/test_rocks.py", "storage/test_keys.py", "storage/test_dead_keys.py"),  # rocksdict
     "monitoring/test_metrics.py",  # prometheus-client
-    "bridge/test_sync.py",  # outcome
+    *("bridge/test_calls.py", "bridge/test_sync.py"),  # outcome
 )
 
 # Many tests wait for processes and timers, so there are more workers than cores.
@@ -33,8 +53,7 @@ PARALLEL = "-n", str(min(2 * (os.cpu_count() or 1), 16)), "--dist", "worksteal"
 
 
 def _pytest(session: nox.Session, *arguments: str) -> None:
-    # Without cached bytecode, each of the many processes that tests start compiles the package.
-    session.run("pytest", *PARALLEL, *arguments, env={"PYTHONDONTWRITEBYTECODE": None})
+    session.run("pytest", *PARALLEL, *arguments)
 
 
 def _running_pythons() -> list[str]:
@@ -52,42 +71,88 @@ def _running_pythons() -> list[str]:
     return found or [sys.executable]
 
 
-@nox.session(python=_running_pythons())
-def tests(session: nox.Session) -> None:
-    """Run all but the slow tests, on each CPython from 3.11 that runs on this machine."""
-    session.install(".[test,bench]")
-    _pytest(session, "-m", "not slow", *session.posargs)
+PYTHONS = _running_pythons()
 
 
-@nox.session
-def slow(session: nox.Session) -> None:
-    """Run the tests marked ``slow``, which ``tests`` leaves out."""
-    session.install(".[test,bench]")
-    _pytest(session, "-m", "slow", *session.posargs)
-
-
-@nox.session(python=_running_pythons()[0])
-def lowest(session: nox.Session) -> None:
-    """Run the dependency-sensitive tests with the lowest supported version of each dependency."""
-    needed = nox.project.load_toml("pyproject.toml")["project"]["dependencies"]
-    lowest = [re.sub(r">= *([0-9.]+)[^;]*", r"== \1", each) for each in needed]
-    session.install(".[test]", *lowest)
-    _pytest(session, *(session.posargs or [f"tests/{each}" for each in DEPENDENCY_TESTS]))
-
-
-@nox.session
-def lint(session: nox.Session) -> None:
-    """Check style, formatting, and the import rules."""
-    session.install("ruff", "import-linter >= 2.7")
+def _lint(session: nox.Session) -> None:
     session.run("ruff", "check", ".")
     session.run("ruff", "format", "--check", ".")
     session.run("lint-imports", "--no-cache")
 
 
+@nox.session(python=PYTHONS)
+def check(session: nox.Session) -> None:
+    """Run ``lint``, ``types`` and ``tests`` in one environment; options go to pytest."""
+    if session.python in PYTHONS[1:]:  # the static checks do not depend on the Python
+        session.install(".[test,bench]")
+    else:
+        session.install(".[test,bench]", "mypy", *LINTERS)
+        _lint(session)
+        if _minor_version(session) < NO_ROCKSDICT:
+            session.run("mypy")
+    _pytest(session, "-m", "quick", *session.posargs)
+
+
+def _minor_version(session: nox.Session) -> int:
+    named = re.fullmatch(r"3\.(\d+)t?", str(session.python))
+    return int(named[1]) if named else sys.version_info.minor
+
+
+@nox.session(python=PYTHONS)
+def tests(session: nox.Session) -> None:
+    """Run the quick tests, on each CPython from 3.11 that runs on this machine."""
+    session.install(".[test,bench]")
+    _pytest(session, "-m", "quick", *session.posargs)
+
+
+@nox.session
+def processes(session: nox.Session) -> None:
+    """Run the tests marked ``processes``, which start real ones, with a short chaos run."""
+    session.install(".[test,bench]")
+    _pytest(session, "-m", "processes and not slow", *session.posargs)
+
+
+@nox.session
+def slow(session: nox.Session) -> None:
+    """Run the tests marked ``slow``: searches for planted bugs, and exhaustive variants."""
+    session.install(".[test,bench]")
+    _pytest(session, "-m", "slow", *session.posargs)
+
+
+@nox.session(venv_backend="none")
+def full(session: nox.Session) -> None:
+    """Run every session that needs neither root nor other programs, the long ones shortened."""
+    variants = {
+        "check": [f"check-{python}" for python in PYTHONS],
+        "upgrade": [f"upgrade({release})" for release in RELEASES],
+    }
+    for name in nox.registry.get():
+        if name not in NOT_IN_FULL:
+            for variant in variants.get(name, [name]):
+                session.notify(variant, SIZES_IN_FULL.get(name, []))
+
+
+@nox.session(python=PYTHONS[0])
+def lowest(session: nox.Session) -> None:
+    """Run the dependency-sensitive tests with the lowest supported version of each dependency."""
+    needed = nox.project.load_toml("pyproject.toml")["project"]["dependencies"]
+    lowest = [re.sub(r">= *([0-9.]+)[^;]*", r"== \1", each) for each in needed]
+    session.install(".[test]", *lowest)
+    default = ["-m", "quick", *(f"tests/{each}" for each in DEPENDENCY_TESTS)]
+    _pytest(session, *(session.posargs or default))
+
+
+@nox.session
+def lint(session: nox.Session) -> None:
+    """Check style, formatting, and the import rules."""
+    session.install(*LINTERS)
+    _lint(session)
+
+
 @nox.session
 def types(session: nox.Session) -> None:
     """Check the types of the package, strictly."""
-    if sys.version_info >= (3, 15):
+    if _minor_version(session) >= NO_ROCKSDICT:
         session.skip("the types of rocksdict are needed: run nox with Python 3.11 to 3.14")
     session.install("mypy", "pytest", ".")
     session.run("mypy")
@@ -146,19 +211,13 @@ def chaos(session: nox.Session) -> None:
 
 
 @nox.session
-def upgrade(session: nox.Session) -> None:
-    """Upgrade a running cluster from the previous release, which comes from git's history."""
+@nox.parametrize("commit", [*RELEASES.values()], ids=[*RELEASES])
+def upgrade(session: nox.Session, commit: str) -> None:
+    """Upgrade a running cluster from an earlier release, which comes from git's history."""
     session.install(".")
     scratch = Path(session.create_tmp()).resolve()
     archive, previous = scratch / "previous.tar.gz", scratch / "previous"
-    session.run(
-        "git",
-        "archive",
-        "--prefix=paxoskv/",
-        f"--output={archive}",
-        PREVIOUS_RELEASE,
-        external=True,
-    )
+    session.run("git", "archive", "--prefix=paxoskv/", f"--output={archive}", commit, external=True)
     session.run("python", "-m", "venv", "--clear", previous)
     python = previous / "bin" / "python"
     session.run(python, "-m", "pip", "install", "--quiet", archive, external=True)

@@ -16,13 +16,18 @@ from hypothesis import HealthCheck, settings
 
 from paxoskv._base.tasks import leaves
 
-# No test fails because the machine was busy for a moment.
-settings.register_profile(
-    "patient", settings(), deadline=None, suppress_health_check=[HealthCheck.too_slow]
-)
-settings.load_profile("patient")
+from .tiers import OWN_SESSIONS
 
-collect_ignore = ["applications", "deployment"]  # they need more, and have nox sessions
+pytest_plugins = ["tests.tiers"]
+
+# No test fails because the machine was busy for a moment, or on examples that only this run drew.
+# `--hypothesis-profile=random` draws new ones.
+_PATIENT = settings(deadline=None, suppress_health_check=[HealthCheck.too_slow])
+settings.register_profile("random", _PATIENT, derandomize=False)
+settings.register_profile("seeded", _PATIENT, derandomize=True)
+settings.load_profile("seeded")
+
+collect_ignore = [name for name in OWN_SESSIONS if name != "hosts"]  # that one decides by itself
 
 UNWIND_SECONDS = 30
 """How long a test that has timed out may take to clean up, before it is interrupted again."""
@@ -91,15 +96,21 @@ def pytest_runtest_makereport(
     return report
 
 
-@pytest.fixture
-def ctrl_c() -> Iterator[None]:
-    """Let SIGINT interrupt Python, here and in child processes.
+@pytest.fixture(autouse=True)
+def _signals() -> Iterator[None]:
+    """Let signals work as they do in a terminal, here and in child processes.
 
-    If the tests run in the background, a shell has made them ignore it.
+    ``nohup`` ignores SIGHUP, a shell's ``&`` ignores SIGINT and SIGQUIT, and children inherit that.
+    They do not inherit a handler, so with one that does nothing, this process still survives.
     """
-    before = signal.signal(signal.SIGINT, signal.default_int_handler)
+    before = {each: signal.getsignal(each) for each in (signal.SIGHUP, signal.SIGQUIT)}
+    for number, handler in before.items():
+        if handler == signal.SIG_IGN:
+            signal.signal(number, lambda *_: None)
+    before[signal.SIGINT] = signal.signal(signal.SIGINT, signal.default_int_handler)
     yield
-    signal.signal(signal.SIGINT, before)
+    for number, handler in before.items():
+        signal.signal(number, handler)
 
 
 @pytest.fixture

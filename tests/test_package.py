@@ -18,6 +18,7 @@ from paxoskv import sync
 from .cli.shell import command
 
 
+@pytest.mark.processes
 def test_clients_and_the_demo_work_without_rocksdict(tmp_path: Path) -> None:
     (tmp_path / "rocksdict.py").write_text("raise ImportError('hidden')")
     program = """

@@ -102,6 +102,7 @@ def test_equal_capabilities_are_not_written(start: Start, paxoskv_cluster: Local
         assert [entry.ver for entry in kv.scan("tooz/members/")] == [0]
 
 
+@pytest.mark.processes
 def test_a_member_that_dies_is_gone_after_the_timeout(
     start: Start, paxoskv_cluster: LocalCluster
 ) -> None:
@@ -145,7 +146,6 @@ def test_a_lock_has_one_holder(start: Start) -> None:
     assert not two.release()
 
 
-@pytest.mark.usefixtures("ctrl_c")
 def test_who_is_interrupted_waits_no_more(start: Start, paxoskv_cluster: LocalCluster) -> None:
     one, two = start(b"one").get_lock(b"lock"), start(b"two").get_lock(b"lock")
     waiting = threading.get_ident()
@@ -174,6 +174,7 @@ def test_a_coordinator_goes_on_wherever_a_lock_is_interrupted(start: Start) -> N
         returns(lambda: one.get_groups().get(), interrupts.at)
 
 
+@pytest.mark.processes
 @needs_openssl
 async def test_renewed_certificates_are_used_for_new_connections(tmp_path: Path) -> None:
     old, new = (certify(make_ca(tmp_path, f"ca-{name}"), name) for name in ("old", "new"))
@@ -197,6 +198,7 @@ async def test_renewed_certificates_are_used_for_new_connections(tmp_path: Path)
             await trio.to_thread.run_sync(one.stop)
 
 
+@pytest.mark.processes
 def test_a_forked_child_goes_on_without_the_locks_of_its_parent(
     paxoskv_cluster: LocalCluster,
 ) -> None:

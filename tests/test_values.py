@@ -221,6 +221,7 @@ def test_a_part_that_occurs_many_times_in_a_value_counts_each_time(part: object)
     assert decode_value(encode_value([part] * 1000)) == [part] * 1000
 
 
+@pytest.mark.slow
 def test_lists_that_share_a_list_many_times_over_are_refused_in_time() -> None:
     value: list[object] = []
     for _ in range(60):

@@ -20,6 +20,7 @@ from paxoskv.errors import ProtocolError, StoreDamaged
 from paxoskv.storage.checkpoint import Checkpoint
 from paxoskv.storage.keys import Keys
 from tests.storage import disks
+from tests.tiers import sizes
 
 from .histories import History, Wrong
 
@@ -37,9 +38,10 @@ def run(histories: int) -> Counter[str]:
     return events
 
 
-def test_r1_nothing_that_was_told_is_ever_lost_or_changed() -> None:
-    events = run(HISTORIES)
-    assert min(events[each] for each in ("kills", "failures", "flush")) > HISTORIES
+@pytest.mark.parametrize("histories", sizes(3, HISTORIES))
+def test_r1_nothing_that_was_told_is_ever_lost_or_changed(histories: int) -> None:
+    events = run(histories)
+    assert min(events[each] for each in ("kills", "failures", "flush")) > histories
 
 
 # --- Breaks -------------------------------------------------------------------------------
@@ -97,6 +99,7 @@ BREAKS: dict[str, Callable[[], AbstractContextManager[object]]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", BREAKS)
 def test_a_broken_rule_is_found(name: str) -> None:
     with BREAKS[name](), pytest.raises((Wrong, StoreDamaged)):

@@ -44,6 +44,7 @@ async def token(addresses, name):
         return held.token
 
 
+@pytest.mark.processes
 async def test_everything_comes_back_and_tokens_never_go_back(tmp_path):
     file, large = tmp_path / "file", bytes(MAX_VALUE_BYTES)
     first, joined, second = ([str(each)] for each in free_addresses(3))
@@ -130,8 +131,9 @@ def test_a_restore_that_fails_makes_nothing(tmp_path):
         assert [*tmp_path.iterdir()] == [file]
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
-def test_a_restore_that_is_interrupted_makes_nothing(tmp_path, ctrl_c, number):
+def test_a_restore_that_is_interrupted_makes_nothing(tmp_path, number):
     args = [*PAXOSKV, "restore", "/dev/stdin", str(tmp_path / "new"), ADDRESSES[0]]
     with subprocess.Popen(args, stdin=subprocess.PIPE, stderr=subprocess.PIPE) as process:
         process.stdin.write(make([])[:-1])

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import re
 
+import pytest
+
 from bench.harness.cluster import free_addresses
 from paxoskv import Entry, sync
 
@@ -11,6 +13,7 @@ from ..cli.test_documents import blocks, run
 from .files import read
 
 
+@pytest.mark.processes
 def test_nightly_backup_restore_and_lost_majority(tmp_path, paxoskv_cluster):
     nightly, restore, rescue = (
         re.sub(r"[ ,]10\.0\.0\.[2-5]:3331", "", block).replace("/var/backups/paxoskv", ".")

@@ -193,6 +193,7 @@ async def test_a_failed_init_shows_its_standard_error() -> None:
             pass
 
 
+@pytest.mark.slow
 async def test_each_client_process_of_paxoskv_makes_its_calls() -> None:
     loads = [
         Load("set", name="sync", client="sync"),
@@ -208,6 +209,7 @@ async def test_each_client_process_of_paxoskv_makes_its_calls() -> None:
                     assert got.errors == 0
 
 
+@pytest.mark.slow
 @needs_openssl
 @needs_rocksdict
 async def test_conditions_delay_encrypt_and_kill() -> None:
@@ -396,6 +398,7 @@ def readme(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path / "README.md"
 
 
+@pytest.mark.slow
 def test_the_documents_get_the_newest_result_of_each_workload(readme: Path, tmp_path: Path) -> None:
     pytest.importorskip("matplotlib")
     report.save(tmp_path / "1.json", MACHINE, recorded())
@@ -464,6 +467,7 @@ def test_results_of_earlier_releases_are_read(tmp_path: Path) -> None:
     assert json.loads(path.read_text())["records"][-1] == records[-1]
 
 
+@pytest.mark.slow
 @needs_rocksdict
 def test_one_workload_runs_by_itself(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(restart, "IDLE_SECONDS", 0.1)

@@ -253,6 +253,7 @@ trio.run(proposer.serve)
 """
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize(
     ("code", "error"),
     [
@@ -284,6 +285,7 @@ def processes_with(variable: str) -> list[str]:
     return found
 
 
+@pytest.mark.slow
 @needs_rocksdict
 def test_ctrl_c_keeps_the_results_so_far_and_leaves_nothing_else(tmp_path: Path) -> None:
     options = "--proposers 1,2 --strategy naive,backoff,fast --acceptors 1 --seconds 1 --plot"
@@ -356,6 +358,7 @@ def traced() -> trace.Trace:
     return trio.run(trace.record, "backoff", 2, 3)
 
 
+@pytest.mark.slow
 def test_a_trace_has_each_round_and_where_it_was_cancelled(traced: trace.Trace) -> None:
     assert any(end.replies == 2 for end in traced.round_ends)
     for end in traced.round_ends:
@@ -373,6 +376,7 @@ def test_a_trace_has_each_round_and_where_it_was_cancelled(traced: trace.Trace) 
         assert each.arrived - each.sent >= traced.link_delay_ms(each.proposer, each.acceptor) / 1e3
 
 
+@pytest.mark.slow
 def test_the_diagram_says_that_what_the_proposers_learned_was_chosen(traced: trace.Trace) -> None:
     labels = texts(diagram(traced))
     assert {"proposer A", "proposer B", "acceptor 1", "acceptor 3"} <= {*labels}
@@ -388,6 +392,7 @@ def test_the_diagram_says_that_what_the_proposers_learned_was_chosen(traced: tra
     assert not [label for label in texts(diagram(no_quorum)) if " is chosen: " in label]
 
 
+@pytest.mark.slow
 def test_no_labels_of_the_diagram_overlap(traced: trace.Trace) -> None:
     boxes = []
     for text in ET.fromstring(diagram(traced)).iter(f"{SVG}text"):
@@ -399,6 +404,7 @@ def test_no_labels_of_the_diagram_overlap(traced: trace.Trace) -> None:
         assert abs(y - y2) >= 15 or right <= left2 or right2 <= left, (one, other)
 
 
+@pytest.mark.slow
 @needs_rocksdict
 def test_the_command_draws_a_trace_of_the_strategy_that_it_measures(tmp_path: Path) -> None:
     file = tmp_path / "trace.svg"

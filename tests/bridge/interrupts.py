@@ -12,6 +12,7 @@ import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE, CO_GENERATOR
+from random import Random
 from types import FrameType
 
 _SUSPENDS = CO_GENERATOR | CO_COROUTINE | CO_ASYNC_GENERATOR
@@ -33,6 +34,7 @@ class Interrupts:
     Args:
         handler: is called with the frame, as a signal handler is.
         where: selects frames; by default all that run for paxoskv.
+        share: interrupts only at this share of the points, drawn with a fixed seed.
 
     Attributes:
         at: the point at which this run was interrupted; "" if it was not.
@@ -42,11 +44,14 @@ class Interrupts:
         self,
         handler: Callable[[FrameType], object],
         where: Callable[[FrameType], bool] = lambda _: True,
+        share: float = 1.0,
     ) -> None:
         self.at = ""
         self._met = False
         self._handler = handler
         self._where = where
+        self._share = share
+        self._rng = Random(0)
         self._seen: set[tuple[object, ...]] = set()
 
     def __iter__(self) -> Iterator[int]:
@@ -76,6 +81,8 @@ class Interrupts:
         self._met |= len(point) > 1
         if len(point) > 1 and point not in self._seen and self._where(frame):
             self._seen.add(point)
+            if self._rng.random() >= self._share:
+                return
             self.at = f"{event} in {code.co_qualname}, {code.co_filename}:{frame.f_lineno}"
             sys.setprofile(None)
             self._handler(frame)

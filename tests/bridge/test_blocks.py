@@ -666,6 +666,7 @@ def test_closing_withdraws_waiters_and_frees_no_running_block(
     assert held.lost
 
 
+@pytest.mark.processes
 def test_the_exit_withdraws_waiters_and_frees_no_running_block(
     paxoskv_cluster: LocalCluster, other: sync.KV
 ) -> None:
@@ -692,6 +693,7 @@ def test_the_exit_withdraws_waiters_and_frees_no_running_block(
     assert other.contenders("lock") == ["holder"]
 
 
+@pytest.mark.processes
 def test_an_interrupted_waiter_has_left_the_queue_when_it_raises(
     paxoskv_cluster: LocalCluster, other: sync.KV
 ) -> None:
@@ -719,6 +721,7 @@ def test_an_interrupted_waiter_has_left_the_queue_when_it_raises(
 # --- forks -------------------------------------------------------------------------------
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize("entry", ["lock", "ExitStack()"])
 def test_a_child_holds_and_frees_no_lock_of_its_parent(
     paxoskv_cluster: LocalCluster, entry: str
@@ -748,6 +751,7 @@ def test_a_child_holds_and_frees_no_lock_of_its_parent(
     assert run(script, paxoskv_cluster.addresses).split() == ["True", "False", "[]"]
 
 
+@pytest.mark.processes
 def test_a_child_that_is_forked_in_a_block_may_have_a_client_of_its_own(
     paxoskv_cluster: LocalCluster,
 ) -> None:
@@ -765,6 +769,7 @@ def test_a_child_that_is_forked_in_a_block_may_have_a_client_of_its_own(
     assert run(script, paxoskv_cluster.addresses) == "5\n"
 
 
+@pytest.mark.processes
 def test_a_child_does_not_renew_the_lock_of_its_parent(paxoskv_cluster: LocalCluster) -> None:
     script = """
         from paxoskv import aio

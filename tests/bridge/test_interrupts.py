@@ -18,6 +18,7 @@ import trio
 from paxoskv import KV, aio, open_kv, sync
 from paxoskv.values import decode_value, encode_value
 from paxoskv.wire.frames import encode_requests
+from tests.tiers import sizes
 
 from .interrupts import AlarmError, Interrupts
 
@@ -107,7 +108,6 @@ def test_a_value_has_the_same_bytes_on_trio_and_elsewhere() -> None:
     assert trio.run(encode) == encode_value(VALUE)
 
 
-@pytest.mark.usefixtures("ctrl_c")
 def test_encoding_on_trio_loses_no_ctrl_c() -> None:
     async def encode() -> None:
         with interrupts.armed():
@@ -131,6 +131,7 @@ def keep_a_value(kv: sync.KV) -> None:
         pass
 
 
+@pytest.mark.parametrize("share", sizes(0.1, 1.0))
 @pytest.mark.parametrize(
     "use",
     [
@@ -142,7 +143,9 @@ def keep_a_value(kv: sync.KV) -> None:
         keep_a_value,
     ],
 )
-def test_a_client_for_threads_goes_on(addresses: list[str], use: Callable[[sync.KV], Any]) -> None:
+def test_a_client_for_threads_goes_on(
+    share: float, addresses: list[str], use: Callable[[sync.KV], Any]
+) -> None:
     def go_on() -> None:
         kv.put("a", 2)
         if use is hold_a_lock:
@@ -150,7 +153,7 @@ def test_a_client_for_threads_goes_on(addresses: list[str], use: Callable[[sync.
 
     with sync.open_kv(addresses, timeout=PATIENCE) as kv:
         use(kv)
-        for _ in (interrupts := Interrupts(ctrl_c)):
+        for _ in (interrupts := Interrupts(ctrl_c, share=share)):
             with raised(interrupts), interrupts.armed():
                 use(kv)
             returns(go_on, interrupts.at)
@@ -163,9 +166,10 @@ def no_new_threads(before: list[threading.Thread], at: str) -> None:
         assert not thread.is_alive(), f"a thread is left after an interrupt at {at}"
 
 
-def test_opening_and_closing_leave_no_thread(addresses: list[str]) -> None:
+@pytest.mark.parametrize("share", sizes(0.1, 1.0))
+def test_opening_and_closing_leave_no_thread(share: float, addresses: list[str]) -> None:
     before = threading.enumerate()
-    for _ in (interrupts := Interrupts(ctrl_c)):
+    for _ in (interrupts := Interrupts(ctrl_c, share=share)):
         opening = [sync.open_kv(addresses)]  # `with` alone refers to it, as it usually does
         with raised(interrupts), interrupts.armed(), opening.pop():
             pass
@@ -186,7 +190,6 @@ def unprotected(_: FrameType) -> bool:
     return not trio.lowlevel.currently_ki_protected()
 
 
-@pytest.mark.usefixtures("ctrl_c")
 @pytest.mark.parametrize(
     "use",
     [
@@ -214,7 +217,6 @@ def test_a_client_on_trio_goes_on(
     trio.run(main)
 
 
-@pytest.mark.usefixtures("ctrl_c")
 def test_trio_run_ends_with_the_interrupt_itself(addresses: list[str]) -> None:
     async def main() -> None:
         with interrupts.armed():
@@ -239,6 +241,7 @@ def in_a_task(_: FrameType) -> bool:
     return asyncio.current_task() is not None
 
 
+@pytest.mark.parametrize("share", sizes(0.1, 1.0))
 @pytest.mark.parametrize(
     "use",
     [
@@ -248,12 +251,12 @@ def in_a_task(_: FrameType) -> bool:
     ],
 )
 def test_a_client_for_asyncio_goes_on(
-    addresses: list[str], use: Callable[[aio.KV], Awaitable[object]]
+    share: float, addresses: list[str], use: Callable[[aio.KV], Awaitable[object]]
 ) -> None:
     async def main() -> None:
         async with aio.open_kv(addresses, timeout=PATIENCE) as kv:
             await use(kv)
-            for _ in (interrupts := Interrupts(ctrl_c, in_a_task)):
+            for _ in (interrupts := Interrupts(ctrl_c, in_a_task, share)):
                 with raised(interrupts), interrupts.armed():
                     await use(kv)
                 done, _ = await asyncio.wait([asyncio.ensure_future(use(kv))], timeout=PATIENCE)
@@ -263,7 +266,8 @@ def test_a_client_for_asyncio_goes_on(
     asyncio.run(main())
 
 
-def test_asyncio_run_ends_and_leaves_no_thread(addresses: list[str]) -> None:
+@pytest.mark.parametrize("share", sizes(0.1, 1.0))
+def test_asyncio_run_ends_and_leaves_no_thread(share: float, addresses: list[str]) -> None:
     async def main() -> None:
         opening = [aio.open_kv(addresses)]
         with interrupts.armed():
@@ -271,7 +275,7 @@ def test_asyncio_run_ends_and_leaves_no_thread(addresses: list[str]) -> None:
                 pass
 
     before = threading.enumerate()
-    for _ in (interrupts := Interrupts(ctrl_c)):
+    for _ in (interrupts := Interrupts(ctrl_c, share=share)):
         with raised(interrupts):
             asyncio.run(main())
         no_new_threads(before, interrupts.at)

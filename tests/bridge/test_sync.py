@@ -136,7 +136,6 @@ def test_one_client_serves_a_thousand_threads(kv: KV) -> None:
 # --- how calls end -----------------------------------------------------------------------
 
 
-@pytest.mark.usefixtures("ctrl_c")
 def test_ctrl_c_ends_a_call_that_waits_for_a_quorum(paxoskv_cluster: LocalCluster, kv: KV) -> None:
     kv.put("a", 1)
     stop_two(paxoskv_cluster)
@@ -154,7 +153,6 @@ def test_ctrl_c_ends_a_call_that_waits_for_a_quorum(paxoskv_cluster: LocalCluste
         assert next_one.result().val == 3
 
 
-@pytest.mark.usefixtures("ctrl_c")
 def test_ctrl_c_ends_an_update_in_its_function(kv: KV) -> None:
     with pytest.raises(KeyboardInterrupt):
         kv.update("a", lambda _: interrupt())

@@ -69,7 +69,7 @@ def in_process(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
         signal.signal(number, handler)
 
 
-@pytest.mark.usefixtures("ctrl_c")
+@pytest.mark.processes
 def test_the_data_survives_any_stop_and_a_change_of_ports(tmp_path: Path) -> None:
     with dev("--port", "0", cwd=tmp_path) as first:
         assert "warning" not in first.output

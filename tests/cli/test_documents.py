@@ -7,6 +7,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from bench.harness.cluster import free_addresses
 from paxoskv.sync import LocalCluster
 
@@ -65,6 +67,7 @@ def run(script: str, folder: Path) -> str:
     return done.stdout
 
 
+@pytest.mark.processes
 def test_the_readme(tmp_path: Path) -> None:
     script = "\n".join(blocks("README.md", "sh"))
     script = re.sub(r"(?m)^export PAXOSKV_CLUSTER=.*", "", script)  # dev prints the real one
@@ -74,11 +77,13 @@ def test_the_readme(tmp_path: Path) -> None:
     run(script, tmp_path)
 
 
+@pytest.mark.slow
 def test_three_acceptors_by_hand(tmp_path: Path) -> None:
     (script,) = (each for each in blocks("docs/operations.md", "sh") if "./demo/3" in each)
     assert '"val":1' in run(here(script, [str(each) for each in free_addresses(3)]), tmp_path)
 
 
+@pytest.mark.slow
 def test_the_reference_of_the_command(tmp_path: Path, paxoskv_cluster: LocalCluster) -> None:
     for block in blocks("docs/command.md", "console"):
         commands = "\n".join(re.findall(r"^\$ (.*)", block, re.MULTILINE))
@@ -101,6 +106,7 @@ def test_the_reference_has_all_commands_and_options() -> None:
         assert not {each for each in options - {"--help"} if not re.search(rf"{each}\b", text)}
 
 
+@pytest.mark.processes
 def test_the_commands_that_make_certificates(tmp_path: Path) -> None:
     (address,) = map(str, free_addresses(1))
     assert command("init", str(tmp_path / "demo"), address).code == 0
@@ -113,6 +119,7 @@ def test_the_commands_that_make_certificates(tmp_path: Path) -> None:
     assert '{"up":true,' in shown
 
 
+@pytest.mark.slow
 def test_what_to_do_when_a_disk_is_gone(tmp_path: Path, paxoskv_cluster: LocalCluster) -> None:
     paxoskv_cluster.stop(2)
     script = next(each for each in blocks("docs/operations.md", "sh") if "paxoskv join" in each)

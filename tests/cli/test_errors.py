@@ -116,6 +116,7 @@ def start(*args: str, **files: Any) -> subprocess.CompletedProcess[bytes]:
     return subprocess.run(args, timeout=30, check=False, **files)
 
 
+@pytest.mark.processes
 @pytest.mark.skipif(not FULL.exists(), reason="only Linux has a full device")
 @pytest.mark.parametrize(
     ("args", "code"), [(["nonsense"], 2), (["serve", "somewhere"], 6), (["--version"], 0)]
@@ -125,6 +126,7 @@ def test_the_exit_code_is_right_even_if_nobody_can_be_told(args: Sequence[str], 
         assert start(*COMMAND, *args, stdout=subprocess.DEVNULL, stderr=full).returncode == code
 
 
+@pytest.mark.processes
 @pytest.mark.skipif(not FULL.exists(), reason="only Linux has a full device")
 @pytest.mark.parametrize("where", ["2>/dev/full", "2>&1 >/dev/null | true"])
 def test_a_missing_key_has_its_exit_code_even_if_nobody_can_be_told(
@@ -134,6 +136,7 @@ def test_a_missing_key_has_its_exit_code_even_if_nobody_can_be_told(
     assert start("bash", "-c", f"set -o pipefail; {get} {where}").returncode == 1
 
 
+@pytest.mark.processes
 @pytest.mark.skipif(not FULL.exists(), reason="only Linux has a full device")
 def test_output_that_cannot_be_written_is_no_bug() -> None:
     with FULL.open("w") as full:
@@ -144,6 +147,7 @@ def test_output_that_cannot_be_written_is_no_bug() -> None:
     )
 
 
+@pytest.mark.processes
 def test_a_closed_pipe_ends_the_command_silently() -> None:
     with subprocess.Popen(
         [*COMMAND, "demo"], stdout=subprocess.PIPE, stderr=subprocess.PIPE
@@ -156,18 +160,21 @@ def test_a_closed_pipe_ends_the_command_silently() -> None:
         assert process.wait(timeout=30) == 141
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize("closed", [">&-", "<&- >&- 2>&-"])
 def test_closed_output_is_no_bug(closed: str) -> None:
     done = start("sh", "-c", f"exec {' '.join(COMMAND)} --version {closed}", capture_output=True)
     assert (done.returncode, done.stderr) == (0, b"")
 
 
+@pytest.mark.processes
 def test_a_lack_of_file_descriptors_is_an_error_and_no_missing_key() -> None:
     get = f"{' '.join(COMMAND)} get foo --cluster {NOBODY}"
     done = start("sh", "-c", f"ulimit -n 6; exec {get}", capture_output=True)
     assert done.returncode == 6, done.stderr
 
 
+@pytest.mark.processes
 def test_the_demo_is_plain_text_in_a_pipe() -> None:
     done = command("demo")
     assert (done.code, done.error) == (0, "")

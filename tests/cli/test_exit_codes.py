@@ -29,6 +29,7 @@ main()
 """
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize(("kind", "code"), [("ssl.SSLEOFError", 70), ("StoreDamaged", 6)])
 def test_an_acceptor_that_stops(kind: str, code: int, tmp_path: Path) -> None:
     assert command("init", str(tmp_path / "demo"), str(*free_addresses(1))).code == 0

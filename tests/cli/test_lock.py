@@ -15,6 +15,8 @@ import pytest
 
 from paxoskv import sync
 
+pytestmark = pytest.mark.processes
+
 TTL = 2.0
 
 FAMILY = 'trap "" TERM; sleep 60 & (sleep 60; :) & echo $PPID $$ $! > pids; wait; wait'
@@ -127,7 +129,6 @@ def test_the_command_is_dead_before_another_has_the_lock(
         assert "the lock 'foo' was lost" in holder.communicate(timeout=20)[0]
 
 
-@pytest.mark.usefixtures("ctrl_c")
 def test_signals_end_the_wait_or_go_to_the_command(
     paxoskv_cluster: sync.LocalCluster, lock: Lock, tmp_path: Path
 ) -> None:
@@ -153,7 +154,6 @@ def test_what_the_command_leaves_behind_goes_on(lock: Lock, tmp_path: Path) -> N
     os.kill(left, signal.SIGKILL)
 
 
-@pytest.mark.usefixtures("ctrl_c")
 @pytest.mark.parametrize("fault", ["SIGTERM", "SIGINT", "SIGSTOP", "command killed", "cut off"])
 def test_a_script_that_is_ended_leaves_no_worker_behind(
     paxoskv_cluster: sync.LocalCluster, lock: Lock, tmp_path: Path, fault: str
@@ -218,7 +218,6 @@ with open("log", "w", buffering=1) as log:
 """
 
 
-@pytest.mark.usefixtures("ctrl_c")
 def test_in_a_terminal_each_sigint_reaches_the_command_once(
     paxoskv_cluster: sync.LocalCluster, tmp_path: Path
 ) -> None:

@@ -12,6 +12,8 @@ import pytest
 
 from .shell import command
 
+pytestmark = pytest.mark.processes
+
 PAXOSKV = f"{sys.executable} -m paxoskv"
 
 

@@ -12,6 +12,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.processes
+
 COMMAND = [sys.executable, "-m", "paxoskv"]
 START = [sys.executable, "-c", "from paxoskv._start import main; main()"]
 
@@ -30,7 +32,6 @@ def environment(server: socket.socket) -> dict[str, str]:
 
 
 @pytest.mark.parametrize("command", [["put", "foo", "5"], ["status"]])
-@pytest.mark.usefixtures("ctrl_c")
 def test_ctrl_c_ends_a_command_silently(command: list[str], silent: socket.socket) -> None:
     with subprocess.Popen(
         [*COMMAND, *command, "--timeout", "25"],
@@ -45,7 +46,6 @@ def test_ctrl_c_ends_a_command_silently(command: list[str], silent: socket.socke
         assert process.returncode == -signal.SIGINT, "a shell shows this as 130"
 
 
-@pytest.mark.usefixtures("ctrl_c")
 def test_ctrl_c_ends_the_loop_of_a_script(silent: socket.socket) -> None:
     script = f"for i in 1 2; do echo $i; {' '.join(COMMAND)} get foo --timeout 25; done"
     with subprocess.Popen(
@@ -59,7 +59,6 @@ def test_ctrl_c_ends_the_loop_of_a_script(silent: socket.socket) -> None:
         assert shell.communicate(timeout=30)[0] == b"1\n"
 
 
-@pytest.mark.usefixtures("ctrl_c")
 def test_ctrl_c_while_the_package_is_loaded(tmp_path: Path) -> None:
     slow = "import time\nprint('loading', flush=True)\ntime.sleep(30)\n"
     (tmp_path / "click.py").write_text(slow)
@@ -83,7 +82,6 @@ def test_the_start_passes_everything_on() -> None:
 
 
 @pytest.mark.parametrize("ignored", [False, True])
-@pytest.mark.usefixtures("ctrl_c")
 def test_an_acceptor_ignores_ctrl_c_if_it_was_started_so(tmp_path: Path, ignored: bool) -> None:
     """As scripts start their background jobs."""
     where = str(tmp_path / "cluster")

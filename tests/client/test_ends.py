@@ -23,6 +23,7 @@ from paxoskv.paxos.requests import ACCEPT
 from paxoskv.paxos.round import Round
 from paxoskv.values import encode_value
 from paxoskv.wire.messages import TURN
+from tests.tiers import sample
 
 from .network import ROUND_TRIP, STRANGER, Member, network
 from .together import together
@@ -68,7 +69,9 @@ async def cancelled_at(step: int, call: Callable[[], Awaitable[object]]) -> bool
     return scope.cancelled_caught
 
 
-@pytest.mark.parametrize("case", ["alone", "one is away", "a duel", "in line", "left open"])
+@pytest.mark.parametrize(
+    "case", sample(["alone", "one is away", "a duel", "in line", "left open"], ["alone", "in line"])
+)
 @pytest.mark.parametrize("call", ["put", "propose", "get"])
 async def test_a_call_that_is_cancelled_anywhere_leaves_nothing_behind(
     case: str, call: str, autojump_clock: MockClock
@@ -451,7 +454,6 @@ async def test_a_client_that_breaks_down_ends_its_calls_and_raises_one_error(
             await break_down(members)
 
 
-@pytest.mark.usefixtures("ctrl_c")
 def test_ctrl_c_ends_the_block_before_the_client(monkeypatch: pytest.MonkeyPatch) -> None:
     """It comes while the client takes a reply. A lock can still be released."""
     released: list[Entry] = []

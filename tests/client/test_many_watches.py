@@ -17,6 +17,7 @@ from paxoskv.limits import MAX_UNANSWERED_FRAMES, MAX_WATCHES
 from paxoskv.links.subscriptions import Subscription
 from paxoskv.paxos.requests import SCAN
 from paxoskv.wire.messages import FOLLOW, FORGET, WATCH
+from tests.tiers import sample
 
 from ..members.world import at, world_of
 from .network import ROUND_TRIP, Member
@@ -95,7 +96,7 @@ async def test_a_forget_that_meets_a_new_epoch_is_sent_again(autojump_clock: Moc
         assert sum(request[0] == FORGET for request in world["a"].requests) == 2
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", sample(range(4), [1]))
 async def test_r12_however_watches_end_nothing_is_left_of_them(
     autojump_clock: MockClock, seed: int
 ) -> None:

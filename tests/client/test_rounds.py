@@ -457,6 +457,7 @@ async def test_r8_what_is_chosen_travels_with_the_next_frame_in_a_few_bytes(
         ]
 
 
+@pytest.mark.slow
 async def test_r8_r12_commits_that_cannot_be_sent_take_bounded_memory_and_harm_nothing(
     autojump_clock: MockClock,
 ) -> None:

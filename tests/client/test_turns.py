@@ -16,6 +16,7 @@ from paxoskv.limits import CONTENTION_MEMORY, MAX_QUEUED_WRITERS, TURN_TIME, TUR
 from paxoskv.paxos.messages import Accept, Ballot, Instance, Proposal, ProposalId
 from paxoskv.values import encode_value
 from paxoskv.wire.messages import TURN, Pass, Turn
+from tests.tiers import sample
 
 from .network import ROUND_TRIP, STRANGER, Member, network
 from .together import together
@@ -140,7 +141,7 @@ async def test_r6_calls_that_finish_what_another_client_left_do_not_duel(
 
 
 @pytest.mark.parametrize("away", [0, 1])
-@pytest.mark.parametrize("tasks", [1, 8])
+@pytest.mark.parametrize("tasks", sample([1, 8], [1]))
 async def test_writers_of_one_key_take_turns_instead_of_duelling(
     away: int, tasks: int, autojump_clock: MockClock
 ) -> None:
@@ -171,7 +172,7 @@ async def test_writers_of_one_key_take_turns_instead_of_duelling(
     assert min(won) > count / len(won) / 2, "nobody may starve"
 
 
-@pytest.mark.parametrize("write", ["put", "set"])
+@pytest.mark.parametrize("write", sample(["put", "set"], ["put"]))
 @pytest.mark.parametrize(
     ("n", "fast"),
     [
@@ -248,6 +249,7 @@ async def longest_put(
     return longest
 
 
+@pytest.mark.slow
 async def test_whoever_is_frozen_writers_of_a_key_wait_less_than_25_ms(
     autojump_clock: MockClock,
 ) -> None:

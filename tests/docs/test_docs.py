@@ -87,6 +87,7 @@ trio.run(example)
 """
 
 
+@pytest.mark.processes
 @pytest.mark.parametrize("name", EXAMPLES)
 def test_an_example_runs(name: str) -> None:
     code = EXAMPLES[name]

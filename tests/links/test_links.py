@@ -56,6 +56,7 @@ from paxoskv.wire.greeting import encode_hello
 from paxoskv.wire.stream import Stream
 from tests.client.network import ROUND_TRIP, STRANGER, Member, network
 from tests.client.together import together
+from tests.tiers import sizes
 
 Behaviour: TypeAlias = Callable[[trio.abc.Stream, bytes], Awaitable[object]]
 
@@ -137,6 +138,7 @@ LIES = {
 }
 
 
+@pytest.mark.parametrize("versions", sizes(12, 60))
 @pytest.mark.parametrize(
     "behaviour",
     [
@@ -148,13 +150,13 @@ LIES = {
     ],
 )
 async def test_one_bad_acceptor_costs_no_call_anything(
-    behaviour: Behaviour, autojump_clock: MockClock
+    versions: int, behaviour: Behaviour, autojump_clock: MockClock
 ) -> None:
     async with network() as members, open_kv(addresses(members)) as kv:
         await kv.get("warm")
         await misbehave(members[2], behaviour)
         late = 0
-        for ver in range(60):
+        for ver in range(versions):
             began = trio.current_time()
             assert await kv.set("foo", ver, ver) == Entry("foo", ver, ver)
             assert await kv.get("foo") == Entry("foo", ver, ver)

@@ -15,6 +15,7 @@ from trio.testing import MockClock
 import paxoskv
 from paxoskv import KV, open_kv
 from tests.jobs.expiring import expiring
+from tests.tiers import sizes
 
 LIBRARY = (Path(__file__).parents[2] / "docs/library.md").read_text(encoding="utf-8")
 
@@ -31,7 +32,9 @@ def recipe(name: str) -> Callable[..., Any]:
     return names[name]  # type: ignore[no-any-return]
 
 
+@pytest.mark.parametrize("seconds", sizes(30, 100))
 async def test_there_is_one_leader_and_another_one_when_it_is_gone(
+    seconds: int,
     autojump_clock: MockClock,
 ) -> None:
     lead = recipe("lead")
@@ -64,12 +67,12 @@ async def test_there_is_one_leader_and_another_one_when_it_is_gone(
         nursery.start_soon(be_first, kv)
         await trio.sleep(1)
         nursery.start_soon(lead, other, "second", working("second"))
-        await trio.sleep(100)
+        await trio.sleep(seconds)
         assert leaders == ["first"]
         assert (await kv.get("leader")).val == "first"
         for member in members[1:]:
             member.stop()
-        await trio.sleep(100)
+        await trio.sleep(seconds)
         assert not leaders
         for member in members[1:]:
             member.start()
@@ -131,10 +134,10 @@ async def test_each_job_is_done_by_one_worker(autojump_clock: MockClock) -> None
     async with expiring() as (members, kv), open_kv([members[0].address]) as other:
         for number in range(10):
             await kv.put(f"jobs/{number}", number)
-        await kv.put("lock/jobs/7", [bytes(16)], ttl=10)
+        await kv.put("lock/jobs/7", [bytes(16)], ttl=3)
         async with trio.open_nursery() as nursery:
             for each in (kv, other, kv):
                 nursery.start_soon(do_jobs, each, "jobs/", do)
-        assert 10 < trio.current_time() < 12
+        assert 3 < trio.current_time() < 5
     assert sorted(done) == [*range(10)]
     assert done[-1] == 7

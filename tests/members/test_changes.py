@@ -202,6 +202,7 @@ async def test_a_newcomer_takes_the_address_of_a_lost_member(autojump_clock):
 # --- what newcomers learn ------------------------------------------------------------------
 
 
+@pytest.mark.slow
 async def test_r13_newcomers_learn_versions_gaps_floors_tombstones_and_what_expires(autojump_clock):
     async with world_of(keep=6) as world, open_kv(at("abc")) as kv:
         await fill(kv, 2)
@@ -297,13 +298,17 @@ async def test_a_long_copy_shows_its_progress(autojump_clock, caplog):
 
 
 @pytest.mark.parametrize(
-    "dies", ["a", "abcd", *(pytest.param(each, marks=pytest.mark.slow) for each in ("", "d"))]
+    ("dies", "stride"),
+    [
+        ("abcd", 5),
+        *(pytest.param(each, 1, marks=pytest.mark.slow) for each in ("", "a", "d", "abcd")),
+    ],
 )
 async def test_r13_a_change_that_is_cut_off_at_any_moment_is_finished_by_the_same_call(
-    autojump_clock, dies
+    autojump_clock, dies, stride
 ):
     epochs = set()
-    for steps in count():
+    for steps in count(0, stride):
         async with world_of() as world, open_kv(at("abc")) as kv:
             await kv.put("foo", 0)
             with trio.move_on_after((steps + 0.5) * ROUND_TRIP) as scope:

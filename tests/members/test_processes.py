@@ -18,11 +18,14 @@ from ..cli.shell import command
 from ..storage.format4 import unpack
 from ..waiting import eventually
 
+pytestmark = pytest.mark.processes
+
 
 async def run(cluster, *args, **how):
     return await trio.to_thread.run_sync(partial(command, *map(str, args), cluster=cluster, **how))
 
 
+@pytest.mark.slow
 async def test_r13_a_lost_disk_is_replaced_and_all_of_it_survives_kill_9():
     async with acceptor_processes(3) as acceptors:
         a, b, c = acceptors

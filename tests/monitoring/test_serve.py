@@ -41,6 +41,7 @@ async def manager_at(address: str, monkeypatch: pytest.MonkeyPatch) -> trio.sock
     return manager
 
 
+@pytest.mark.processes
 @needs_openssl
 async def test_an_acceptor_with_tls_under_a_service_manager(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch

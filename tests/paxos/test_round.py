@@ -23,6 +23,7 @@ from paxoskv.paxos.quorums import Quorums
 from paxoskv.paxos.requests import ACCEPT, FIND, READ, SCAN
 from paxoskv.paxos.round import Call, Round
 from paxoskv.paxos.scanner import Scanner
+from tests.tiers import sizes
 
 from .breaks import BREAKS
 from .rules import Violation
@@ -122,12 +123,14 @@ def test_an_answer_that_cannot_be_left_out_ends_only_the_call_that_needs_it() ->
 # --- random schedules ----------------------------------------------------------------------
 
 
-def test_whatever_happens_to_frames_calls_and_acceptors_the_rules_are_kept() -> None:
-    run(300)
+@pytest.mark.parametrize("schedules", sizes(60, 300))
+def test_whatever_happens_to_frames_calls_and_acceptors_the_rules_are_kept(schedules: int) -> None:
+    run(schedules)
 
 
-def test_r13_the_rules_are_kept_while_two_clients_change_the_members() -> None:
-    run(30, changes=True)
+@pytest.mark.parametrize("schedules", sizes(6, 30))
+def test_r13_the_rules_are_kept_while_two_clients_change_the_members(schedules: int) -> None:
+    run(schedules, changes=True)
 
 
 @pytest.mark.parametrize(

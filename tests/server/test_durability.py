@@ -104,9 +104,16 @@ main()
 """
 
 
-@pytest.mark.parametrize("always_saving", [pytest.param(False, marks=pytest.mark.slow), True])
+@pytest.mark.parametrize(
+    ("always_saving", "cycles"),
+    [
+        pytest.param(True, 2, marks=pytest.mark.processes),
+        pytest.param(True, CYCLES, marks=pytest.mark.slow),
+        pytest.param(False, CYCLES, marks=pytest.mark.slow),
+    ],
+)
 async def test_r1_what_was_acknowledged_survives_kill_9_of_any_and_of_all(
-    always_saving: bool, monkeypatch: pytest.MonkeyPatch
+    always_saving: bool, cycles: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     if always_saving:
         monkeypatch.setattr("bench.harness.cluster.PAXOSKV", (sys.executable, "-c", _ALWAYS_SAVING))
@@ -121,7 +128,7 @@ async def test_r1_what_was_acknowledged_survives_kill_9_of_any_and_of_all(
                 nursery.start_soon(writers.set, name)
             for _ in range(2):
                 nursery.start_soon(writers.count)
-            for _ in range(CYCLES):
+            for _ in range(cycles):
                 await trio.sleep(rng.uniform(0.05, 0.5))
                 victims = rng.sample(range(3), rng.choice([1, 1, 2, 3]))
                 for index in victims:
@@ -131,7 +138,7 @@ async def test_r1_what_was_acknowledged_survives_kill_9_of_any_and_of_all(
                     acceptors[index] = await acceptors[index].start_again()
             await trio.sleep(0.5)
             writers.stopping = True
-        assert len(writers.acknowledged) > 10 * CYCLES
+        assert len(writers.acknowledged) > 10 * cycles
         assert all(len(values) == 1 for values in writers.seen.values()), "one value per version"
         async with open_kv(addresses) as kv:
             latest: dict[str, Entry] = {}
@@ -164,6 +171,7 @@ async def test_serve_says_what_it_recovered() -> None:
             assert (await kv.put("key 3", "more")).ver == 1, "the same client goes on"
 
 
+@pytest.mark.slow
 async def test_r10_an_acceptor_that_lost_its_store_is_refused(tmp_path: Path) -> None:
     first, second = init_cluster(tmp_path / "cluster", free_addresses(2))
     acceptor = await start_acceptor(first)
@@ -190,6 +198,7 @@ async def test_r10_an_acceptor_that_lost_its_store_is_refused(tmp_path: Path) ->
             await start_acceptor(second)
 
 
+@pytest.mark.processes
 async def test_an_acceptor_with_a_damaged_journal_names_it_and_does_not_start() -> None:
     async with acceptor_processes(1) as (acceptor,):
         async with open_kv([acceptor.address]) as kv:
@@ -218,6 +227,7 @@ async def refused(call: Callable[[], Awaitable[object]], reason: str) -> None:
                 return
 
 
+@pytest.mark.processes
 async def test_a_full_disk_is_waited_out() -> None:
     async with acceptor_processes(1) as (acceptor,):
         # Only calls that must fail have a short timeout, which a busy machine may exceed.
@@ -255,6 +265,7 @@ def small_disk(tmp_path: Path) -> Iterator[Path]:
     subprocess.run(["umount", str(path)], check=True)
 
 
+@pytest.mark.processes
 async def test_a_store_without_room_is_waited_out(small_disk: Path) -> None:
     """The journal has its room from the start. So the acceptor goes on until that is full."""
     (directory,) = init_cluster(small_disk / "cluster", free_addresses(1))
@@ -290,6 +301,7 @@ async def test_a_store_without_room_is_waited_out(small_disk: Path) -> None:
         await acceptor.end()
 
 
+@pytest.mark.processes
 async def test_r10_a_copy_of_a_directory_in_use_is_refused() -> None:
     async with acceptor_processes(1, "--keep", "3") as (acceptor,):
         copy = acceptor.directory.with_name("copy")
@@ -298,6 +310,7 @@ async def test_r10_a_copy_of_a_directory_in_use_is_refused() -> None:
             await start_acceptor(copy)
 
 
+@pytest.mark.slow
 async def test_an_acceptor_that_was_away_learns_what_it_missed() -> None:
     async with acceptor_processes(3) as acceptors:
         addresses = [acceptor.address for acceptor in acceptors]
@@ -343,6 +356,7 @@ async def alone(acceptor: Acceptor) -> dict[str, Entry]:
     }
 
 
+@pytest.mark.slow
 async def test_r8_a_client_that_closes_leaves_no_acceptor_without_its_commits(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -359,6 +373,7 @@ async def test_r8_a_client_that_closes_leaves_no_acceptor_without_its_commits(
             }
 
 
+@pytest.mark.slow
 async def test_an_acceptor_that_was_stopped_learns_what_it_missed() -> None:
     async with acceptor_processes(3) as acceptors:
         addresses = [acceptor.address for acceptor in acceptors]
@@ -373,6 +388,7 @@ async def test_an_acceptor_that_was_stopped_learns_what_it_missed() -> None:
         assert store["foo"] == Entry("foo", 299, 299)
 
 
+@pytest.mark.slow
 async def test_r10_an_identity_that_was_cut_to_fewer_members_is_refused() -> None:
     async with acceptor_processes(3) as acceptors:
         await acceptors[0].end()
@@ -387,6 +403,7 @@ async def test_r10_an_identity_that_was_cut_to_fewer_members_is_refused() -> Non
             await acceptors[0].start_again()
 
 
+@pytest.mark.processes
 async def test_a_status_request_does_not_end_an_acceptor_whose_store_was_renamed() -> None:
     async with acceptor_processes(1) as (acceptor,):
         store = acceptor.directory / STORE

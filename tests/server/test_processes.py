@@ -14,6 +14,8 @@ from bench.harness.cluster import acceptor_processes, free_addresses, start_acce
 from paxoskv import Entry, open_kv
 from paxoskv.storage.directory import init_cluster
 
+pytestmark = pytest.mark.processes
+
 
 async def goes_on(kv: paxoskv.KV, key: str) -> None:
     """Check that writes and reads work, and do not wait for an acceptor that is away."""
@@ -24,6 +26,7 @@ async def goes_on(kv: paxoskv.KV, key: str) -> None:
     assert time.monotonic() - began < 2.0, "no call waits for an acceptor that is away"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("away", [signal.SIGKILL, signal.SIGSTOP])
 async def test_set_and_get_go_on_without_one_acceptor(away: signal.Signals) -> None:
     async with acceptor_processes(3, "--memory") as acceptors:
@@ -63,7 +66,6 @@ async def test_calls_fail_without_a_quorum_and_work_again_once_it_is_back() -> N
             assert await kv.get("foo", 0) == Entry("foo", 0, 5)
 
 
-@pytest.mark.usefixtures("ctrl_c")
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 async def test_serve_says_where_it_listens_and_stops_cleanly(number: signal.Signals) -> None:
     async with acceptor_processes(1, "--memory") as (acceptor,):
@@ -75,6 +77,7 @@ async def test_serve_says_where_it_listens_and_stops_cleanly(number: signal.Sign
                 assert await acceptor.process.wait() == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("pause", [0.0, 0.001, 0.005, 0.02])
 async def test_told_again_to_stop_it_stops_as_cleanly(pause: float) -> None:
     """More signals do not disturb a ``paxoskv serve`` process that is stopping already."""
@@ -88,6 +91,7 @@ async def test_told_again_to_stop_it_stops_as_cleanly(pause: float) -> None:
             assert await acceptor.process.wait() == 0
 
 
+@pytest.mark.slow
 async def test_r10_a_directory_that_was_served_from_memory_is_refused(tmp_path: Path) -> None:
     (directory,) = init_cluster(tmp_path / "cluster", free_addresses(1))
     acceptor = await start_acceptor(directory, "--memory", "--listen", "127.0.0.1:0")

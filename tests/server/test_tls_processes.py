@@ -22,7 +22,7 @@ from tests.cli.shell import command
 from tests.conftest import needs_openssl
 from tests.waiting import eventually
 
-pytestmark = needs_openssl
+pytestmark = [needs_openssl, pytest.mark.processes]
 
 TIMEOUT = 60.0
 
@@ -99,6 +99,7 @@ def crash(acceptor: Acceptor) -> None:
     os.waitpid(acceptor.process.pid, 0)
 
 
+@pytest.mark.slow
 async def test_kill_9_of_one_acceptor_ends_nothing_else(
     member: Files, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -58,6 +58,7 @@ async def test_clients_read_all_that_was_written(tmp_path: Path, expected: Any) 
             assert (entry.ver, entry.deleted) == (ver, True)
 
 
+@pytest.mark.slow
 def test_killed_at_any_point_it_is_whole_and_marked_before_any_other_change(
     tmp_path: Path, expected: Any
 ) -> None:

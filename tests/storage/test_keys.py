@@ -39,6 +39,7 @@ from paxoskv.storage.records import (
     registers_prefix,
     summary_name,
 )
+from tests.tiers import sample
 
 from .disks import PAGE, Disk, Rows
 
@@ -98,7 +99,7 @@ def told(acceptor: Acceptor, request: Request) -> Reply | str:
         return str(error)
 
 
-@pytest.mark.parametrize("seed", range(30))
+@pytest.mark.parametrize("seed", sample(range(30), range(8)))
 def test_keys_on_disk_are_as_good_as_keys_in_memory(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -19,6 +19,7 @@ def size_and_second(file: Path) -> tuple[int, int]:
     return stat.st_size, int(stat.st_mtime)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("disk", ["working", "full"])
 async def test_r10_a_second_pass_misses_no_vote(disk: str, tmp_path: Path) -> None:
     if disk == "full" and sys.platform != "linux":

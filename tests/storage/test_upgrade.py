@@ -304,6 +304,7 @@ def cut_within(before: Files, after: Files, rng: Random) -> Files:
     return before | {name: torn(data, rng) for name, data in new.items() if rng.random() < 0.8}
 
 
+@pytest.mark.slow
 def test_after_a_power_cut_in_any_call_it_can_be_done_again(
     bundled: Path, expected: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:

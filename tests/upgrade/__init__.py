@@ -1,1 +1,1 @@
-"""A rolling upgrade from the previous release, with real processes: ``nox -s upgrade``."""
+"""A rolling upgrade from an earlier release, with real processes: ``nox -s upgrade``."""

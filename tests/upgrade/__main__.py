@@ -1,6 +1,6 @@
 """Upgrades a cluster one member at a time, under a client of each release.
 
-Usage: ``python -m tests.upgrade PYTHON``, where that Python has the previous release installed.
+Usage: ``python -m tests.upgrade PYTHON``, where that Python has an earlier release installed.
 In the end, every member must hold every acknowledged write on its own disk.
 """
 
@@ -93,7 +93,7 @@ class Upgrade:
             await self.start(
                 release, release, Path(__file__).with_name("client.py"), release, *addresses
             )
-        await self.work("all members run the previous release")
+        await self.work("all members run the earlier release")
         for member in members:
             # One is killed, so that its upgrade begins with a journal to replay.
             await self.finish(member, signal.SIGKILL if member == "2" else signal.SIGTERM)

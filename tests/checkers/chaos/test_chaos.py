@@ -14,7 +14,8 @@ from .summary import summary
 
 
 @needs_openssl
-@pytest.mark.timeout(900)  # a busy machine slows the run down tenfold
+@pytest.mark.processes(aim=40)
+@pytest.mark.timeout(300)  # a busy machine slows the run down severalfold
 async def test_all_features_together_survive_every_fault(tmp_path: Path) -> None:
     said: list[str] = []
     result = await run(

@@ -8,6 +8,7 @@ import pytest
 
 from tests.checkers.simulation.test_locks import FOUND as SIMULATED
 from tests.locks.breaks import BREAKS
+from tests.tiers import sample
 
 from .locks import SCENES, explore_locks
 
@@ -45,7 +46,7 @@ FOUND: Final = {
 """For each break, a scene that finds it, and what is wrong there."""
 
 
-@pytest.mark.parametrize("name", SCENES)
+@pytest.mark.parametrize("name", sample(SCENES, ["a kept value", IMPATIENT]))
 def test_every_history_with_one_fault_keeps_the_rules(name: str) -> None:
     count, violation = explore_locks(SCENES[name], most=1)
     assert violation is None
@@ -56,6 +57,7 @@ def test_every_break_is_tried() -> None:
     assert FOUND.keys() | SIMULATED.keys() == BREAKS.keys()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", FOUND)
 def test_what_is_broken_is_found(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     scene, wrong = FOUND[name]

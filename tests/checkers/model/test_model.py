@@ -9,14 +9,23 @@ import pytest
 from tests.paxos.breaks import BREAKS
 from tests.paxos.rules import Violation
 from tests.paxos.schedules import run
+from tests.tiers import sample
 
 from .configs import SMALL, TINY
 from .explore import explore
 from .plain import plain, quick
 from .world import World
 
+QUICK: Final = (
+    "a fast put among what was left behind",
+    "a fast put and a fast set with a gap, two acceptors",
+    "a get of what is dropped",
+    "A to B: a fast set beside another",
+    "ABC to ABD: a get of what nobody knows to be chosen",
+)
 
-@pytest.mark.parametrize("name", SMALL)
+
+@pytest.mark.parametrize("name", sample(SMALL, QUICK))
 def test_every_state_keeps_the_rules(name: str) -> None:
     found = explore(SMALL[name])
     assert found.violation is None
@@ -24,7 +33,7 @@ def test_every_state_keeps_the_rules(name: str) -> None:
     assert found.ended
 
 
-@pytest.mark.parametrize("name", TINY)
+@pytest.mark.parametrize("name", sample(TINY, ["a fast put and a gap"]))
 def test_the_shortcuts_of_the_model_miss_nothing(name: str) -> None:
     world = World(TINY[name])
     assert plain(world) == quick(world)
@@ -110,12 +119,14 @@ def test_every_break_is_tried() -> None:
     assert {*WHERE, *IN_A_CHANGE, *BY_CHANCE} == BREAKS.keys()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", WHERE)
 def test_what_is_broken_is_found(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     BREAKS[name].apply(monkeypatch)
     assert explore(SMALL[WHERE[name]]).violation is not None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", IN_A_CHANGE)
 def test_what_is_broken_in_a_change_is_found(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     BREAKS[name].apply(monkeypatch)
@@ -123,6 +134,7 @@ def test_what_is_broken_in_a_change_is_found(name: str, monkeypatch: pytest.Monk
     assert wrong in str(explore(SMALL[world]).violation)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", BY_CHANCE)
 def test_random_schedules_find_the_rest(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     BREAKS[name].apply(monkeypatch)

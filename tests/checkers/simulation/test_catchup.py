@@ -21,6 +21,7 @@ MAX_SEEDS = 60
 """Within how many seeds each bug is found."""
 
 
+@pytest.mark.slow
 def test_members_that_were_away_learn_everything() -> None:
     seen: Counter[str] = Counter()
     for seed in range(MAX_SEEDS):

@@ -23,12 +23,14 @@ FOUND = {
 """For some breaks, the faults that make them show, and what is wrong. The model has the others."""
 
 
+@pytest.mark.slow
 def test_some_seeds() -> None:
     reports = [simulate(seed, work="locks") for seed in range(5)]
     assert not [each for report in reports for each in report.violations]
     assert sum(report.outcomes["held"] for report in reports) > 10
 
 
+@pytest.mark.slow
 def test_many_handoffs_while_processes_stop(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(holders, "SCENES", holders.SHORT_BLOCKS[:1])
     handoffs = 0

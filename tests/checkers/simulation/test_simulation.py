@@ -10,6 +10,8 @@ from collections import Counter
 
 import pytest
 
+from tests.tiers import sample
+
 from .breaks import BREAKS
 from .conftest import Search
 from .operators import CHANGES
@@ -25,7 +27,7 @@ LATE = {"r8_what_is_chosen_is_not_heard", "r12_no_version_is_ever_dropped"}
 """The breaks that show only when the faults are over."""
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", sample(range(4), [0, 1]))
 def test_a_seed(seed: int) -> None:
     report = simulate(seed, seconds=8.0)
     assert not report.violations
@@ -58,6 +60,7 @@ runpy.run_module("tests.checkers.simulation", run_name="__main__")
 """
 
 
+@pytest.mark.processes
 def test_the_same_seed_is_the_same_run_in_other_processes() -> None:
     """Even if sets of strings have another order there, and the machine stalls all the time."""
     command = [sys.executable, "-c", RACING_CLOCKS, "--seed", "4", "--seconds", "2"]
@@ -72,10 +75,7 @@ def test_each_rule_has_two_breaks_at_least() -> None:
     assert [number for number in range(1, 14) if rules[f"r{number}"] < 2] == []
 
 
-@pytest.mark.parametrize(
-    "name",
-    [pytest.param(name, marks=() if name == OBVIOUS else pytest.mark.slow) for name in BREAKS],
-)
+@pytest.mark.parametrize("name", sample(BREAKS, [OBVIOUS]))
 def test_what_is_broken_is_found(name: str, search: Search) -> None:
     def find(seed: int) -> list[str]:
         with patch():

@@ -1,0 +1,104 @@
+"""Every test is in one tier, and each tier has a nox session and a limit on CPU time.
+
+A test is ``slow`` or ``processes`` if it is marked so, in this order, and otherwise ``quick``.
+A mark may set its test's own aim: ``processes(aim=40)``. ``tests/conftest.py`` loads this
+module as a plugin.
+"""
+
+from __future__ import annotations
+
+import math
+import os
+import time
+from collections.abc import Container, Iterable, Iterator
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import pytest
+
+
+class Tier(NamedTuple):
+    """What one test may take.
+
+    Attributes:
+        aim: the CPU seconds, with those of child processes, that a test should stay under.
+        timeout: the seconds after which it is taken to hang. CI ends after ten minutes, so in the
+            tiers that CI runs, this must fire long before.
+        advice: how a test that takes too much leaves the tier.
+    """
+
+    aim: float
+    timeout: float
+    advice: str = ""
+
+
+TIERS = {
+    "slow": Tier(math.inf, 900),
+    "processes": Tier(10, 180, "mark it `slow`"),
+    "quick": Tier(2, 120, "mark it `processes` if it starts any, and otherwise `slow`"),
+}
+
+MARGIN = 3
+"""A test fails only at this multiple of the aim, because CPU times vary with a machine's load."""
+
+OWN_SESSIONS = "applications", "deployment", "hosts"
+"""Folders that need more than the test extra. Only the nox sessions of these names collect them."""
+
+REFERENCE_SECONDS = 0.15
+"""The CPU time of the loop in :func:`slowdown` where the aims hold: an optimized CPython 3.11."""
+
+
+def sample(cases: Iterable[Any], quick: Container[Any]) -> list[Any]:
+    """Return the cases for ``parametrize``, with all but the ``quick`` ones marked ``slow``."""
+    return [each if each in quick else pytest.param(each, marks=pytest.mark.slow) for each in cases]
+
+
+def sizes(quick: float, slow: float) -> list[Any]:
+    """Return two sizes for ``parametrize``: a small one, and the full one, marked ``slow``."""
+    return sample([quick, slow], [quick])
+
+
+def tier_of(item: pytest.Item) -> str:
+    return next((name for name in TIERS if item.get_closest_marker(name)), "quick")
+
+
+@pytest.hookimpl(tryfirst=True)  # before `-m` selects
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    apart = [Path(__file__).with_name(name) for name in OWN_SESSIONS]
+    for item in items:
+        if item.path.parent in apart:
+            item.add_marker("slow")
+        tier = tier_of(item)
+        item.add_marker(tier)
+        if not item.get_closest_marker("timeout") and item.config.getoption("timeout") is None:
+            item.add_marker(pytest.mark.timeout(TIERS[tier].timeout))
+
+
+def cpu_seconds() -> float:
+    """Return the CPU time of this process, and of the children that it has waited for."""
+    return sum(os.times()[:4])
+
+
+def slowdown() -> float:
+    """Return how much slower than the reference Python runs here and now; at least 1."""
+    began = time.thread_time()
+    for number in range(100_000):
+        sorted({"key": str(number), "value": [number]}.items())
+    return max(1.0, (time.thread_time() - began) / REFERENCE_SECONDS)
+
+
+@pytest.fixture(autouse=True)
+def _cpu_limit(request: pytest.FixtureRequest) -> Iterator[None]:
+    """Fail a test that is too expensive for its tier. Waiting, also for a core, does not count."""
+    name = tier_of(request.node)
+    tier = TIERS[name]._replace(**request.node.get_closest_marker(name).kwargs)
+    began = cpu_seconds()
+    yield
+    used = cpu_seconds() - began
+    if used > MARGIN * tier.aim and used > MARGIN * tier.aim * slowdown():
+        pytest.fail(
+            f"this test took {used:.1f} s of CPU time, but a `{name}` test should take under "
+            f"{tier.aim:g} s. Make it cheaper, or {tier.advice}. With `sample` or `sizes` of "
+            "tests/tiers.py, a small variant stays in this tier.",
+            pytrace=False,
+        )
