@@ -16,9 +16,7 @@ from hypothesis import HealthCheck, settings
 
 from paxoskv._base.tasks import leaves
 
-from .tiers import OWN_SESSIONS
-
-pytest_plugins = ["tests.tiers"]
+from .tiers import OWN_SESSIONS, cpu_limit, pytest_collection_modifyitems  # noqa: F401
 
 # No test fails because the machine was busy for a moment, or on examples that only this run drew.
 # `--hypothesis-profile=random` draws new ones.

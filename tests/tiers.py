@@ -1,8 +1,8 @@
 """Every test is in one tier, and each tier has a nox session and a limit on CPU time.
 
 A test is ``slow`` or ``processes`` if it is marked so, in this order, and otherwise ``quick``.
-A mark may set its test's own aim: ``processes(aim=40)``. ``tests/conftest.py`` loads this
-module as a plugin.
+A mark may set its test's own aim: ``processes(aim=40)``. ``tests/conftest.py`` imports the hook
+and the fixture.
 """
 
 from __future__ import annotations
@@ -88,7 +88,7 @@ def slowdown() -> float:
 
 
 @pytest.fixture(autouse=True)
-def _cpu_limit(request: pytest.FixtureRequest) -> Iterator[None]:
+def cpu_limit(request: pytest.FixtureRequest) -> Iterator[None]:
     """Fail a test that is too expensive for its tier. Waiting, also for a core, does not count."""
     name = tier_of(request.node)
     tier = TIERS[name]._replace(**request.node.get_closest_marker(name).kwargs)
