@@ -1,8 +1,8 @@
 """Every test is in one tier, and each tier has a nox session and a limit on CPU time.
 
 A test is ``slow`` or ``processes`` if it is marked so, in this order, and otherwise ``quick``.
-A mark may set its test's own aim: ``processes(aim=40)``. ``tests/conftest.py`` imports the hook
-and the fixture.
+``cpu(seconds)`` gives a test another aim than that of its tier. ``tests/conftest.py`` imports the
+hook and the fixture.
 """
 
 from __future__ import annotations
@@ -91,14 +91,17 @@ def slowdown() -> float:
 def cpu_limit(request: pytest.FixtureRequest) -> Iterator[None]:
     """Fail a test that is too expensive for its tier. Waiting, also for a core, does not count."""
     name = tier_of(request.node)
-    tier = TIERS[name]._replace(**request.node.get_closest_marker(name).kwargs)
+    tier, own = TIERS[name], request.node.get_closest_marker("cpu")
+    aim = own.args[0] if own and name != "slow" else tier.aim
+    if request.node.get_closest_marker("hypothesis"):
+        aim += 2  # the first such test in a fresh clone scans our source for constants
     began = cpu_seconds()
     yield
     used = cpu_seconds() - began
-    if used > MARGIN * tier.aim and used > MARGIN * tier.aim * slowdown():
+    if used > MARGIN * aim and used > MARGIN * aim * slowdown():
         pytest.fail(
-            f"this test took {used:.1f} s of CPU time, but a `{name}` test should take under "
-            f"{tier.aim:g} s. Make it cheaper, or {tier.advice}. With `sample` or `sizes` of "
+            f"this test took {used:.1f} s of CPU time, but should take under {aim:g} s as a "
+            f"`{name}` test. Make it cheaper, or {tier.advice}. With `sample` or `sizes` of "
             "tests/tiers.py, a small variant stays in this tier.",
             pytrace=False,
         )

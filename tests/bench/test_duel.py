@@ -220,6 +220,7 @@ def test_json_lines_with_a_delay_and_a_key_each(tmp_path: Path) -> None:
     assert title.endswith("up to 2 keys, 3 acceptors, 25 ms on every link")
 
 
+@pytest.mark.cpu(4)
 @needs_rocksdict
 def test_the_default_strategies_run_without_etcd_and_fill_the_documents(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch

@@ -156,7 +156,14 @@ async def test_a_queued_write_costs_one_round_and_two_frames_to_the_coordinator(
 
 
 @pytest.mark.parametrize(
-    ("round_trip", "writes"), [(0.00045, 6), (0.001, 3), (0.0015, 3), (0.003, 2), (0.006, 1)]
+    ("round_trip", "writes"),
+    [
+        pytest.param(0.00045, 6, marks=pytest.mark.slow),
+        (0.001, 3),
+        (0.0015, 3),
+        (0.003, 2),
+        (0.006, 1),
+    ],
 )
 async def test_a_turn_has_a_time_slice_or_three_rounds_but_is_never_long(
     autojump_clock: MockClock, round_trip: float, writes: int

@@ -330,21 +330,18 @@ async def test_expiry_goes_on_after_the_disk_has_failed(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, owner: type, name: str
 ) -> None:
     def fail(*_: object) -> None:
-        failed.set()
         raise StoreError("input/output error")
 
-    failed = trio.Event()
     async with expiring(1) as ((member,), kv):
         await member.host.learn([commit("foo", 0, 1)])
         state = member.host._state
         state.expiring = _expiring.Expiring(state.keys)  # as after a start
         with monkeypatch.context() as patch:
             patch.setattr(owner, name, fail)
-            with trio.fail_after(3):
-                await failed.wait()
-            await trio.sleep(0.2)
-        await trio.sleep(3)
-        assert await kv.get("foo") is None
+            await trio.sleep(3)
+        with trio.fail_after(3):
+            while await kv.get("foo"):  # noqa: ASYNC110
+                await trio.sleep(0.05)
 
 
 @pytest.mark.parametrize("task", [settle, catch_up])

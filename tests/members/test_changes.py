@@ -60,7 +60,12 @@ async def leave_in_a_change(world, old, new):
 
 @pytest.mark.parametrize(
     ("lists", "dead"),
-    [("abc abd", "c"), ("abc abcde cde", ""), ("a abc c d", ""), ("abc def ghi", "")],
+    [
+        ("abc abd", "c"),
+        ("a abc c d", ""),
+        pytest.param("abc abcde cde", "", marks=pytest.mark.slow),
+        pytest.param("abc def ghi", "", marks=pytest.mark.slow),
+    ],
 )
 async def test_r13_writers_and_watchers_go_on(autojump_clock, lists, dead):
     lists = lists.split()

@@ -133,6 +133,7 @@ async def test_kill_9_of_one_acceptor_ends_nothing_else(
     assert not [each for each in caplog.records if each.exc_info], "a connection met a bug"
 
 
+@pytest.mark.slow
 async def test_watchers_that_close_while_their_key_is_written(member: Files) -> None:
     """One acceptor is late, and then finds the commit and the closed connections all at once."""
     context = client_context(*member)

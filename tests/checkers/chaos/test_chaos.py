@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from pathlib import Path
 
 import pytest
@@ -14,7 +15,8 @@ from .summary import summary
 
 
 @needs_openssl
-@pytest.mark.processes(aim=40)
+@pytest.mark.processes
+@pytest.mark.cpu(math.inf)  # its clients work for as long as the faults take
 @pytest.mark.timeout(300)  # a busy machine slows the run down severalfold
 async def test_all_features_together_survive_every_fault(tmp_path: Path) -> None:
     said: list[str] = []

@@ -43,6 +43,7 @@ def test_many_handoffs_while_processes_stop(monkeypatch: pytest.MonkeyPatch) -> 
     pytest.fail(f"only {handoffs} handoffs")
 
 
+@pytest.mark.slow
 def test_the_same_seed_is_the_same_run() -> None:
     assert len({simulate(1, 3.0, work="locks").trace.digest() for _ in range(2)}) == 1
 

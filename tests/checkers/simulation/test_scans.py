@@ -36,6 +36,7 @@ def _drop_without_commits(floors: Iterable[tuple[str, Copy]]) -> Iterator[list[R
         yield [each for each in requests if not isinstance(each, Commit)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("work", ["calls", "calls+changes"])
 def test_nothing_is_wrong(work: str) -> None:
     assert not simulate(7, 3.0, work=work).violations

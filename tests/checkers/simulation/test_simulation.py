@@ -17,6 +17,8 @@ from .conftest import Search
 from .operators import CHANGES
 from .run import simulate
 
+pytestmark = pytest.mark.cpu(5)  # what a seed does, and so its cost, changes with the code
+
 MAX_SEEDS = 150
 """Within how many seeds each break is found."""
 
@@ -60,7 +62,7 @@ runpy.run_module("tests.checkers.simulation", run_name="__main__")
 """
 
 
-@pytest.mark.processes
+@pytest.mark.slow
 def test_the_same_seed_is_the_same_run_in_other_processes() -> None:
     """Even if sets of strings have another order there, and the machine stalls all the time."""
     command = [sys.executable, "-c", RACING_CLOCKS, "--seed", "4", "--seconds", "2"]
