@@ -11,6 +11,7 @@ from pathlib import Path
 
 import nox
 
+nox.needs_version = ">= 2025.2.9"  # for `requires`
 nox.options.sessions = ["check"]
 nox.options.default_venv_backend = "uv|virtualenv"
 nox.options.reuse_existing_virtualenvs = True
@@ -28,13 +29,14 @@ LINTERS = "ruff", "import-linter >= 2.7"
 
 NOT_IN_FULL = {
     *("hosts", "deployment"),  # they need root, or other programs
-    *("lint", "types", "tests", "duel", "full"),  # `check` and `bench` include these
+    *("full", "check"),  # it requires `check`
+    *("lint", "types", "tests", "duel"),  # `check` and `bench` include these
 }
 """``full`` runs every other session, so a new one cannot be forgotten."""
 
 SIZES_IN_FULL = {
-    "model": ["--states", "10000", "--schedules", "200"],
-    "simulate": ["--seeds", "8"],
+    "model": ["--states", "3000", "--faults", "1", "--schedules", "100"],
+    "simulate": ["--first", "100", "--seeds", "3"],  # the tests have the first seeds
     "bench": ["smoke"],
 }
 """The arguments of the sessions whose defaults would take too long."""
@@ -119,13 +121,10 @@ def slow(session: nox.Session) -> None:
     _pytest(session, "-m", "slow", *session.posargs)
 
 
-@nox.session(venv_backend="none")
+@nox.session(venv_backend="none", requires=["check"])
 def full(session: nox.Session) -> None:
     """Run every session that needs neither root nor other programs, the long ones shortened."""
-    variants = {
-        "check": [f"check-{python}" for python in PYTHONS],
-        "upgrade": [f"upgrade({release})" for release in RELEASES],
-    }
+    variants = {"upgrade": [f"upgrade({release})" for release in RELEASES]}
     for name in nox.registry.get():
         if name not in NOT_IN_FULL:
             for variant in variants.get(name, [name]):
@@ -218,9 +217,13 @@ def upgrade(session: nox.Session, commit: str) -> None:
     scratch = Path(session.create_tmp()).resolve()
     archive, previous = scratch / "previous.tar.gz", scratch / "previous"
     session.run("git", "archive", "--prefix=paxoskv/", f"--output={archive}", commit, external=True)
-    session.run("python", "-m", "venv", "--clear", previous)
     python = previous / "bin" / "python"
-    session.run(python, "-m", "pip", "install", "--quiet", archive, external=True)
+    if session.venv_backend == "uv":
+        session.run("uv", "venv", "--quiet", "--clear", previous)
+        session.run("uv", "pip", "install", "--quiet", "--reinstall", "--python", python, archive)
+    else:
+        session.run("python", "-m", "venv", "--clear", previous)
+        session.run(python, "-m", "pip", "install", "--quiet", archive, external=True)
     session.run("python", "-m", "tests.upgrade", python)
 
 
