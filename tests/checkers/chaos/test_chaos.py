@@ -1,4 +1,4 @@
-"""A short run with all features; ``python -m tests.checkers.chaos`` is there for longer ones."""
+"""Short runs with many features; ``python -m tests.checkers.chaos`` is there for longer ones."""
 
 from __future__ import annotations
 
@@ -16,8 +16,23 @@ from .summary import summary
 
 @needs_openssl
 @pytest.mark.processes
-@pytest.mark.cpu(math.inf)  # its clients work for as long as the faults take
+@pytest.mark.cpu(math.inf)  # the clients work until the cluster has healed, however long that is
 @pytest.mark.timeout(300)  # a busy machine slows the run down severalfold
+async def test_a_short_run(tmp_path: Path) -> None:
+    """It leaves out the features that start many more processes."""
+    costly = {Feature.RECONFIGURATION, Feature.STRAYS, Feature.BACKUPS}
+    features = frozenset(Feature) - costly
+    result = await run(
+        tmp_path, acceptors=3, clients=3, seconds=4, seed=1, features=features, say=print
+    )
+    report = "\n".join([*result.problems, *summary(result)])
+    assert not result.problems, report
+    assert result.faults, report
+    assert result.history, report
+
+
+@needs_openssl
+@pytest.mark.slow
 async def test_all_features_together_survive_every_fault(tmp_path: Path) -> None:
     said: list[str] = []
     result = await run(
