@@ -29,7 +29,7 @@ from . import kv as on_trio
 from . import local
 from ._bridge.blocks import BlockProxy, Caller, Hold
 from ._bridge.forks import this_process
-from ._bridge.portal import Call, Portal
+from ._bridge.portal import Portal, PortalCall
 from ._bridge.proxies import (
     ClientProxy,
     ClusterProxy,
@@ -54,7 +54,7 @@ InnerT = TypeVar("InnerT")
 ProxyT = TypeVar("ProxyT", bound=Proxy[Any])
 
 
-class _Call(Call[T]):
+class _Call(PortalCall[T]):
     """A call that an asyncio task waits for."""
 
     def __init__(self, portal: Portal[Any]) -> None:

@@ -36,7 +36,7 @@ from .members.compaction import compact
 from .paxos import messages
 from .paxos.operation import PROPOSER, VALUE, VERSION, Known, to_known
 from .values import PLAIN, decode_value, encode_value, to_entry
-from .wire.tls import Connect, connecting
+from .wire.tls import ClientHandshake, connecting
 
 DecisionT = TypeVar("DecisionT")
 
@@ -97,7 +97,7 @@ async def _open_kv(
     rng: Random,
     fast: bool,
     courtesy: bool,
-    encrypt: Connect | None,
+    encrypt: ClientHandshake | None,
 ) -> AsyncIterator[KV]:
     async with (
         open_client(

@@ -33,7 +33,7 @@ from . import local
 from ._base.arguments import check_wait
 from ._bridge.blocks import BlockProxy, Caller, Hold, enclosing_holds
 from ._bridge.forks import this_process
-from ._bridge.portal import Call, Portal, exiting
+from ._bridge.portal import Portal, PortalCall, exiting
 from ._bridge.proxies import (
     ClientProxy,
     ClusterProxy,
@@ -67,7 +67,7 @@ def _end_daemon_at_exit() -> None:
         raise SystemExit
 
 
-class _Call(Call[T]):
+class _Call(PortalCall[T]):
     """A call that a thread waits for.
 
     Attributes:

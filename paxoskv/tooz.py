@@ -36,7 +36,7 @@ from tooz import coordination, locking, utils
 from . import kv as on_trio
 from . import sync
 from ._bridge.forks import Process, this_process
-from ._bridge.portal import Call, Portal
+from ._bridge.portal import Portal, PortalCall
 from .entry import Entry
 from .errors import Compacted, LockTimeout, PaxosKVError, Unavailable, VersionTaken
 from .locks import Held, keep
@@ -370,7 +370,7 @@ class Lock(locking.Lock):
         return any(not each.lost for each in ([own] if own else holds.values()))
 
 
-class _Hold(Call[None]):
+class _Hold(PortalCall[None]):
     """Holds a trio context manager open.
 
     Raises:

@@ -1,7 +1,8 @@
 """A thread that runs trio on behalf of callers that do not: other threads, and asyncio.
 
-A :class:`Call` runs in that *portal thread*. It sends its caller any number of requests and then
-its outcome, so that part of it, such as the function of an update, can run in the caller's thread.
+A :class:`PortalCall` runs in that *portal thread*. It sends its caller any number of requests and
+then its outcome, so that part of it, such as the function of an update, can run in the caller's
+thread.
 
 In the main thread, a signal handler may raise an exception after almost any bytecode. So a caller
 never changes shared state in two steps that must be atomic, and takes no lock that is implemented
@@ -35,7 +36,7 @@ T = TypeVar("T")
 InnerT = TypeVar("InnerT")
 ResultT = TypeVar("ResultT")
 
-Outcome: TypeAlias = Value[T] | Error
+Result: TypeAlias = Value[T] | Error
 
 EXIT_TIMEOUT: Final = 5.0
 """Seconds that the exiting interpreter waits for all clients to close."""
@@ -77,8 +78,8 @@ class Portal(Generic[InnerT]):
         self._woken_at = 0  # equals `_drains` if another drain is due, as at startup
         self._started = self._must_end = self._ended = False
         self._ending = trio.Event()
-        self._end_waiters: list[Call[None]] = []
-        self._calls: deque[Call[Any]] = deque()  # not yet taken by a worker task
+        self._end_waiters: list[PortalCall[None]] = []
+        self._calls: deque[PortalCall[Any]] = deque()  # not yet taken by a worker task
         self._idle = trio.lowlevel.ParkingLot()  # worker tasks that wait for calls
         self._token: trio.lowlevel.TrioToken
         self._claim = threading.Lock()  # callers may race to start threads; only one runs
@@ -234,7 +235,7 @@ class Portal(Generic[InnerT]):
         """Whether the context manager is still open, or being closed."""
         return not (self._ended or self.nursery.cancel_scope.cancel_called)
 
-    def notify_at_end(self, call: Call[None]) -> None:
+    def notify_at_end(self, call: PortalCall[None]) -> None:
         """Send a call the portal's own outcome, as soon as the portal has ended."""
         if self._ended:
             call.send(Value(None) if self.failure is None else Error(self.failure))
@@ -248,7 +249,7 @@ class Portal(Generic[InnerT]):
         refusal.error.__cause__ = self.failure
         return refusal
 
-    def begin(self, call: Call[Any]) -> None:
+    def begin(self, call: PortalCall[Any]) -> None:
         """Hand a call to a worker task."""
         if not self.running:
             call.send(self._refusal())
@@ -259,7 +260,7 @@ class Portal(Generic[InnerT]):
         else:
             self.nursery.start_soon(self._work)
 
-    def cancel(self, call: Call[Any]) -> None:
+    def cancel(self, call: PortalCall[Any]) -> None:
         """Cancel a call, unless it has ended."""
         if call.scope is not None:
             call.scope.cancel()
@@ -277,7 +278,7 @@ class Portal(Generic[InnerT]):
                     await self._calls.popleft().perform(scope)
 
 
-class Call(Generic[T]):
+class PortalCall(Generic[T]):
     """A call of an async function in the portal thread.
 
     Subclasses define how messages reach the caller, and how the caller waits for them.
@@ -292,7 +293,7 @@ class Call(Generic[T]):
         self._portal = portal
         self._function: Callable[[Any], Awaitable[T]]
         self._answered: trio.Event
-        self._answer: Outcome[Any]
+        self._answer: Result[Any]
 
     def send(self, message: object) -> None:
         """Send the caller a request or the outcome. This never blocks."""
@@ -314,7 +315,7 @@ class Call(Generic[T]):
         self._aborted = True
         self.cancel()
 
-    def answer(self, answer: Outcome[Any]) -> None:
+    def answer(self, answer: Result[Any]) -> None:
         """Reply to the call's pending request."""
         self._answer = answer
         self._portal.soon(self._answered.set)
@@ -322,7 +323,7 @@ class Call(Generic[T]):
     def run(self, function: Callable[[], object]) -> None:
         """Run a function that the call has requested, and reply with its outcome."""
         try:
-            answer: Outcome[Any] = Value(function())
+            answer: Result[Any] = Value(function())
         except Exception as error:  # noqa: BLE001 - the call raises it, or asks again
             answer = Error(error)
         self.answer(answer)

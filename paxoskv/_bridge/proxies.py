@@ -24,7 +24,7 @@ from ..local import LocalCluster, open_local_cluster
 from ..wire.tls import client_context
 from .forks import this_process
 from .green import refuse_green_threads
-from .portal import Outcome, Portal
+from .portal import Portal, Result
 
 T = TypeVar("T")
 FunctionT = TypeVar("FunctionT", bound=Callable[..., Any])
@@ -190,7 +190,7 @@ class ReadAhead:
 
     def __init__(self, portal: Portal[KV], iterator: AsyncIterator[Entry]) -> None:
         self.portal = portal
-        self.items: deque[Outcome[Entry]] = deque()
+        self.items: deque[Result[Entry]] = deque()
         self._iterator = iterator
         self._reading: trio.CancelScope | None = None
         self._read = trio.Event()

@@ -21,7 +21,7 @@ from ..storage.keys import Keys
 from ..wire.frames import requests_payload
 from ._expiring import Expiring
 from ._records import RecordBuffer
-from .watches import Watches
+from .watches import AcceptorWatches
 
 _REQUEST_BYTES: Final = 256  # the approximate size of a request in memory, without its value
 _UNKNOWN: Final = -1  # the rotation of a frame that is not tracked
@@ -52,7 +52,7 @@ class CommitTracker:
         acceptor: Acceptor,
         keys: Keys,
         record: RecordBuffer,
-        watches: Watches,
+        watches: AcceptorWatches,
         expiring: Expiring,
     ) -> None:
         self._acceptor = acceptor

@@ -45,7 +45,7 @@ from ._expiring import Expiring
 from ._log_server import LogServer
 from ._upkeep import Upkeep
 from ._vote_log import VoteLog
-from .watches import Watches
+from .watches import AcceptorWatches
 from .writer_queues import WriterQueues
 
 
@@ -70,7 +70,7 @@ class Handlers:
         acceptor: Acceptor,
         keys: Keys,
         queues: WriterQueues,
-        watches: Watches,
+        watches: AcceptorWatches,
         expiring: Expiring,
     ) -> None:
         self.log_server = LogServer(keys)

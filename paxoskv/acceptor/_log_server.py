@@ -56,20 +56,20 @@ class LogServer:
         keys, log = self._keys, self._keys.log
         cursor, checkpoint = request
         if log is None:
-            return LogPage(b"", cursor, cursor.offset, None, is_saved=False)
+            return LogPage(b"", cursor, cursor.offset, None, is_durable=False)
         if checkpoint is None or checkpoint > keys.next_checkpoint:  # a restart resets the count
             checkpoint = keys.next_checkpoint
-        is_saved = keys.request_checkpoint(checkpoint)
+        is_durable = keys.request_checkpoint(checkpoint)
         entries = log.read(cursor.offset) if cursor.epoch == epoch else None
         if entries is None:
             # Only checkpointed keys are listed, and the log may omit keys of the previous epoch.
-            cursor = Cursor(epoch, log.end, "") if is_saved else cursor
+            cursor = Cursor(epoch, log.end, "") if is_durable else cursor
         elif entries:  # log entries go first, or the log might be trimmed again during the listing
             cursor = cursor._replace(offset=cursor.offset + len(entries))
         elif cursor.after is not None:
             entries, after = self._list(reader, cursor.after)
             cursor = cursor._replace(after=after)
-        return LogPage(entries or b"", cursor, log.end, checkpoint, is_saved)
+        return LogPage(entries or b"", cursor, log.end, checkpoint, is_durable)
 
     def _list(self, reader: bytes, after: str) -> tuple[bytes, str | None]:
         """Return a page of a listing, and the key after which to continue (None at the end)."""

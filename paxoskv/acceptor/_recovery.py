@@ -25,7 +25,7 @@ from ._group_commit import GroupCommit
 from .answers import Answers
 from .counters import Counters
 from .failures import Lifetime, Trouble
-from .watches import Watches
+from .watches import AcceptorWatches
 from .writer_queues import WriterQueues
 
 
@@ -64,7 +64,7 @@ class LoadedState:
         identity: Identity,
         keep: int,
         queues: WriterQueues,
-        watches: Watches,
+        watches: AcceptorWatches,
         counters: Counters,
         trouble: Trouble,
     ) -> None:

@@ -57,7 +57,7 @@ from ._commits import CommitTracker, instances_in
 from ._expiring import Expiring
 from ._handlers import Handlers
 from ._records import RecordBuffer, decode_record
-from .watches import Watches
+from .watches import AcceptorWatches
 from .writer_queues import WriterQueues
 
 _KEY: Final = 1  # the index of the key in the array of a request
@@ -117,7 +117,7 @@ class Answers:
         acceptor: Acceptor,
         keys: Keys,
         queues: WriterQueues,
-        watches: Watches,
+        watches: AcceptorWatches,
         expiring: Expiring,
         membership: MembershipState,
     ) -> None:

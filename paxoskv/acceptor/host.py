@@ -34,7 +34,7 @@ from ._recovery import LoadedState, recover
 from .answers import Answer
 from .counters import Counters
 from .failures import Trouble
-from .watches import Watches
+from .watches import AcceptorWatches
 from .writer_queues import WriterQueues
 
 _IDLE_REQUESTS: Final = 16  # per HINT_FLUSH_INTERVAL; the members' probes stay below this
@@ -80,7 +80,7 @@ class Host:
     def __init__(self, identity: Identity, storage: Storage, keep: int = DEFAULT_KEEP) -> None:
         self.identity = identity
         self.writer_queues = WriterQueues()
-        self.watches = Watches()
+        self.watches = AcceptorWatches()
         self.counters = Counters()
         self.on_enter: dict[Callable[[], object], None] = {}
         self.unreachable: Callable[[], list[bytes]] = list

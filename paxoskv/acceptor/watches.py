@@ -18,11 +18,11 @@ from ..storage.keys import Keys
 from ..wire.messages import Changes, Follow, Watch
 from ._feed import Feed
 
-_WatchId: TypeAlias = "tuple[ClientWatches, int]"
+_WatchId: TypeAlias = "tuple[ConnectionWatches, int]"
 """Identifies a watch: its connection, and the number of its frame."""
 
 
-class Watches(dict[str, dict[_WatchId, int]]):
+class AcceptorWatches(dict[str, dict[_WatchId, int]]):
     """The watches at one acceptor, by key, each with the version that its client knows.
 
     Attributes:
@@ -92,7 +92,7 @@ class Watches(dict[str, dict[_WatchId, int]]):
             self.feed = None
 
 
-class ClientWatches:
+class ConnectionWatches:
     """The watches of one connection, and the queue of those that have fired.
 
     Args:
@@ -101,7 +101,7 @@ class ClientWatches:
 
     __slots__ = ("_all", "_closed", "_due", "_idle", "_waiting")
 
-    def __init__(self, watches: Watches) -> None:
+    def __init__(self, watches: AcceptorWatches) -> None:
         self._all = watches
         self._waiting: dict[int, Watch | Follow] = {}  # by the number of the frame
         self._due: deque[tuple[int, Watch | Follow]] = deque()

@@ -38,7 +38,7 @@ _MAGIC: Final = b"paxoskv backup, format %d\n"
 _ANY_MAGIC: Final = re.compile(rb"paxoskv backup, format ([0-9]{1,6})\n")
 _MAX_MAGIC_BYTES: Final = 32
 
-Item: TypeAlias = tuple[str, int, bytes | None]
+BackupEntry: TypeAlias = tuple[str, int, bytes | None]
 """An entry in a backup: a key, a version, and its encoded value, or None for a tombstone."""
 
 
@@ -93,7 +93,7 @@ def now() -> int:
     return round(time.time() * 1e6)
 
 
-class Writer:
+class BackupWriter:
     """Writes a backup to a seekable file. All methods may raise ``OSError``.
 
     Args:
@@ -171,7 +171,7 @@ class Writer:
         self._file.write(data)
 
 
-class Reader:
+class BackupReader:
     """Reads a backup once, from start to end. The file may be a pipe.
 
     Args:
@@ -201,11 +201,11 @@ class Reader:
                 case _:
                     raise ValueError("it has no header")
 
-    def batches(self) -> Iterator[list[Item]]:
+    def batches(self) -> Iterator[list[BackupEntry]]:
         """Yield all entries, a block at a time."""
         entries = uncertain = 0
         while self.summary is None:
-            batch: list[Item] = []
+            batch: list[BackupEntry] = []
             with self._checking():
                 match self._read_block():
                     case ["entries", list(items)]:
@@ -283,7 +283,7 @@ def _number(item: object) -> int:
     return integer(item, 0, MAX_VERSION)
 
 
-def _entries(items: Iterable[Any]) -> Iterator[Item]:
+def _entries(items: Iterable[Any]) -> Iterator[BackupEntry]:
     for key, ver, value in items:
         if value is not None and (type(value) is not bytes or len(value) > MAX_ENCODED_VALUE_BYTES):
             raise ValueError("an entry has no valid value")
@@ -291,18 +291,18 @@ def _entries(items: Iterable[Any]) -> Iterator[Item]:
 
 
 @contextmanager
-def reading(path: Path) -> Iterator[Reader]:
+def reading(path: Path) -> Iterator[BackupReader]:
     """Open a backup for the duration of a ``with`` block.
 
     Raises:
-        BackupError: as :class:`Reader`.
+        BackupError: as :class:`BackupReader`.
     """
     try:
         file = path.open("rb")
     except OSError as error:
         raise BackupError(f"cannot read {path}: {error.strerror}") from None
     with file:
-        yield Reader(file, str(path))
+        yield BackupReader(file, str(path))
 
 
 def _earlier_backup(path: Path) -> Header | None:
@@ -325,13 +325,13 @@ def _earlier_backup(path: Path) -> Header | None:
             )
         file.seek(0)
         try:
-            return Reader(file, str(path)).header
+            return BackupReader(file, str(path)).header
         except BackupError:
             return None
 
 
 @contextmanager
-def writing(path: Path) -> Iterator[Writer]:
+def writing(path: Path) -> Iterator[BackupWriter]:
     """Yield a writer for a new file that only its owner may read.
 
     If the ``with`` block succeeds, the file is durable and atomically replaces ``path``. Otherwise
@@ -346,7 +346,7 @@ def writing(path: Path) -> Iterator[Writer]:
         descriptor, name = tempfile.mkstemp(".partial", ".paxoskv-backup-", target.parent)
         try:
             with open(descriptor, "wb") as file:  # noqa: PTH123 - a descriptor, not a path
-                yield Writer(file, earlier)
+                yield BackupWriter(file, earlier)
                 file.flush()
                 os.fsync(descriptor)
             sync_directory(target.parent)  # on macOS, only this flushes the drive's cache

@@ -41,7 +41,7 @@ from ..paxos.messages import (
 from ..paxos.operation import Latest
 from ..wire.messages import AnyRequest, Status, Trace, Traced
 from ._progress import Progress
-from .file import Guarantee, Summary, Writer
+from .file import BackupWriter, Guarantee, Summary
 
 logger: Final = logging.getLogger(__name__)
 
@@ -64,7 +64,7 @@ class _WitnessLostError(Exception):
     """A witness has failed or lost its vote log, or the epoch is over. The message says which."""
 
 
-async def back_up(client: Client, writer: Writer) -> Summary:
+async def back_up(client: Client, writer: BackupWriter) -> Summary:
     """Write the latest version of every key, tombstones included, while other clients keep writing.
 
     Raises:
@@ -102,7 +102,7 @@ class _Snapshot:
         after: all keys up to this one are in the file; None: all keys are.
     """
 
-    def __init__(self, client: Client, writer: Writer) -> None:
+    def __init__(self, client: Client, writer: BackupWriter) -> None:
         self.after: str | None = ""
         self._client = client
         self._writer = writer

@@ -24,7 +24,7 @@ from ..storage.checkpoint import Checkpoint
 from ..storage.directory import init_cluster
 from ..storage.keys import Keys
 from ._progress import Progress
-from .file import BackupError, Header, Item, Reader, Summary, now
+from .file import BackupEntry, BackupError, BackupReader, Header, Summary, now
 
 CHECKPOINT_BYTES: Final = 24 * MIB
 """The approximate memory that restored entries may take before a checkpoint writes them out."""
@@ -50,7 +50,7 @@ class Restored(NamedTuple):
     summary: Summary
 
 
-def restore(reader: Reader, base: Path, addresses: Sequence[Address]) -> Restored:
+def restore(reader: BackupReader, base: Path, addresses: Sequence[Address]) -> Restored:
     """Create the data directories of a new cluster from a backup: all of them, or none.
 
     Raises:
@@ -79,7 +79,7 @@ def _token_base(header: Header) -> int:
     return current
 
 
-def _load(reader: Reader, keys: Keys) -> None:
+def _load(reader: BackupReader, keys: Keys) -> None:
     """Store all entries of a backup, durably."""
     progress = Progress("restoring")
     proposer = new_id()
@@ -93,7 +93,7 @@ def _load(reader: Reader, keys: Keys) -> None:
     _write_out(keys)
 
 
-def _learn(keys: Keys, batch: list[Item], proposer: bytes) -> int:
+def _learn(keys: Keys, batch: list[BackupEntry], proposer: bytes) -> int:
     """Learn entries as chosen, unless their keys have later versions. Return their memory use."""
     keys.prefetch({name: None for name, _, _ in batch if name not in keys.hot})
     size = 0

@@ -29,7 +29,7 @@ from ..paxos.messages import NO_TOP
 from ..storage.directory import IDENTITY_FILE, Directory, hold_directory
 from ..storage.disk import Disk
 from ._progress import Progress
-from .file import BackupError, Guarantee, Summary, Writer
+from .file import BackupError, BackupWriter, Guarantee, Summary
 
 logger: Final = logging.getLogger(__name__)
 
@@ -51,7 +51,7 @@ class _Top(NamedTuple):
     value: bytes | None
 
 
-def back_up_directories(paths: Sequence[Path], writer: Writer) -> Summary:
+def back_up_directories(paths: Sequence[Path], writer: BackupWriter) -> Summary:
     """Write the latest version of every key in these directories, without changing them.
 
     Raises:

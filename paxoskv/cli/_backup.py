@@ -19,7 +19,7 @@ from ..backup.online import back_up
 from ..backup.restore import as_text, restore
 from ..backup.survivors import back_up_directories
 from ..errors import Unavailable
-from ._client import Client, with_client
+from ._client import ClientOptions, with_client
 from ._init import MEMBERS_ARGUMENT, check_directory_comes_first, show_directories
 from ._output import ignoring_stderr_errors
 from ._process import check_rocksdb
@@ -46,7 +46,7 @@ def _file_to_write(_: click.Context, __: click.Parameter, name: str) -> Path:
     help="Read this stopped acceptor's directory instead of a running cluster. Repeatable.",
 )
 @partial(with_client, required=False)
-def backup(file: Path, directories: tuple[Path, ...], client: Client) -> None:
+def backup(file: Path, directories: tuple[Path, ...], client: ClientOptions) -> None:
     """Save the latest version of every key to FILE.
 
     Clients may keep writing, and a minority of the members may be down. If FILE exists, it must be
@@ -68,7 +68,7 @@ def backup(file: Path, directories: tuple[Path, ...], client: Client) -> None:
     click.echo(f"{click.format_filename(file)}: {entries}. {_guarantee(summary)}")
 
 
-def _back_up_cluster(file: Path, client: Client) -> Summary:
+def _back_up_cluster(file: Path, client: ClientOptions) -> Summary:
     try:
         with _as_long_job(), writing(file) as writer:  # trio handles SIGINT
             return client.call(lambda kv: back_up(kv._client, writer))

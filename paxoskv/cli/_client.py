@@ -47,7 +47,7 @@ _TTL_OPTION: Final = click.option(
 )
 
 
-class Client(NamedTuple):
+class ClientOptions(NamedTuple):
     """The client configuration given by the command's options."""
 
     cluster: list[str]
@@ -89,7 +89,7 @@ def with_client(function: Callable[..., Any], *, required: bool = True) -> Calla
         **others: Any,
     ) -> Any:
         context = certificates(client_context, ca_file, cert_file, key_file)
-        return function(client=Client([*map(str, cluster)], timeout, context), **others)
+        return function(client=ClientOptions([*map(str, cluster)], timeout, context), **others)
 
     for option in (
         certificate_options(variables=True),
@@ -130,7 +130,7 @@ def set_(
     value: Any,
     ttl: float | None,
     exclusive: bool,
-    client: Client,
+    client: ClientOptions,
     as_json: bool,
 ) -> None:
     """Write a specific version of a key.
@@ -150,7 +150,7 @@ def set_(
 @_TTL_OPTION
 @_with_client_and_json
 def propose(
-    key: str, ver: int, value: Any, ttl: float | None, client: Client, as_json: bool
+    key: str, ver: int, value: Any, ttl: float | None, client: ClientOptions, as_json: bool
 ) -> None:
     """Propose a value for a version, and print the chosen one.
 
@@ -165,7 +165,7 @@ def propose(
 @click.option("--ver", type=VERSION, metavar="VER", help="Version to read.  [default: the latest]")
 @click.option("--raw", is_flag=True, help="Print only the value; text and bytes verbatim.")
 @_with_client_and_json
-def get(key: str, ver: int | None, raw: bool, client: Client, as_json: bool) -> int:
+def get(key: str, ver: int | None, raw: bool, client: ClientOptions, as_json: bool) -> int:
     """Print the latest or a specific version of a key.
 
     Exits with 1 if there is none. With --raw, a value that is neither text nor bytes is printed as
@@ -189,7 +189,7 @@ def get(key: str, ver: int | None, raw: bool, client: Client, as_json: bool) -> 
 @with_value
 @_TTL_OPTION
 @_with_client_and_json
-def put(key: str, value: Any, ttl: float | None, client: Client, as_json: bool) -> None:
+def put(key: str, value: Any, ttl: float | None, client: ClientOptions, as_json: bool) -> None:
     """Write a value as the next version of a key.
 
     VALUE is parsed as JSON if possible, and otherwise stored as a string.
@@ -200,7 +200,7 @@ def put(key: str, value: Any, ttl: float | None, client: Client, as_json: bool) 
 @click.command()
 @click.argument("key", type=KEY)
 @_with_client_and_json
-def history(key: str, client: Client, as_json: bool) -> int:
+def history(key: str, client: ClientOptions, as_json: bool) -> int:
     """Print the retained versions of a key, oldest first.
 
     Exits with 1 if there are none.
@@ -224,7 +224,7 @@ def scan(
     after: str | None,
     limit: int | None,
     keys_only: bool,
-    client: Client,
+    client: ClientOptions,
     as_json: bool,
 ) -> None:
     """Print the latest entries of all keys with a prefix.
@@ -260,7 +260,7 @@ def watch(
     prefix: str | None,
     after: int | None,
     limit: int | None,
-    client: Client,
+    client: ClientOptions,
     as_json: bool,
 ) -> None:
     """Print each new version of a key, until interrupted.
@@ -284,7 +284,7 @@ def watch(
 @click.command()
 @click.option("--all", "needs_all", is_flag=True, help="Exit with 4 unless every member responds.")
 @_with_client_and_json
-def status(needs_all: bool, client: Client, as_json: bool) -> int:
+def status(needs_all: bool, client: ClientOptions, as_json: bool) -> int:
     """Print the status of each acceptor.
 
     Exits with 4 if fewer than a quorum respond.

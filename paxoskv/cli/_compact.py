@@ -7,14 +7,14 @@ import logging
 import click
 
 from ..errors import Unavailable
-from ._client import Client, with_client
+from ._client import ClientOptions, with_client
 from ._params import PREFIX
 
 
 @click.command()
 @click.argument("prefix", type=PREFIX, default="")
 @with_client
-def compact(prefix: str, client: Client) -> None:
+def compact(prefix: str, client: ClientOptions) -> None:
     """Drop old versions, and free their disk space.
 
     Retains only the latest version of each key that begins with PREFIX, or its tombstone if it is

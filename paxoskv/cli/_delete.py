@@ -12,7 +12,7 @@ from .._base.tasks import map_concurrently
 from ..errors import Compacted, Unavailable, VersionTaken
 from ..kv import KV
 from ..limits import MAX_VERSION
-from ._client import Client, with_client
+from ._client import ClientOptions, with_client
 from ._output import count, note, show_deleted, show_entry, show_nothing
 from ._params import JSON_OPTION, KEY, PREFIX
 
@@ -30,7 +30,9 @@ _BATCH_KEYS: Final = 1000  # how many keys are deleted concurrently
 )
 @with_client
 @JSON_OPTION
-def delete(key: str | None, prefixes: tuple[str, ...], client: Client, as_json: bool) -> None:
+def delete(
+    key: str | None, prefixes: tuple[str, ...], client: ClientOptions, as_json: bool
+) -> None:
     """Delete a key, or all keys with a prefix.
 
     Writes a tombstone as the next version of KEY. If KEY has no value, does nothing.

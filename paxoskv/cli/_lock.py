@@ -16,7 +16,7 @@ from .._base.tasks import unwrapped
 from ..errors import PaxosKVError
 from ..kv import KV
 from ..locks import Block, Held, check_owner
-from ._client import Client, with_client
+from ._client import ClientOptions, with_client
 from ._exits import EXIT_ERROR, EXIT_NOT_FOUND
 from ._guard import Guard, Instruction
 from ._output import note, warn
@@ -61,7 +61,12 @@ def _check_owner(_context: click.Context, _option: click.Parameter, owner: objec
 )
 @with_client
 def lock(
-    name: str, command: tuple[str, ...], wait: float, ttl: float, owner: str | None, client: Client
+    name: str,
+    command: tuple[str, ...],
+    wait: float,
+    ttl: float,
+    owner: str | None,
+    client: ClientOptions,
 ) -> int:
     """Run a command while holding a lock.
 
@@ -91,7 +96,7 @@ def lock(
 @click.argument("name", type=KEY)
 @JSON_OPTION
 @with_client
-def contenders(name: str, as_json: bool, client: Client) -> int:
+def contenders(name: str, as_json: bool, client: ClientOptions) -> int:
     """Print the holder of a lock, and then its waiters.
 
     Exits with 1 if the lock NAME is free.
@@ -119,7 +124,9 @@ class _Interrupted(Exception):  # noqa: N818 - not an error
         self.signal = number
 
 
-async def _run(guard: Guard, locked: Callable[[KV], Block], ttl: float, client: Client) -> int:
+async def _run(
+    guard: Guard, locked: Callable[[KV], Block], ttl: float, client: ClientOptions
+) -> int:
     """Acquire the lock, run the command, and return its exit code."""
     handled = [signal.SIGHUP, signal.SIGINT, signal.SIGTERM]
     handled = [each for each in handled if signal.getsignal(each) is not signal.SIG_IGN]

@@ -11,7 +11,7 @@ from .._base.identity import Address, Epoch
 from ..kv import KV
 from ..members import change_members, current_epoch
 from ..storage.directory import init_newcomer
-from ._client import Client, with_client
+from ._client import ClientOptions, with_client
 from ._output import show_members
 from ._params import ADDRESS, ADDRESSES, JSON_OPTION, join_lists
 from ._process import check_rocksdb
@@ -21,7 +21,7 @@ from ._process import check_rocksdb
 @click.argument("directory", type=click.Path(path_type=Path))
 @click.argument("address", type=ADDRESS, metavar="HOST:PORT")
 @with_client
-def join(directory: Path, address: Address, client: Client) -> None:
+def join(directory: Path, address: Address, client: ClientOptions) -> None:
     """Create the data directory of an additional acceptor.
 
     HOST:PORT is the address that it will advertise to clients. This does not change the cluster.
@@ -66,7 +66,7 @@ def join(directory: Path, address: Address, client: Client) -> None:
 @JSON_OPTION
 @with_client
 def members(
-    add: tuple[Address, ...], remove: tuple[Address, ...], client: Client, as_json: bool
+    add: tuple[Address, ...], remove: tuple[Address, ...], client: ClientOptions, as_json: bool
 ) -> None:
     """List the members of the cluster, or add and remove some.
 

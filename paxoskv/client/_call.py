@@ -10,7 +10,6 @@ import trio
 
 from ..errors import Unavailable
 from ..links.cluster import Cluster
-from ..paxos import round as pure
 from ..paxos.appender import Appender
 from ..paxos.ballots import Ballots
 from ..paxos.messages import MEMBERS, NO_TOP
@@ -18,10 +17,11 @@ from ..paxos.operation import Known, Operation
 from ..paxos.proposer import Proposer
 from ..paxos.quorums import Quorums
 from ..paxos.requests import ACCEPT, READ, Array
+from ..paxos.round import BatchedCall
 from ..values import to_entry
 
 
-class Outcome(Enum):
+class CallStatus(Enum):
     """How a call can end without a result from a state machine.
 
     Attributes:
@@ -35,11 +35,11 @@ class Outcome(Enum):
 
 
 # Every call tests for these, and a global is much quicker to look up than a member of an enum.
-CONFIRMED: Final = Outcome.CONFIRMED
-UNFINISHED: Final = Outcome.UNFINISHED
+CONFIRMED: Final = CallStatus.CONFIRMED
+UNFINISHED: Final = CallStatus.UNFINISHED
 
 
-class Call(pure.Call):
+class Call(BatchedCall):
     """A call, with the task that waits for it.
 
     Args:

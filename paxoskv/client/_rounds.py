@@ -37,7 +37,7 @@ from ..paxos.operation import Backoff, Done
 from ..paxos.requests import ACCEPT, KIND, PREPARE
 from ..paxos.round import Round, Steps, operation_of
 from ..wire.codec import to_array
-from ._call import CONFIRMED, UNFINISHED, Call, Outcome
+from ._call import CONFIRMED, UNFINISHED, Call, CallStatus
 from ._commits import LAST_CHANCE, CommitNotices
 from ._unanimity import Unanimity
 from .fanout import FanOut
@@ -143,11 +143,11 @@ class Rounds:
             raise _copy(self.refusal)
 
     @trio.lowlevel.enable_ki_protection
-    async def perform(self, call: Call) -> Done[Any] | Outcome:
+    async def perform(self, call: Call) -> Done[Any] | CallStatus:
         """Run a call to its end. If this is cancelled, the call sends no further request.
 
         Returns:
-            The result of its state machine, or an :class:`.Outcome` if there is none.
+            The result of its state machine, or an :class:`.CallStatus` if there is none.
 
         Raises:
             Unavailable: the call has timed out.
@@ -162,7 +162,7 @@ class Rounds:
             self._timer.deadline = min(self._timer.deadline, call.deadline)
         self._enqueue(call)
         try:
-            done: Done[Any] | Outcome = await trio.lowlevel.wait_task_rescheduled(call.abort)
+            done: Done[Any] | CallStatus = await trio.lowlevel.wait_task_rescheduled(call.abort)
         except BaseException:
             self._clean_up(call)
             raise
@@ -179,7 +179,7 @@ class Rounds:
         else:
             self._abandon_unneeded_rounds()
 
-    def _end(self, call: Call, result: Value[Done[Any] | Outcome] | Error) -> None:
+    def _end(self, call: Call, result: Value[Done[Any] | CallStatus] | Error) -> None:
         """Wake the task of a call, unless the call has ended already."""
         if call.request is not None:
             call.request = None

@@ -17,7 +17,7 @@ from ..paxos.requests import Array
 from ..wire.messages import FOLLOW, WATCH, AnyReply, Changes
 
 
-class Wait:
+class ClientWait:
     """An event that calls wait for while a quorum responds. This base class has no subscriptions.
 
     Args:
@@ -65,7 +65,7 @@ class Wait:
             self.over.set()
 
 
-class _Subscribing(Wait, ABC):
+class _Subscribing(ClientWait, ABC):
     """A wait with a subscription at each member. It ends when any of them reports a change."""
 
     __slots__ = ("_cluster", "_notified", "_open")

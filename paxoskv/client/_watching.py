@@ -29,7 +29,7 @@ from ..paxos.requests import FIND
 from ..wire.messages import Changes
 from ._call import UNFINISHED, Call
 from ._rounds import Rounds
-from ._waits import FeedWait, KeyWait, Wait
+from ._waits import ClientWait, FeedWait, KeyWait
 
 _T = TypeVar("_T")
 
@@ -40,7 +40,7 @@ _GATHER: Final = 0.002
 """Seconds to wait after one acceptor's notification, so that those of the others can arrive."""
 
 
-class Watching:
+class ClientWatches:
     """Runs the watches of one client.
 
     Every call may raise :class:`Unavailable` if there is no quorum, and the errors of
@@ -61,12 +61,12 @@ class Watching:
         self._timeout = timeout
         self._poll_interval = min(timeout / 3, WATCH_POLL_INTERVAL)
         self._nursery = nursery
-        self._waits: dict[Wait, None] = {}  # the least recently polled comes first
+        self._waits: dict[ClientWait, None] = {}  # the least recently polled comes first
         self._links = cluster.links  # of the members that have the subscriptions
         # Calls that wait for the same version, like the waiters of a lock, share subscriptions.
         self._shared: dict[tuple[str, int], KeyWait] = {}
-        self._reading: set[Wait] = set()  # the reads in progress
-        self._to_read: OrderedDict[Wait, None] = OrderedDict()  # the queued reads
+        self._reading: set[ClientWait] = set()  # the reads in progress
+        self._to_read: OrderedDict[ClientWait, None] = OrderedDict()  # the queued reads
         self._polling = False  # whether `_run_polls` is running
 
     async def newer(self, key: str, ver: int) -> Known:
@@ -112,7 +112,7 @@ class Watching:
             key: a key to poll while queueing.
             read: makes the call.
         """
-        slot = Wait(key)
+        slot = ClientWait(key)
         try:
             if len(self._reading) < MAX_READS:
                 self._reading.add(slot)
@@ -129,7 +129,7 @@ class Watching:
                 slot.over.set()
 
     @trio.lowlevel.enable_ki_protection
-    async def _wait(self, what: str, wait: Wait, linger: float = 0.0) -> None:
+    async def _wait(self, what: str, wait: ClientWait, linger: float = 0.0) -> None:
         """Block until a wait has ended, and raise if it has failed.
 
         Args:
@@ -208,7 +208,7 @@ class Watching:
         in_time = True
 
         @trio.lowlevel.enable_ki_protection
-        async def poll(wait: Wait) -> None:
+        async def poll(wait: ClientWait) -> None:
             nonlocal in_time
             try:
                 await self._poll(wait, deadline)
@@ -224,7 +224,7 @@ class Watching:
                 nursery.start_soon(poll, wait)
         return in_time
 
-    async def _poll(self, wait: Wait, deadline: float) -> None:
+    async def _poll(self, wait: ClientWait, deadline: float) -> None:
         """Ask a quorum for a newer version.
 
         An undecided version is finished only if the previous poll found one too. Usually its writer

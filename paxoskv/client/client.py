@@ -49,12 +49,12 @@ from ..paxos.proposer import Proposer
 from ..paxos.requests import ACCEPT, FIND, READ, SCAN, Array
 from ..paxos.scanner import Merged, Scanner
 from ..values import to_entry
-from ..wire.tls import Connect
-from ._call import CONFIRMED, UNFINISHED, Call, Outcome
+from ..wire.tls import ClientHandshake
+from ._call import CONFIRMED, UNFINISHED, Call, CallStatus
 from ._rounds import Rounds
 from ._turns import KeyLocks, Turns, WriteTurn
 from ._version_cache import VersionCache
-from ._watching import Watching
+from ._watching import ClientWatches
 
 
 class Nothing(Enum):
@@ -89,7 +89,7 @@ async def open_client(
     *,
     fast: bool = True,
     courtesy: bool = True,
-    encrypt: Connect | None = None,
+    encrypt: ClientHandshake | None = None,
     pinned: tuple[bytes, Epoch] | None = None,
 ) -> AsyncIterator[Client]:
     """Open a client for an ``async with`` block. The arguments are those of :class:`Client`.
@@ -150,13 +150,13 @@ class Client:
         *,
         fast: bool = True,
         courtesy: bool = True,
-        encrypt: Connect | None = None,
+        encrypt: ClientHandshake | None = None,
         pinned: tuple[bytes, Epoch] | None = None,
     ) -> None:
         self.cluster = Cluster(addresses, nursery, rng, self._links_changed, encrypt, pinned)
         self._ballots = Ballots(self.cluster.me)
         self.rounds = Rounds(self.cluster, self._ballots, rng, timeout, nursery, fast=fast)
-        self.watching = Watching(self.cluster, self.rounds, timeout, nursery)
+        self.watching = ClientWatches(self.cluster, self.rounds, timeout, nursery)
         self.timeout = timeout
         self._thread = get_ident()  # identifies the `trio.run`, which outlives the open client
         self._clock = trio.lowlevel.current_clock()  # cached, because every call reads it
@@ -390,7 +390,7 @@ class Client:
             return await self._with_latest(call.key, done.result, call.deadline)
         return done.result
 
-    async def _finish(self, call: Call) -> Done[Any] | Outcome:
+    async def _finish(self, call: Call) -> Done[Any] | CallStatus:
         """Repeat a read that has ended ``UNFINISHED``, now with permission to write.
 
         Finishing another client's version is a write, so it needs the key lock. The read starts

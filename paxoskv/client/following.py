@@ -38,7 +38,7 @@ _FEED_WAIT: Final = 0.005  # seconds to wait for changes between two pages of th
 _Found: TypeAlias = Latest | ProtocolError
 
 
-class Following:
+class ClientPrefixWatch:
     """Produces the updates of the keys with a prefix, for one caller at a time.
 
     A cancelled or failed call loses nothing. Between calls there is no cost, once the lookups that

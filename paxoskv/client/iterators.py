@@ -14,7 +14,7 @@ from ..paxos.messages import NO_TOP
 from ..paxos.operation import VALUE, VERSION, Known, Latest
 from ..values import to_entry
 from .client import Client
-from .following import Following
+from .following import ClientPrefixWatch
 
 
 class Watch(AsyncIterator[Entry]):
@@ -61,7 +61,7 @@ class PrefixWatch(AsyncIterator[Entry]):
 
     def __init__(self, client: Client, prefix: str) -> None:
         self._client = client
-        self._following = Following(client, prefix)
+        self._following = ClientPrefixWatch(client, prefix)
         self._buffered: deque[tuple[str, Latest | ProtocolError]] = deque()
         self._waiting = trio.Lock()  # several tasks may share the iterator
 

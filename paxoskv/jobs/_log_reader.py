@@ -160,7 +160,7 @@ class LogReader:
                 return
             host.write_cursor(member, page.cursor)
         progress.checkpoint = page.checkpoint
-        if page.is_saved:
+        if page.is_durable:
             progress.goal = min(progress.goal, page.end)
         is_valid, is_listing = page.cursor.epoch == self._epoch, page.cursor.after is not None
         progress.is_done = is_valid and not is_listing and page.cursor.offset >= progress.goal

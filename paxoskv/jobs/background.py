@@ -20,7 +20,7 @@ import trio
 from ..acceptor.host import Host
 from ..client.client import Client, open_client
 from ..limits import CATCH_UP_CHECK_INTERVAL, DEFAULT_TIMEOUT
-from ..wire.tls import Connect
+from ..wire.tls import ClientHandshake
 from ._retry import FAILURES, repeat
 from .catchup import catch_up, probe
 from .expiry import expire
@@ -57,7 +57,7 @@ class Background:
         jobs: Sequence[Job] = JOBS,
         rng: Random | None = None,
         *,
-        encrypt: Connect | None = None,
+        encrypt: ClientHandshake | None = None,
     ) -> None:
         self.removed = trio.Event()
         self._host = host

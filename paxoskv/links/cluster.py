@@ -24,7 +24,7 @@ from ..paxos.requests import Array
 from ..wire.codec import to_array
 from ..wire.greeting import Greeting
 from ..wire.messages import AnyRequest
-from ..wire.tls import Connect
+from ..wire.tls import ClientHandshake
 from ._discovery import Candidate, Discovery, other_acceptor, other_cluster
 from .link import GreetingHandler, Link
 from .pending import Frame, Pending
@@ -57,7 +57,7 @@ class Cluster:
         nursery: trio.Nursery,
         rng: Random,
         changed: Callable[[], None],
-        encrypt: Connect | None = None,
+        encrypt: ClientHandshake | None = None,
         pinned: tuple[bytes, Epoch] | None = None,
     ) -> None:
         self.me = new_id()

@@ -37,7 +37,7 @@ from ..paxos.messages import AcceptorId
 from ..paxos.requests import Array
 from ..wire.epochs import encode_notice
 from ..wire.greeting import LOWEST, Greeting
-from ..wire.tls import Connect
+from ..wire.tls import ClientHandshake
 from ._connection import BROKEN, ClientConnection
 from ._dial import Dialer
 from ._handshake import Greeted, receive_greeting
@@ -88,7 +88,7 @@ class Link:
         on_epoch: Callable[[bytes, Epoch], None],
         changed: Callable[[], None],
         rng: Random,
-        encrypt: Connect | None = None,
+        encrypt: ClientHandshake | None = None,
     ) -> None:
         self.addresses = [address]
         self.reached = address

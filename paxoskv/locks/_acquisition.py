@@ -36,7 +36,7 @@ def renewal_time(lease: Lease) -> float:
     return lease.until - (leases.RELIABLE - RENEW_AFTER) * lease.ttl
 
 
-class State(Enum):
+class AcquisitionState(Enum):
     """The states of an acquisition, in order. ``HOLDING`` may be skipped."""
 
     NEW = auto()
@@ -93,7 +93,7 @@ class Acquisition(ABC):
     ) -> None:
         self.on_interrupt: Callable[[], object] = lambda: None
         self.scope = trio.CancelScope()
-        self.state = State.NEW
+        self.state = AcquisitionState.NEW
         self.proposed = self.freed = False
         self.subject = subject
         self.restore = restore
@@ -126,9 +126,9 @@ class Acquisition(ABC):
         if self._agent is not None:
             raise RuntimeError("an acquisition is acquired once; make a new one")
         await trio.lowlevel.checkpoint_if_cancelled()
-        if self.state is State.NEW:
+        if self.state is AcquisitionState.NEW:
             self._agent = self._manager.agent(self.subject, self._new_agent)
-            self.state = State.WAITING
+            self.state = AcquisitionState.WAITING
             self._agent.add(self)
         try:
             await self._wait()
@@ -157,7 +157,7 @@ class Acquisition(ABC):
     @trio.lowlevel.enable_ki_protection
     def abandon(self) -> None:
         """End the wait or the block; the client cleans up in the background. Idempotent."""
-        if self.state is State.ENDED:
+        if self.state is AcquisitionState.ENDED:
             return
         if self._held is None:
             self._error = self._error or trio.ClosedResourceError(f"{self} is no longer wanted")
@@ -167,14 +167,14 @@ class Acquisition(ABC):
             self._held._until = -math.inf
             self.scope.deadline = math.inf
             self._wakeup.cancel()
-        self.state = State.ENDED
+        self.state = AcquisitionState.ENDED
         if self._agent is not None:
             self._agent.withdraw(self)
 
     @property
     def lost(self) -> bool:
         """Whether the lease was lost permanently before the block ended. Thread-safe."""
-        expired = self.state is State.HOLDING and leases.now() >= self._until
+        expired = self.state is AcquisitionState.HOLDING and leases.now() >= self._until
         return self._lost or (expired and not self.restore)
 
     def would_deadlock_on(self, other: Acquisition) -> bool:
@@ -198,7 +198,9 @@ class Acquisition(ABC):
     @property
     def wants_lease(self) -> bool:
         """Whether it is waiting for a lease, or holds one that is not lost."""
-        return self.state is State.WAITING or (self.state is State.HOLDING and not self.lost)
+        return self.state is AcquisitionState.WAITING or (
+            self.state is AcquisitionState.HOLDING and not self.lost
+        )
 
     @property
     def due(self) -> bool:
@@ -227,7 +229,7 @@ class Acquisition(ABC):
         token = self._manager.client.cluster.token_base + ver
         if self._held is None:
             self._held = Held(self._description, token, lease.until)
-            self.state = State.HOLDING
+            self.state = AcquisitionState.HOLDING
             self._decided.set()
             self._manager.nursery.start_soon(self._watch_clock)
         elif restored or self._held.lost:
@@ -238,13 +240,13 @@ class Acquisition(ABC):
 
     def fail(self, error: Exception) -> None:
         """End the wait with an error. Do nothing unless it is waiting."""
-        if self.state is State.WAITING:
+        if self.state is AcquisitionState.WAITING:
             self._error = error
             self.abandon()
 
     def lose(self) -> None:
         """Mark the lease as lost and interrupt the block, if one is running."""
-        if self.state is State.HOLDING:
+        if self.state is AcquisitionState.HOLDING:
             assert self._held is not None
             self._lost = True
             self._held._until = min(self._until, leases.now())
@@ -252,7 +254,7 @@ class Acquisition(ABC):
 
     def interrupt(self) -> None:
         """Ask the block to stop, if one is running."""
-        if self.state is State.HOLDING and not self._interrupted:
+        if self.state is AcquisitionState.HOLDING and not self._interrupted:
             self._interrupted = True
             self.scope.cancel()
             self.on_interrupt()

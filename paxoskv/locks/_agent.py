@@ -21,7 +21,7 @@ from ..client.client import NOTHING, Client, Computed
 from ..errors import PaxosKVError, Unavailable
 from ..paxos.messages import NO_TOP
 from ..paxos.operation import VALUE, VERSION, Known
-from ._acquisition import Acquisition, State
+from ._acquisition import Acquisition, AcquisitionState
 
 CLOSE_TIMEOUT: Final = 2.0
 """Seconds that a closing client waits for blocks to end and clean up."""
@@ -122,7 +122,7 @@ class Agent(ABC, Generic[AcquisitionT]):
             self.done.set()
             self.stop()
 
-    def _in_state(self, state: State) -> list[AcquisitionT]:
+    def _in_state(self, state: AcquisitionState) -> list[AcquisitionT]:
         return [each for each in self.acquisitions if each.state is state]
 
     # --- the task ----------------------------------------------------------------------------
@@ -132,7 +132,7 @@ class Agent(ABC, Generic[AcquisitionT]):
         failed = False
         with self._lifetime:
             while not self._lifetime.cancel_called:
-                waiters = self._in_state(State.WAITING)
+                waiters = self._in_state(AcquisitionState.WAITING)
                 deadline = trio.current_time() + self._client.timeout
                 try:
                     await self._step(waiters, failed=failed)
@@ -146,7 +146,7 @@ class Agent(ABC, Generic[AcquisitionT]):
         if failed:
             # Propose nothing until a quorum answers, or an outage would pile up clean-ups.
             await self._client.get(self._key)
-        elif self._in_state(State.ENDED) or self._has_work():
+        elif self._in_state(AcquisitionState.ENDED) or self._has_work():
             await self._write(waiters)
         else:
             with trio.CancelScope() as self._idle:
@@ -181,7 +181,7 @@ class Agent(ABC, Generic[AcquisitionT]):
             each.freed = True
 
     def _compute(self, latest: Known | None) -> Computed:
-        self._base, self._ending = latest, self._in_state(State.ENDED)
+        self._base, self._ending = latest, self._in_state(AcquisitionState.ENDED)
         value = self._next_value(value_of(latest))
         if value is NOTHING and self._is_in_doubt(latest):
             value = value_of(latest)  # fill the version, so the failed proposal cannot win later

@@ -10,7 +10,7 @@ from ..client.client import NOTHING, Client, Computed
 from ..leases import alike, bare, lease_of, leased
 from ..paxos.operation import Known
 from ..values import decode_value, encode_value
-from ._acquisition import Acquisition, State
+from ._acquisition import Acquisition, AcquisitionState
 from ._agent import Agent, LeaseManager, value_of, version_of
 from ._block import Block
 
@@ -75,7 +75,10 @@ class KeepAgent(Agent[Keeper]):
         def is_intact(keeper: Keeper) -> bool:
             return same or (value is None and keeper.restore)
 
-        holding, waiting = self._in_state(State.HOLDING), self._in_state(State.WAITING)
+        holding, waiting = (
+            self._in_state(AcquisitionState.HOLDING),
+            self._in_state(AcquisitionState.WAITING),
+        )
         self._refusal = self._check(value) if waiting else None
         self._freeing = [each for each in self._ending if is_intact(each)]
         self._replaced = [each for each in holding if not is_intact(each)]

@@ -26,7 +26,7 @@ from ..leases import Lease, lease_of, leased
 from ..paxos.messages import NO_TOP
 from ..paxos.operation import Known
 from ..values import encode_value
-from ._acquisition import Acquisition, State, renewal_time
+from ._acquisition import Acquisition, AcquisitionState, renewal_time
 from ._agent import Agent, LeaseManager, value_of, version_of
 from ._block import Block
 from ._queue import MAX_QUEUE, Queue, new_contender, offer_of, owner_of, to_queue
@@ -84,7 +84,11 @@ class Contender(Acquisition):
         An offer that is due for renewal is not used, and the agent writes a new lease instead. So
         a block starts with no less time left than any running block has before a renewal.
         """
-        if self.state is not State.WAITING or lease is None or lease != lease_of(offer_of(self.id)):
+        if (
+            self.state is not AcquisitionState.WAITING
+            or lease is None
+            or lease != lease_of(offer_of(self.id))
+        ):
             return
         if leases.now() < renewal_time(lease):
             self.grant_lease(ver, lease)
@@ -96,7 +100,7 @@ class Contender(Acquisition):
         began = trio.current_time()
         with trio.move_on_after(self.wait):
             await self._decided.wait()
-        if self.state is not State.WAITING:
+        if self.state is not AcquisitionState.WAITING:
             return
         assert self._agent is not None
         self.overdue = True
@@ -124,8 +128,14 @@ class LockAgent(Agent[Contender]):
         first = self._first(self._queue)
         return (
             (first is not None and first.due)
-            or any(each.overdue or not each.attempted for each in self._in_state(State.WAITING))
-            or any(each is not first and not each.lost for each in self._in_state(State.HOLDING))
+            or any(
+                each.overdue or not each.attempted
+                for each in self._in_state(AcquisitionState.WAITING)
+            )
+            or any(
+                each is not first and not each.lost
+                for each in self._in_state(AcquisitionState.HOLDING)
+            )
             or self._next_queue(self._queue) != self._queue
         )
 
@@ -135,8 +145,8 @@ class LockAgent(Agent[Contender]):
 
     def _next_queue(self, queue: Queue) -> Queue:
         """Return the queue with ended and overdue contenders removed, and new ones appended."""
-        waiting = self._in_state(State.WAITING)
-        ended = {each.id for each in self._in_state(State.ENDED)}
+        waiting = self._in_state(AcquisitionState.WAITING)
+        ended = {each.id for each in self._in_state(AcquisitionState.ENDED)}
         overdue = {each.id for each in waiting if each.overdue}
         present = {*queue}
         staying = [each for each in queue if each not in ended]
@@ -169,13 +179,13 @@ class LockAgent(Agent[Contender]):
     def _apply_result(self, latest: Known | None, waiters: list[Contender]) -> None:
         is_lock = self._observe(latest)
         first, listed = self._first(self._queue), {*self._queue}
-        for each in self._in_state(State.HOLDING):
+        for each in self._in_state(AcquisitionState.HOLDING):
             if each is not first:
                 each.lose()
         for each in waiters:
             each.attempted = True
             refused = not is_lock or (each.overdue and each.id not in listed)
-            if refused and each.state is State.WAITING:
+            if refused and each.state is AcquisitionState.WAITING:
                 each.fail(LockTimeout(self._key, each.wait) if is_lock else _no_lock(self._key))
                 self._remove(each)
         if self._leasing is not None:
@@ -189,7 +199,7 @@ class LockAgent(Agent[Contender]):
         A version usually removes at most one contender, so this skips as many versions as there are
         contenders ahead. Some remove several, so it skips for ``MAX_SKIP_TIME`` at most.
         """
-        if not self._in_state(State.WAITING):
+        if not self._in_state(AcquisitionState.WAITING):
             await trio.sleep_forever()
         own = {each.id for each in self.acquisitions}
         ahead = next((at for at, each in enumerate(self._queue) if each in own), 0)

@@ -24,7 +24,7 @@ from .reader import Finder, Reader
 from .requests import ACCEPT, FETCH, FIND, KIND, READ, SCAN, SURVEY, Array, implicit_reply
 
 
-class Call:
+class BatchedCall:
     """A call, as the acceptors see it.
 
     Args:
@@ -52,7 +52,7 @@ _current_request: Final = attrgetter("request")
 Step: TypeAlias = Outcome[Any] | ProtocolError | None
 """What a call does next. None: the call is done, and all replies were implicit."""
 
-Steps: TypeAlias = dict[Call, Step]
+Steps: TypeAlias = dict[BatchedCall, Step]
 
 
 def operation_of(
@@ -99,7 +99,7 @@ class Round:
     __slots__ = ("_ballots", "_me", "calls", "quorums", "requests", "responded", "slow_path")
 
     def __init__(
-        self, calls: Sequence[Call], me: bytes, quorums: Quorums, ballots: Ballots
+        self, calls: Sequence[BatchedCall], me: bytes, quorums: Quorums, ballots: Ballots
     ) -> None:
         self.calls = calls
         self.requests = [call.request or () for call in calls]
@@ -167,7 +167,7 @@ class Round:
                     steps[call] = error
         return steps
 
-    def part(self, call: Call) -> None:
+    def part(self, call: BatchedCall) -> None:
         """Move a call that is about to end to the slow path, so its outcome can be determined."""
         for index, each in enumerate(self.calls):
             if each is call:

@@ -22,7 +22,7 @@ from ..acceptor.answers import Answer
 from ..acceptor.counters import Reason
 from ..acceptor.failures import FATAL
 from ..acceptor.host import Host
-from ..acceptor.watches import ClientWatches
+from ..acceptor.watches import ConnectionWatches
 from ..acceptor.writer_queues import Waiter
 from ..errors import ProtocolError, StoreError
 from ..limits import (
@@ -43,7 +43,7 @@ from ..wire.frames import FrameBuffer, encode_farewell, encode_replies
 from ..wire.greeting import LOWEST, decode_hello, encode_greeting
 from ..wire.messages import Follow, Forget, Turn, Watch
 from ..wire.stream import Stream
-from ..wire.tls import Accept, begins_tls
+from ..wire.tls import ServerHandshake, begins_tls
 from ._sender import Sender
 
 
@@ -51,7 +51,7 @@ class Owner(Protocol):
     """What a connection needs from its :class:`.Server`."""
 
     host: Host
-    encrypt: Accept | None
+    encrypt: ServerHandshake | None
 
     def hold(self, connection: Connection, size: int) -> None:
         """Account for ``size`` more bytes that a connection holds in memory."""
@@ -91,7 +91,7 @@ class Connection:
         self._buffered = 0  # the bytes in the buffer, as last counted in `held`
         self._client = b""  # the client's id, once its hello has arrived
         self._epoch = self._host.membership.epoch  # the latest epoch sent to the client
-        self._watches: ClientWatches | None = None  # created by the client's first watch
+        self._watches: ConnectionWatches | None = None  # created by the client's first watch
         self._began = trio.current_time()  # of the incomplete frame; progress moves it forward
         self._reporting = False  # whether `_report_progress` runs
 
@@ -286,7 +286,7 @@ class Connection:
             return waiter is not None
         if isinstance(request, Watch | Follow) and not host.can_reply(request):
             if self._watches is None:
-                self._watches = ClientWatches(host.watches)
+                self._watches = ConnectionWatches(host.watches)
                 nursery.start_soon(self._answer_watches, self._watches)
             return self._watches.add(answer.number, request)
         if isinstance(request, Forget) and self._watches is not None:
@@ -318,7 +318,7 @@ class Connection:
         await waiter.wait()
         await self._sender.send_lazily(lambda: b"".join(self._host.pieces(answer, self._client)))
 
-    async def _answer_watches(self, watches: ClientWatches) -> None:
+    async def _answer_watches(self, watches: ConnectionWatches) -> None:
         """Answer the client's watches as they fire."""
         while True:
             await self._answer_watch(*await watches.next())

@@ -27,7 +27,7 @@ from ..limits import (
     MIN_IDLE_TIME,
 )
 from ..wire.stream import Stream
-from ..wire.tls import Accept
+from ..wire.tls import ServerHandshake
 from ._connection import Connection
 
 logger: Final = logging.getLogger("paxoskv.acceptor.server")
@@ -87,7 +87,7 @@ class Server:
     """
 
     def __init__(
-        self, host: Host, connections: int = MAX_CONNECTIONS, encrypt: Accept | None = None
+        self, host: Host, connections: int = MAX_CONNECTIONS, encrypt: ServerHandshake | None = None
     ) -> None:
         self.host = host
         self.encrypt = encrypt

@@ -154,14 +154,14 @@ class LogPage(NamedTuple):
         cursor: where the reader continues once it has learned these entries.
         end: the offset at which the log ends.
         checkpoint: the number of the requested checkpoint; None: the acceptor keeps no log.
-        is_saved: whether that checkpoint is durable, so that its entries are before ``end``.
+        is_durable: whether that checkpoint is durable, so that its entries are before ``end``.
     """
 
     entries: bytes
     cursor: Cursor
     end: int
     checkpoint: int | None
-    is_saved: bool
+    is_durable: bool
 
 
 class Unanimous(NamedTuple):

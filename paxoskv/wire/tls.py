@@ -24,9 +24,9 @@ from .certificates import Credentials, client_context
 from .stream import Stream
 
 __all__ = [
-    "Accept",
     "Certificates",
-    "Connect",
+    "ClientHandshake",
+    "ServerHandshake",
     "accept",
     "begins_tls",
     "client_context",
@@ -37,10 +37,10 @@ __all__ = [
 
 logger: Final = logging.getLogger(__name__)
 
-Connect: TypeAlias = Callable[[Stream, str], Awaitable[Stream]]
+ClientHandshake: TypeAlias = Callable[[Stream, str], Awaitable[Stream]]
 """Wraps a new outgoing connection in TLS, as :func:`connect` does."""
 
-Accept: TypeAlias = Callable[[Stream], Awaitable[Stream]]
+ServerHandshake: TypeAlias = Callable[[Stream], Awaitable[Stream]]
 """Wraps a newly accepted connection in TLS, as :func:`accept` does."""
 
 _CLIENT_HELLO_TIMEOUT: Final = 1.0
@@ -135,7 +135,7 @@ class Certificates:
         return stream
 
 
-def connecting(context: ssl.SSLContext | None) -> Connect | None:
+def connecting(context: ssl.SSLContext | None) -> ClientHandshake | None:
     """Return the function that encrypts a client's connections; None if there is no context.
 
     Raises:

@@ -114,7 +114,7 @@ class Statement(NamedTuple):
     said: Said | None
 
 
-class World:
+class Oracle:
     """What clients have proposed, what of it is chosen, and what the acceptor has told them.
 
     Attributes:
@@ -182,7 +182,7 @@ class World:
                 said = Said(dropped=True) if gone else Said(*key.register(ver))
                 self.check(Statement(name, key.top, ver, said))
 
-    def hear(self, statement: Statement) -> None:
+    def record(self, statement: Statement) -> None:
         """Keep what the acceptor has told."""
         key, top, ver, now = statement
         self._tops[key] = max(top, self._tops[key])
@@ -240,14 +240,14 @@ class Client:
     """A client that sends any frames that the rules allow.
 
     Args:
-        world: where it lives.
+        oracle: where it lives.
         me: its id.
     """
 
-    def __init__(self, world: World, me: bytes) -> None:
+    def __init__(self, oracle: Oracle, me: bytes) -> None:
         self.me = me
-        self._world = world
-        self._rng = world.rng
+        self._oracle = oracle
+        self._rng = oracle.rng
         self._count = 0  # of frames and proposals
         self._ballot = 0  # the highest that it has used
         self._sent: list[tuple[int, list[Array], bytes]] = []
@@ -277,19 +277,19 @@ class Client:
             return True
         _, key, ver, n, owner, serial, value, _ = request
         proposal = Proposal(ProposalId(owner or self.me, serial), value)
-        return self._world.choose(key, ver, Ballot(n, self.me) if n else FAST, proposal)
+        return self._oracle.choose(key, ver, Ballot(n, self.me) if n else FAST, proposal)
 
     def _request(self) -> Array:
-        rng, world = self._rng, self._world
+        rng, oracle = self._rng, self._oracle
         key = rng.choice(KEYS)
-        ver = max(0, world.latest[key] + rng.choice((-3, -2, -1, 0, 0, 1, 1, 1)))
+        ver = max(0, oracle.latest[key] + rng.choice((-3, -2, -1, 0, 0, 1, 1, 1)))
         kind = rng.choice((ACCEPT, ACCEPT, ACCEPT, ACCEPT, PREPARE, COMMIT, READ, FIND, SCAN))
         if kind == ACCEPT:
             return self._accept(key, ver)
         if kind == PREPARE:
             self._ballot += rng.randint(0, 1)
             return PREPARE, key, ver, self._ballot + 1
-        if kind == COMMIT and (proposal := world.chosen.get((key, ver))):
+        if kind == COMMIT and (proposal := oracle.chosen.get((key, ver))):
             (owner, serial), value = proposal
             commit = COMMIT, key, ver, None if owner == self.me else owner, serial
             return (*commit, value) if rng.random() < 0.4 else commit
@@ -300,8 +300,8 @@ class Client:
         return READ, key, ver
 
     def _accept(self, key: str, ver: int) -> Array:
-        rng, world = self._rng, self._world
-        world.latest[key] = max(ver, world.latest[key])
+        rng, oracle = self._rng, self._oracle
+        oracle.latest[key] = max(ver, oracle.latest[key])
         self._count += 1
         value = rng.choice((None, b"v", b"v", bytes(200)))
         proposal = Proposal(ProposalId(self.me, self._count), value)
@@ -309,12 +309,12 @@ class Client:
         if rng.random() < 0.3:
             self._ballot += 1
             ballot, append = Ballot(self._ballot, self.me), rng.random() < 0.3
-            others = [each for them in world.asked[key, ver].values() for each, _ in them]
-            if (key, ver) in world.chosen:
-                proposal = world.chosen[key, ver]
+            others = [each for them in oracle.asked[key, ver].values() for each, _ in them]
+            if (key, ver) in oracle.chosen:
+                proposal = oracle.chosen[key, ver]
             elif others and rng.random() < 0.7:
                 proposal = min(others)
-        world.asked[key, ver][ballot].add((proposal, append))
+        oracle.asked[key, ver][ballot].add((proposal, append))
         (owner, serial), value = proposal
         return ACCEPT, key, ver, ballot.n, owner, serial, value, append
 
@@ -330,8 +330,8 @@ class History:
         self.events: Counter[str] = Counter()
         self._rng = rng = Random(seed)
         self._disk = Disk(rng, 12 * PAGE, self._interrupt)
-        self._world = World(rng)
-        self._clients = [Client(self._world, each) for each in CLIENTS]
+        self._oracle = Oracle(rng)
+        self._clients = [Client(self._oracle, each) for each in CLIENTS]
         self._full = False  # whether the store has no room
         self._danger = 0.0  # the chance that something fails at an access to the disk
         self._power = rng.choice((0.0, 0.7))  # the chance that a kill is a power cut
@@ -374,7 +374,7 @@ class History:
             self._danger = self._rng.choice((0.0, 0.002, 0.02))
             try:
                 acceptor = Host(IDENTITY, self, keep=self._rng.randint(1, 4))
-                self._world.check_all(acceptor.acceptor)
+                self._oracle.check_all(acceptor.acceptor)
                 await self._live(acceptor)
             except BaseException as error:  # noqa: BLE001 - errors of all tasks
                 self._end(error)
@@ -422,25 +422,25 @@ class History:
         for index, request in enumerate(requests):
             if request[0] not in (FIND, SCAN) and index not in late and index not in replies:
                 replies[index] = implicit_reply(request)
-        told = self._check(requests, replies, me)
+        reported = self._check(requests, replies, me)
         for piece in acceptor.pieces(answer, me):
             _, replies, _ = open_replies(piece[4:])
-            told += self._check(requests, {at: replies[at] for at in late & {*replies}}, me)
+            reported += self._check(requests, {at: replies[at] for at in late & {*replies}}, me)
             if answer.needs_sync:
                 await acceptor.durable(me)
-            for statement in told:
-                self._world.hear(statement)
-            told = []
+            for statement in reported:
+                self._oracle.record(statement)
+            reported = []
             await trio.sleep(self._rng.choice((0, 0, 0.01, 0.1)))
 
     def _check(
         self, requests: Sequence[Array], replies: Mapping[int, Reply], me: bytes
     ) -> list[Statement]:
         """Check replies that were just made, and return what they say."""
-        told = [each for at in replies for each in statements(requests[at], replies[at], me)]
-        for statement in told:
-            self._world.check(statement)
-        return told
+        reported = [each for at in replies for each in statements(requests[at], replies[at], me)]
+        for statement in reported:
+            self._oracle.check(statement)
+        return reported
 
 
 @contextmanager

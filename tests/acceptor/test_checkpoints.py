@@ -88,7 +88,7 @@ async def test_r12_each_flush_that_hangs_is_explained_after_a_while(
         await client.ask(accept("bar"))
 
 
-async def test_clients_hear_the_current_reason_and_the_log_each_cause_once(
+async def test_clients_get_the_current_reason_and_the_log_each_cause_once(
     disk: SlowDisk, acceptor: Serving, autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
 ) -> None:
     disk.fail()
@@ -142,7 +142,9 @@ async def test_r1_a_stop_that_fails_loses_nothing(disk: SlowDisk, access: str) -
     assert [name for name, key in keys.after("", "") if key.register(0).voted] == names
 
 
-async def test_a_stop_saves_nothing_from_memory_after_the_disk_has_failed(disk: SlowDisk) -> None:
+async def test_a_stop_checkpoints_nothing_from_memory_after_the_disk_has_failed(
+    disk: SlowDisk,
+) -> None:
     host = Host(IDENTITY, disk)
     disk.fail("write")
     with pytest.raises(StoreError):

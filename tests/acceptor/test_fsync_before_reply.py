@@ -68,7 +68,9 @@ COMMIT = Commit(FOO, P.id, None)
 pytestmark = pytest.mark.usefixtures("small_journal")
 
 
-async def test_a_vote_is_not_told_before_it_is_on_disk(disk: SlowDisk, acceptor: Serving) -> None:
+async def test_a_vote_is_not_reported_before_it_is_on_disk(
+    disk: SlowDisk, acceptor: Serving
+) -> None:
     client = await acceptor.connect()
     disk.hold()
     await client.send(ACCEPT)
@@ -101,7 +103,7 @@ async def test_no_reply_shows_what_another_client_wrote_and_is_not_on_disk(
     assert await writer.replies(ACCEPT) == [Voted(0)]
 
 
-async def test_what_is_on_disk_is_told_at_once(disk: SlowDisk, acceptor: Serving) -> None:
+async def test_what_is_on_disk_is_reported_at_once(disk: SlowDisk, acceptor: Serving) -> None:
     client = await acceptor.connect()
     disk.hold()
     looks = Read(FOO), Find("foo", 1), Scan("", "")
@@ -135,7 +137,7 @@ async def test_a_read_waits_for_a_commit_that_comes_with_it(
     assert await client.is_silent()
 
 
-async def test_the_next_client_in_line_learns_at_once_what_is_chosen(
+async def test_the_next_client_in_the_queue_learns_at_once_what_is_chosen(
     disk: SlowDisk, acceptor: Serving
 ) -> None:
     """That is on the disks of the acceptors that voted for it."""
@@ -201,7 +203,7 @@ async def test_the_second_part_of_a_long_answer_waits_as_well(
 # --- A disk that fails ---------------------------------------------------------------------
 
 
-async def test_after_a_write_that_failed_nothing_is_told_from_memory(
+async def test_after_a_write_that_failed_nothing_is_reported_from_memory(
     disk: SlowDisk, acceptor: Serving, autojump_clock: MockClock
 ) -> None:
     writer, reader = await acceptor.connect(), await acceptor.connect()
@@ -227,7 +229,7 @@ async def test_after_a_write_that_failed_nothing_is_told_from_memory(
     assert acceptor.host.acceptor.missed_unknown, "nobody repeats the commits that it forgot"
 
 
-async def test_the_rest_of_a_long_answer_is_not_told_after_a_failure(
+async def test_the_rest_of_a_long_answer_is_not_sent_after_a_failure(
     disk: SlowDisk, acceptor: Serving, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The disk fails and works again while the first part is sent."""
@@ -313,7 +315,7 @@ async def test_a_store_without_room_is_waited_out(
     assert len(caplog.records) == 3
 
 
-async def test_acceptors_with_the_same_requests_save_at_different_moments(
+async def test_acceptors_with_the_same_requests_checkpoint_at_different_moments(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.undo()
@@ -331,7 +333,7 @@ async def test_acceptors_with_the_same_requests_save_at_different_moments(
     assert 500 < min(moments) < max(moments) <= 1000
 
 
-async def test_who_writes_while_all_is_saved_waits_for_that(
+async def test_who_writes_while_all_is_checkpointed_waits_for_that(
     disk: SlowDisk, acceptor: Serving, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Between two turns, only so many requests may change something."""

@@ -63,7 +63,7 @@ def size_of(directory: Path) -> int:
     return sum(table.stat().st_size for table in directory.glob("store/*.sst"))
 
 
-async def test_an_idle_acceptor_stops_visiting_saved_keys_that_are_deleted(
+async def test_an_idle_acceptor_stops_visiting_checkpointed_keys_that_are_deleted(
     directory: Path, opened: list[Keys]
 ) -> None:
     names = [f"jobs/{number:02}" for number in range(20)]

@@ -12,7 +12,7 @@ from trio.testing import wait_all_tasks_blocked
 
 from paxoskv._base.identity import Address, new_cluster
 from paxoskv.acceptor.host import Host
-from paxoskv.acceptor.watches import ClientWatches
+from paxoskv.acceptor.watches import ConnectionWatches
 from paxoskv.limits import KIB, MIB
 from paxoskv.paxos.messages import (
     NO_TOP,
@@ -48,7 +48,7 @@ class Client:
         arrays = [to_array(request, ME) for request in requests]
         await self._stream.send_all(encode_requests(number, arrays))
 
-    async def hear(self) -> tuple[int, Reply | None]:
+    async def receive(self) -> tuple[int, Reply | None]:
         """Return the number of the next answer, and its first reply."""
         with trio.fail_after(10):
             while (payload := next(self._answers, None)) is None:
@@ -87,12 +87,12 @@ async def test_a_watch_is_answered_once_a_newer_version_is_known(host: Host) -> 
         for ver, answered in ((0, [0]), (2, []), (1, []), (5, [1])):
             await host.learn([commit("foo", ver)])
             for number in answered:
-                assert await client.hear() == (
+                assert await client.receive() == (
                     number,
                     LatestChosen(ver, commit("foo", ver).proposal),
                 )
         await client.say(3, Watch("foo", 4))
-        assert (await client.hear())[0] == 3, "it is known already"
+        assert (await client.receive())[0] == 3, "it is known already"
         assert host.watches.keys() == {"bar"}
 
 
@@ -101,7 +101,7 @@ async def test_a_watch_that_the_client_forgets_is_answered_too(host: Host) -> No
         await client.say(0, Watch("foo", NO_TOP))
         await client.say(1, Forget(0))
         await client.say(2, Forget(7))
-        answers = dict([await client.hear() for _ in range(3)])
+        answers = dict([await client.receive() for _ in range(3)])
         assert answers[0] == NOTHING
         assert answers.keys() == {0, 1, 2}
         assert not host.watches
@@ -120,7 +120,7 @@ async def test_a_client_that_is_gone_watches_nothing(host: Host) -> None:
 
 async def test_a_frame_that_is_taken_while_its_connection_ends_leaves_no_watch(host: Host) -> None:
     """The task that answers watches may end before the one that receives frames."""
-    watches = ClientWatches(host.watches)
+    watches = ConnectionWatches(host.watches)
     watches.close()
     assert not watches.add(0, Watch("foo", NO_TOP))
     assert host.watches.count == 0
@@ -132,14 +132,14 @@ async def test_a_follow_that_is_forgotten_has_no_gap_however_busy_other_keys_wer
     monkeypatch.setattr("paxoskv.acceptor._feed.MAX_FEED_KEYS", 4)
     async with connected(host) as client:
         await client.say(0, Follow("a/", b"", 0))
-        _, first = await client.hear()
+        _, first = await client.receive()
         assert isinstance(first, Changes)
         await client.say(1, Follow("a/", first.incarnation, first.offset))
         await client.say(2)
-        await client.hear()
+        await client.receive()
         await host.learn([commit(f"b/{number}", 0) for number in range(10)])
         await client.say(3, Forget(1))
-        answers = dict([await client.hear() for _ in range(2)])
+        answers = dict([await client.receive() for _ in range(2)])
         assert answers[1] == Changes(first.incarnation, first.offset + 10, ())
 
 
@@ -150,14 +150,14 @@ async def test_r12_if_there_are_too_many_the_next_is_answered_at_once(
     async with connected(host) as client, connected(host) as other:
         for number in range(3):
             await client.say(number, Watch("foo", NO_TOP))
-        assert await client.hear() == (2, NOTHING)
+        assert await client.receive() == (2, NOTHING)
         await other.say(0, Watch("foo", NO_TOP))
-        assert await other.hear() == (0, NOTHING)
+        assert await other.receive() == (0, NOTHING)
         await client.say(3, Forget(0))
-        assert {(await client.hear())[0], (await client.hear())[0]} == {0, 3}
+        assert {(await client.receive())[0], (await client.receive())[0]} == {0, 3}
         await other.say(1, Watch("foo", NO_TOP))
         await host.learn([commit("foo", 0)])
-        assert (await other.hear())[0] == 1
+        assert (await other.receive())[0] == 1
 
 
 async def test_r12_ten_thousand_watches_take_little_memory(host: Host) -> None:
@@ -190,5 +190,5 @@ async def test_r12_a_client_that_does_not_read_its_news_holds_little(host: Host)
         finally:
             tracemalloc.stop()
         assert held < 8 * MIB
-        heard = {(await client.hear())[0] for _ in range(100)}
-        assert heard == {*range(100)}
+        received = {(await client.receive())[0] for _ in range(100)}
+        assert received == {*range(100)}

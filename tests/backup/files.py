@@ -6,7 +6,7 @@ import io
 from typing import NamedTuple
 
 from paxoskv import KV
-from paxoskv.backup.file import Guarantee, Item, Reader, Summary, Writer
+from paxoskv.backup.file import BackupEntry, BackupReader, BackupWriter, Guarantee, Summary
 from paxoskv.backup.online import back_up
 
 CLUSTER = b"c" * 16
@@ -19,10 +19,10 @@ class Contents(NamedTuple):
     summary: Summary
 
 
-def make(items: list[Item], token_base: int = 0) -> bytes:
+def make(items: list[BackupEntry], token_base: int = 0) -> bytes:
     """Return a backup with these entries."""
     file = io.BytesIO()
-    writer = Writer(file)
+    writer = BackupWriter(file)
     writer.begin(CLUSTER, token_base)
     for item in items:
         writer.add(*item)
@@ -32,7 +32,7 @@ def make(items: list[Item], token_base: int = 0) -> bytes:
 
 def read(data: bytes) -> Contents:
     """Read a backup."""
-    reader = Reader(io.BytesIO(data), "FILE")
+    reader = BackupReader(io.BytesIO(data), "FILE")
     latest: dict[str, tuple[int, bytes | None]] = {}
     for batch in reader.batches():
         for key, ver, value in batch:
@@ -43,7 +43,7 @@ def read(data: bytes) -> Contents:
     return Contents(latest, reader.summary)
 
 
-class Recording(Writer):
+class Recording(BackupWriter):
     """A writer to memory that also remembers which keys are uncertain."""
 
     def __init__(self) -> None:

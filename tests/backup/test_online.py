@@ -14,7 +14,7 @@ from paxoskv.paxos.requests import SCAN
 from paxoskv.values import encode_value
 
 from ..client.network import ROUND_TRIP, STRANGER
-from ..members.world import at, world_of
+from ..members.lettered import at, lettered_cluster
 from .files import Recording
 
 KEYS = [f"key{number:02}" for number in range(40)]
@@ -44,32 +44,36 @@ async def pages_read(member, count):
 
 @pytest.mark.parametrize("fault", ["stop", "freeze"])
 async def test_with_a_member_down_and_another_behind(autojump_clock, fault):
-    async with world_of() as world, open_kv(at("abc")) as kv:
-        world["b"].stop()
+    async with lettered_cluster() as nodes, open_kv(at("abc")) as kv:
+        nodes["b"].stop()
         expected = await fill(kv)
         await kv.delete("key07")
-        world["b"].start()
-        getattr(world["a"], fault)()
+        nodes["b"].start()
+        getattr(nodes["a"], fault)()
         latest, summary = await Recording().back_up(kv)
     assert latest == expected | {"key07": (1, None)}
     assert (summary.guarantee, summary.uncertain) == (Guarantee.SNAPSHOT, 0)
 
 
 async def test_without_a_quorum_there_is_no_backup(autojump_clock):
-    async with world_of() as world, open_kv(at("abc")) as kv:
-        world.stop("ab")
+    async with lettered_cluster() as nodes, open_kv(at("abc")) as kv:
+        nodes.stop("ab")
         with pytest.raises(Unavailable):
             await Recording().back_up(kv)
 
 
 async def test_a_key_that_is_written_after_it_was_read_is_read_again(autojump_clock):
     async def write():
-        await pages_read(world["a"], 3)
+        await pages_read(nodes["a"], 3)
         await kv.put("key00", "first")
         await kv.put("key39", "second")
 
-    async with world_of() as world, open_kv(at("abc")) as kv, trio.open_nursery() as nursery:
-        world["c"].stop()
+    async with (
+        lettered_cluster() as nodes,
+        open_kv(at("abc")) as kv,
+        trio.open_nursery() as nursery,
+    ):
+        nodes["c"].stop()
         await fill(kv)
         nursery.start_soon(write)
         latest, summary = await Recording().back_up(kv)
@@ -79,15 +83,15 @@ async def test_a_key_that_is_written_after_it_was_read_is_read_again(autojump_cl
 
 
 async def test_a_vote_that_was_passed_over_cannot_choose_anything_later(autojump_clock):
-    async with world_of("abcde") as world, open_kv(at("abcde")) as kv:
+    async with lettered_cluster("abcde") as nodes, open_kv(at("abcde")) as kv:
         await kv.put("foo", 0)
-        world["d"].delay = world["e"].delay = 1.2 * ROUND_TRIP  # too slow to be witnesses
-        await world["a"].ask(vote_for("foo", 3, "low"))
-        await world["a"].ask(vote_for("foo", 5, "high"))
+        nodes["d"].delay = nodes["e"].delay = 1.2 * ROUND_TRIP  # too slow to be witnesses
+        await nodes["a"].ask(vote_for("foo", 3, "low"))
+        await nodes["a"].ask(vote_for("foo", 5, "high"))
         latest, _ = await Recording().back_up(kv)
         assert latest == {"foo": (0, encode_value(0))}
         for ver in (3, 5):
-            (reply,) = await world["b"].ask(vote_for("foo", ver, "late"))
+            (reply,) = await nodes["b"].ask(vote_for("foo", ver, "late"))
             assert isinstance(reply, Refusal)
 
 
@@ -100,7 +104,7 @@ async def test_it_ends_although_a_writer_never_does(autojump_clock, monkeypatch,
             while True:
                 await other.put("busy", "again")
 
-    async with world_of(), open_kv(at("abc")) as kv, trio.open_nursery() as nursery:
+    async with lettered_cluster(), open_kv(at("abc")) as kv, trio.open_nursery() as nursery:
         expected = await fill(kv)
         nursery.start_soon(write)
         await trio.sleep(0.01)
@@ -119,11 +123,15 @@ async def test_it_ends_although_a_writer_never_does(autojump_clock, monkeypatch,
 async def test_it_starts_over_once_if_a_witness_restarts(autojump_clock, restarts, guarantee):
     async def restart():
         for _ in range(restarts):
-            await pages_read(world["a"], 3)
-            world.restart("a")
+            await pages_read(nodes["a"], 3)
+            nodes.restart("a")
 
-    async with world_of() as world, open_kv(at("abc")) as kv, trio.open_nursery() as nursery:
-        world["c"].stop()
+    async with (
+        lettered_cluster() as nodes,
+        open_kv(at("abc")) as kv,
+        trio.open_nursery() as nursery,
+    ):
+        nodes["c"].stop()
         expected = await fill(kv)
         nursery.start_soon(restart)
         latest, summary = await Recording().back_up(kv)

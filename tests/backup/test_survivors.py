@@ -44,7 +44,7 @@ def chosen(key, ver, letter):
     return Commit(Instance(key, ver), proposal(letter).id, proposal(letter))
 
 
-async def hear(path, *requests, then=None):
+async def deliver(path, *requests, then=None):
     """Let an acceptor answer requests and enter an epoch, and stop it as a kill would."""
     with hold_directory(path) as held, closing(held.disk()) as disk:
         host = Host(held.identity, disk)
@@ -69,9 +69,9 @@ async def test_each_key_is_as_the_best_informed_survivor_knew_it(tmp_path):
     a, b, c, _, _ = new_directories(tmp_path / "old", 5)
     keys = "newer", "known", "ballot", "frequent"
     newer, known, ballot, frequent = keys
-    await hear(a, chosen(newer, 1, "x"), vote(known, 0, "x", 9), vote(frequent, 0, "x"))
-    await hear(b, vote(newer, 2, "y"), vote(ballot, 0, "x"), vote(frequent, 0, "y"))
-    await hear(c, chosen(known, 0, "y"), vote(ballot, 0, "y", 1), vote(frequent, 0, "y"))
+    await deliver(a, chosen(newer, 1, "x"), vote(known, 0, "x", 9), vote(frequent, 0, "x"))
+    await deliver(b, vote(newer, 2, "y"), vote(ballot, 0, "x"), vote(frequent, 0, "y"))
+    await deliver(c, chosen(known, 0, "y"), vote(ballot, 0, "y", 1), vote(frequent, 0, "y"))
     before = fingerprint(tmp_path / "old")
     done = back_up(tmp_path / "file", a, b, c, a)
     latest, summary = read((tmp_path / "file").read_bytes())
@@ -85,7 +85,7 @@ async def test_each_key_is_as_the_best_informed_survivor_knew_it(tmp_path):
 async def test_a_removed_member_is_named_and_its_void_votes_do_not_count(tmp_path):
     (path,) = new_directories(tmp_path / "old", 1)
     without_it = Epoch(2, (Member(b"n" * 16, Address("127.0.0.1", 9)),))
-    await hear(path, chosen("foo", 0, "x"), vote("foo", 1, "y"), then=without_it)
+    await deliver(path, chosen("foo", 0, "x"), vote("foo", 1, "y"), then=without_it)
     assert "was removed" in back_up(tmp_path / "file", path).error
     assert read((tmp_path / "file").read_bytes()).latest == {"foo": (0, b"x")}
 

@@ -206,7 +206,7 @@ def test_another_thread_may_end_the_block(paxoskv_cluster: LocalCluster) -> None
 
 
 @pytest.mark.parametrize("api", [sync])
-def test_only_the_request_that_held_a_lock_hears_of_its_loss(kv: sync.KV, other: sync.KV) -> None:
+def test_only_the_request_that_held_a_lock_learns_of_its_loss(kv: sync.KV, other: sync.KV) -> None:
     def dependency() -> Iterator[Held]:
         with lock as held:
             yield held
@@ -389,7 +389,7 @@ def lose(kv: sync.KV, cluster: LocalCluster, call: Callable[[], object]) -> None
         lambda _: None,
     ],
 )
-def test_a_thread_that_lost_its_lock_is_told_by_its_next_call_or_at_the_end(
+def test_a_thread_that_lost_its_lock_is_notified_by_its_next_call_or_at_the_end(
     paxoskv_cluster: LocalCluster, call: Callable[[sync.KV], object]
 ) -> None:
     with sync.open_kv(paxoskv_cluster.addresses, timeout=30) as kv:
@@ -401,7 +401,7 @@ def test_a_thread_that_lost_its_lock_is_told_by_its_next_call_or_at_the_end(
 @pytest.mark.parametrize(
     "wait", [lambda kv: [*kv.watch("bar")], lambda kv: kv.lock("taken").__enter__()]
 )
-def test_a_thread_that_waits_is_told_at_once(
+def test_a_thread_that_waits_is_notified_at_once(
     paxoskv_cluster: LocalCluster, wait: Callable[[sync.KV], object]
 ) -> None:
     def work() -> None:

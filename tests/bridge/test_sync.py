@@ -18,7 +18,7 @@ from outcome import Value
 
 import paxoskv
 from paxoskv import Entry
-from paxoskv._bridge.portal import Call, Portal
+from paxoskv._bridge.portal import Portal, PortalCall
 from paxoskv.sync import KV, LocalCluster, open_kv
 from tests.waiting import eventually
 
@@ -159,15 +159,15 @@ def test_ctrl_c_ends_an_update_in_its_function(kv: KV) -> None:
     assert kv.put("a", 1) == Entry("a", 0, 1)
 
 
-class Heard(Call[int]):
+class Recorded(PortalCall[int]):
     """A call whose caller only takes note of what it is told."""
 
     def __init__(self, portal: Portal[None]) -> None:
         super().__init__(portal)
-        self.told: list[object] = []
+        self.messages: list[object] = []
 
     def send(self, message: object) -> None:
-        self.told.append(message)
+        self.messages.append(message)
 
 
 async def five(_: None) -> int:
@@ -177,9 +177,9 @@ async def five(_: None) -> int:
 
 def test_a_call_that_is_cancelled_as_it_ends_harms_no_other() -> None:
     def cancel_as_it_ends() -> None:
-        first, second = Heard(portal), Heard(portal)
+        first, second = Recorded(portal), Recorded(portal)
         first.begin(lambda _: first.ask("go on?"))
-        trio.run(eventually, lambda: first.told)
+        trio.run(eventually, lambda: first.messages)
         together = threading.Lock()
         with together:
             portal.soon(together.acquire)
@@ -187,8 +187,8 @@ def test_a_call_that_is_cancelled_as_it_ends_harms_no_other() -> None:
             first.cancel()
             second.begin(five)
         portal.soon(together.release)
-        trio.run(eventually, lambda: second.told)
-        assert second.told == [Value(5)]
+        trio.run(eventually, lambda: second.messages)
+        assert second.messages == [Value(5)]
 
     portal = Portal(nullcontext())
     for _ in range(20):  # trio shuffles the tasks that can go on

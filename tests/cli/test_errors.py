@@ -121,7 +121,9 @@ def start(*args: str, **files: Any) -> subprocess.CompletedProcess[bytes]:
 @pytest.mark.parametrize(
     ("args", "code"), [(["nonsense"], 2), (["serve", "somewhere"], 6), (["--version"], 0)]
 )
-def test_the_exit_code_is_right_even_if_nobody_can_be_told(args: Sequence[str], code: int) -> None:
+def test_the_exit_code_is_right_even_if_nothing_can_be_printed(
+    args: Sequence[str], code: int
+) -> None:
     with FULL.open("w") as full:
         assert start(*COMMAND, *args, stdout=subprocess.DEVNULL, stderr=full).returncode == code
 
@@ -129,7 +131,7 @@ def test_the_exit_code_is_right_even_if_nobody_can_be_told(args: Sequence[str], 
 @pytest.mark.processes
 @pytest.mark.skipif(not FULL.exists(), reason="only Linux has a full device")
 @pytest.mark.parametrize("where", ["2>/dev/full", "2>&1 >/dev/null | true"])
-def test_a_missing_key_has_its_exit_code_even_if_nobody_can_be_told(
+def test_a_missing_key_has_its_exit_code_even_if_nothing_can_be_printed(
     paxoskv_cluster: LocalCluster, where: str
 ) -> None:
     get = f"{' '.join(COMMAND)} get foo --cluster {paxoskv_cluster.addresses[0]}"

@@ -300,7 +300,7 @@ def test_the_package_shows_what_is_public_and_nothing_else() -> None:
     assert all(hasattr(paxoskv, name) for name in dir(paxoskv))
 
 
-def test_a_client_without_trio_is_told_so(nobody: str) -> None:
+def test_a_client_without_trio_gets_an_error(nobody: str) -> None:
     async def main() -> None:
         async with open_kv([nobody]):
             pass
@@ -312,7 +312,7 @@ def test_a_client_without_trio_is_told_so(nobody: str) -> None:
 # --- versions that were dropped (R9) -----------------------------------------------------------
 
 
-async def test_r9_old_versions_are_dropped_and_whoever_asks_for_them_is_told_the_latest() -> None:
+async def test_r9_old_versions_are_dropped_and_whoever_asks_for_them_gets_the_latest() -> None:
     """The error has the latest version, even if the acceptors do not know yet that it is chosen."""
     async with (
         open_local_cluster() as cluster,

@@ -18,7 +18,7 @@ from paxoskv.wire.messages import PASS, TURN, Turn
 
 from .network import ROUND_TRIP, Member, network
 from .test_rounds import addresses, trips, warm
-from .test_turns import keeper_of, meet_a_stranger
+from .test_turns import coordinator_of, meet_a_stranger
 
 
 class Steps(trio.abc.Instrument):
@@ -149,7 +149,7 @@ async def test_a_queued_write_costs_one_round_and_two_frames_to_the_coordinator(
         for member in members:
             frames = Counter(tuple(kind for kind, *_ in each.requests) for each in member.frames)
             expected = {(ACCEPT,)}
-            if member is keeper_of(members, "foo"):
+            if member is coordinator_of(members, "foo"):
                 expected |= {(TURN,), (COMMIT, PASS)}
             assert frames.keys() == expected
             assert all(abs(count - len(ended)) <= 1 for count in frames.values())
@@ -169,7 +169,7 @@ async def test_a_turn_has_a_time_slice_or_three_rounds_but_is_never_long(
     autojump_clock: MockClock, round_trip: float, writes: int
 ) -> None:
     async with network() as members, writers(members, 2, round_trip):
-        coordinator = keeper_of(members, "foo")
+        coordinator = coordinator_of(members, "foo")
         await trio.sleep(30 * round_trip)
         kinds = [kind for kind, *_ in coordinator.requests if kind in {ACCEPT, PASS}]
     passes = [index for index, kind in enumerate(kinds) if kind == PASS]
@@ -184,7 +184,7 @@ async def test_a_long_queue_notices_a_frozen_coordinator_as_soon_as_a_short_one(
     async with network() as members, writers(members, 12) as ended:
         await trio.sleep(10 * ROUND_TRIP)  # a turn takes 9, with two writes
         await trio.sleep_until(ended[-1] + (9 + offset) * ROUND_TRIP)
-        keeper_of(members, "foo").freeze()
+        coordinator_of(members, "foo").freeze()
         await trio.sleep(0.1)
         ended.append(trio.current_time())
         assert max(after - before for before, after in pairwise(ended)) < 35 * ROUND_TRIP
@@ -194,7 +194,7 @@ async def test_a_queue_that_moves_does_not_probe_its_next_coordinator_all_at_onc
     autojump_clock: MockClock,
 ) -> None:
     async with network() as members, writers(members, 12, ROUND_TRIP):
-        keeper_of(members, "foo").stop()
+        coordinator_of(members, "foo").stop()
         await trio.sleep(12 * ROUND_TRIP)
         assert sum(each.requests.count([TURN, "foo"]) for each in members) >= 11
         probes = [
@@ -209,13 +209,13 @@ async def test_a_queue_that_moves_does_not_probe_its_next_coordinator_all_at_onc
 async def test_a_turn_is_not_extended_on_the_slow_path(autojump_clock: MockClock) -> None:
     """Every write takes two rounds, so the others wait long enough as it is."""
     async with network() as members, writers(members, 2, 1.5 * ROUND_TRIP) as ended:
-        coordinator = keeper_of(members, "foo")
+        coordinator = coordinator_of(members, "foo")
         next(each for each in members if each is not coordinator).stop()
         await trio.sleep(60 * ROUND_TRIP)
         assert coordinator.requests.count([PASS, "foo"]) >= len(ended) - 3 > 5
 
 
-async def test_a_watcher_hears_of_each_queued_write_at_once(autojump_clock: MockClock) -> None:
+async def test_a_watcher_learns_of_each_queued_write_at_once(autojump_clock: MockClock) -> None:
     async with (
         network() as members,
         open_kv(addresses(members)) as kv,
@@ -235,7 +235,7 @@ async def test_a_watcher_hears_of_each_queued_write_at_once(autojump_clock: Mock
 async def test_a_pass_waits_for_a_connection(autojump_clock: MockClock) -> None:
     """If it were dropped, the next writer would have to wait until the turn times out."""
     async with network() as members, open_kv(addresses(members)) as kv:
-        coordinator = keeper_of(members, "foo")
+        coordinator = coordinator_of(members, "foo")
         await meet_a_stranger(kv, coordinator)
 
         def disconnect(_: object) -> None:

@@ -70,7 +70,7 @@ async def cancelled_at(step: int, call: Callable[[], Awaitable[object]]) -> bool
 
 
 @pytest.mark.parametrize(
-    "case", sample(["alone", "one is away", "a duel", "in line", "left open"], ["alone", "in line"])
+    "case", sample(["alone", "one is away", "a duel", "queued", "left open"], ["alone", "queued"])
 )
 @pytest.mark.parametrize("call", ["put", "propose", "get"])
 async def test_a_call_that_is_cancelled_anywhere_leaves_nothing_behind(
@@ -78,7 +78,7 @@ async def test_a_call_that_is_cancelled_anywhere_leaves_nothing_behind(
 ) -> None:
     """It asks nothing more, no task stays, and the next calls do as if it had never been made.
 
-    "in line": another call of the client writes the key. "left open": a writer that is gone has
+    "queued": another call of the client writes the key. "left open": a writer that is gone has
     left a single vote.
     """
     async with (
@@ -99,7 +99,7 @@ async def test_a_call_that_is_cancelled_anywhere_leaves_nothing_behind(
                 await members[1].ask(Accept(Instance(key, 0), Ballot(1, STRANGER), proposal))
             args = {"put": (key, "mine"), "propose": (key, 0, "mine"), "get": (key,)}[call]
             async with trio.open_nursery() as nursery:
-                if other := {"a duel": rival, "in line": kv}.get(case):
+                if other := {"a duel": rival, "queued": kv}.get(case):
                     nursery.start_soon(other.propose, key, 0, "rival")
                     await trio.lowlevel.checkpoint()
                 was_cancelled = await cancelled_at(step, partial(getattr(kv, call), *args))

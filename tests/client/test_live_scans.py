@@ -37,7 +37,7 @@ from paxoskv.paxos.scanner import Scanner
 from paxoskv.storage.keys import Keys
 from paxoskv.wire import greeting
 
-from ..members.world import at, world_of
+from ..members.lettered import at, lettered_cluster
 from .network import STRANGER, Member
 from .test_watch_prefix import FAR, SOON, commit, followed, rest
 
@@ -143,20 +143,20 @@ async def test_deleted_keys_take_no_round_and_no_bytes(autojump_clock: MockClock
 async def test_a_member_that_lags_neither_revives_nor_hides_a_key(
     autojump_clock: MockClock, change: bool
 ) -> None:
-    async with world_of("abc") as world, open_kv(at("abc")) as kv:
+    async with lettered_cluster("abc") as nodes, open_kv(at("abc")) as kv:
         for key in "a/deleted", "a/again", "a/kept":
             await kv.put(key, "old")
         await kv.delete("a/again")
         await trio.sleep(SOON)
-        world.stop("c")
+        nodes.stop("c")
         await kv.delete("a/deleted")
         for key in "a/again", "a/new":
             await kv.put(key, "new")
         await trio.sleep(SOON)
         if change:
-            await world.change("abc", "acd")
-        world["c"].start()
-        world.stop("a")
+            await nodes.change("abc", "acd")
+        nodes["c"].start()
+        nodes.stop("a")
         async with open_kv(at("cd" if change else "bc")) as other:
             expected = {"a/again": "new", "a/kept": "old", "a/new": "new"}
             assert await listed(other) == expected
@@ -224,7 +224,7 @@ async def test_a_new_key_comes_although_each_wait_is_shorter_than_its_look_up(
         assert found == [written]
 
 
-async def test_a_watch_tells_each_deletion_that_it_missed_in_a_gap(
+async def test_a_watch_reports_each_deletion_that_it_missed_in_a_gap(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("paxoskv.paxos.keyspace.MAX_PAGE_KEYS", 2)

@@ -19,7 +19,7 @@ from paxoskv.paxos.requests import SCAN
 from paxoskv.wire.messages import FOLLOW, FORGET, WATCH
 from tests.tiers import sample
 
-from ..members.world import at, world_of
+from ..members.lettered import at, lettered_cluster
 from .network import ROUND_TRIP, Member
 
 WINDOW = 8
@@ -55,45 +55,45 @@ async def test_r12_watches_that_are_cancelled_together_are_all_forgotten(
     autojump_clock: MockClock, kind: str
 ) -> None:
     many = 2 * MAX_UNANSWERED_FRAMES
-    async with world_of() as world, open_kv(at("abc")) as kv:
+    async with lettered_cluster() as nodes, open_kv(at("abc")) as kv:
         async with trio.open_nursery() as nursery:
             for number in range(many):
                 nursery.start_soon(anext, watch_of(kv, kind, f"{number}/"))
             await trio.sleep(1)
-            assert held(world.values()) == [many] * 3
+            assert held(nodes.values()) == [many] * 3
             nursery.cancel_scope.cancel()
         await trio.sleep(1)
-        assert held(world.values()) == [0] * 3
-        assert [len(member.tried) for member in world.values()] == [1] * 3
+        assert held(nodes.values()) == [0] * 3
+        assert [len(member.tried) for member in nodes.values()] == [1] * 3
 
 
 @pytest.mark.parametrize("kind", ["key", "prefix"])
 async def test_r12_an_acceptor_that_missed_the_news_forgets_the_watch(
     autojump_clock: MockClock, kind: str
 ) -> None:
-    async with world_of() as world, open_kv(at("abc")) as kv:
+    async with lettered_cluster() as nodes, open_kv(at("abc")) as kv:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(anext, watch_of(kv, kind, "foo"))
             await trio.sleep(1)
-            del world.net.at[world["c"].identity.address]  # for new connections
+            del nodes.net.at[nodes["c"].identity.address]  # for new connections
             async with open_kv(at("ab")) as other:
                 await other.put("foo", 0)
-        assert held(world.values()) == [0, 0, 1]
+        assert held(nodes.values()) == [0, 0, 1]
         await trio.sleep(1)
-        assert held(world.values()) == [0] * 3
+        assert held(nodes.values()) == [0] * 3
 
 
 async def test_a_forget_that_meets_a_new_epoch_is_sent_again(autojump_clock: MockClock) -> None:
-    async with world_of() as world, open_kv(at("abc")) as kv:
+    async with lettered_cluster() as nodes, open_kv(at("abc")) as kv:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(anext, kv.watch("foo"))
             await trio.sleep(1)
-            first = world["a"].host.membership.epoch
-            world["a"].host.enter(first._replace(number=2))  # the client has not heard of it yet
+            first = nodes["a"].host.membership.epoch
+            nodes["a"].host.enter(first._replace(number=2))  # the client has not heard of it yet
             nursery.cancel_scope.cancel()
         await trio.sleep(1)
-        assert held(world.values()) == [0] * 3
-        assert sum(request[0] == FORGET for request in world["a"].requests) == 2
+        assert held(nodes.values()) == [0] * 3
+        assert sum(request[0] == FORGET for request in nodes["a"].requests) == 2
 
 
 @pytest.mark.parametrize("seed", sample(range(4), [1]))
@@ -104,7 +104,7 @@ async def test_r12_however_watches_end_nothing_is_left_of_them(
     rng = Random(seed)
     letters = "abc"
     before = subscriptions()
-    async with world_of(letters) as world, open_kv(at(letters), timeout=TIMEOUT) as kv:
+    async with lettered_cluster(letters) as nodes, open_kv(at(letters), timeout=TIMEOUT) as kv:
 
         async def watch() -> None:
             entries = watch_of(kv, rng.choice(["key", "prefix"]), f"{rng.randrange(20)}/")
@@ -121,7 +121,7 @@ async def test_r12_however_watches_end_nothing_is_left_of_them(
                 for task in [watch] * rng.choice([1, 3 * WINDOW]) + [write] * 3:
                     nursery.start_soon(task)
                 await trio.sleep(rng.choice([ROUND_TRIP, 0.01, 0.3]))
-                member = world[rng.choice(letters)]
+                member = nodes[rng.choice(letters)]
                 # Later connections last, for their end would clean up by itself.
                 match rng.choice(["delay", "full", "members", *(["cut", "outage"] * (step < 5))]):
                     case "delay":
@@ -132,16 +132,16 @@ async def test_r12_however_watches_end_nothing_is_left_of_them(
                         member.host.watches.count -= MAX_WATCHES
                     case "members":
                         old, letters = letters, letters[:2] + chr(ord(letters[2]) + 1)
-                        await world.change(old, letters)
+                        await nodes.change(old, letters)
                     case "cut":
                         member.cut()
                     case "outage":
-                        world.stop(letters[:2])
+                        nodes.stop(letters[:2])
                         await trio.sleep(1.5 * TIMEOUT)
                         for letter in letters:
-                            world[letter].start()
+                            nodes[letter].start()
         await trio.sleep(20)
-        assert not any(held(world.values()))
+        assert not any(held(nodes.values()))
         assert subscriptions() <= before
 
 
@@ -157,10 +157,10 @@ async def test_r12_watches_that_begin_together_take_turns_and_hold_up_no_call(
         begun.append(await anext(entries))
         await anext(entries)
 
-    async with world_of("a") as world, open_kv(at("a"), timeout=5 * far) as kv:
+    async with lettered_cluster("a") as nodes, open_kv(at("a"), timeout=5 * far) as kv:
         for number in range(many):
             await kv.set(f"{number}/", 0, 0)
-        member = world["a"]
+        member = nodes["a"]
         member.delay = far
         async with trio.open_nursery() as nursery:
             for number in range(many):
@@ -186,8 +186,8 @@ async def test_without_a_quorum_watches_that_wait_for_their_turn_raise_in_time(
         with pytest.raises(Unavailable):
             await anext(watch_of(kv, kind, f"{number}/"))
 
-    async with world_of() as world:
-        world.stop("ab")
+    async with lettered_cluster() as nodes:
+        nodes.stop("ab")
         async with open_kv(at("abc"), timeout=TIMEOUT) as kv:
             with trio.fail_after(2.1 * TIMEOUT):
                 async with trio.open_nursery() as nursery:

@@ -214,8 +214,8 @@ async def test_no_client_is_beaten_for_ever(
     assert min(won) > 50 / len(fast)
 
 
-def keeper_of(members: list[Member], key: str) -> Member:
-    """Return the acceptor that keeps the line for a key."""
+def coordinator_of(members: list[Member], key: str) -> Member:
+    """Return the acceptor that keeps the queue for a key."""
     by_id = sorted(members, key=lambda member: member.identity.acceptor)
     return by_id[crc32(key.encode()) % len(members)]
 
@@ -253,7 +253,7 @@ async def longest_put(
 async def test_whoever_is_frozen_writers_of_a_key_wait_less_than_25_ms(
     autojump_clock: MockClock,
 ) -> None:
-    """That holds for the acceptor that keeps the line, too."""
+    """That holds for the acceptor that keeps the queue, too."""
     for index in range(3):
         async with network() as members:
             assert await longest_put(members, members[index].freeze) < 0.025
@@ -261,75 +261,77 @@ async def test_whoever_is_frozen_writers_of_a_key_wait_less_than_25_ms(
             assert await longest_put(members, members[index].stop) < 0.025
 
 
-async def meet_a_stranger(kv: KV, keeper: Member) -> None:
-    """Give a stranger the turn for "foo", and let a client notice. Its next put waits in line."""
+async def meet_a_stranger(kv: KV, coordinator: Member) -> None:
+    """Give a stranger the turn for "foo", and let a client notice, so that its next put queues."""
     await kv.put("foo", 0)
-    await keeper.ask(Turn("foo"))
+    await coordinator.ask(Turn("foo"))
     await kv.put("foo", 1)
 
 
-async def test_who_waits_in_line_goes_on_at_once_if_the_keeper_dies(
+async def test_who_waits_in_the_queue_goes_on_at_once_if_the_coordinator_dies(
     autojump_clock: MockClock,
 ) -> None:
     async with network() as members, open_kv(addresses(members)) as kv:
-        keeper = keeper_of(members, "foo")
-        await meet_a_stranger(kv, keeper)
+        coordinator = coordinator_of(members, "foo")
+        await meet_a_stranger(kv, coordinator)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(kv.put, "foo", 2)
             await trio.sleep(0.7 * TURN_TIME)
-            keeper.stop()
+            coordinator.stop()
             died = trio.current_time()
         assert ROUND_TRIP < trio.current_time() - died < 5 * ROUND_TRIP
-        others = [each for each in members if each is not keeper]
+        others = [each for each in members if each is not coordinator]
         assert [TURN, "foo"] in others[0].requests + others[1].requests, "or all would duel"
 
 
 async def test_a_call_that_is_cancelled_gives_up_its_place(autojump_clock: MockClock) -> None:
     async with network() as members, open_kv(addresses(members)) as kv:
-        keeper = keeper_of(members, "foo")
-        await meet_a_stranger(kv, keeper)
+        coordinator = coordinator_of(members, "foo")
+        await meet_a_stranger(kv, coordinator)
         with trio.move_on_after(3 * ROUND_TRIP) as waiting:
             await kv.put("foo", 2)
         assert waiting.cancelled_caught
         await trio.sleep(ROUND_TRIP)
         with trio.fail_after(5 * ROUND_TRIP):
-            await keeper.ask(Turn("foo"))  # the stranger goes to the end of the line
+            await coordinator.ask(Turn("foo"))  # the stranger goes to the end of the queue
 
 
-async def test_a_call_that_waits_in_line_ends_with_its_client(autojump_clock: MockClock) -> None:
+async def test_a_call_that_waits_in_the_queue_ends_with_its_client(
+    autojump_clock: MockClock,
+) -> None:
     async def put() -> None:
         with pytest.raises(trio.ClosedResourceError):
             await kv.put("foo", 2)
 
     async with network() as members:
         async with trio.open_nursery() as nursery, open_kv(addresses(members)) as kv:
-            await meet_a_stranger(kv, keeper_of(members, "foo"))
+            await meet_a_stranger(kv, coordinator_of(members, "foo"))
             nursery.start_soon(put)
             await trio.sleep(0.7 * TURN_TIME)
             closed = trio.current_time()
         assert trio.current_time() - closed < 3 * ROUND_TRIP
 
 
-async def test_a_turn_goes_back_to_a_keeper_that_was_late_meanwhile(
+async def test_a_turn_goes_back_to_a_coordinator_that_was_late_meanwhile(
     autojump_clock: MockClock,
 ) -> None:
     async with network() as members, open_kv(addresses(members)) as kv:
-        keeper = keeper_of(members, "foo")
-        await meet_a_stranger(kv, keeper)
-        await kv.update("foo", lambda _: keeper.freeze())
-        keeper.thaw()
+        coordinator = coordinator_of(members, "foo")
+        await meet_a_stranger(kv, coordinator)
+        await kv.update("foo", lambda _: coordinator.freeze())
+        coordinator.thaw()
         with trio.fail_after(5 * ROUND_TRIP):
-            await keeper.ask(Turn("foo"))
+            await coordinator.ask(Turn("foo"))
 
 
 async def test_a_client_that_does_not_use_its_turn_holds_up_others_for_a_moment_only(
     autojump_clock: MockClock,
 ) -> None:
     async with network() as members, open_kv(addresses(members)) as kv:
-        keeper = keeper_of(members, "foo")
+        coordinator = coordinator_of(members, "foo")
         await kv.put("foo", 0)
         for number in range(1, 4):
-            await keeper.ask(Turn("foo"))
+            await coordinator.ask(Turn("foo"))
             assert await kv.put("foo", number), "the votes say that another client has the turn"
             began = trio.current_time()
             await kv.put("foo", number)
@@ -337,21 +339,21 @@ async def test_a_client_that_does_not_use_its_turn_holds_up_others_for_a_moment_
             await trio.sleep(2 * CONTENTION_MEMORY)
 
 
-async def test_a_client_leaves_a_line_that_does_not_move(autojump_clock: MockClock) -> None:
+async def test_a_client_leaves_a_queue_that_does_not_move(autojump_clock: MockClock) -> None:
     """Many strangers wait there, and use no turn. Calls that do not write the key do not wait."""
     async with network() as members, open_kv(addresses(members)) as kv:
-        keeper = keeper_of(members, "foo")
+        coordinator = coordinator_of(members, "foo")
         await kv.put("foo", 0)
         async with trio.open_nursery() as nursery:
             for number in range(30):
-                nursery.start_soon(partial(keeper.ask, Turn("foo"), client=b"%16d" % number))
+                nursery.start_soon(partial(coordinator.ask, Turn("foo"), client=b"%16d" % number))
             await trio.sleep(5 * ROUND_TRIP)
             await kv.put("foo", 1)
             began = trio.current_time()
             nursery.start_soon(kv.put, "foo", 2)
             await trio.sleep(5 * ROUND_TRIP)
             await kv.put("bar", 0)
-            assert await kv.get("foo") == Entry("foo", 1, 1), "the put must wait in line"
+            assert await kv.get("foo") == Entry("foo", 1, 1), "the put must wait in the queue"
             assert trio.current_time() - began < 10 * ROUND_TRIP
             await trio.sleep(TURN_TIMEOUT)
             assert await kv.get("foo") == Entry("foo", 2, 2)
@@ -362,12 +364,12 @@ async def test_the_turn_goes_to_the_client_that_has_waited_longest(
     autojump_clock: MockClock,
 ) -> None:
     """It ends when the client has had it for too long. Who disconnects gives up its place."""
-    async with network(1) as (keeper,), trio.open_nursery() as nursery:
+    async with network(1) as (coordinator,), trio.open_nursery() as nursery:
         order: list[tuple[str, int]] = []
         began = trio.current_time()
 
         async def enter(name: str) -> None:
-            await keeper.ask(Turn("foo"), client=name.encode() * 16)
+            await coordinator.ask(Turn("foo"), client=name.encode() * 16)
             order.append((name, round((trio.current_time() - began) / TURN_TIME)))
 
         async with trio.open_nursery() as leaving:
@@ -382,27 +384,29 @@ async def test_the_turn_goes_to_the_client_that_has_waited_longest(
 async def test_a_client_that_has_connected_again_can_pass_on_its_turn(
     autojump_clock: MockClock,
 ) -> None:
-    async with network(1) as (keeper,):
-        await keeper.ask(Turn("foo"), client=b"a" * 16)
-        await keeper.ask(Pass("foo"), client=b"a" * 16)
+    async with network(1) as (coordinator,):
+        await coordinator.ask(Turn("foo"), client=b"a" * 16)
+        await coordinator.ask(Pass("foo"), client=b"a" * 16)
         began = trio.current_time()
-        await keeper.ask(Turn("foo"), client=b"b" * 16)
+        await coordinator.ask(Turn("foo"), client=b"b" * 16)
         assert trio.current_time() - began < TURN_TIME / 2
 
 
-async def test_r12_a_line_is_bounded_and_who_finds_no_place_does_not_wait(
+async def test_r12_a_queue_is_bounded_and_who_finds_no_place_does_not_wait(
     autojump_clock: MockClock,
 ) -> None:
-    async with network(1) as (keeper,), trio.open_nursery() as nursery:
+    async with network(1) as (coordinator,), trio.open_nursery() as nursery:
         for number in range(MAX_QUEUED_WRITERS + 1):
-            nursery.start_soon(partial(keeper.ask, Turn("foo"), client=b"%16d" % number))
+            nursery.start_soon(partial(coordinator.ask, Turn("foo"), client=b"%16d" % number))
         await trio.sleep(5 * ROUND_TRIP)
         with trio.fail_after(5 * ROUND_TRIP):
-            await keeper.ask(Turn("foo"))
+            await coordinator.ask(Turn("foo"))
         nursery.cancel_scope.cancel()
 
 
-async def test_without_courtesy_a_client_never_waits_in_line(autojump_clock: MockClock) -> None:
+async def test_without_courtesy_a_client_never_waits_in_the_queue(
+    autojump_clock: MockClock,
+) -> None:
     async with network() as members:
         await longest_put(members, lambda: None, courtesy=False)
         assert TURN not in {request[0] for member in members for request in member.requests}

@@ -70,7 +70,7 @@ def requests_of(member: Member, kind: int) -> list[object]:
     return [frame.number for frame in member.frames for each in frame.requests if each[0] == kind]
 
 
-async def test_an_update_that_may_free_a_lock_is_told_without_delay(
+async def test_an_update_that_may_free_a_lock_is_committed_without_delay(
     autojump_clock: MockClock,
 ) -> None:
     async with watched() as (_, kv, other):
@@ -194,7 +194,7 @@ async def test_it_is_enough_that_one_acceptor_knows_what_is_chosen(
         assert took <= 2 * ROUND_TRIP
 
 
-async def test_what_no_acceptor_was_told_of_is_found_all_the_same(
+async def test_what_no_acceptor_was_notified_of_is_found_all_the_same(
     autojump_clock: MockClock,
 ) -> None:
     async def write_and_fail() -> None:
@@ -271,7 +271,7 @@ async def test_one_acceptor_without_room_delays_no_entry(autojump_clock: MockClo
         assert took <= SOON
 
 
-async def test_news_that_all_acceptors_tell_costs_one_frame_for_each(
+async def test_news_that_all_acceptors_report_costs_one_frame_for_each(
     autojump_clock: MockClock,
 ) -> None:
     async with watched() as (members, kv, other):

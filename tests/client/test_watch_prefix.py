@@ -20,7 +20,7 @@ from paxoskv.paxos.requests import SCAN
 from paxoskv.values import encode_value
 from paxoskv.wire.messages import FOLLOW
 
-from ..members.world import at, world_of
+from ..members.lettered import at, lettered_cluster
 from .network import ROUND_TRIP, STRANGER, Member, network
 
 SOON = COMMIT_DELAY + 0.002 + 4 * ROUND_TRIP
@@ -169,15 +169,19 @@ async def test_keys_that_exist_come_although_a_near_member_always_has_news(
     autojump_clock: MockClock, far: float, trouble: str
 ) -> None:
     """All keys must be read at first, and again when two feeds are new. That takes far members."""
-    async with world_of("abc") as world, open_kv(at("abc")) as kv, trio.open_nursery() as nursery:
+    async with (
+        lettered_cluster("abc") as nodes,
+        open_kv(at("abc")) as kv,
+        trio.open_nursery() as nursery,
+    ):
 
         async def keep_busy() -> None:
             for ver in count():
-                await commit([world["a"]], "a/busy", ver)
+                await commit([nodes["a"]], "a/busy", ver)
                 await trio.sleep(far / 10)
 
         async def comes(key: str) -> None:
-            for letter, member in world.items():
+            for letter, member in nodes.items():
                 member.delay = ROUND_TRIP if letter == "a" else far
             with trio.fail_after(RECONNECT_MAX + 10 * far):
                 while (await anext(watch)).key != key:
@@ -186,18 +190,18 @@ async def test_keys_that_exist_come_although_a_near_member_always_has_news(
         await kv.put("a/first", 0)
         await trio.sleep(SOON)
         if trouble == "down":
-            world.stop("c")
+            nodes.stop("c")
         nursery.start_soon(keep_busy)
         watch = kv.watch_prefix("a/")
         await comes("a/first")
         if trouble in {"restarted", "replaced"}:
             if trouble == "replaced":
-                await world.change("abc", "ade")
+                await nodes.change("abc", "ade")
             others = "de" if trouble == "replaced" else "bc"
-            await commit([world[letter] for letter in others], "a/second", 0)
+            await commit([nodes[letter] for letter in others], "a/second", 0)
             for letter in others:
-                world[letter].host.watches.feed = None
-                world[letter].cut()
+                nodes[letter].host.watches.feed = None
+                nodes[letter].cut()
             await comes("a/second")
         nursery.cancel_scope.cancel()
 

@@ -174,7 +174,7 @@ async def test_three_healthy_members_log_nothing_and_read_no_keys(
         await trio.sleep(7)
         assert not cluster.take_requests(FIND, SCAN)
         page = cluster.members[0].host.reply(ReadLog(START, None))
-        assert (page.is_saved, page.end) == (True, 0)
+        assert (page.is_durable, page.end) == (True, 0)
 
 
 @small_disks
@@ -387,7 +387,7 @@ async def test_entries_are_served_only_once_they_are_durable(autojump_clock: Moc
             page = host.reply(ReadLog(START, None))
             disk.go_on()
             await trio.sleep(0.1)
-            assert (page.entries, page.is_saved) == (b"", False)
+            assert (page.entries, page.is_durable) == (b"", False)
             assert decode_entries(read(host, START).entries) == {"a": 0}
 
 

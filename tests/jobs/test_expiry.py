@@ -207,7 +207,7 @@ async def test_after_a_restart_the_time_begins_anew(autojump_clock: MockClock, d
 
 
 @pytest.mark.parametrize("ttl_before", [None, 10])
-async def test_a_value_expires_that_was_saved_before_its_commit_reached_the_journal(
+async def test_a_value_expires_that_was_checkpointed_before_its_commit_reached_the_journal(
     disk: Disk, ttl_before: int | None
 ) -> None:
     host = Host(IDENTITY, disk)
@@ -276,7 +276,7 @@ async def test_every_value_expires_though_too_many_others_are_renewed(
         nursery.cancel_scope.cancel()
 
 
-async def test_a_saved_timer_does_not_count_after_a_restart(
+async def test_a_stored_timer_does_not_count_after_a_restart(
     autojump_clock: MockClock, disk: Disk, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The clock of leases begins anew with the machine, so it may show anything."""

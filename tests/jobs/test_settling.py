@@ -70,7 +70,7 @@ async def settling(n: int) -> AsyncIterator[tuple[list[Member], KV, AsyncIterato
 
 
 @pytest.mark.parametrize("away", [None, 0, 1, 2])
-async def test_who_watches_is_told_what_a_lost_writer_has_written(
+async def test_who_watches_learns_what_a_lost_writer_has_written(
     autojump_clock: MockClock, away: int | None
 ) -> None:
     async with settling(3) as (members, _, watch):

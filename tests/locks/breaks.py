@@ -11,7 +11,7 @@ from paxoskv.acceptor.host import Host
 from paxoskv.jobs import expiry
 from paxoskv.leases import Lease
 from paxoskv.locks import Acquisition, Held, LeaseManager, _acquisition, _keep, _lock
-from paxoskv.locks._acquisition import State
+from paxoskv.locks._acquisition import AcquisitionState
 from paxoskv.locks._agent import Agent
 from paxoskv.locks._lock import Contender, LockAgent
 from paxoskv.locks._queue import offer_of
@@ -158,7 +158,7 @@ def _the_token_is_always_the_same(right: Any) -> Any:
 @_replaces(Contender, "accept_handoff")
 def _an_offer_counts_from_the_handoff(_: Any) -> Any:
     def broken(self: Contender, ver: int, lease: Lease) -> None:
-        if self.state is State.WAITING and lease == leases.lease_of(offer_of(self.id)):
+        if self.state is AcquisitionState.WAITING and lease == leases.lease_of(offer_of(self.id)):
             self.grant_lease(ver, _from_now(lease.ttl))
 
     return broken
@@ -203,7 +203,7 @@ def _a_release_is_taken_for_a_theft(_: Any) -> Any:
 def _closing_frees_what_blocks_still_hold(right: Any) -> Any:
     async def broken(self: LeaseManager) -> None:
         for each in self._acquisitions():
-            each.state = State.ENDED
+            each.state = AcquisitionState.ENDED
         for agent in self._agents.values():
             agent.wake()
         await right(self)

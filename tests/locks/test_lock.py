@@ -96,12 +96,12 @@ async def test_without_patience_a_lock_that_is_taken_is_left_alone(
         assert await other.latest("foo") == before
 
 
-@pytest.mark.parametrize("line", [[OTHER], [OTHER, ANOTHER]])
+@pytest.mark.parametrize("queued", [[OTHER], [OTHER, ANOTHER]])
 async def test_the_dead_hold_a_lock_for_one_ttl(
-    autojump_clock: MockClock, line: list[bytes]
+    autojump_clock: MockClock, queued: list[bytes]
 ) -> None:
     async with expiring() as (members, kv), clients(members, 1) as (other,):
-        await other.put("foo", line, ttl=10)
+        await other.put("foo", queued, ttl=10)
         began = trio.current_time()
         async with kv.lock("foo", ttl=60):
             assert 10 <= trio.current_time() - began <= 10 + SOON
@@ -110,7 +110,7 @@ async def test_the_dead_hold_a_lock_for_one_ttl(
 async def test_a_dead_waiter_holds_it_for_one_ttl(autojump_clock: MockClock) -> None:
     async with expiring() as (_, kv):
         async with kv.lock("foo", ttl=10):
-            await kv.update("foo", lambda line: [*line, OTHER], renew=False)
+            await kv.update("foo", lambda queued: [*queued, OTHER], renew=False)
         began = trio.current_time()
         async with kv.lock("foo"):
             assert 9 <= trio.current_time() - began <= 10 + SOON
@@ -158,19 +158,19 @@ async def test_a_holder_notices_that_somebody_has_taken_the_lock(autojump_clock:
             await trio.sleep(2)
 
 
-async def test_who_was_robbed_is_told_at_the_end_and_frees_nothing(
+async def test_who_was_robbed_is_notified_at_the_end_and_frees_nothing(
     autojump_clock: MockClock,
 ) -> None:
     async with expiring() as (_, kv):
-        for line in ([OTHER], [OTHER, ANOTHER]):
+        for queued in ([OTHER], [OTHER, ANOTHER]):
             with pytest.raises(LeaseLost):
                 async with kv.lock("foo", ttl=10):
-                    stolen = await kv.put("foo", line, ttl=60)
+                    stolen = await kv.put("foo", queued, ttl=60)
             assert await kv.get("foo") == stolen
             await kv.delete("foo")
 
 
-async def test_who_never_came_into_the_line_leaves_nothing_behind(
+async def test_who_never_came_into_the_queue_leaves_nothing_behind(
     autojump_clock: MockClock,
 ) -> None:
     async with expiring() as (_, kv):
@@ -240,7 +240,7 @@ async def test_a_block_that_outlasts_its_lock_says_so_at_its_end(autojump_clock:
             await oversleep(kv, members)
 
 
-async def test_without_a_quorum_a_waiter_is_told(autojump_clock: MockClock) -> None:
+async def test_without_a_quorum_a_waiter_gets_an_error(autojump_clock: MockClock) -> None:
     async with expiring() as (members, kv), clients(members, 1) as (other,):
         await other.put("foo", [OTHER], ttl=60)
         stop_two(members)

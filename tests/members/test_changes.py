@@ -23,14 +23,14 @@ from paxoskv.wire.greeting import encode_hello
 from paxoskv.wire.messages import TURN, Turn
 
 from ..client.network import ROUND_TRIP, STRANGER
-from .world import at, world_of
+from .lettered import at, lettered_cluster
 
 
-async def vote(world, letters, key, ver, val):
+async def vote(nodes, letters, key, ver, val):
     """Let acceptors vote at ballot 0 for a writer that is never heard of again."""
     proposal = Proposal(ProposalId(STRANGER, 1 + ver), encode_value(val))
     for letter in letters:
-        await world[letter].ask(Accept(Instance(key, ver), FAST, proposal))
+        await nodes[letter].ask(Accept(Instance(key, ver), FAST, proposal))
 
 
 async def until(condition):
@@ -48,10 +48,10 @@ def surveys(member, epoch):
     return sum(request[0] == SURVEY for frame in frames for request in frame.requests)
 
 
-async def leave_in_a_change(world, old, new):
+async def leave_in_a_change(nodes, old, new):
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(world.change, old, new)
-        await until(lambda: world.epoch(old[0]) == 1)
+        nursery.start_soon(nodes.change, old, new)
+        await until(lambda: nodes.epoch(old[0]) == 1)
         nursery.cancel_scope.cancel()
 
 
@@ -83,19 +83,19 @@ async def test_r13_writers_and_watchers_go_on(autojump_clock, lists, dead):
             into.append((entry.key, entry.val, trio.current_time()))
 
     async with (
-        world_of(lists[0]) as world,
+        lettered_cluster(lists[0]) as nodes,
         open_kv(at(lists[0])) as kv,
         trio.open_nursery() as watchers,
     ):
-        world.stop(dead)
+        nodes.stop(dead)
         watchers.start_soon(watch, kv.watch("n"), seen)
         watchers.start_soon(watch, kv.watch_prefix(""), seen_all)
         async with kv.lock("lock", ttl=600) as held, trio.open_nursery() as writers:
             writers.start_soon(map_concurrently, write, range(3))
             for old, new in pairwise(lists):
                 await trio.sleep(0.03)
-                await world.change(old, new)
-                world.stop({*old} - {*new})
+                await nodes.change(old, new)
+                nodes.stop({*old} - {*new})
             await trio.sleep(0.03)
             done.set()
         await trio.sleep(0.05)
@@ -110,10 +110,14 @@ async def test_r13_writers_and_watchers_go_on(autojump_clock, lists, dead):
         assert await kv.members() == at(lists[-1])
 
 
-async def test_a_watch_that_waits_through_a_change_is_told_at_once(autojump_clock):
-    async with world_of() as world, open_kv(at("abc")) as kv, trio.open_nursery() as nursery:
+async def test_a_watch_that_waits_through_a_change_is_answered_at_once(autojump_clock):
+    async with (
+        lettered_cluster() as nodes,
+        open_kv(at("abc")) as kv,
+        trio.open_nursery() as nursery,
+    ):
         nursery.start_soon(anext, kv.watch("foo"))
-        await world.change("abc", "def")
+        await nodes.change("abc", "def")
         async with open_kv(at("d")) as writer:
             await writer.put("foo", 1)
         await trio.sleep(0.05)
@@ -121,11 +125,11 @@ async def test_a_watch_that_waits_through_a_change_is_told_at_once(autojump_cloc
 
 
 async def test_who_waits_for_a_turn_is_rejected_at_the_end_of_the_epoch(autojump_clock):
-    async with world_of() as world, trio.open_nursery() as nursery:
-        await world["a"].ask(Turn("foo"))
+    async with lettered_cluster() as nodes, trio.open_nursery() as nursery:
+        await nodes["a"].ask(Turn("foo"))
         began = trio.current_time()
-        nursery.start_soon(world.change, "abc", "ab")
-        with await world["a"].connect() as stream:
+        nursery.start_soon(nodes.change, "abc", "ab")
+        with await nodes["a"].connect() as stream:
             await stream.receive()
             await stream.send_all(encode_hello(b"n" * 16) + encode_requests(7, [(TURN, "foo")]))
             rejected = []
@@ -137,8 +141,8 @@ async def test_who_waits_for_a_turn_is_rejected_at_the_end_of_the_epoch(autojump
 
 
 async def test_a_write_takes_one_round_again_after_a_change(autojump_clock):
-    async with world_of() as world, open_kv(at("abc")) as kv:
-        await world.change("abc", "abd")
+    async with lettered_cluster() as nodes, open_kv(at("abc")) as kv:
+        await nodes.change("abc", "abd")
         await trio.sleep(1)
         await kv.set("foo", 0, 1)
         assert (kv.rounds, kv.attempts) == (1, 1)
@@ -147,12 +151,12 @@ async def test_a_write_takes_one_round_again_after_a_change(autojump_clock):
 async def test_an_idle_client_follows_and_keeps_no_links_to_all_who_ever_were_members(
     autojump_clock,
 ):
-    async with world_of("a") as world, open_kv(at("a")) as kv:
+    async with lettered_cluster("a") as nodes, open_kv(at("a")) as kv:
         await kv.put("foo", 0)
         tasks = []
         for old, new in pairwise("abcdefghijklmnopqrst"):
-            await world.change(old, new)
-            world.stop(old)
+            await nodes.change(old, new)
+            nodes.stop(old)
             await trio.sleep(LINGER + 1)
             tasks.append(trio.lowlevel.current_statistics().tasks_living)
         assert await kv.put("foo", 1) == Entry("foo", 1, 1)
@@ -161,46 +165,46 @@ async def test_an_idle_client_follows_and_keeps_no_links_to_all_who_ever_were_me
 
 async def test_r13_a_client_that_slept_knows_that_nobody_has_taken_its_put(autojump_clock):
     """It writes a version that is dropped by now. Only being turned away tells it what happened."""
-    async with world_of() as world, open_kv(at("abc")) as sleeper:
+    async with lettered_cluster() as nodes, open_kv(at("abc")) as sleeper:
         await sleeper.put("foo", 0)
         await trio.sleep(1)
         async with open_kv(at("abc")) as kv, trio.open_nursery() as nursery:
             for number in range(1, 40):
                 await kv.put("foo", number)
-            nursery.start_soon(world.change, "abc", "def")
-            await until(lambda: world.epoch("a") == 1)  # the notice is still on its way
+            nursery.start_soon(nodes.change, "abc", "def")
+            await until(lambda: nodes.epoch("a") == 1)  # the notice is still on its way
             assert await sleeper.put("foo", 40) == Entry("foo", 40, 40)
 
 
 @pytest.mark.parametrize("given", ["a", "abc", "az", "z"])
 async def test_a_removed_member_or_a_newcomer_shows_the_way(autojump_clock, given):
-    async with world_of() as world:
-        await world.change("abc", "def")
-        await world.change("def", "dgh")
-        world.stop("bcef")
-        world.join("z")
+    async with lettered_cluster() as nodes:
+        await nodes.change("abc", "def")
+        await nodes.change("def", "dgh")
+        nodes.stop("bcef")
+        nodes.join("z")
         async with open_kv(at(given)) as kv:
             assert await kv.put("foo", 1) == Entry("foo", 0, 1)
         status = await cluster_status(at(given), 5)
         assert [(each.address, each.keys) for each in status.acceptors] == [
             (each, 1) for each in at("dgh")
         ]
-        assert world["a"].host.known("foo") < 0
+        assert nodes["a"].host.known("foo") < 0
 
 
 async def test_a_newcomer_takes_the_address_of_a_lost_member(autojump_clock):
-    async with world_of() as world, open_kv(at("abc")) as kv:
+    async with lettered_cluster() as nodes, open_kv(at("abc")) as kv:
         await kv.put("foo", 1)
-        world.stop("c")
-        world.join("c")
+        nodes.stop("c")
+        nodes.join("c")
         with pytest.raises(ChangeRefused, match="remove this address as well"):
             await kv.change_members(add=at("c"))
         for _ in range(2):
             async with open_kv(at("c")) as other:
                 assert await other.change_members(add=at("c"), remove=at("c")) == at("abc")
-        assert world.epoch("c") == 2
-        assert await world["c"].knows("foo", 0)
-        world.stop("a")
+        assert nodes.epoch("c") == 2
+        assert await nodes["c"].knows("foo", 0)
+        nodes.stop("a")
         assert await kv.put("foo", 2) == Entry("foo", 1, 2)
 
 
@@ -209,7 +213,7 @@ async def test_a_newcomer_takes_the_address_of_a_lost_member(autojump_clock):
 
 @pytest.mark.slow
 async def test_r13_newcomers_learn_versions_gaps_floors_tombstones_and_what_expires(autojump_clock):
-    async with world_of(keep=6) as world, open_kv(at("abc")) as kv:
+    async with lettered_cluster(keep=6) as nodes, open_kv(at("abc")) as kv:
         await fill(kv, 2)
         for ver in range(10):
             await kv.put("many", ver)
@@ -218,12 +222,12 @@ async def test_r13_newcomers_learn_versions_gaps_floors_tombstones_and_what_expi
             await kv.put("large", bytes([ver]) * MAX_VALUE_BYTES)
         await kv.delete("key 0000")
         await kv.put("expires", 1, ttl=1000)
-        await vote(world, "abc", "gaps", 85, "chosen, and nobody knows")
+        await vote(nodes, "abc", "gaps", 85, "chosen, and nobody knows")
         await trio.sleep(1)
         keys = ["many", "large", "key 0000", "expires"]
         before = [await kv.history(key) for key in keys], [each async for each in kv.scan()]
-        await world.change("abc", "def")
-        world.stop("abc")
+        await nodes.change("abc", "def")
+        nodes.stop("abc")
         async with open_kv(at("d")) as new:
             after = [await new.history(key) for key in keys], [each async for each in new.scan()]
             assert after == before
@@ -232,30 +236,30 @@ async def test_r13_newcomers_learn_versions_gaps_floors_tombstones_and_what_expi
             for key, ver in (("many", 3), ("gaps", 35)):
                 with pytest.raises(paxoskv.Compacted):
                     await new.set(key, ver, "again")
-        assert "expires" in world["d"].host.expiring
+        assert "expires" in nodes["d"].host.expiring
 
 
 @pytest.mark.parametrize("restarts", ["", "abc"])
 async def test_r13_what_is_chosen_behind_the_copy_is_learned_too(autojump_clock, restarts):
-    async with world_of() as world, open_kv(at("abc")) as kv:
+    async with lettered_cluster() as nodes, open_kv(at("abc")) as kv:
         await fill(kv, 6)
         await trio.sleep(1)
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(world.change, "abc", "d")
-            await until(lambda: surveys(world["a"], 0) == 2)
-            await vote(world, "abc", "early", 0, 1)
+            nursery.start_soon(nodes.change, "abc", "d")
+            await until(lambda: surveys(nodes["a"], 0) == 2)
+            await vote(nodes, "abc", "early", 0, 1)
             for letter in restarts:
-                world.restart(letter)
-        assert await world["d"].knows("early", 0)
-        assert surveys(world["d"], 1) == 1, "the change itself is short"
+                nodes.restart(letter)
+        assert await nodes["d"].knows("early", 0)
+        assert surveys(nodes["d"], 1) == 1, "the change itself is short"
 
 
 async def test_r13_a_vote_that_chose_nothing_is_void_after_a_change(autojump_clock):
-    async with world_of() as world, open_kv(at("abc")) as kv:
+    async with lettered_cluster() as nodes, open_kv(at("abc")) as kv:
         await kv.put("foo", 0)
-        await vote(world, "a", "foo", 7, "lost")
-        await vote(world, "a", "bar", 0, "lost")
-        await world.change("abc", "a")
+        await vote(nodes, "a", "foo", 7, "lost")
+        await vote(nodes, "a", "bar", 0, "lost")
+        await nodes.change("abc", "a")
         assert await kv.get("foo", 7) is None
         assert [each async for each in kv.scan()] == [Entry("foo", 0, 0)]
         assert await kv.put("foo", 1) == Entry("foo", 1, 1)
@@ -263,20 +267,20 @@ async def test_r13_a_vote_that_chose_nothing_is_void_after_a_change(autojump_clo
 
 
 async def test_r13_a_void_vote_does_not_make_an_old_version_look_like_the_latest(autojump_clock):
-    async with world_of() as world, open_kv(at("abc")) as kv:
+    async with lettered_cluster() as nodes, open_kv(at("abc")) as kv:
         await kv.put("foo", 0)
-        await vote(world, "a", "foo", 7, "lost")
-        await world.change("abc", "abd")
-        world.stop("a")
+        await vote(nodes, "a", "foo", 7, "lost")
+        await nodes.change("abc", "abd")
+        nodes.stop("a")
         await kv.put("foo", 1)
         await trio.sleep(1)
-        world["a"].start()
-        world.stop("b")
+        nodes["a"].start()
+        nodes.stop("b")
         assert await kv.get("foo") == Entry("foo", 1, 1)
 
 
 async def test_a_newcomer_that_keeps_less_costs_the_others_no_version(autojump_clock):
-    async with world_of(keep=1000) as world, open_kv(at("abc")) as kv:
+    async with lettered_cluster(keep=1000) as nodes, open_kv(at("abc")) as kv:
 
         async def write():
             for number in range(40):
@@ -285,17 +289,17 @@ async def test_a_newcomer_that_keeps_less_costs_the_others_no_version(autojump_c
         await write()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(write)
-            await leave_in_a_change(world, "abc", "abd")
-        await world.change("abc", "abd")  # this compares all again, and sees the newcomer's floor
-        assert await world["a"].knows("foo", 0)
+            await leave_in_a_change(nodes, "abc", "abd")
+        await nodes.change("abc", "abd")  # this compares all again, and sees the newcomer's floor
+        assert await nodes["a"].knows("foo", 0)
 
 
 async def test_a_long_copy_shows_its_progress(autojump_clock, caplog):
     caplog.set_level(logging.INFO, "paxoskv.members")
-    async with world_of() as world, open_kv(at("abc")) as kv:
+    async with lettered_cluster() as nodes, open_kv(at("abc")) as kv:
         await fill(kv, 4)
-        world["a"].delay = 0.4
-        await world.change("abc", "abd")
+        nodes["a"].delay = 0.4
+        await nodes.change("abc", "abd")
     assert f"of {4 * MAX_PAGE_KEYS} keys (" in caplog.text
 
 
@@ -314,45 +318,45 @@ async def test_r13_a_change_that_is_cut_off_at_any_moment_is_finished_by_the_sam
 ):
     epochs = set()
     for steps in count(0, stride):
-        async with world_of() as world, open_kv(at("abc")) as kv:
+        async with lettered_cluster() as nodes, open_kv(at("abc")) as kv:
             await kv.put("foo", 0)
             with trio.move_on_after((steps + 0.5) * ROUND_TRIP) as scope:
-                await world.change("abc", "abd")
-            epochs.add(world.epoch("a"))
-            world.stop(dies)
+                await nodes.change("abc", "abd")
+            epochs.add(nodes.epoch("a"))
+            nodes.stop(dies)
             if len(dies) < 2:
                 await kv.put("bar", 0)
             for letter in dies:
-                world.restart(letter)
-            await world.change("abc", "abd")
-            assert world.epoch("d") == 2
-            assert await world["d"].knows("foo", 0)
+                nodes.restart(letter)
+            await nodes.change("abc", "abd")
+            assert nodes.epoch("d") == 2
+            assert await nodes["d"].knows("foo", 0)
         if not scope.cancelled_caught:
             break
     assert epochs == {0, 1, 2}
 
 
 async def test_r13_two_changes_at_once_are_made_one_after_the_other(autojump_clock):
-    async with world_of() as world, open_kv(at("a")) as one, open_kv(at("b")) as two:
-        world.join("de")
+    async with lettered_cluster() as nodes, open_kv(at("a")) as one, open_kv(at("b")) as two:
+        nodes.join("de")
         async with trio.open_nursery() as nursery:
             nursery.start_soon(lambda: one.change_members(add=at("d")))
             nursery.start_soon(lambda: two.change_members(add=at("e")))
         assert sorted(await one.members()) == at("abcde")
-        assert world.epoch("a") == 4
+        assert nodes.epoch("a") == 4
 
 
 async def test_a_change_that_cannot_be_finished_says_who_is_missing(autojump_clock):
-    async with world_of() as world, open_kv(at("abc")) as kv:
-        await leave_in_a_change(world, "abc", "ade")
+    async with lettered_cluster() as nodes, open_kv(at("abc")) as kv:
+        await leave_in_a_change(nodes, "abc", "ade")
         assert await kv.members() == at("abcde")
         assert (await cluster_status(at("a"), 5)).changing
-        world.stop("de")
+        nodes.stop("de")
         assert not (await cluster_status(at("a"), 5)).available
         with pytest.raises(paxoskv.Unavailable, match="4 are needed: d:1: connection refused"):
-            await world.change("abc", "ade")
-        world["d"].start()
-        await world.change("abc", "ade")
+            await nodes.change("abc", "ade")
+        nodes["d"].start()
+        await nodes.change("abc", "ade")
 
 
 @pytest.mark.parametrize(
@@ -367,26 +371,30 @@ async def test_a_change_that_cannot_be_finished_says_who_is_missing(autojump_clo
     ],
 )
 async def test_a_change_is_refused_before_it_begins(autojump_clock, add, remove, reason):
-    async with world_of("abcr") as world, open_kv(at("abc")) as kv:
-        await world.change("abcr", "abc")
-        world.net.run(*new_cluster([Address("s", 1)]))
-        world.join("d")
-        world.stop("c")
+    async with lettered_cluster("abcr") as nodes, open_kv(at("abc")) as kv:
+        await nodes.change("abcr", "abc")
+        nodes.net.run(*new_cluster([Address("s", 1)]))
+        nodes.join("d")
+        nodes.stop("c")
         with pytest.raises(ChangeRefused, match=reason):
             await kv.change_members(add=at(add), remove=at(remove))
         assert await kv.change_members() == at("abc")
-        assert world.epoch("a") == 2
+        assert nodes.epoch("a") == 2
 
 
 async def test_a_newcomer_that_dies_while_it_learns_is_not_added(autojump_clock):
-    async with world_of() as world, open_kv(at("abc")) as kv, trio.open_nursery() as nursery:
+    async with (
+        lettered_cluster() as nodes,
+        open_kv(at("abc")) as kv,
+        trio.open_nursery() as nursery,
+    ):
         await fill(kv, 2)
-        world.join("d")
+        nodes.join("d")
 
         @nursery.start_soon
         async def kill():
-            await until(lambda: surveys(world["d"], 0))
-            world.stop("d")
+            await until(lambda: surveys(nodes["d"], 0))
+            nodes.stop("d")
 
         with pytest.raises(ChangeRefused, match="a newcomer does not answer: d:1"):
             await kv.change_members(add=at("d"), remove=at("c"))
@@ -394,14 +402,14 @@ async def test_a_newcomer_that_dies_while_it_learns_is_not_added(autojump_clock)
 
 
 async def test_r13_phases_by_hand_belong_to_one_epoch(autojump_clock):
-    async with world_of() as world, byhand.open_proposer(at("abc"), "foo", 0) as x:
+    async with lettered_cluster() as nodes, byhand.open_proposer(at("abc"), "foo", 0) as x:
         assert (await x.prepare(5)).quorum
-        await leave_in_a_change(world, "abc", "ade")
+        await leave_in_a_change(nodes, "abc", "ade")
         await trio.sleep(1)
         with pytest.raises(RuntimeError, match="members have changed"):
             await x.accept(1)
         assert not (await x.prepare(1, [0, 1, 2])).quorum
-        await world.change("abc", "ade")
+        await nodes.change("abc", "ade")
         prepared = await x.prepare(x.prepared.ballot.n + 1)
         assert prepared.ballot.n == 2**53 + 2**40 + 2
         assert (await x.accept(1)).chosen

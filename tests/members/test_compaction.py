@@ -12,7 +12,7 @@ from paxoskv.wire import greeting
 from paxoskv.wire.messages import RECLAIM
 
 from ..cli.shell import command
-from .world import at, world_of
+from .lettered import at, lettered_cluster
 
 
 def kept(member, key):
@@ -25,11 +25,11 @@ async def write(kv, keys, versions=3):
 
 
 async def test_r9_only_the_latest_version_stays_and_versions_go_on(autojump_clock):
-    async with world_of() as world, open_kv(at("abc")) as kv:
+    async with lettered_cluster() as nodes, open_kv(at("abc")) as kv:
         await write(kv, ["a/live", "a/deleted", "other"])
         await kv.delete("a/deleted")
         assert await kv.compact("a/") == []
-        for member in world.values():
+        for member in nodes.values():
             assert kept(member, "a/live") == [2]
             assert kept(member, "a/deleted") == [3]
             assert kept(member, "other") == [0, 1, 2]
@@ -42,36 +42,36 @@ async def test_r9_only_the_latest_version_stays_and_versions_go_on(autojump_cloc
 
 
 async def test_a_member_that_was_away_is_named_and_compacted_by_the_next_call(autojump_clock):
-    async with world_of() as world, open_kv(at("abc")) as kv:
+    async with lettered_cluster() as nodes, open_kv(at("abc")) as kv:
         await write(kv, ["key"])
         await trio.sleep(1)
-        world.stop("c")
+        nodes.stop("c")
         await kv.delete("key")
         assert await kv.compact() == at("c")
-        assert kept(world["c"], "key") == [0, 1, 2]
-        world["c"].start()
+        assert kept(nodes["c"], "key") == [0, 1, 2]
+        nodes["c"].start()
         await trio.sleep(2)
         assert await kv.compact() == []
-        assert kept(world["c"], "key") == [3]
+        assert kept(nodes["c"], "key") == [3]
 
 
 async def test_a_silent_member_is_named_and_without_a_quorum_it_raises(autojump_clock):
-    async with world_of() as world, open_kv(at("abc")) as kv:
+    async with lettered_cluster() as nodes, open_kv(at("abc")) as kv:
         await kv.put("key", 0)
-        world["c"].freeze()
+        nodes["c"].freeze()
         assert await kv.compact() == at("c")
-        world.stop("b")
+        nodes.stop("b")
         with pytest.raises(Unavailable):
             await kv.compact()
 
 
 async def test_members_of_protocol_6_are_compacted_too(autojump_clock, monkeypatch):
     monkeypatch.setattr(greeting, "HIGHEST", 6)
-    async with world_of() as world, open_kv(at("abc")) as kv:
+    async with lettered_cluster() as nodes, open_kv(at("abc")) as kv:
         await write(kv, ["key"])
         assert await kv.compact() == []
-        assert kept(world["c"], "key") == [2]
-        assert [RECLAIM] not in world["c"].requests
+        assert kept(nodes["c"], "key") == [2]
+        assert [RECLAIM] not in nodes["c"].requests
 
 
 async def test_r13_members_that_join_meanwhile_are_compacted_too(autojump_clock, monkeypatch):
@@ -80,16 +80,16 @@ async def test_r13_members_that_join_meanwhile_are_compacted_too(autojump_clock,
     page = Client.page
 
     async def change_after_the_first_page(self, prefix, after):
-        if after and "d" not in world:
-            await world.change("abc", "ade")
+        if after and "d" not in nodes:
+            await nodes.change("abc", "ade")
         return await page(self, prefix, after)
 
-    async with world_of() as world, open_kv(at("abc")) as kv:
+    async with lettered_cluster() as nodes, open_kv(at("abc")) as kv:
         await write(kv, keys, versions=2)
         monkeypatch.setattr(Client, "page", change_after_the_first_page)
         assert await kv.compact() == []
         for letter in "ade":
-            assert [kept(world[letter], key) for key in keys] == [[1]] * len(keys)
+            assert [kept(nodes[letter], key) for key in keys] == [[1]] * len(keys)
 
 
 def test_the_command(paxoskv_cluster):

@@ -74,7 +74,7 @@ async def test_r13_a_lost_disk_is_replaced_and_all_of_it_survives_kill_9():
         await eventually(lambda: f"has this acceptor at {d.address}" in log.read_text())
 
 
-async def test_r13_only_the_removed_member_has_heard_that_the_change_is_over(monkeypatch):
+async def test_r13_only_the_removed_member_has_learned_that_the_change_is_over(monkeypatch):
     async with acceptor_processes(2) as acceptors:
         a, b = acceptors
         finish = Copier.finish

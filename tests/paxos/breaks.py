@@ -94,7 +94,7 @@ def _r2_a_promise_is_forgotten(right: Any) -> Any:
 
 
 @_replaces(keyspace, "answer")
-def _r2_a_promise_does_not_tell_the_vote(right: Any) -> Any:
+def _r2_a_promise_does_not_report_the_vote(right: Any) -> Any:
     def broken(register: Register, top: int, request: Any) -> Any:
         after, reply = right(register, top, request)
         return after, Promise(None, top) if isinstance(reply, Promise) else reply
@@ -420,7 +420,7 @@ def _calls_that_left_are_woken(_: Any) -> Any:
 
 
 @_replaces(Round, "_to_slow_path")
-def _operations_do_not_hear_the_answers_so_far(right: Any) -> Any:
+def _operations_do_not_get_the_answers_so_far(right: Any) -> Any:
     def broken(self: Round, index: int, steps: Steps) -> None:
         responded, self.responded = self.responded, {}
         right(self, index, steps)

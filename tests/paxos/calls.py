@@ -23,7 +23,7 @@ from paxoskv.paxos.operation import Backoff, Done, Indeterminate, Known, Latest,
 from paxoskv.paxos.proposer import Proposer
 from paxoskv.paxos.quorums import Quorums
 from paxoskv.paxos.requests import ACCEPT, FIND, PREPARE, READ, Array
-from paxoskv.paxos.round import Call, Round, Steps, operation_of
+from paxoskv.paxos.round import BatchedCall, Round, Steps, operation_of
 from paxoskv.wire.codec import to_array
 
 from .frames import KEY
@@ -104,7 +104,7 @@ class User:
         self.tag = tag
         self.before = 0
         self.sure = isinstance(wish, Put) and wish.bets
-        self.call: Call | None = None
+        self.call: BatchedCall | None = None
         self.result: Result = None
 
 
@@ -133,8 +133,8 @@ class Client:
         self.new = [User(wish, bytes([me[0] + at])) for at, wish in enumerate(wishes)]
         self.users: list[User] = []
         self.returned: list[User] = []
-        self.next: list[Call] = []
-        self.pausing: list[Call] = []
+        self.next: list[BatchedCall] = []
+        self.pausing: list[BatchedCall] = []
         self.rounds: dict[int, Round] = {}
         self.chosen: list[tuple[int, ...]] = []
         self.commits: list[Array] = []
@@ -155,7 +155,7 @@ class Client:
         """Let a call ask: for what it needs to know first, or else for what is wanted."""
         wish, known = user.wish, self.known
         if isinstance(wish, Get):
-            call = Call((READ, KEY, wish.ver))
+            call = BatchedCall((READ, KEY, wish.ver))
         elif isinstance(wish, Set):
             call = self._write(
                 wish.ver, None if isinstance(wish, Expire) else user.tag, append=False
@@ -163,11 +163,11 @@ class Client:
         elif isinstance(wish, Choose):
             own = Proposal(ProposalId(self.me, self._ballots.serial()), wish.coming.encode())
             proposer = Proposer(Instance(MEMBERS, wish.ver), own, self.quorums, self._ballots)
-            self._operate(call := Call(()), proposer)
+            self._operate(call := BatchedCall(()), proposer)
         elif isinstance(wish, Move):
-            self._operate(call := Call(()), Handover(*wish, self.quorums, self._ballots))
+            self._operate(call := BatchedCall(()), Handover(*wish, self.quorums, self._ballots))
         elif isinstance(wish, Find) or (known is None and not user.sure):
-            call = Call((FIND, KEY, END, NO_TOP if known is None else known[0]), known)
+            call = BatchedCall((FIND, KEY, END, NO_TOP if known is None else known[0]), known)
         else:
             ver, last = (0, None) if known is None else (known[0] + 1, known[3])
             computed = (last or b"") if isinstance(wish, Update) else b""
@@ -175,23 +175,23 @@ class Client:
         user.call = call
         self.next.append(call)
 
-    def _write(self, ver: int, value: bytes | None, *, append: bool) -> Call:
+    def _write(self, ver: int, value: bytes | None, *, append: bool) -> BatchedCall:
         serial = self._ballots.serial()
         request = ACCEPT, KEY, ver, 0, None, serial, value, append
-        call = Call(request, (ver, self.me, serial, value))
+        call = BatchedCall(request, (ver, self.me, serial, value))
         if self._fast:
             self._fast -= 1
         else:
             self._prepare(call)
         return call
 
-    def _prepare(self, call: Call) -> None:
+    def _prepare(self, call: BatchedCall) -> None:
         """Let a write begin with phase 1."""
         assert call.request is not None
         operation = operation_of(call.request, self.me, self.quorums, self._ballots, fast=False)
         self._operate(call, operation)
 
-    def _operate(self, call: Call, operation: Any) -> None:
+    def _operate(self, call: BatchedCall, operation: Any) -> None:
         call.operation = operation
         call.request = to_array(operation.ask(), self.me)
 
@@ -235,7 +235,7 @@ class Client:
         """Let the calls of a round whose epoch is over begin again. ``missed`` never took it."""
         self._go_on(self.rounds[number].leave(self.quorums, missed))
 
-    def end_pause(self, call: Call) -> None:
+    def end_pause(self, call: BatchedCall) -> None:
         """Let an operation that pauses ask again."""
         self.pausing.remove(call)
         assert call.operation is not None
@@ -280,7 +280,7 @@ class Client:
                     call.request = to_array(step, self.me)
                     self.next.append(call)
 
-    def _found(self, call: Call, found: Any) -> None:
+    def _found(self, call: BatchedCall, found: Any) -> None:
         """End a call, or let it go on with what it has found."""
         user = next(user for user in self.users if user.call is call)
         wish = user.wish

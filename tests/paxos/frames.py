@@ -33,7 +33,7 @@ class Member:
         key: what it remembers of the key.
         lists: what it remembers of the key that has the lists of members.
         epoch: the number of its epoch.
-        heard: the requests of frames, by sender and number, until it is told what is chosen.
+        responded: the requests of frames, by sender and number, until it is told what is chosen.
         cast: all votes that it has ever cast for the key, which it does not remember.
     """
 
@@ -68,7 +68,7 @@ class Member:
         """Answer a frame: with the replies that are not the usual ones, by index.
 
         Returns:
-            None if it is turned away. What it says to be chosen is learned all the same.
+            None if it is rejected. What it says to be chosen is learned all the same.
         """
         if not (is_answered := self.enter(epoch)):
             requests = [each for each in requests if each[0] == COMMIT]

@@ -87,7 +87,7 @@ def test_r8_a_commit_marks_no_other_proposal_of_the_same_proposer() -> None:
     assert keys.get("foo").chosen == ()
 
 
-def test_r8_nothing_is_told_to_be_chosen_before_a_quorum_has_voted() -> None:
+def test_r8_nothing_is_reported_as_chosen_before_a_quorum_has_voted() -> None:
     ballots = Ballots(ME)
     own = proposal_of(ME, b"x")
     proposer = Proposer(FOO, own, Quorums(3), ballots)
@@ -132,7 +132,7 @@ def test_r3_an_acceptor_that_knows_what_is_chosen_answers_everything_with_it() -
     assert keys.get("foo").register(FOO.ver) == Register(chosen=P)
 
 
-def test_r8_a_proposer_that_is_told_what_is_chosen_is_done() -> None:
+def test_r8_a_proposer_that_learns_what_is_chosen_is_done() -> None:
     acceptors = Acceptors()
     acceptors.commit("A", 0, P)
     ballots = Ballots(OTHER)

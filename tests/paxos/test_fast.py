@@ -286,7 +286,7 @@ def test_r9_an_append_at_a_dropped_version_goes_on_where_the_latest_is() -> None
     assert append.maybe is None
 
 
-def test_r7_an_append_whose_fate_nobody_tells_in_time_ends_in_doubt() -> None:
+def test_r7_an_append_whose_fate_nobody_reports_in_time_ends_in_doubt() -> None:
     append, own = in_the_balance()
     assert isinstance(append.ask(), Find), "it must not begin another ballot"
     append.receive(A, Found(3, fast_vote(own, append=True), 3))

@@ -150,7 +150,7 @@ def test_r6_looking_below_version_0_ends() -> None:
 # --- R7 ------------------------------------------------------------------------------------
 
 
-def test_r7_a_put_whose_quorum_tells_a_low_top_takes_two_round_trips() -> None:
+def test_r7_a_put_whose_quorum_reports_a_low_top_takes_two_round_trips() -> None:
     acceptors = Acceptors()
     acceptors.vote("ABC", 0, b"old")
     result, own = put(acceptors, 1, b"new", "AB")

@@ -21,7 +21,7 @@ from paxoskv.paxos.operation import Backoff
 from paxoskv.paxos.proposer import Proposer
 from paxoskv.paxos.quorums import Quorums
 from paxoskv.paxos.requests import ACCEPT, FIND, READ, SCAN
-from paxoskv.paxos.round import Call, Round
+from paxoskv.paxos.round import BatchedCall, Round
 from paxoskv.paxos.scanner import Scanner
 from tests.tiers import sizes
 
@@ -35,21 +35,21 @@ OTHERS = Proposal(ProposalId(OTHER, 1), b"other's")
 TAKEN = Refusal(FAST, Vote(FAST, OTHERS), 0)
 
 
-def write(key: str, serial: int) -> Call:
+def write(key: str, serial: int) -> BatchedCall:
     """A set of version 0."""
-    return Call((ACCEPT, key, 0, 0, None, serial, b"v", False), (0, ME, serial, b"v"))
+    return BatchedCall((ACCEPT, key, 0, 0, None, serial, b"v", False), (0, ME, serial, b"v"))
 
 
-def look(key: str) -> Call:
-    return Call((FIND, key, END, 4), (4, OTHER, 1, b"known"))
+def look(key: str) -> BatchedCall:
+    return BatchedCall((FIND, key, END, 4), (4, OTHER, 1, b"known"))
 
 
-def round_of(*calls: Call, n: int = 3) -> Round:
+def round_of(*calls: BatchedCall, n: int = 3) -> Round:
     return Round(calls, ME, Quorums(n), Ballots(ME))
 
 
 def test_calls_with_usual_answers_end_at_a_quorum_and_writes_at_a_fast_one() -> None:
-    writing, looking, reading = write("a", 1), look("b"), Call((READ, "c", 0))
+    writing, looking, reading = write("a", 1), look("b"), BatchedCall((READ, "c", 0))
     round_ = round_of(writing, looking, reading)
     assert round_.on_response(A, {}, again=False) == {}
     assert round_.on_response(B, {}, again=False) == {looking: None, reading: None}
@@ -113,7 +113,7 @@ def test_r6_one_newer_version_is_looked_into_though_others_know_of_none() -> Non
 
 
 def test_an_answer_that_cannot_be_left_out_ends_only_the_call_that_needs_it() -> None:
-    scan, writing = Call((SCAN, "", "")), write("a", 1)
+    scan, writing = BatchedCall((SCAN, "", "")), write("a", 1)
     scan.operation = Scanner("", "", Quorums(1), Ballots(ME))
     steps = round_of(scan, writing, n=1).on_response(A, {}, again=False)
     assert isinstance(steps[scan], ProtocolError)
@@ -140,7 +140,7 @@ def test_r13_the_rules_are_kept_while_two_clients_change_the_members(schedules: 
         "r7 who dropped a version is believed never to have voted",
         "r8 unusual answers to calls that left make no exception",
         "calls that left are woken",
-        "operations do not hear the answers so far",
+        "operations do not get the answers so far",
     ],
 )
 def test_what_is_broken_is_found(name: str, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -28,12 +28,12 @@ PROPOSES = re.compile(r"(\w) proposes (\d+) to ([A-C ]+)")
 
 Prepares: TypeAlias = Callable[[str, Instance, int, list[int]], Awaitable[byhand.Prepared]]
 Proposes: TypeAlias = Callable[[str, int, list[int]], Awaitable[byhand.Accepted]]
-World: TypeAlias = tuple[Prepares, Proposes, dict[bytes, str]]
+Backend: TypeAlias = tuple[Prepares, Proposes, dict[bytes, str]]
 """The two phases, and the names of the proposers by their ids."""
 
 
 @asynccontextmanager
-async def over_tcp() -> AsyncIterator[World]:
+async def over_tcp() -> AsyncIterator[Backend]:
     names: dict[bytes, str] = {}
     opened: dict[tuple[str, Instance], byhand.ManualProposer] = {}
     latest: dict[str, byhand.ManualProposer] = {}
@@ -56,7 +56,7 @@ async def over_tcp() -> AsyncIterator[World]:
 
 
 @asynccontextmanager
-async def on_pure_acceptors() -> AsyncIterator[World]:
+async def on_pure_acceptors() -> AsyncIterator[Backend]:
     acceptors = [Acceptor(Keys()) for _ in ACCEPTORS]
     quorums = Quorums(len(acceptors))
     names: dict[bytes, str] = {}
@@ -79,9 +79,9 @@ async def on_pure_acceptors() -> AsyncIterator[World]:
     yield prepare, propose, names
 
 
-async def transcript(script: str, world: World) -> str:
+async def transcript(script: str, backend: Backend) -> str:
     """Run the steps of a script, and return it with the outcome of each step below the step."""
-    prepare, propose, names = world
+    prepare, propose, names = backend
     lines: list[str] = []
     for line in script.splitlines():
         if line.startswith("  "):
@@ -130,13 +130,13 @@ def refusals(refused: dict[int, Ballot], names: dict[bytes, str]) -> Iterable[st
         yield f"  {ACCEPTORS[k]} refuses, promised {ballot.n} of {names[ballot.proposer]}"
 
 
-@pytest.mark.parametrize("world", [on_pure_acceptors, over_tcp])
+@pytest.mark.parametrize("backend", [on_pure_acceptors, over_tcp])
 @pytest.mark.parametrize("path", SCENARIOS, ids=lambda path: path.stem)
 async def test_scenario(
-    path: Path, world: Callable[[], AbstractAsyncContextManager[World]]
+    path: Path, backend: Callable[[], AbstractAsyncContextManager[Backend]]
 ) -> None:
     script = path.read_text()
-    async with world() as steps:
+    async with backend() as steps:
         assert await transcript(script, steps) == script
 
 

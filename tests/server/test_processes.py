@@ -79,7 +79,7 @@ async def test_serve_says_where_it_listens_and_stops_cleanly(number: signal.Sign
 
 @pytest.mark.slow
 @pytest.mark.parametrize("pause", [0.0, 0.001, 0.005, 0.02])
-async def test_told_again_to_stop_it_stops_as_cleanly(pause: float) -> None:
+async def test_asked_again_to_stop_it_stops_as_cleanly(pause: float) -> None:
     """More signals do not disturb a ``paxoskv serve`` process that is stopping already."""
     async with acceptor_processes(1) as (acceptor,):
         async with open_kv([acceptor.address]) as kv:

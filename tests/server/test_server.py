@@ -111,7 +111,7 @@ async def test_hostile_bytes_disturb_nobody(autojump_clock: MockClock) -> None:
     ],
     ids=["too long", "nested", "a changed byte", "no greeting", "HTTP", "TLS"],
 )
-async def test_who_breaks_the_protocol_is_told_and_dropped(
+async def test_who_breaks_the_protocol_gets_the_reason_and_is_dropped(
     data: bytes, caplog: pytest.LogCaptureFixture
 ) -> None:
     async with serving() as acceptor:
@@ -596,7 +596,7 @@ async def test_turns_come_in_order(autojump_clock: MockClock) -> None:
         assert await third.replies(turn) == [LatestChosen(-1, None)], "it need not wait for ever"
 
 
-async def test_who_has_left_a_line_is_forgotten(autojump_clock: MockClock) -> None:
+async def test_who_has_left_a_queue_is_forgotten(autojump_clock: MockClock) -> None:
     async with serving() as acceptor:
         client = await acceptor.connect()
         await client.ask(Turn("foo"))

@@ -96,7 +96,7 @@ async def test_what_the_system_does_not_take_at_once_is_sent_later(folder: Path)
         accepted = Stream.over(await listener.accept())
     heard = b""
 
-    async def hear() -> None:
+    async def read_reason() -> None:
         nonlocal heard
         here = await proof.accept(accepted)
         greeted.set()
@@ -107,7 +107,7 @@ async def test_what_the_system_does_not_take_at_once_is_sent_later(folder: Path)
     greeted, full = trio.Event(), trio.Event()
     with accepted, trio.fail_after(20):
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(hear)
+            nursery.start_soon(read_reason)
             with dialled:
                 there = await proof.connect(dialled, "127.0.0.1")
                 await greeted.wait()

@@ -54,7 +54,7 @@ def test_keys_that_die_unsaved_are_not_visited(on_disk: bool) -> None:
     assert visited(keys) == [NAMES[0], NAMES[-1]]
 
 
-def test_saved_keys_that_die_are_not_visited_after_a_checkpoint() -> None:
+def test_checkpointed_keys_that_die_are_not_visited_after_a_checkpoint() -> None:
     rows = new_rows()
     keys = Keys(rows)
     write(keys, NAMES, b"x")

@@ -169,7 +169,7 @@ def test_a_directory_that_init_did_not_make_is_refused(tmp_path: Path) -> None:
             pass
 
 
-def test_whoever_serves_a_whole_cluster_is_told_what_is_in_it(directories: list[Path]) -> None:
+def test_whoever_serves_a_whole_cluster_learns_what_is_in_it(directories: list[Path]) -> None:
     with (
         pytest.raises(DirectoryError, match=f"; serve {directories[0]}, or another one"),
         hold_directory(directories[0].parent),

@@ -235,7 +235,7 @@ def test_rows_of_dropped_versions_are_deleted() -> None:
     ]
 
 
-def test_that_a_value_expires_is_saved_with_it_even_if_saving_is_never_finished() -> None:
+def test_that_a_value_expires_is_stored_with_it_even_if_the_checkpoint_is_never_finished() -> None:
     rows = new_rows()
     keys = Keys(rows)
     proposal = Proposal(ProposalId(ME, 1), b"x")
@@ -265,7 +265,7 @@ def test_rows_that_are_no_rows_are_named(name: bytes, data: bytes | None) -> Non
 
 
 @pytest.mark.parametrize(("versions", "steps"), [(1, 2), (16, 32)])
-def test_r12_of_keys_with_many_versions_fewer_are_saved_at_a_time(
+def test_r12_of_keys_with_many_versions_fewer_are_checkpointed_at_a_time(
     versions: int, steps: int
 ) -> None:
     """Nobody is served during a step."""

@@ -96,11 +96,11 @@ REPLIES = [
     ),
     (w.Traced(incarnation=LIFE, offset=9, keys=None), f"840e {_LIFE} 09f6"),
     (
-        w.LogPage(entries=b"foo\xff7\xff", cursor=CURSOR, end=10, checkpoint=6, is_saved=True),
+        w.LogPage(entries=b"foo\xff7\xff", cursor=CURSOR, end=10, checkpoint=6, is_durable=True),
         "860f46666f6fff37ff83020963666f6f0a06f5",
     ),
     (
-        w.LogPage(entries=b"", cursor=CURSOR, end=10, checkpoint=None, is_saved=False),
+        w.LogPage(entries=b"", cursor=CURSOR, end=10, checkpoint=None, is_durable=False),
         "860f4083020963666f6f0af6f4",
     ),
     (w.Reclaimed(done=True), "8210f5"),

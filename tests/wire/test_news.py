@@ -27,7 +27,7 @@ from paxoskv.wire.messages import (
 ME = b"m" * 16
 LIFE = b"l" * 16
 KNOWN = Proposal(ProposalId(ME, 1), b"value")
-TOLD = [ME, 1, b"value"]
+CHOSEN = [ME, 1, b"value"]
 
 
 def travelled(array: object) -> Any:
@@ -95,10 +95,10 @@ def test_anything_else_is_no_request(array: list[Any]) -> None:
         [11, LIFE, 0, {}],
         [11, LIFE, 0, [["foo", 0]]],
         [11, LIFE, 0, [["foo", 0, None]]],
-        [11, LIFE, 0, [["", 0, TOLD]]],
-        [11, LIFE, 0, [["foo", NO_TOP, TOLD]]],
-        [11, LIFE, 0, [["foo", 0, [0, b"", *TOLD, False]]]],
-        [11, LIFE, 0, [["foo", 0, TOLD]] * (MAX_PAGE_KEYS + 1)],
+        [11, LIFE, 0, [["", 0, CHOSEN]]],
+        [11, LIFE, 0, [["foo", NO_TOP, CHOSEN]]],
+        [11, LIFE, 0, [["foo", 0, [0, b"", *CHOSEN, False]]]],
+        [11, LIFE, 0, [["foo", 0, CHOSEN]] * (MAX_PAGE_KEYS + 1)],
     ],
 )
 def test_anything_else_is_no_reply(array: list[Any]) -> None:

@@ -90,9 +90,11 @@ def missing(backup: Contents, began: float, history: list[Operation]) -> Iterato
     Also yield the versions for which it has another value than clients were told, at any time.
     """
     for operation in history:
-        for told in operation.entries if operation.outcome in SHOWN else ():
-            ver, value = backup.latest.get(told.key, (-1, None))
-            if ver < told.ver and operation.ended < began:
-                yield f"has version {ver} of {told.key!r}, and began after {operation}"
-            elif ver == told.ver and token_of(to_entry(told.key, ver, value)) != token_of(told):
-                yield f"has another value for version {ver} of {told.key!r} than {operation}"
+        for returned in operation.entries if operation.outcome in SHOWN else ():
+            ver, value = backup.latest.get(returned.key, (-1, None))
+            if ver < returned.ver and operation.ended < began:
+                yield f"has version {ver} of {returned.key!r}, and began after {operation}"
+            elif ver == returned.ver and token_of(to_entry(returned.key, ver, value)) != token_of(
+                returned
+            ):
+                yield f"has another value for version {ver} of {returned.key!r} than {operation}"

@@ -34,9 +34,9 @@ async def read_all(kv: KV, recorder: Recorder, history: list[Operation]) -> None
             except Compacted as error:
                 recorder.complete(operation, Outcome.COMPACTED, error.latest)
                 return
-        told = found if isinstance(found, list) else [found] if found is not None else []
-        is_ok = told or isinstance(found, list)
-        recorder.complete(operation, Outcome.OK if is_ok else Outcome.NONE, *told)
+        returned = found if isinstance(found, list) else [found] if found is not None else []
+        is_ok = returned or isinstance(found, list)
+        recorder.complete(operation, Outcome.OK if is_ok else Outcome.NONE, *returned)
 
     shown = {
         (entry.key, entry.ver)

@@ -140,8 +140,10 @@ async def test_a_dropped_connection_stays_silent_while_a_new_one_works() -> None
 
 
 def test_a_backup_that_lacks_or_changes_an_acknowledged_write_is_found() -> None:
-    told = [Shown("key", 1, 7, deleted=False)]
-    history = [Operation("c", 0, "put", "key", 1.0, ended=2.0, outcome=Outcome.OK, entries=told)]
+    returned = [Shown("key", 1, 7, deleted=False)]
+    history = [
+        Operation("c", 0, "put", "key", 1.0, ended=2.0, outcome=Outcome.OK, entries=returned)
+    ]
 
     def problems(began: float, ver: int, value: bytes) -> int:
         return len([*backups.missing(read(make([("key", ver, value)])), began, history)])

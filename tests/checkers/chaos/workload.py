@@ -182,7 +182,7 @@ class Workload:
         cancel: bool = True,
     ) -> bool:
         """Make a call, and record how it ended. Return whether it succeeded."""
-        told: list[Entry] = []
+        returned: list[Entry] = []
         outcome = Outcome.UNKNOWN
         unavailable: Unavailable | None = None
         early = cancel and self._rng.random() < self.cancelled
@@ -191,14 +191,16 @@ class Workload:
             try:
                 found = await make()
             except VersionTaken as error:
-                outcome, told = Outcome.TAKEN, [error.entry]
+                outcome, returned = Outcome.TAKEN, [error.entry]
             except Compacted as error:
-                outcome, told = Outcome.COMPACTED, [error.latest]
+                outcome, returned = Outcome.COMPACTED, [error.latest]
             except Unavailable as error:
                 unavailable = error
             else:
-                told = found if isinstance(found, list) else [found] if found is not None else []
-                outcome = Outcome.OK if told or isinstance(found, list) else Outcome.NONE
+                returned = (
+                    found if isinstance(found, list) else [found] if found is not None else []
+                )
+                outcome = Outcome.OK if returned or isinstance(found, list) else Outcome.NONE
         if unavailable is not None:
             if unavailable.maybe is None:
                 self._recorder.complete(operation, Outcome.FAILED)
@@ -206,8 +208,8 @@ class Workload:
                 self._recorder.complete(operation, Outcome.UNKNOWN, unavailable.maybe)
                 await self._find_out(operation, call, unavailable, unavailable.maybe)
             return False
-        self._recorder.complete(operation, outcome, *told)
-        for entry in told:
+        self._recorder.complete(operation, outcome, *returned)
+        for entry in returned:
             self._known[entry.key] = max(entry.ver, self._known.get(entry.key, -1))
         return outcome is Outcome.OK
 

@@ -25,7 +25,7 @@ def stale_read(history: History, rng: Random) -> bool:
     return _any(
         rng,
         [
-            (_tell, read, old)
+            (_add_entry, read, old)
             for read in _done(history, {"get", "latest"})
             if read.ver is None
             for known in _done(history)
@@ -41,7 +41,7 @@ def put_not_newer(history: History, rng: Random) -> bool:
     return _any(
         rng,
         [
-            (_tell, append, replace(append.entries[0], ver=known.entries[0].ver - 1))
+            (_add_entry, append, replace(append.entries[0], ver=known.entries[0].ver - 1))
             for append in _done(history, APPENDS)
             for known in _done(history)
             if known.ended < append.began and known.entries[0].ver > 0
@@ -62,7 +62,7 @@ def two_values(history: History, rng: Random) -> bool:
     return _any(
         rng,
         [
-            (_tell, read, replace(read.entries[0], val=other.val, deleted=False))
+            (_add_entry, read, replace(read.entries[0], val=other.val, deleted=False))
             for read in _done(history, {"get", "latest", "propose"})
             if sum(read.entries[0] in each.entries for each in _done(history)) > 1
             for other in _shown(history)
@@ -96,7 +96,7 @@ def nobodys_value(history: History, rng: Random) -> bool:
             replace(each, val="nobody's", deleted=False) if each == victim else each
             for each in operation.entries
         ]
-    return any("nobody's" in [each.val for each in told.entries] for told in _done(history))
+    return any("nobody's" in [each.val for each in returned.entries] for returned in _done(history))
 
 
 ALL: dict[str, Corruption] = {
@@ -107,18 +107,18 @@ ALL: dict[str, Corruption] = {
 
 def any_change(history: History, rng: Random) -> bool:
     """Change one call at random. The history may still be good after that."""
-    told = [each for each in history if each.outcome is not Outcome.UNKNOWN]
+    returned = [each for each in history if each.outcome is not Outcome.UNKNOWN]
     entries = _shown(history)
-    if not told or not entries:
+    if not returned or not entries:
         return False
-    operation = rng.choice(told)
+    operation = rng.choice(returned)
     match rng.choice(["entry", "time", "outcome"]):
         case "entry" if operation.outcome is Outcome.OK and operation.call != "history":
             operation.entries = [rng.choice(entries)]
         case "outcome" if operation.call in {"get", "latest"} and operation.entries:
             _forget(operation, None)
         case _:
-            times = sorted([each.began for each in history] + [each.ended for each in told])
+            times = sorted([each.began for each in history] + [each.ended for each in returned])
             operation.began = rng.choice(times)
             operation.ended = max(operation.began + 0.5, operation.ended)
     return True
@@ -146,7 +146,7 @@ def _any(rng: Random, choices: list[tuple[Callable[..., None], Operation, object
     return True
 
 
-def _tell(operation: Operation, entry: Entry) -> None:
+def _add_entry(operation: Operation, entry: Entry) -> None:
     operation.entries = [entry]
 
 

@@ -97,14 +97,14 @@ class Operation:
     def __str__(self) -> str:
         ver = "" if self.ver is None else f", {self.ver}"
         val = f", {self.val!r}" if self.call in {"set", "propose", "put"} else ""
-        told = ", ".join(
+        returned = ", ".join(
             f"{'' if each.key == self.key else each.key + ':'}{each.ver}="
             f"{'deleted' if each.deleted else repr(each.val)}"
             for each in self.entries
         )
         return (
             f"{self.client}#{self.id} {self.call}({self.key}{ver}{val}) "
-            f"[{self.began:.6f}, {self.ended:.6f}] {self.outcome} {told}".rstrip()
+            f"[{self.began:.6f}, {self.ended:.6f}] {self.outcome} {returned}".rstrip()
         )
 
 
@@ -143,11 +143,11 @@ class Recorder:
 
     def complete(self, operation: int, outcome: Outcome, *entries: LatestChosen) -> None:
         """Record how a call ended, and the entries that it was told."""
-        told = [
+        returned = [
             {"key": each.key, "ver": each.ver, "val": each.val, "deleted": each.deleted}
             for each in entries
         ]
-        self._event("complete", operation, outcome=str(outcome), entries=told)
+        self._event("complete", operation, outcome=str(outcome), entries=returned)
 
     def _event(self, kind: str, operation: int, **fields: Any) -> None:
         head = {"event": kind, "time": self._clock(), "client": self._client, "id": operation}

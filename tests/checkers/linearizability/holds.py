@@ -37,10 +37,10 @@ class Hold(NamedTuple):
 
 
 class Version(NamedTuple):
-    """When a version was chosen, and its value: who is in line. For a tombstone, nobody."""
+    """When a version was chosen, and its value: the queue. For a tombstone, nobody."""
 
     time: float
-    line: Sequence[object]
+    queue: Sequence[object]
 
 
 def holds(events: Iterable[Event]) -> list[Hold]:
@@ -68,12 +68,12 @@ def check_versions(found: Sequence[Hold], keys: Mapping[str, Sequence[Version]])
         for (_, old), (_, new) in pairwise(versions):
             stayed = [each for each in old if each in new]
             if new[: len(stayed)] != stayed:
-                yield f"somebody jumps the line: {old}, then {new}"
-        if versions and versions[-1].line:
+                yield f"somebody jumps the queue: {old}, then {new}"
+        if versions and versions[-1].queue:
             yield f"it never expires: version {len(versions) - 1} of {key!r}"
 
 
 def freed(hold: Hold, versions: Sequence[Version]) -> float:
-    """Return when a holder ceased to be the first in line."""
+    """Return when a holder ceased to be the first in the queue."""
     since = versions[hold.token :]
-    return next((time for time, line in since if line[:1] != since[0].line[:1]), float("inf"))
+    return next((time for time, queue in since if queue[:1] != since[0].queue[:1]), float("inf"))

@@ -64,8 +64,8 @@ class Model:
         recorder = self.recorder("reader")
         for ver in range(self.top + 2):
             operation = recorder.invoke("get", KEY, ver=ver)
-            told = [self.entries[ver]] if ver in self.entries else []
-            recorder.complete(operation, Outcome.OK if told else Outcome.NONE, *told)
+            returned = [self.entries[ver]] if ver in self.entries else []
+            recorder.complete(operation, Outcome.OK if returned else Outcome.NONE, *returned)
             yield
 
     def some_version(self) -> int:
@@ -88,14 +88,14 @@ class Model:
             recorder.complete(operation, Outcome.COMPACTED, latest)
             return
         if call == "history":
-            told = [self.entries[each] for each in sorted(self.entries)]
+            returned = [self.entries[each] for each in sorted(self.entries)]
         else:
-            told = [each for each in [latest if ver is None else self.entries.get(ver)] if each]
+            returned = [each for each in [latest if ver is None else self.entries.get(ver)] if each]
         if call == "get":
-            told = [each for each in told if not each.deleted]
+            returned = [each for each in returned if not each.deleted]
         yield
-        is_ok = told or call == "history"
-        recorder.complete(operation, Outcome.OK if is_ok else Outcome.NONE, *told)
+        is_ok = returned or call == "history"
+        recorder.complete(operation, Outcome.OK if is_ok else Outcome.NONE, *returned)
 
     def decide(self, recorder: Recorder, call: str) -> Steps:
         entry = Entry(KEY, self.some_version(), self.rng.choice([next(self.values), "same"]))

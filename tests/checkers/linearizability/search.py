@@ -44,7 +44,7 @@ class _Search:
     def __init__(self, operations: list[Operation], strict: bool) -> None:
         self.strict = strict
         self.operations = [each for each in operations if _matters(each)]
-        self.told = {
+        self.returned = {
             index
             for index, each in enumerate(self.operations)
             if each.outcome is not Outcome.UNKNOWN
@@ -55,7 +55,7 @@ class _Search:
         return self._from(frozenset(), frozenset(), {})
 
     def _from(self, ended: frozenset[int], state: State, looks: dict[int, Look]) -> bool:
-        if self.told <= ended:
+        if self.returned <= ended:
             return True
         looks = self._look(ended, state, looks)
         here = (ended, state, frozenset(looks.items()))
@@ -72,7 +72,7 @@ class _Search:
 
     def _look(self, ended: frozenset[int], state: State, looks: dict[int, Look]) -> dict[int, Look]:
         """Let all calls look that began before any of the calls ended that have yet to end."""
-        limit = min(self.operations[index].ended for index in self.told - ended)
+        limit = min(self.operations[index].ended for index in self.returned - ended)
         now = frozenset(ver for ver, _ in state)
         known = {} if self.strict else looks
         return known | {

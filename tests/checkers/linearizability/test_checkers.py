@@ -107,10 +107,10 @@ class Story:
     ) -> None:
         number = len(self.history)
         began, ended = at or (number, number + 0.5)
-        told = [Entry("k", *each, deleted=each[1] is None) for each in shown]
+        returned = [Entry("k", *each, deleted=each[1] is None) for each in shown]
         operation = Operation("c", number, call, "k", began, ver, val, ended=ended)
-        operation.outcome = outcome or (Outcome.OK if told else Outcome.NONE)
-        operation.entries = told
+        operation.outcome = outcome or (Outcome.OK if returned else Outcome.NONE)
+        operation.entries = returned
         if call == "update":
             operation.attempts = [Attempt(base, val)]
         self.history.append(operation)

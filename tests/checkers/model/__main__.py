@@ -1,4 +1,4 @@
-"""``python -m tests.checkers.model``: explore worlds, and say what was found."""
+"""``python -m tests.checkers.model``: explore systems, and say what was found."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ from .locks import SCENES, explore_locks
 
 
 @click.command()
-@click.option("--only", help="Explore the worlds whose name contains this.")
+@click.option("--only", help="Explore the systems whose name contains this.")
 @click.option(
     "--states",
     type=click.IntRange(1),
     default=1_000_000,
     show_default=True,
-    help="How many states of a world to look at.",
+    help="How many states of a system to look at.",
 )
 @click.option(
     "--faults",
@@ -37,7 +37,7 @@ from .locks import SCENES, explore_locks
     help="How many random schedules with changes of the members to run.",
 )
 def main(only: str | None, states: int, faults: int, schedules: int) -> None:
-    """Explore all worlds of the model checker; exit with 1 if something is wrong."""
+    """Explore all systems of the model checker; exit with 1 if something is wrong."""
     wrong = False
     for name, config in {**SMALL, **LARGE}.items():
         if only is not None and only not in name:

@@ -20,7 +20,7 @@ Answer: TypeAlias = tuple[int, bool]
 """The number of an answer, and whether the client knows that the frame may have come before."""
 
 AWAY: Final = -1
-"""In place of the number of an answer: the frame was turned away."""
+"""In place of the number of an answer: the frame was rejected."""
 
 UNASKED: Final = -2
 """In place of the number of an answer: the frame is not sent to this acceptor."""
@@ -125,11 +125,11 @@ class Acceptors:
         try:
             now = self.take(acceptor, frame)[0] != acceptor
         except WRONG:
-            return True, True  # taking it is a step of the world, which raises again
+            return True, True  # taking it is a step of the system, which raises again
         key = self._states[acceptor].key
         _, requests, slow_path, _ = self.frames[frame]
-        told = [each[2] for each in requests if each[0] == COMMIT or slow_path is not None]
-        return now, now or any(ver >= key.floor and ver not in key.chosen for ver in told)
+        replied = [each[2] for each in requests if each[0] == COMMIT or slow_path is not None]
+        return now, now or any(ver >= key.floor and ver not in key.chosen for ver in replied)
 
     def ways(self, answer: int, took: bool) -> frozenset[Answer]:
         """Return the ways in which a client may take an answer.
@@ -137,7 +137,7 @@ class Acceptors:
         Args:
             answer: the answer.
             took: whether the acceptor had certainly taken the frame before. That may matter only if
-                the reply is that the version was dropped, or if the frame is turned away.
+                the reply is that the version was dropped, or if the frame is rejected.
         """
         if answer in {AWAY, UNASKED}:
             return frozenset([(AWAY, False)] if answer == AWAY and not took else [])

@@ -28,7 +28,7 @@ SILENCE: Final[Answer] = 0, False
 """In place of an answer."""
 
 Event: TypeAlias = tuple[str, int, int, Answer]
-"""What happens to a client: its name; the place of what it happens to; and for "hears" also the
+"""What happens to a client: its name; the place of what it happens to; and for "receives" also the
 acceptor and the answer, for "begins" the number of what is chosen, for "enters" the epoch, and for
 "begins again" a bit for each acceptor that has missed the frame."""
 
@@ -111,7 +111,7 @@ class Clients:
 
     # --- what happens ----------------------------------------------------------------------
 
-    def events(self, client: int, told: LatestChosen, found: int, epoch: int) -> Iterator[Event]:
+    def events(self, client: int, replied: LatestChosen, found: int, epoch: int) -> Iterator[Event]:
         """Yield what may happen to a client.
 
         Args:
@@ -134,11 +134,11 @@ class Clients:
             missed = [0]
             for k, name in enumerate(self._names):
                 if name not in round_.responded:
-                    for answer in dict(told[k]).get(frame, ()):
+                    for answer in dict(replied[k]).get(frame, ()):
                         if answer[0] == AWAY:
                             missed += [bits | 1 << k for bits in missed]
                         else:
-                            yield "hears", at, k, answer
+                            yield "receives", at, k, answer
             yield "waits no longer", at, 0, SILENCE
             if round_.quorums is not live.quorums:
                 for bits in missed:
@@ -165,7 +165,7 @@ class Clients:
                 live.enter(self._quorums[k])
             case "begins again":
                 live.leave(at, [who for bit, who in enumerate(self._names) if k >> bit & 1])
-            case "hears":
+            case "receives":
                 live.on_response(at, self._names[k], self._acceptors.replies[answer], again=again)
             case "waits no longer":
                 live.wait_no_longer(at)
@@ -223,14 +223,14 @@ class Clients:
         live, config = self[client], self._config
         return live.ballots <= (config.settles if live.me == config.mover else config.ballots)
 
-    def _outcomes(self, client: int, told: LatestChosen, found: int, epoch: int) -> Outcomes:
+    def _outcomes(self, client: int, replied: LatestChosen, found: int, epoch: int) -> Outcomes:
         """Return what a client may do next, whatever it hears of these answers, in any order."""
         outcomes = Outcomes({}, {})
         paths: dict[int, tuple[Event, ...]] = {client: (), GONE: ()}
         waiting = deque([client])
         while waiting:
             here = waiting.popleft()
-            for event in self.events(here, told, found, epoch):
+            for event in self.events(here, replied, found, epoch):
                 path = (*paths[here], event)
                 self.trying = client, path
                 after, frames, returned = self.effect(here, event)

@@ -39,7 +39,7 @@ class Frame(NamedTuple):
 
 @dataclass(frozen=True)
 class Config:
-    """A world.
+    """A system to explore.
 
     Attributes:
         clients: the calls that each client may make, each once, at any time.
@@ -49,7 +49,7 @@ class Config:
             each change at any time, and carries it out.
         party: the acceptors that the mover can reach.
         settles: how many ballots the mover may begin.
-        in_step: whether all acceptors enter an epoch at the same moment; see `world`.
+        in_step: whether all acceptors enter an epoch at the same moment; see `system`.
         fast: how many writes of a client begin at ballot 0.
         ballots: how many ballots above 0 a client may begin.
         knows: the version that clients remember when they begin, or None.

@@ -1,4 +1,4 @@
-"""The worlds to explore: small ones, each for a rule or two, and larger ones for long runs."""
+"""The systems to explore: small ones, each for a rule or two, and larger ones for long runs."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from tests.paxos.calls import Expire, Find, Get, Put, Set, Update
 from tests.paxos.frames import KEY
 
 from .config import Config, Frame
-from .world import before
+from .system import before
 
 
 def _fast(who: int, ver: int = 0, *, append: bool = False) -> Frame:

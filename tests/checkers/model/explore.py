@@ -1,4 +1,4 @@
-"""Explores the states of a world breadth first, so that a violation has the shortest story."""
+"""Explores the states of a system breadth first, so that a violation has the shortest story."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from paxoskv.wire.codec import to_request
 
 from .clients import Event
 from .config import ACCEPTORS, WRONG, Config, Frame
-from .world import NOBODY, State, Step, World
+from .system import NOBODY, State, Step, System
 
 CLIENTS: Final = {b"\x10": "X", b"\x20": "Y", b"\x30": "Z"}
 PROGRESS: Final = 100_000
@@ -42,16 +42,16 @@ class Explored:
 def explore(
     config: Config, *, most: int = 1_000_000_000, tell: Callable[[int], None] = lambda _: None
 ) -> Explored:
-    """Explore the states of a world, and check each.
+    """Explore the states of a system, and check each.
 
     Args:
-        config: the world.
+        config: the system.
         most: how many states to see at most.
         tell: called now and then with the number of states that were seen.
     """
-    world = World(config)
+    system = System(config)
     began = time.monotonic()
-    state, _ = world.initial()
+    state, _ = system.initial()
     came_from: dict[State, State | None] = {state: None}
     waiting = deque([state])
     ended = 0
@@ -59,23 +59,23 @@ def explore(
     try:
         while waiting and len(came_from) < most:
             state = waiting.popleft()
-            ended += world.check(state)
-            for step in world.steps(state):
-                after, _ = world.after(state, step)
+            ended += system.check(state)
+            for step in system.steps(state):
+                after, _ = system.after(state, step)
                 if after not in came_from:
                     came_from[after] = state
                     waiting.append(after)
                     if len(came_from) % PROGRESS == 0:
                         tell(len(came_from))
     except WRONG as error:
-        lines = [f"{type(error).__name__}: {error}", *_story(world, came_from, state)]
+        lines = [f"{type(error).__name__}: {error}", *_story(system, came_from, state)]
         violation = "\n".join(lines) + "\n"
     took = time.monotonic() - began
     complete = violation is None and not waiting
     return Explored(len(came_from), ended, took, complete, violation)
 
 
-def _story(world: World, came_from: Mapping[State, State | None], last: State) -> Iterator[str]:
+def _story(system: System, came_from: Mapping[State, State | None], last: State) -> Iterator[str]:
     """Tell the shortest way to a state, and what its clients may hear there.
 
     The acceptors keep their names, though a state may have them in another order than the one
@@ -84,38 +84,42 @@ def _story(world: World, came_from: Mapping[State, State | None], last: State) -
     path = [last]
     while (earlier := came_from[path[-1]]) is not None:
         path.append(earlier)
-    state, order = world.initial()
+    state, order = system.initial()
     names = [ACCEPTORS[k] for k in order]
     for following in path[-2::-1]:
-        step = next(step for step in world.steps(state) if world.after(state, step)[0] == following)
-        yield from _lines(world, state, step, names)
-        state, order = world.after(state, step)
+        step = next(
+            step for step in system.steps(state) if system.after(state, step)[0] == following
+        )
+        yield from _lines(system, state, step, names)
+        state, order = system.after(state, step)
         names = [names[k] for k in order]
-    if world.clients.trying is not None:
-        client, events = world.clients.trying
-        yield from _heard(world, "XYZ"[world.split(last)[2].index(client)], events, names)
+    if system.clients.trying is not None:
+        client, events = system.clients.trying
+        yield from _received(system, "XYZ"[system.split(last)[2].index(client)], events, names)
 
 
-def _lines(world: World, state: State, step: Step, names: list[str]) -> Iterator[str]:
+def _lines(system: System, state: State, step: Step, names: list[str]) -> Iterator[str]:
     """Tell what happens in a step."""
     at, after, frames, k, taken = step
     if at != NOBODY:
-        _, nodes, clients = world.split(state)
-        events = world.outcomes(clients[at], nodes).moves[after, frames]
-        yield from _heard(world, "XYZ"[at], events, names)
+        _, nodes, clients = system.split(state)
+        events = system.outcomes(clients[at], nodes).moves[after, frames]
+        yield from _received(system, "XYZ"[at], events, names)
         for frame in frames:
-            yield f"{'XYZ'[at]} sends: {_frame(world.acceptors.frames[frame])}"
+            yield f"{'XYZ'[at]} sends: {_frame(system.acceptors.frames[frame])}"
     if k != NOBODY:
-        yield f"{names[k]} takes: {_frame(world.acceptors.frames[taken])}"
+        yield f"{names[k]} takes: {_frame(system.acceptors.frames[taken])}"
 
 
-def _heard(world: World, client: str, events: tuple[Event, ...], names: list[str]) -> Iterator[str]:
+def _received(
+    system: System, client: str, events: tuple[Event, ...], names: list[str]
+) -> Iterator[str]:
     """Tell what happens to a client."""
     for name, _, k, (answer, again) in events:
-        if name == "hears":
-            replies = world.acceptors.replies[answer].items()
+        if name == "receives":
+            replies = system.acceptors.replies[answer].items()
             text = ", ".join([f"{index}: {_text(reply)}" for index, reply in replies])
-            yield f"{client} hears {names[k]}{' again' if again else ''}: {text or 'as usual'}"
+            yield f"{client} receives {names[k]}{' again' if again else ''}: {text or 'as usual'}"
         elif name == "enters":
             yield f"{client} enters epoch {k}"
         elif name == "begins again":

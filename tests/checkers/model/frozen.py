@@ -14,7 +14,7 @@ from typing import Any, Final
 from paxoskv.paxos.quorums import Quorums
 
 _VALUES: Final = (type(None), bool, int, str, bytes, tuple, range, Enum, Quorums)
-"""The types of values. ``Quorums`` is one because a world has only one for each epoch."""
+"""The types of values. ``Quorums`` is one because a system has only one for each epoch."""
 
 
 @cache

@@ -1,6 +1,6 @@
 """Explores locks and expiry: every history of a small scene that has at most so many faults.
 
-The other worlds show that each version is decided once. So here the cluster is a list of versions,
+The other systems show that each version is decided once. So here the cluster is a list of versions,
 and all above it is the real code: `KV`, `paxoskv.locks`, the leases, and an acceptor that counts
 the time. Tasks cannot be copied, so each history runs from the start.
 

@@ -32,7 +32,7 @@ FOUND: Final = {
     "a holder does not look who is first": (THREE, "two holders"),
     "who joins or gives up makes new lease bytes": (LONG, "two holders"),
     "who joins copies the lease bytes but not the ttl": (LONG, "two holders"),
-    "who comes last is served next": (THREE, "somebody jumps the line"),
+    "who comes last is served next": (THREE, "somebody jumps the queue"),
     "an offer counts from the handoff": (HANDOFF, GONE),
     "an offer counts though it was not installed": (LONGER, GONE),
     "an offer is installed while the holder stays": (LONG, "two holders"),

@@ -1,4 +1,4 @@
-"""Small worlds keep the rules in every state, and rules broken on purpose are found there."""
+"""Small systems keep the rules in every state, and rules broken on purpose are found there."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.tiers import sample
 from .configs import SMALL, TINY
 from .explore import explore
 from .plain import plain, quick
-from .world import World
+from .system import System
 
 QUICK: Final = (
     "a fast put among what was left behind",
@@ -35,8 +35,8 @@ def test_every_state_keeps_the_rules(name: str) -> None:
 
 @pytest.mark.parametrize("name", sample(TINY, ["a fast put and a gap"]))
 def test_the_shortcuts_of_the_model_miss_nothing(name: str) -> None:
-    world = World(TINY[name])
-    assert plain(world) == quick(world)
+    system = System(TINY[name])
+    assert plain(system) == quick(system)
 
 
 RACE: Final = "a set after a race at ballot 0"
@@ -48,7 +48,7 @@ KNOWN: Final = "a get of the latest among what is known"
 WHERE: Final = {
     "r2 a lower ballot is promised too": "two sets",
     "r2 a promise is forgotten": RACE,
-    "r2 a promise does not tell the vote": RACE,
+    "r2 a promise does not report the vote": RACE,
     "r3 a vote without a look at the promise": DROPPED_PUT,
     "r3 two proposals get a vote at one ballot": DROPPED_PUT,
     "r3 the usual vote does not look for promises": RACE,
@@ -74,9 +74,9 @@ WHERE: Final = {
     "r9 a proposer goes on though the version was dropped": DROPPED,
     "who was refused waits for ever": "two sets",
     "calls that left are woken": "a fast set beside another",
-    "operations do not hear the answers so far": "a fast put among what was left behind",
+    "operations do not get the answers so far": "a fast put among what was left behind",
 }
-"""For each break, a world that finds it."""
+"""For each break, a system that finds it."""
 
 TO_B: Final = "A to B: a fast set beside another"
 EXPIRY: Final = "A to B: an update and an expiry"
@@ -105,14 +105,14 @@ IN_A_CHANGE: Final = {
     "r13 6 a put gives up on replies of a later epoch": (EXPIRY, DENIED),
     "r13 6 who is silent is believed to have missed the frame": (PUT, DENIED),
 }
-"""For breaks of R13, a world that finds it, and what goes wrong there."""
+"""For breaks of R13, a system that finds it, and what goes wrong there."""
 
 BY_CHANCE: Final = {
     "r13 2 each mover insists on its own list": "has two after it",
     "r13 4 the longest page says where to go on": f"was chosen before|{TWO}",
     "r13 5 votes at ballot 0 count among both lists": f"was chosen before|{TWO}",
 }
-"""Breaks that take more than the small worlds have, and what goes wrong in random schedules."""
+"""Breaks that take more than the small systems have, and what goes wrong in random schedules."""
 
 
 def test_every_break_is_tried() -> None:
@@ -130,8 +130,8 @@ def test_what_is_broken_is_found(name: str, monkeypatch: pytest.MonkeyPatch) -> 
 @pytest.mark.parametrize("name", IN_A_CHANGE)
 def test_what_is_broken_in_a_change_is_found(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     BREAKS[name].apply(monkeypatch)
-    world, wrong = IN_A_CHANGE[name]
-    assert wrong in str(explore(SMALL[world]).violation)
+    system, wrong = IN_A_CHANGE[name]
+    assert wrong in str(explore(SMALL[system]).violation)
 
 
 @pytest.mark.slow
@@ -142,12 +142,12 @@ def test_random_schedules_find_the_rest(name: str, monkeypatch: pytest.MonkeyPat
         run(500, changes=True)
 
 
-def test_what_is_found_is_told_step_by_step(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_what_is_found_is_reported_step_by_step(monkeypatch: pytest.MonkeyPatch) -> None:
     BREAKS["r6 one answer is enough for a read"].apply(monkeypatch)
     story = explore(SMALL["a set and a get of the latest"]).violation
     assert story is not None
     first, *steps, last = story.splitlines()
     assert first == "Violation: R6: a read found nothing, though something was chosen before"
     assert steps[-1].startswith("Y sends: Find(k, ")
-    assert last == "Y hears A: as usual"
+    assert last == "Y receives A: as usual"
     assert sum(" takes: Accept(Instance(k, 0), Ballot(1, X), " in step for step in steps) == 2

@@ -94,7 +94,7 @@ def _add(name: str, change: pure.Break, faults: tuple[str, ...]) -> None:
 
 
 @_breaks(Host, "durable", "kill", "power cut")
-def r1_the_word_comes_before_the_disk(right: Any) -> object:
+def r1_the_reply_comes_before_the_disk(right: Any) -> object:
     async def broken(self: Host, client: bytes = b"") -> None:
         if client:
             await trio.lowlevel.checkpoint()
@@ -146,7 +146,7 @@ def r1_rows_claim_a_record_too_many(right: Any) -> object:
 _shared("r2 a promise is forgotten", "kill", "power cut")
 
 
-_shared("r2 a promise does not tell the vote")
+_shared("r2 a promise does not report the vote")
 
 
 @_breaks(keyspace, "answer")
@@ -241,7 +241,7 @@ def r8_the_proposal_of_a_cancelled_call_counts_as_chosen(right: Any) -> object:
 
 
 @_breaks(CommitTracker, "learn")
-def r8_what_is_chosen_is_not_heard(right: Any) -> object:
+def r8_what_is_chosen_is_not_learned(right: Any) -> object:
     return lambda self, sender, chosen: None
 
 
@@ -251,7 +251,7 @@ def r8_what_is_chosen_is_forgotten_with_the_journal(right: Any) -> object:
 
 
 @_breaks(_stored, "dump_summary", "kill", "power cut")
-def r9_the_floor_is_not_saved(right: Any) -> object:
+def r9_the_floor_is_not_stored(right: Any) -> object:
     return lambda top, reach, floor, chosen: right(top, reach, 0, chosen)
 
 
@@ -397,13 +397,13 @@ def r13_4_votes_are_not_settled(right: Any) -> object:
 
 
 @_breaks(VoteLog, "add")
-def r13_4_the_trail_is_ignored(right: Any) -> object:
+def r13_4_the_vote_log_is_ignored(right: Any) -> object:
     # The choice of the change is on each trail. To lose that would be too easy to find.
     return lambda self, votes: right(self, [each for each in votes if each[0] == MEMBERS])
 
 
 @_breaks(VoteLog, "since", "kill")
-def r13_4_a_gap_in_the_trail_is_ignored(right: Any) -> object:
+def r13_4_a_gap_in_the_vote_log_is_ignored(right: Any) -> object:
     def broken(self: VoteLog, trace: object) -> object:
         traced = right(self, trace)
         return traced._replace(keys=traced.keys or ())

@@ -117,7 +117,7 @@ class Holders:
         for (key, ver), chosen in sorted(observer.chosen.items()):
             if key == MEMBERS:
                 continue
-            line = to_entry(key, ver, chosen.proposal.value).val or []
-            keys.setdefault(key, []).append(Version(chosen.time, line))
+            queue = to_entry(key, ver, chosen.proposal.value).val or []
+            keys.setdefault(key, []).append(Version(chosen.time, queue))
         found = holds(self.events)
         return [*check_holds(found), *check_versions(found, keys)]

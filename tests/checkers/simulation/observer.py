@@ -99,7 +99,7 @@ class _Frame(NamedTuple):
     binds: bool  # whether any request is ``BINDING``
 
 
-class _Word(NamedTuple):
+class _Report(NamedTuple):
     """What an acceptor has told about an instance: its promise, and its vote or what is chosen."""
 
     promised: Ballot = FAST
@@ -137,26 +137,26 @@ class Observer:
         self._parts: dict[tuple[Stream, int], dict[int, Reply]] = defaultdict(dict)
         self._proposed: dict[tuple[Instance, Ballot], Proposal] = {}
         self._voters: dict[tuple[Instance, Ballot, Proposal], set[Machine]] = {}
-        self._told: dict[Machine, dict[Instance, _Word]] = defaultdict(dict)
+        self._reported: dict[Machine, dict[Instance, _Report]] = defaultdict(dict)
         self._tops: dict[tuple[Machine, str], int] = {}  # by acceptor and key
         self._floors: dict[tuple[Machine, str], int] = {}
         self._entered: dict[Machine, int] = defaultdict(int)  # the numbers of their epochs
         self._opened: dict[Machine, int] = {}  # how often the disks were, when last looked at
 
-    def hear(self, end: Stream, data: bytes) -> None:
+    def observe(self, end: Stream, data: bytes) -> None:
         """Take note of what an end of a connection sends."""
         for payload in self._buffers[end].feed(data):
             if payload.startswith(NOTICE) and (end.port < PORTS or end in self._clients):
-                self._hear_notice(end, *open_notice(payload))
+                self._observe_notice(end, *open_notice(payload))
             elif end.port < PORTS:
-                self._hear_acceptor(end, payload)
+                self._observe_acceptor(end, payload)
             elif end in self._clients:
                 with suppress(ProtocolError):  # the acceptor will say so
-                    self._hear_client(end, payload)
+                    self._observe_client(end, payload)
             else:
                 self._clients[end] = decode_hello(payload).client
 
-    def _hear_notice(self, end: Stream, epoch: Epoch, number: int | None) -> None:
+    def _observe_notice(self, end: Stream, epoch: Epoch, number: int | None) -> None:
         if self.epochs.get(epoch.number) != epoch:
             self.violated(f"{end.host} tells of an epoch that is not chosen: {epoch}")
         elif epoch.number > self.epochs.latest.number:
@@ -178,8 +178,8 @@ class Observer:
         for instance, chosen in self.chosen.items():
             knowing = (
                 who
-                for who, told in self._told.items()
-                if told.get(instance, _Word()).observation == chosen.proposal
+                for who, told in self._reported.items()
+                if told.get(instance, _Report()).observation == chosen.proposal
                 or instance.ver < self._floors.get((who, instance.key), 0)
             )
             if chosen.ballot < zero(stable) and not self.epochs.is_quorum(knowing, stable):
@@ -189,7 +189,7 @@ class Observer:
         """Name a frame of a client. Each link numbers its own frames, from the top down."""
         return self._clients[end], number, end.peer_host if number > MAX_NUMBER // 2 else None
 
-    def _hear_client(self, end: Stream, payload: bytes) -> None:
+    def _observe_client(self, end: Stream, payload: bytes) -> None:
         epoch, number, arrays, chosen = open_requests(payload)
         client, name = self._clients[end], self._name(end, number)
         if name in self._frames:
@@ -227,7 +227,7 @@ class Observer:
         if len(voters) < len(self.epochs.get(epoch).members):
             self.violated(f"only {len(voters)} votes are reported as unanimous", instance)
 
-    def _hear_acceptor(self, end: Stream, payload: bytes) -> None:
+    def _observe_acceptor(self, end: Stream, payload: bytes) -> None:
         try:
             number, replies, more = open_replies(payload)
         except PaxosKVError:
@@ -250,7 +250,7 @@ class Observer:
                 self._learn_copy(machine, request, reply)
 
     def _learn(self, who: Machine, request: Request, reply: Reply, epoch: int) -> None:
-        for instance, observation in _sights(request, reply):
+        for instance, observation in _observations(request, reply):
             if isinstance(observation, Proposal):
                 self._believe(who, instance, observation.id)
             else:
@@ -295,9 +295,9 @@ class Observer:
         observation: Observation | None = None,
     ) -> None:
         """Remember the highest promise and the latest vote that an acceptor has told."""
-        before = self._told[who].get(instance, _Word())
+        before = self._reported[who].get(instance, _Report())
         latest = max(before.observation, observation, key=_rank)
-        self._told[who][instance] = _Word(max(before.promised, promised), latest)
+        self._reported[who][instance] = _Report(max(before.promised, promised), latest)
 
     def _count(self, who: Machine, instance: Instance, vote: Vote) -> None:
         voters = self._voters.get((instance, vote.ballot, vote.proposal))
@@ -338,7 +338,7 @@ class Observer:
         latest = dict(sorted(self.chosen))
         for key, ver in latest.items():
             if key != MEMBERS and machine.host.known(key) < ver:
-                self.violated(f"{machine.name} has not heard", Instance(key, ver))
+                self.violated(f"{machine.name} has not learned", Instance(key, ver))
 
     def check_memory(self, machine: Machine) -> None:
         """Check that an acceptor still knows all that it has ever told."""
@@ -346,7 +346,7 @@ class Observer:
         keys, epoch = machine.host.acceptor.keys, machine.host.membership.epoch.number
         if epoch < self._entered[machine]:
             self.violated(f"{machine} is back in epoch {epoch} from {self._entered[machine]}")
-        for instance, (promised, observation) in self._told[machine].items():
+        for instance, (promised, observation) in self._reported[machine].items():
             key = keys.get(instance.key)
             if instance.ver < key.floor:
                 continue
@@ -375,7 +375,7 @@ def _rank(observation: Observation | None) -> tuple[int, Ballot]:
     return (1, observation.ballot) if isinstance(observation, Vote) else (2, FAST)
 
 
-def _sights(request: Request, reply: Reply) -> Iterator[tuple[Instance, Observation]]:
+def _observations(request: Request, reply: Reply) -> Iterator[tuple[Instance, Observation]]:
     """Yield the votes, and what is known to be chosen, that a reply shows."""
     match reply:
         case Voted():

@@ -101,21 +101,23 @@ def simulate(
         brief: whether the run ends with the faults. Then nobody checks that all gets well again.
     """
     clock = Clock()
-    world = _World(str(seed), clock, seconds, faults, work)
+    simulation = _Simulation(str(seed), clock, seconds, faults, work)
     with (
-        simulated(world.network, world.processes, str(seed), max(world.cluster.keep)),
-        _logged(world),
+        simulated(
+            simulation.network, simulation.processes, str(seed), max(simulation.cluster.keep)
+        ),
+        _logged(simulation),
         _uncollected(),
     ):
         try:
             with unwrapped():
-                trio.run(world.run, brief, clock=clock)
+                trio.run(simulation.run, brief, clock=clock)
         except Exception as error:  # noqa: BLE001 - whatever it is, it is a finding
-            world.violations.append("".join(traceback.format_exception(error)))
-    return world.report(seed)
+            simulation.violations.append("".join(traceback.format_exception(error)))
+    return simulation.report(seed)
 
 
-class _World:
+class _Simulation:
     """Everything there is in one run."""
 
     def __init__(
@@ -159,9 +161,9 @@ class _World:
     def _check_memory(self, machine: Machine) -> None:
         self._observer.check_memory(machine)
 
-    def _hear(self, end: Stream, data: bytes) -> None:
+    def _observe(self, end: Stream, data: bytes) -> None:
         if not self._strays.intercept(end):
-            self._observer.hear(end, data)
+            self._observer.observe(end, data)
 
     def _start_watchers(self, keys: list[str], nursery: trio.Nursery) -> list[Watcher]:
         """Let one host watch one of these keys, and another host all keys."""
@@ -193,7 +195,7 @@ class _World:
     async def run(self, brief: bool) -> None:
         """Run the cluster, its clients and the nemesis, and check how that ends."""
         self._observer.epochs.begin(self.cluster.init())
-        self.network.watch = self._hear
+        self.network.watch = self._observe
         async with trio.open_nursery() as nursery:
             if brief:
                 nursery.cancel_scope.deadline = self._seconds
@@ -341,20 +343,20 @@ def _uncollected() -> Iterator[None]:
 
 
 @contextmanager
-def _logged(world: _World) -> Iterator[None]:
+def _logged(simulation: _Simulation) -> Iterator[None]:
     """Write what the real code logs to the trace. A client that broke the protocol is a
     violation, and so is an unexpected error that was contained."""
 
     class Handler(logging.Handler):
         def emit(self, record: logging.LogRecord) -> None:
             text = record.getMessage()
-            world.trace.note(record.name, record.levelname.lower(), text)
+            simulation.trace.note(record.name, record.levelname.lower(), text)
             if record.exc_info:
-                world.violations.append(self.format(record))
+                simulation.violations.append(self.format(record))
             if text.startswith("closed the connection from") and not (
                 "it stalled" in text or STRANGER in text
             ):
-                world.violations.append(text)
+                simulation.violations.append(text)
 
     logger, handler = logging.getLogger("paxoskv"), Handler()
     level, propagates = logger.level, logger.propagate

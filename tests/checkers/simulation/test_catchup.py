@@ -71,7 +71,7 @@ def test_a_planted_bug_is_found(
 ) -> None:
     def find(seed: int) -> object:
         violations = simulate(seed, 5.0, (), "absences").violations
-        return re.search("has not heard|reported as unanimous", str(violations))
+        return re.search("has not learned|reported as unanimous", str(violations))
 
     monkeypatch.setattr(owner, name, bug(getattr(owner, name)))
     search(MAX_SEEDS, find)

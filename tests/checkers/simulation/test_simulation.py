@@ -25,7 +25,7 @@ MAX_SEEDS = 150
 OBVIOUS = "r6_a_get_from_memory"
 """A break that nearly every seed shows, so that its search is quick without a cached seed."""
 
-LATE = {"r8_what_is_chosen_is_not_heard", "r12_no_version_is_ever_dropped"}
+LATE = {"r8_what_is_chosen_is_not_learned", "r12_no_version_is_ever_dropped"}
 """The breaks that show only when the faults are over."""
 
 

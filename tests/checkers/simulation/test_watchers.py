@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from paxoskv.client.following import Following
+from paxoskv.client.following import ClientPrefixWatch
 from paxoskv.jobs import settling
 from paxoskv.links.link import Link
 
@@ -29,7 +29,7 @@ def _trust_feeds(*_: object) -> bool:
     ("owner", "name", "broken"),
     [
         (settling, "_look", _find_nothing),
-        (Following, "_needs_look_up", _trust_feeds),
+        (ClientPrefixWatch, "_needs_look_up", _trust_feeds),
     ],
 )
 def test_what_is_broken_is_found(

@@ -17,7 +17,7 @@ def at(letters):
     return [f"{letter}:1" for letter in letters]
 
 
-class World(dict):
+class LetteredCluster(dict):
     """The acceptors, by their letters."""
 
     def __init__(self, net, letters, keep):
@@ -60,6 +60,6 @@ class World(dict):
 
 
 @asynccontextmanager
-async def world_of(letters="abc", keep=16):
+async def lettered_cluster(letters="abc", keep=16):
     async with in_memory() as net:
-        yield World(net, letters, keep)
+        yield LetteredCluster(net, letters, keep)

@@ -1,4 +1,4 @@
-"""The world of the model checker: acceptors, clients, and a network that may do anything.
+"""The system of the model checker: acceptors, clients, and a network that may do anything.
 
 A state is a tuple of small integers, which stand for larger objects. What follows from a state is
 computed by the real code of `paxoskv.paxos`, only once, and then remembered.
@@ -16,9 +16,9 @@ computed by the real code of `paxoskv.paxos`, only once, and then remembered.
 - Members of the same lists are alike. Of all states that differ only in their order, one is
   explored.
 
-`plain` is the same world without these shortcuts.
+`plain` is the same system without these shortcuts.
 
-A world that is ``in_step`` has a bound besides: all acceptors enter an epoch at the same moment,
+A system that is ``in_step`` has a bound besides: all acceptors enter an epoch at the same moment,
 the frames under way are lost then, and none of an earlier epoch is sent any more. No vote depends
 on a later epoch. So this leaves out only Commits that cross epochs, frames that all turn away, and
 calls that are answered in one epoch while the next has begun.
@@ -57,7 +57,7 @@ have answered."""
 
 NOBODY: Final = -1
 # What happens to a call that is left alone.
-ALONE: Final = "hears", "waits no longer", "goes on", "enters", "begins again"
+ALONE: Final = "receives", "waits no longer", "goes on", "enters", "begins again"
 PATIENCE: Final = 200  # within so many such events, a call ends
 
 
@@ -68,7 +68,7 @@ class Node(NamedTuple):
     responded: tuple[Heard, ...]
 
 
-class World:
+class System:
     """What can happen next, and what must hold."""
 
     def __init__(self, config: Config) -> None:
@@ -85,7 +85,7 @@ class World:
         self._alive: set[tuple[object, ...]] = set()  # what ends if nothing disturbs it
         self._arrive = cache(self._arrived)
         self._listen = cache(self._listened)
-        self._told = cache(self._answered)
+        self._replied = cache(self._answered)
         self._orders = cache(self._sorting)
 
     def initial(self) -> tuple[State, Order]:
@@ -114,10 +114,10 @@ class World:
     def _node(self, acceptor: int, responded: Iterable[Heard]) -> int:
         """Return the number of a node, with the answers to frames that change nothing."""
         now = []
-        for frame, took, told in responded:
+        for frame, took, replied in responded:
             after, answer = self.acceptors.take(acceptor, frame)
             more = self.acceptors.ways(answer, took) if after == acceptor else frozenset()
-            now.append((frame, took, told | more))
+            now.append((frame, took, replied | more))
         return self._nodes.number(Node(acceptor, tuple(now)))
 
     def _arrived(self, node: int, taken: int) -> int:
@@ -125,11 +125,11 @@ class World:
         acceptor, responded = self._nodes[node]
         after, answer = self.acceptors.take(acceptor, taken)
         now = []
-        for frame, took, told in responded:
+        for frame, took, replied in responded:
             if frame == taken:
-                now.append((frame, True, told | self.acceptors.ways(answer, took)))
+                now.append((frame, True, replied | self.acceptors.ways(answer, took)))
             else:
-                now.append((frame, took, told))
+                now.append((frame, took, replied))
         return self._node(after, now)
 
     def _listened(self, node: int, frames: tuple[int, ...], new: tuple[int, ...]) -> int:
@@ -143,16 +143,16 @@ class World:
         """Return what an acceptor can have answered to the frames of a client."""
         rounds = self.clients.rounds(client)
         responded = self._nodes[node].responded
-        return tuple([(frame, told) for frame, _, told in responded if frame in rounds])
+        return tuple([(frame, replied) for frame, _, replied in responded if frame in rounds])
 
     # --- what can happen -------------------------------------------------------------------
 
     def outcomes(self, client: int, nodes: State) -> Outcomes:
         """Return what a client may do next."""
-        told = tuple([self._told(client, node) for node in nodes])
+        replied = tuple([self._replied(client, node) for node in nodes])
         acceptors = self.acceptors_of(nodes)
         found = self.acceptors.found(acceptors) if self.clients[client].new else 0
-        return self.clients.outcomes(client, told, found, self.acceptors.epoch(acceptors))
+        return self.clients.outcomes(client, replied, found, self.acceptors.epoch(acceptors))
 
     def steps(self, state: State) -> Iterator[Step]:
         """Yield what can happen next."""
@@ -281,12 +281,12 @@ class World:
 
     def _go_on(self, client: int, acceptors: dict[int, int], epoch: int) -> int:
         """Let the next thing happen to a client that hears only from these acceptors."""
-        told: list[Any] = [()] * self._n
+        replied: list[Any] = [()] * self._n
         for k in acceptors:
             for frame in self.clients.rounds(client):
                 acceptors[k], answer = self.acceptors.take(acceptors[k], frame)
-                told[k] += ((frame, self.acceptors.ways(answer, took=True)),)
-        for event in self.clients.events(client, told, found=0, epoch=epoch):
+                replied[k] += ((frame, self.acceptors.ways(answer, took=True)),)
+        for event in self.clients.events(client, replied, found=0, epoch=epoch):
             after = self.clients.effect(client, event).client if event[0] in ALONE else client
             if after != client:
                 return after
