@@ -19,7 +19,7 @@ nox.options.reuse_existing_virtualenvs = True
 # Without cached bytecode, each of the many processes that tests start compiles its imports.
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 
-OLDEST, NEWEST = 11, 15  # Python 3.x
+OLDEST, NEWEST = 11, 30  # Python 3.x, also future ones: a test says if one is not verified yet
 NO_ROCKSDICT = 15  # from this one on, mypy and the tests that need rocksdict are skipped
 
 RELEASES = {"0.3.0": "c0c4153", "0.2.0": "8b7f8bb"}

@@ -5,6 +5,7 @@ from __future__ import annotations
 import signal
 import socket
 import sys
+import sysconfig
 from collections.abc import Generator, Iterator
 from importlib.util import find_spec
 from shutil import which
@@ -55,7 +56,9 @@ def pytest_timeout_set_timer() -> Generator[None, object, object]:
     return result
 
 
-NO_ROCKSDICT = sys.version_info >= (3, 15) and find_spec("rocksdict") is None
+_HAS_WHEEL = sys.version_info < (3, 15) and not sysconfig.get_config_var("Py_GIL_DISABLED")
+
+NO_ROCKSDICT = not _HAS_WHEEL and find_spec("rocksdict") is None
 """Whether tests may skip for lack of rocksdict. Where it is a dependency, they fail without it."""
 
 _MISSING = "No module named 'rocksdict'"

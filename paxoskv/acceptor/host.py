@@ -242,6 +242,10 @@ class Host:
         """Whether requests are refused, because the disk has failed or a checkpoint is overdue."""
         return self._state.lifetime.ended.is_set() or self._trouble.not_serving is not None
 
+    def statistics(self) -> tuple[int, int]:
+        """Return how many keys have more than promises, and how many bytes are on disk."""
+        return self._state.keys.statistics()
+
     def known(self, key: str) -> int:
         """Return the latest version of a key that is known to be chosen here, or ``NO_TOP``.
 

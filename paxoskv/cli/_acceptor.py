@@ -245,7 +245,7 @@ def _open(identity: Identity, storage: Disk | Memory, keep: int, memory: bool) -
         role = f"acceptor {ids.index(identity.acceptor) + 1} of {len(ids)}"
     recovery = "in memory only"
     if not memory:
-        keys, size = host.acceptor.keys.statistics()
+        keys, size = host.statistics()
         elapsed = trio.current_time() - started
         recovery = f"recovered {count(keys, 'key')}, {count(size, 'byte')}, in {elapsed:.2f} s"
     click.echo(

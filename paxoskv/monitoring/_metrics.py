@@ -129,7 +129,7 @@ class Metrics(Collector):
             sum_value=counters.sync_seconds,
         )
         with suppress(StoreError):  # the other metrics matter most when the disk fails
-            keys, size = self._host.acceptor.keys.statistics()
+            keys, size = self._host.statistics()
             yield _gauge("keys", "Keys that this acceptor stores.", keys)
             yield _gauge("store_bytes", "Size of the store on disk, without the journal.", size)
         if space := self._health.space():

@@ -287,10 +287,6 @@ class KeyStore(Protocol):
         """
         ...
 
-    def statistics(self) -> tuple[int, int]:
-        """Return how many keys have more than promises, and how many bytes are on disk."""
-        ...
-
 
 class Acceptor:
     """One acceptor: answers requests, and records its promises and votes.

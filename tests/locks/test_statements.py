@@ -31,7 +31,7 @@ def test_this_python_has_been_verified() -> None:
     assert sys.version_info[:2] <= NEWEST_VERIFIED, (
         "paxoskv/locks/_statements.py depends on how Python runs `with` and ExitStack: make the "
         "other tests of tests/locks and tests/bridge pass on this Python, then raise "
-        "NEWEST_VERIFIED here and NEWEST in noxfile.py"
+        "NEWEST_VERIFIED here"
     )
 
 
