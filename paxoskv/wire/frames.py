@@ -11,7 +11,6 @@ The decoders treat their input as untrusted, and raise :class:`ProtocolError` if
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
@@ -33,12 +32,7 @@ from .messages import AnyReply
 _HEADER_BYTES: Final = 4
 
 _ACKNOWLEDGEMENT: Final = b"\x83%b\x80\xf4"
-"""The CBOR of ``[number, [], false]``: all replies are implicit. Nearly every response is this, and
-the general codec would take a tenth of the CPU time of a call for it."""
-
-_match_acknowledgement: Final = re.compile(
-    _ACKNOWLEDGEMENT % rb"(?:\x18(.)|\x19(.{2})|\x1a(.{4}))", re.DOTALL
-).fullmatch
+"""The CBOR of ``[number, [], false]``: all replies are implicit. Nearly every response is this."""
 
 
 def frame(payload: bytes) -> bytes:
@@ -177,8 +171,6 @@ def open_replies(payload: bytes) -> tuple[int, dict[int, AnyReply], bool]:
         StoreError: the acceptor reports that it cannot serve now, and why.
         ProtocolError: the frame is malformed.
     """
-    if found := _match_acknowledgement(payload):
-        return int.from_bytes(b"".join(found.groups(b"")), "big"), {}, False
     match decode_one(payload, NO_TAGS, MAX_ENVELOPE_DEPTH):
         case [number, pairs, more] if type(pairs) is list and type(more) is bool:
             replies: dict[int, AnyReply] = {}
