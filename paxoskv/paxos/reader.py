@@ -215,8 +215,13 @@ class Finder(_Lookup[Found]):
                 return self._find(below=self._highest)
 
     def _compacted(self, reply: Compacted) -> Outcome[Latest | Compacted | None]:
-        """Search for the latest version again; end a bounded search, whose versions are gone."""
-        return self._find(below=END) if self._start == END else Done(reply)
+        """End the search, because the versions in question are gone.
+
+        A search for the latest version gets this reply only after a quorum has shown that nothing
+        above those versions was chosen when it began. So the version that the reply names is new
+        enough (R6). Starting over instead would never end if others write fast enough.
+        """
+        return Done(Latest(reply.latest, reply.proposal) if self._start == END else reply)
 
     def _find(self, below: int) -> Outcome[Latest | Compacted | None]:
         """Ask a quorum again for the highest version below ``below``."""

@@ -212,7 +212,7 @@ def test_r9_one_compacted_answer_stops_a_proposer() -> None:
     assert isinstance(acceptors.drive(Reader(FOO, Quorums(3), Ballots(ME)), "ABC"), Compacted)
 
 
-def test_r9_a_look_up_that_meets_a_dropped_version_starts_again() -> None:
+def test_r9_a_look_up_that_meets_a_dropped_version_ends_with_a_newer_one() -> None:
     acceptors = Acceptors(keep=1)
     acceptors.vote("C", 5, b"left behind")
     for ver in range(3):
@@ -224,7 +224,7 @@ def test_r9_a_look_up_that_meets_a_dropped_version_starts_again() -> None:
     finder.receive(b"A" * 16, Found(2, vote, 2))
     assert finder.receive(b"B" * 16, Found(2, vote, 2)) == Find("foo", 5)
     newer = Proposal(ProposalId(ME, 9), b"y")
-    assert finder.receive(b"A" * 16, Compacted(6, newer, 6)) == Find("foo", 2**53)
+    assert finder.receive(b"A" * 16, Compacted(6, newer, 6)) == Done(Latest(6, newer))
 
 
 def test_a_tombstone_is_kept_like_other_versions() -> None:

@@ -287,16 +287,14 @@ def test_r6_where_nothing_is_chosen_at_the_top_the_look_up_goes_on_below() -> No
 
 
 def test_r7_a_leftover_proposal_is_never_proposed_at_another_version() -> None:
-    """While a put finishes version 5, others choose 5 and 6, drop 5, and begin 7."""
+    """While a put is about to finish version 5, others choose 5 and 6, and begin 7."""
     finder = Finder("foo", THREE, Ballots(ME), tops=Tops(THREE))
     finder.ask()
     left = Vote(Ballot(1, OTHER), Proposal(ProposalId(OTHER, 2), b"left at 5"))
     assert finder.receive(A, Found(5, left, 5)) is None
     assert isinstance(finder.receive(B, Found(NO_TOP, None, NO_TOP)), Backoff)
-    finishes(finder, 5)
-    assert finder.receive(C, Compacted(6, KNOWN, 7)) == Find("foo", 2**53)
     append = Vote(FAST, Proposal(ProposalId(OTHER, 3), b"an append at 7"), append=True)
-    assert finder.receive(B, Found(6, KNOWN, 6)) is None
+    assert finder.receive(B, Found(7, append, 7)) is None  # the Find was sent again
     assert isinstance(finder.receive(C, Found(7, append, 7)), Backoff)
     finishes(finder, 7)
     assert finder.receive(A, Promise(None, 5)) is None

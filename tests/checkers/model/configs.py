@@ -67,6 +67,14 @@ SMALL: Final[Mapping[str, Config]] = {
     "a get of what is dropped": Config(
         [[Get(0)], [Set(1)]], keep=1, commits=True, cast=[(0, "AB")], known=[(0, "AB")]
     ),
+    "a get of the latest while it is dropped": Config(
+        [[Find()], [Set(2)]],
+        acceptors=2,
+        keep=1,
+        commits=True,
+        cast=[(0, "AB"), (1, "A")],
+        known=[(0, "AB")],
+    ),
     "A to B: a fast set beside another": Config(
         [[Set(0)]], acceptors=1, then=["B"], in_step=False, commits=True, sent=_RACE[:1]
     ),
@@ -159,6 +167,9 @@ LARGE: Final[Mapping[str, Config]] = {
         knows=0,
         cast=[(0, "ABC")],
         known=[(0, "ABC")],
+    ),
+    "a get of the latest while it is dropped, three acceptors": Config(
+        [[Find()], [Set(2)]], keep=1, commits=True, fast=0, cast=[(0, "ABC"), (1, "A")], known=_ABC
     ),
     "a fast set and a put in one round, and another client": Config(
         [[Set(0), Put(bets=True)], [Set(0)]], commits=True, leaves=True
