@@ -137,6 +137,12 @@ _FILE: Final = click.Path(path_type=Path, dir_okay=False, writable=True)
     metavar="MS",
     help="One-way delay on every link, in milliseconds.",
 )
+@click.option(
+    "--far",
+    type=click.IntRange(min=1),
+    metavar="N",
+    help="Give the --delay only to the links of the first N proposers.",
+)
 @click.option("--json", "as_json", is_flag=True, help="Print a JSON object per line, not a table.")
 @click.option(
     "--plot",
@@ -168,6 +174,7 @@ def duel(
     seconds: float,
     keys: int,
     delay: float,
+    far: int | None,
     as_json: bool,
     plot_file: Path | None,
     trace_file: Path | None,
@@ -181,10 +188,12 @@ def duel(
     """
     if trace_file is not None and strategies == (ETCD,):
         raise click.UsageError("--trace cannot draw etcd; add a --strategy of paxoskv")
+    if far is not None and not delay:
+        raise click.UsageError("--far needs a --delay")
     plot_file = plot_file or report.RESULTS / "duel.svg"
     if trace_file is not None and trace_file.resolve() == plot_file.resolve():
         raise click.UsageError("--trace names the file of the plot; choose another")
-    plan = Plan(proposers, _available(strategies), acceptors, seconds, keys, delay)
+    plan = Plan(proposers, _available(strategies), acceptors, seconds, keys, delay, far)
     duels = len(plan.proposers) * len(plan.strategies)
     machine = describe()
     say(sentence(machine))
@@ -195,7 +204,7 @@ def duel(
         if not (results or as_json):
             click.echo(table.head())
         results.append(result)
-        click.echo(json.dumps(asdict(result)) if as_json else table.line(result))
+        click.echo(_json(result) if as_json else table.line(result))
         if not sys.stdout.isatty():  # otherwise the lines themselves show the progress
             say(f"{len(results)} of {duels} done")
 
@@ -227,6 +236,14 @@ def duel(
         ) from None
     except (DuelError, PaxosKVError, OSError) as error:
         raise click.ClickException(str(error)) from None
+
+
+def _json(result: Result) -> str:
+    """Return a result as JSON. The field ``far`` is there only with that option."""
+    fields = asdict(result)
+    if result.far is None:
+        del fields["far"]
+    return json.dumps(fields)
 
 
 def _available(asked: tuple[str, ...]) -> tuple[str, ...]:

@@ -18,7 +18,7 @@ import trio
 from paxoskv import open_kv
 from paxoskv._base.tasks import map_concurrently
 
-from ..harness.cluster import Address, acceptor_processes
+from ..harness.cluster import Acceptor, Address, acceptor_processes, free_addresses
 from ..harness.progress import say, shown
 from ..harness.relay import Link, relays
 from ..harness.statistics import jain, percentile
@@ -57,6 +57,7 @@ class Plan:
         seconds: how long each duel lasts.
         keys: over how many keys the proposers are spread. Each proposer keeps to one.
         delay_ms: the one-way delay on every link.
+        far: if not None, only the links of the first so many proposers have that delay.
     """
 
     proposers: Sequence[int]
@@ -65,6 +66,7 @@ class Plan:
     seconds: float
     keys: int
     delay_ms: float
+    far: int | None = None
 
 
 @dataclass(frozen=True)
@@ -88,6 +90,7 @@ class Result:
     keys: int
     delay_ms: float
     other_cpu_percent: float
+    far: int | None = None
 
 
 def winners(keys: Sequence[str], tallies: Sequence[Tally]) -> list[int]:
@@ -142,6 +145,7 @@ def summarize(plan: Plan, jobs: Sequence[Job], tallies: Sequence[Tally], others:
         keys=plan.keys,
         delay_ms=plan.delay_ms,
         other_cpu_percent=others,
+        far=plan.far,
     )
 
 
@@ -153,13 +157,14 @@ def other_cpu_percent(results: Sequence[Result]) -> float:
 @asynccontextmanager
 async def acceptors(
     count: int, new_link: Callable[[int], Link] | None
-) -> AsyncIterator[tuple[list[str], list[int]]]:
-    """Run acceptor processes, and yield their addresses and process ids.
+) -> AsyncIterator[tuple[list[str], list[Acceptor]]]:
+    """Run acceptor processes, and yield the addresses of the members, and the processes.
 
     Args:
         count: how many.
         new_link: makes the link of each connection from the index of its acceptor; None: there are
-            no relays. The relays have the members' addresses, so no connection can avoid them.
+            no relays. The relays have the members' addresses, so a client avoids them only if it
+            is given the addresses of the processes.
     """
     options = () if new_link is None else ("--listen", "127.0.0.1:0")
     async with acceptor_processes(count, *options) as running, AsyncExitStack() as stack:
@@ -172,7 +177,7 @@ async def acceptors(
             await stack.enter_async_context(
                 relays(routes, lambda front: new_link(addresses.index(str(front))))
             )
-        yield addresses, [each.process.pid for each in running]
+        yield addresses, running
 
 
 def _address(text: str) -> Address:
@@ -185,6 +190,7 @@ class _Arena:
     """A cluster, and the proposer processes that all duels on it share."""
 
     addresses: Sequence[str]
+    direct: Sequence[str]  # for the proposers that have no delay
     pids: Sequence[int]
     proposers: Sequence[trio.Process]
 
@@ -194,11 +200,19 @@ async def _arena(plan: Plan, *, etcd: bool) -> AsyncIterator[_Arena]:
     delay = plan.delay_ms / 1e3
     async with AsyncExitStack() as stack:
         if etcd:
-            cluster = await stack.enter_async_context(Etcd().start(plan.acceptors, delay))
-            addresses, pids = cluster.client_urls, cluster.pids
+            everywhere = delay if plan.far is None else 0.0
+            cluster = await stack.enter_async_context(Etcd().start(plan.acceptors, everywhere))
+            addresses = direct = cluster.client_urls
+            pids = cluster.pids
+            if plan.far is not None:
+                addresses = await stack.enter_async_context(_delayed(direct, delay))
         else:
             new_link = (lambda _: Link(delay)) if delay else None
-            addresses, pids = await stack.enter_async_context(acceptors(plan.acceptors, new_link))
+            addresses, running = await stack.enter_async_context(
+                acceptors(plan.acceptors, new_link)
+            )
+            direct = [each.address for each in running]
+            pids = [each.process.pid for each in running]
         command = (str(BUILT), "--operation=propose") if etcd else PROPOSER
         processes = []
         for _ in range(max(plan.proposers)):
@@ -211,7 +225,16 @@ async def _arena(plan: Plan, *, etcd: bool) -> AsyncIterator[_Arena]:
             )
             stack.push_async_callback(_kill, process)
             processes.append(process)
-        yield _Arena(addresses, pids, processes)
+        yield _Arena(addresses, direct, pids, processes)
+
+
+@asynccontextmanager
+async def _delayed(urls: Sequence[str], delay: float) -> AsyncIterator[list[str]]:
+    """Put a relay before each of etcd's URLs, and yield the URLs of the relays."""
+    behind = [_address(url.removeprefix("http://")) for url in urls]
+    routes = dict(zip(free_addresses(len(urls)), behind, strict=True))
+    async with relays(routes, lambda _: Link(delay)):
+        yield [f"http://{front}" for front in routes]
 
 
 async def _kill(process: trio.Process) -> None:
@@ -251,8 +274,16 @@ async def _ask_all(
 async def _duel(plan: Plan, arena: _Arena, strategy: str, count: int) -> Result:
     grace = GRACE + GRACE_DELAYS * plan.delay_ms / 1e3
     keys = [f"{strategy}-{count}-{number % plan.keys}" for number in range(count)]
+    far = count if plan.far is None else plan.far
     jobs = [
-        Job(arena.addresses, strategy, key, number, plan.seconds, grace)
+        Job(
+            arena.addresses if number < far else arena.direct,
+            strategy,
+            key,
+            number,
+            plan.seconds,
+            grace,
+        )
         for number, key in enumerate(keys)
     ]
     if strategy != ETCD:

@@ -56,4 +56,6 @@ def setting(result: Result) -> str:
     acceptors = f"{result.acceptors} acceptor{'s' * (result.acceptors > 1)}"
     keys = "one key" if result.keys == 1 else f"up to {result.keys} keys"
     links = f"{result.delay_ms:g} ms on every link" if result.delay_ms else "loopback"
+    if result.far is not None:
+        links = f"{result.delay_ms:g} ms on the links of {result.far} of the proposers"
     return f"{keys}, {acceptors}, {links}"

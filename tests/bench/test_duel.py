@@ -222,6 +222,18 @@ def test_json_lines_with_a_delay_and_a_key_each(tmp_path: Path) -> None:
 
 @pytest.mark.cpu(4)
 @needs_rocksdict
+@pytest.mark.slow
+def test_only_the_far_proposers_have_the_delay(tmp_path: Path) -> None:
+    assert "--far needs a --delay" in duel("--far 1").stderr
+    done = duel("--proposers 1,2 --strategy queued --keys 2 --delay 50 --far 1 --seconds 1 --json")
+    far, both = map(json.loads, done.stdout.splitlines())
+    assert far["median_ms"] >= 100 > both["median_ms"]
+    assert both["longest_wait_ms"] >= 100
+    title = texts((tmp_path / "results" / "duel.svg").read_text())[0]
+    assert title.endswith("50 ms on the links of 1 of the proposers")
+
+
+@needs_rocksdict
 def test_the_default_strategies_run_without_etcd_and_fill_the_documents(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
