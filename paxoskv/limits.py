@@ -148,14 +148,16 @@ COMMIT_TIMEOUT: Final = 0.25
 """How long a closing client waits for its pending commits to reach the acceptors."""
 
 CONTENTION_MEMORY: Final = 1.0
-"""How long a client keeps using write turns for a key after it has detected contention on it."""
+"""How long a client keeps using write turns for a key after it has detected contention on it,
+beyond the length of one turn."""
 
 MAX_CONTENDED_KEYS: Final = 1024
 """The most keys that a client tracks as contended, and the most for which it tracks that it holds
 the write turn."""
 
 TURN_TIMEOUT: Final = 0.5
-"""How long a client waits for a write turn before it writes without one."""
+"""How long a client waits for a write turn at least, before it writes without one. It waits no
+longer at a coordinator of protocol 7 or earlier, whose queue may stall."""
 
 MAX_VERSION_CACHE_BYTES: Final = 16 * MIB
 """The memory limit of a client's cache of the latest versions that it has seen."""
@@ -313,7 +315,19 @@ PEER_CHECK_INTERVAL: Final = 1.0
 """How often an acceptor checks which members are reachable, in order to log changes."""
 
 TURN_TIME: Final = 0.05
-"""How long one client may hold the write turn of a key while others wait in the writer queue."""
+"""How long one client may hold the write turn of a key while others wait in the writer queue,
+unless it asks for longer."""
+
+TURN_ROUND_TRIPS: Final = 6
+"""A distant client asks for a turn of this many round trips. That covers the way of the grant and
+of the Pass, a lookup, and a write that is refused once or takes both phases."""
+
+MAX_TURN_TIME: Final = 2.0
+"""The longest turn that a client may ask for, and so the most that a frozen one costs others."""
+
+MAX_EXPIRED_TURNS: Final = round(TURN_TIMEOUT / TURN_TIME)
+"""After this many turns in a row have expired without a Pass, a writer queue has stalled, and all
+its clients are released."""
 
 TURN_SLICE: Final = 0.0025
 """For this long after its write turn began, a client may start further writes of the key. A longer
@@ -326,6 +340,9 @@ extended until the client has had this many rounds, up to ``MAX_TURN_SLICE``."""
 MAX_TURN_SLICE: Final = 2 * TURN_SLICE
 """The longest that a slice is extended to."""
 assert MAX_TURN_SLICE < TURN_TIME / 2
+
+SLICE_ROUND_TRIPS: Final = 1.5
+"""The slice of a distant client, in round trips. It has room for two writes on the fast path."""
 
 MAX_QUEUED_WRITERS: Final = 256
 """The most clients in the writer queue of one key. Waiting in a longer queue would be pointless."""

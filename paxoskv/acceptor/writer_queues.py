@@ -1,8 +1,9 @@
 """The queues of clients that want to write the same key, at the acceptor that coordinates it.
 
 Clients that queue do not duel, and each learns from the acceptor what its predecessor has written.
-A turn ends when its holder passes it on, or after ``TURN_TIME``. Queueing only reduces contention:
-no safety rule depends on it.
+A turn ends when its holder passes it on, or after the time that the holder has asked for. So a
+queue always moves, and its clients need no timers. If it moves only because turns expire, they are
+all released. Queueing only reduces contention: no safety rule depends on it.
 """
 
 from __future__ import annotations
@@ -11,7 +12,14 @@ from collections import OrderedDict
 
 import trio
 
-from ..limits import MAX_QUEUED_WRITERS, MAX_WRITER_QUEUES, TURN_TIME
+from ..limits import (
+    MAX_EXPIRED_TURNS,
+    MAX_QUEUED_WRITERS,
+    MAX_TURN_TIME,
+    MAX_WRITER_QUEUES,
+    TURN_TIME,
+)
+from ..wire.messages import Turn
 
 
 class WriterQueue:
@@ -21,27 +29,29 @@ class WriterQueue:
         holder: the client that has the turn, or had it last.
         expires: when that turn ends at the latest, on trio's clock.
         waiters: the waiting clients, in order.
+        expired: how many turns have expired since a holder last passed its turn on.
     """
 
-    __slots__ = ("expires", "holder", "waiters")
+    __slots__ = ("expired", "expires", "holder", "waiters")
 
     def __init__(self) -> None:
         self.holder: bytes | None = None
         self.expires = 0.0
+        self.expired = 0
         self.waiters: OrderedDict[bytes, Waiter] = OrderedDict()
 
-    def grant(self, client: bytes) -> None:
-        """Give the turn to a client."""
+    def grant(self, client: bytes, seconds: float) -> None:
+        """Give the turn to a client, for at most this long."""
         self.holder = client
-        self.expires = trio.current_time() + TURN_TIME
+        self.expires = trio.current_time() + seconds
 
     def is_held_by_another(self, client: bytes) -> bool:
         """Return whether a client other than this one has the turn."""
         return self.holder != client and trio.current_time() < self.expires
 
-    def join(self, client: bytes) -> Waiter:
-        """Append a client to the queue."""
-        waiter = self.waiters[client] = Waiter(self, client)
+    def join(self, client: bytes, seconds: float) -> Waiter:
+        """Append a client to the queue, for a turn of this length."""
+        waiter = self.waiters[client] = Waiter(self, client, seconds)
         self._wake_head()
         return waiter
 
@@ -57,9 +67,23 @@ class WriterQueue:
     def advance(self) -> None:
         """Give the turn to the client that has waited longest."""
         client, waiter = self.waiters.popitem(last=False)
-        self.grant(client)
+        self.grant(client, waiter.seconds)
         waiter.granted.set()
         self._wake_head()
+
+    def expire(self) -> None:
+        """Take the turn from a holder that has failed or is too slow."""
+        self.expired += 1
+        if self.expired < MAX_EXPIRED_TURNS:
+            self.advance()
+        else:  # a frozen process may have many clients in the queue
+            self.release_all()
+
+    def release_all(self) -> None:
+        """End all waits, without a turn."""
+        self.expired = 0
+        for client in [*self.waiters]:
+            self.leave(client)
 
     def _wake_head(self) -> None:
         if self.waiters:
@@ -70,14 +94,16 @@ class Waiter:
     """One client in a queue.
 
     Attributes:
+        seconds: how long its turn may last.
         at_head: set once no other client waits ahead of this one.
         granted: set once the client has the turn.
         left: whether the client has left the queue. Both events are then set, to end :meth:`wait`.
     """
 
-    __slots__ = ("_client", "_queue", "at_head", "granted", "left")
+    __slots__ = ("_client", "_queue", "at_head", "granted", "left", "seconds")
 
-    def __init__(self, queue: WriterQueue, client: bytes) -> None:
+    def __init__(self, queue: WriterQueue, client: bytes, seconds: float) -> None:
+        self.seconds = seconds
         self._queue = queue
         self._client = client
         self.at_head = trio.Event()
@@ -98,7 +124,7 @@ class Waiter:
             if not self.granted.is_set():
                 head = next(iter(queue.waiters.values()))
                 assert head is self, "every earlier waiter has left or had its turn"
-                queue.advance()  # the holder has failed, or is too slow
+                queue.expire()
             completed = True
         finally:
             if not self.granted.is_set():
@@ -115,12 +141,13 @@ class WriterQueues:
     def __init__(self) -> None:
         self._queues: dict[str, WriterQueue] = {}
 
-    def request_turn(self, key: str, client: bytes) -> Waiter | None:
+    def request_turn(self, turn: Turn, client: bytes) -> Waiter | None:
         """Give a client the turn to write a key, or queue it.
 
         Returns:
             Its place in the queue. None if it need not wait: it has the turn, or there is no room.
         """
+        key, seconds = turn.key, min(max(turn.millis / 1000, TURN_TIME), MAX_TURN_TIME)
         queue = self._queues.get(key)
         if queue is None:
             if len(self._queues) >= MAX_WRITER_QUEUES:
@@ -133,11 +160,11 @@ class WriterQueues:
         if queue.holder == client and queue.waiters:
             queue.advance()
         if not queue.waiters and not queue.is_held_by_another(client):
-            queue.grant(client)
+            queue.grant(client, seconds)
             return None
         if len(queue.waiters) >= MAX_QUEUED_WRITERS:
             return None
-        return queue.join(client)
+        return queue.join(client, seconds)
 
     def pass_turn(self, key: str, client: bytes) -> None:
         """Give the turn of a client to the next one. If the client still waits, remove it."""
@@ -147,6 +174,7 @@ class WriterQueues:
         queue.leave(client)
         if queue.is_held_by_another(client):
             return
+        queue.expired = 0
         if queue.waiters:
             queue.advance()
         else:
@@ -169,8 +197,7 @@ class WriterQueues:
     def clear(self) -> None:
         """Remove all queues, and end all waits."""
         for queue in self._queues.values():
-            for client in [*queue.waiters]:
-                queue.leave(client)
+            queue.release_all()
         self._queues.clear()
 
     def sweep(self) -> None:

@@ -9,6 +9,7 @@ from typing import Any, Final
 import trio
 
 from ..errors import Unavailable
+from ..limits import LATE
 from ..links.cluster import Cluster
 from ..paxos.appender import Appender
 from ..paxos.ballots import Ballots
@@ -19,6 +20,9 @@ from ..paxos.quorums import Quorums
 from ..paxos.requests import ACCEPT, READ, Array
 from ..paxos.round import BatchedCall
 from ..values import to_entry
+
+_USUAL_ROUNDS: Final = 6
+"""How many round trips a call may need without a competitor: to connect, look up and propose."""
 
 
 class CallStatus(Enum):
@@ -99,19 +103,33 @@ class Call(BatchedCall):
         self.request = None
         return trio.lowlevel.Abort.SUCCEEDED
 
-    def timed_out(self, cluster: Cluster, timeout: float) -> Unavailable:
-        """Return the error for a missed deadline. It says what the call was waiting for."""
+    def timed_out(self, cluster: Cluster, timeout: float, round_trip: float) -> Unavailable:
+        """Return the error for a missed deadline. It says what the call was waiting for.
+
+        Args:
+            cluster: the acceptors.
+            timeout: how long the call could take, in seconds.
+            round_trip: how long a quorum takes to respond, in seconds.
+        """
         text = f"{self.what}: not done within {timeout:g} s: "
         if not cluster.links:
             return Unavailable(text + cluster.explain(()))
-        operation = self.operation
-        replied = () if operation is None else operation.replied
-        if not cluster.quorums.reached(replied):
-            text += cluster.explain(replied)
+        replied = () if self.operation is None else self.operation.replied
+        # The last request may have just been sent, so missing replies alone prove nothing.
+        lately = trio.current_time() - min(2 * round_trip + LATE, timeout)
+        answering = {member for member, link in cluster.links.items() if link.served > lately}
+        if not cluster.quorums.reached({*replied, *answering}):
+            return self.unavailable(text + cluster.explain(replied))
+        if timeout < _USUAL_ROUNDS * round_trip:
+            text += f"that is too short for round trips of {1000 * round_trip:.0f} ms"
         else:
             text += "other proposers kept overtaking it"
-            if absent := cluster.absent(replied):
-                text += f"; {absent}"
+        absent = cluster.absent(replied)
+        return self.unavailable(f"{text}; {absent}" if absent else text)
+
+    def unavailable(self, text: str) -> Unavailable:
+        """Return an error that says whether the call's proposal may be chosen."""
+        operation = self.operation
         if not isinstance(operation, Proposer | Appender) or operation.maybe is None:
             return Unavailable(text)
         maybe = operation.maybe

@@ -93,6 +93,7 @@ class Rounds:
         notices: the commit notices that are still to be sent.
         refusal: why no call can begin now, or None.
         fast_path: whether writes use the fast path: it is allowed, and a fast quorum is responsive.
+        round_trip: how many seconds a quorum takes to respond.
     """
 
     def __init__(
@@ -110,6 +111,7 @@ class Rounds:
         self.notices = CommitNotices(cluster, self._set_timer)
         self.refusal: Exception | None = None
         self.fast_path = fast
+        self.round_trip = _FIRST_ROUND_TRIP
         self._fast_allowed = fast
         self._cluster = cluster
         self._unanimity = Unanimity(cluster)
@@ -121,7 +123,8 @@ class Rounds:
         self._ready: OrderedDict[Call, None] = OrderedDict()  # calls for the next round
         self._backoffs: dict[Call, float] = {}  # calls that back off, and until when
         self._open: dict[_OpenRound, None] = {}
-        self._round_trip = _FIRST_ROUND_TRIP  # a moving average of the latency of a quorum
+        self._average = _FIRST_ROUND_TRIP  # a moving average of the latency of a quorum
+        self._latency = 0.0  # that of the last quorum
         self._idle = trio.lowlevel.ParkingLot()  # the `_run_rounds` tasks that have no work
         self._timer = trio.CancelScope()  # its deadline wakes `_run_timer`
         self._first_timeout = math.inf  # no call has an earlier deadline
@@ -214,7 +217,7 @@ class Rounds:
                     self._end(call, Error(step))
                 case Backoff(low, high):
                     draw = low if low == high else self._rng.uniform(low, high)
-                    wait = min(draw * self._round_trip, MAX_BACKOFF)
+                    wait = min(draw * self.round_trip, MAX_BACKOFF)
                     self._backoffs[call] = trio.current_time() + wait
                     if not wait:
                         self._retry(call)
@@ -361,8 +364,7 @@ class Rounds:
             self.notices.add_frame(round_.only_key, response.frame.number, round_.slow_path)
         if not had_quorum and quorums.reached(round_.responded):
             now = trio.current_time()
-            took = min(now - round_.began, 8 * self._round_trip)  # limit the weight of an outlier
-            self._round_trip += (took - self._round_trip) / 8
+            self._measure(now - round_.began)
             round_.due = now + self.grace_period()
         if not self.fast_path:
             self._leave_fast_path(round_)
@@ -376,9 +378,17 @@ class Rounds:
 
     # --- slow acceptors and new epochs ---------------------------------------------------
 
+    def _measure(self, latency: float) -> None:
+        """Update :attr:`round_trip` with the latency of a quorum."""
+        self._average += (min(latency, 8 * self._average) - self._average) / 8  # damp outliers
+        # The average needs many rounds to rise, but a distant client depends on it from its first
+        # calls. Two slow rounds in a row are no outlier.
+        self.round_trip = max(self._average, min(latency, self._latency))
+        self._latency = latency
+
     def grace_period(self) -> float:
         """Return how many seconds after a quorum an acceptor may respond without being slow."""
-        return LATE + LATE_ROUND_TRIPS * self._round_trip
+        return LATE + LATE_ROUND_TRIPS * self.round_trip
 
     def links_changed(self) -> None:
         """Adapt to the acceptors that are responsive now, and to the current epoch."""
@@ -460,7 +470,7 @@ class Rounds:
     def _time_out(self, call: Call) -> None:
         for round_ in self._open:
             round_.part(call)  # only a state machine can say who replied, and what may be chosen
-        self._end(call, Error(call.timed_out(self._cluster, self._timeout)))
+        self._end(call, Error(call.timed_out(self._cluster, self._timeout, self.round_trip)))
 
     def _mark_slow_acceptors(self, round_: _OpenRound) -> None:
         """Stop relying on the acceptors that have not responded within the grace period."""

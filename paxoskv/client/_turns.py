@@ -17,6 +17,9 @@ from ..limits import (
     CONTENTION_MEMORY,
     MAX_CONTENDED_KEYS,
     MAX_TURN_SLICE,
+    MAX_TURN_TIME,
+    SLICE_ROUND_TRIPS,
+    TURN_ROUND_TRIPS,
     TURN_ROUNDS,
     TURN_SLICE,
     TURN_TIME,
@@ -28,7 +31,8 @@ from ..links.pending import Pending
 from ..paxos.messages import LatestChosen
 from ..paxos.operation import Known, to_known
 from ..paxos.requests import COMMIT, Array
-from ..wire.messages import PASS, TURN
+from ..wire.codec import to_array
+from ..wire.messages import PASS, PROTOCOL_8, Turn
 from ._rounds import Rounds
 from ._version_cache import VersionCache
 
@@ -155,10 +159,21 @@ class Turns:
     def mark_contended(self, key: str) -> None:
         """Record that other clients write a key."""
         if self._enabled:
-            _put_last(self.contended, key, trio.current_time() + CONTENTION_MEMORY)
+            until = trio.current_time() + self._turn_time + CONTENTION_MEMORY
+            _put_last(self.contended, key, until)
 
-    async def take(self, key: str, deadline: float) -> WriteTurn | None:
-        """Wait for the turn to write a :attr:`contended` key, for ``TURN_TIMEOUT`` at most.
+    @property
+    def _turn_time(self) -> float:
+        """For how many seconds this client needs a turn."""
+        return min(max(TURN_ROUND_TRIPS * self._rounds.round_trip, TURN_TIME), MAX_TURN_TIME)
+
+    async def take(self, key: str, deadline: float, needed_by: float) -> WriteTurn | None:
+        """Wait for the turn to write a :attr:`contended` key, or until it is time to write without.
+
+        Args:
+            key: the key.
+            deadline: when the call times out, on trio's clock.
+            needed_by: when the write should be done, if that is earlier.
 
         Returns:
             The turn, even if the wait has timed out. None if the key is no longer contended, so
@@ -168,13 +183,17 @@ class Turns:
         if now >= self.contended[key]:
             del self.contended[key]
             return None
-        kept = self._kept.pop(key, None)
-        if kept is not None and now < kept.began + TURN_TIME:
+        kept, turn_time = self._kept.pop(key, None), self._turn_time
+        if kept is not None and now < kept.began + max(turn_time / 2, TURN_TIME):
             return kept
         before = self._cache.known(key)
         probe_delay = 0.0
-        with trio.move_on_at(min(deadline, now + TURN_TIMEOUT)):
+        # Time is left for a write without a turn, which may have to duel.
+        last_moment = min(deadline, needed_by) - max(turn_time, TURN_TIMEOUT)
+        with trio.CancelScope() as patience:
             while self._enabled and (coordinator := self._coordinator(key)):
+                until = last_moment if coordinator.protocol >= PROTOCOL_8 else now
+                patience.deadline = min(max(until, now + TURN_TIMEOUT), deadline)
                 if await self._wait_in_queue(key, coordinator, probe_delay):
                     break
                 # If a coordinator is killed, its whole queue moves at once. Simultaneous probes
@@ -201,7 +220,9 @@ class Turns:
             Whether the turn was granted. If not, another acceptor may be the coordinator by now.
         """
         self._granted_by.pop(key, None)
-        frame = self._cluster.frame([(TURN, key)])
+        seconds = self._turn_time
+        turn = Turn(key, round(1000 * seconds) if seconds > TURN_TIME else 0)
+        frame = self._cluster.frame([to_array(turn, self._cluster.me)])
         request = coordinator.ask(frame, waits=True)
         scope = trio.CancelScope()
         self._waiting[scope] = coordinator
@@ -286,7 +307,10 @@ class Turns:
         """Return whether another write may begin in a turn."""
         rounds = self._rounds
         is_extended = rounds.fast_path and rounds.count < turn.rounds_before + TURN_ROUNDS
-        return trio.current_time() < turn.began + (MAX_TURN_SLICE if is_extended else TURN_SLICE)
+        seconds = MAX_TURN_SLICE if is_extended else TURN_SLICE
+        if self._turn_time > TURN_TIME:  # the client is distant
+            seconds = SLICE_ROUND_TRIPS * rounds.round_trip
+        return trio.current_time() < turn.began + seconds
 
     @trio.lowlevel.enable_ki_protection
     async def _pass_if_unused(self, key: str, written: Known) -> None:

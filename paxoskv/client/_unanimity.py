@@ -20,8 +20,7 @@ from ..paxos.messages import AcceptorId
 from ..paxos.requests import ACCEPT, KIND
 from ..paxos.round import Round
 from ..wire.changelog import encode_entries
-from ..wire.greeting import PROTOCOL_7
-from ..wire.messages import UNANIMOUS
+from ..wire.messages import PROTOCOL_7, UNANIMOUS
 from .fanout import FanOut
 
 REPORT_BYTES: Final = 4 * KIB

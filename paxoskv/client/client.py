@@ -7,6 +7,7 @@ the calls to the acceptors. A call ends there with ``CONFIRMED`` (all replies we
 
 from __future__ import annotations
 
+import math
 from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import asynccontextmanager
 from enum import Enum
@@ -223,8 +224,10 @@ class Client:
             what = "another write of this client to the key"
             raise self.rounds.too_late(f"{name} {key!r}", what)
 
-    async def _wait_for_turn(self, name: str, key: str, deadline: float) -> WriteTurn | None:
-        """Wait for the write turn on a :attr:`~.Turns.contended` key.
+    async def _wait_for_turn(
+        self, name: str, key: str, deadline: float, needed_by: float = math.inf
+    ) -> WriteTurn | None:
+        """Wait for the write turn on a :attr:`~.Turns.contended` key: see :meth:`.Turns.take`.
 
         Returns:
             The turn, or ``_NO_TURN``; the argument for :meth:`_end_turn`.
@@ -232,7 +235,7 @@ class Client:
         Raises:
             Unavailable: the deadline has passed. This attempt has written nothing.
         """
-        turn = await self._turns.take(key, deadline)
+        turn = await self._turns.take(key, deadline, needed_by)
         if turn is not _NO_TURN and turn.began >= deadline:
             what = "its turn among the clients that write the key"
             raise self.rounds.too_late(f"{name} {key!r}", what)
@@ -294,7 +297,7 @@ class Client:
                 chosen = own
             elif isinstance(done.result, Compacted):
                 self._end_turn(call, None, turn, loss_is_contention=is_new)
-                return await self._with_latest(key, done.result, deadline)
+                return await self._with_latest(call, done.result)
             else:
                 chosen = to_known(ver, done.result)
             if done is not CONFIRMED or turn is not _NO_TURN:
@@ -347,6 +350,11 @@ class Client:
         Without a proposal, the result may be None: nothing is chosen yet, and no Accept that was
         sent so far can change that.
         """
+        known = self._version_cache.known(key)
+        if known is not None and known[VERSION] == ver:  # the acceptors may have dropped it
+            self.begin()
+            await trio.lowlevel.checkpoint()
+            return to_latest(known).proposal
         _, decision = await self._propose("settle", key, ver, proposal)
         return decision
 
@@ -387,7 +395,7 @@ class Client:
         if not isinstance(done, Done):  # CONFIRMED: no acceptor in a quorum has voted
             return None
         if isinstance(done.result, Compacted):
-            return await self._with_latest(call.key, done.result, call.deadline)
+            return await self._with_latest(call, done.result)
         return done.result
 
     async def _finish(self, call: Call) -> Done[Any] | CallStatus:
@@ -404,14 +412,18 @@ class Client:
         finally:
             self._key_locks.release(key)
 
-    async def _with_latest(self, key: str, dropped: Compacted, deadline: float) -> Compacted:
-        """Return a ``Compacted`` reply with the key's latest version, which its sender may lack."""
+    async def _with_latest(self, call: Call, dropped: Compacted) -> Compacted:
+        """Return a ``Compacted`` reply with the key's latest version, which its sender may lack.
+
+        Raises:
+            Unavailable: no quorum has confirmed the latest version.
+        """
         try:
-            latest = await self._lookup("get", key, deadline, writes=True)
-        except Unavailable:
-            return dropped  # the version is certainly dropped, even without a quorum
+            latest = await self._lookup(call.name, call.key, call.deadline, writes=True)
+        except Unavailable as error:
+            raise call.unavailable(error.args[0]) from None  # its proposal may have been chosen
         if latest is None or latest[VERSION] < dropped.latest:
-            raise ProtocolError(f"nobody else knows version {dropped.latest} of {key!r}")
+            raise ProtocolError(f"nobody else knows version {dropped.latest} of {call.key!r}")
         return dropped._replace(latest=latest[VERSION], proposal=to_latest(latest).proposal)
 
     # --- the latest version --------------------------------------------------------------
@@ -497,7 +509,13 @@ class Client:
         return versions[::-1]
 
     async def append(
-        self, name: str, key: str, compute: Compute, *, blind: bool = False
+        self,
+        name: str,
+        key: str,
+        compute: Compute,
+        *,
+        blind: bool = False,
+        needed_by: float = math.inf,
     ) -> Known | None:
         """Write the version after the latest, with a value computed from the latest (rule R7).
 
@@ -508,6 +526,8 @@ class Client:
                 If it returns ``NOTHING`` or raises for a cached version, which may be stale, the
                 call looks up the latest version and retries.
             blind: whether the value is independent of the latest version.
+            needed_by: when the write should be done, on trio's clock. A call that waits for a turn
+                writes without one rather than miss that.
 
         Returns:
             What was written; None: ``compute`` has returned ``NOTHING``.
@@ -516,12 +536,19 @@ class Client:
         if not self._key_locks.try_acquire(key):
             await self._wait_for_key_lock(name, key, deadline)
         try:
-            return await self._append(name, key, compute, deadline, blind=blind)
+            return await self._append(name, key, compute, deadline, needed_by, blind=blind)
         finally:
             self._key_locks.release(key)
 
     async def _append(
-        self, name: str, key: str, compute: Compute, deadline: float, *, blind: bool
+        self,
+        name: str,
+        key: str,
+        compute: Compute,
+        deadline: float,
+        needed_by: float,
+        *,
+        blind: bool,
     ) -> Known | None:
         """Propose for one version after another, until this call's proposal is chosen."""
         lost = False  # whether another proposal has won the previous attempt
@@ -530,7 +557,7 @@ class Client:
         while True:
             turn: WriteTurn | None = _NO_TURN
             if key in self._turns.contended:
-                turn = await self._wait_for_turn(name, key, deadline)
+                turn = await self._wait_for_turn(name, key, deadline, needed_by)
             cached = self._version_cache.known(key)
             if known is None or (cached is not None and cached[VERSION] > known[VERSION]):
                 known = cached
@@ -558,18 +585,19 @@ class Client:
             call = Call(name, accept, own, deadline)
             done = await self.rounds.perform(call)
             chosen = self._latest_of(call, done.result) if isinstance(done, Done) else own
-            verified = False  # a version that another proposal has won may be an old one
             if chosen is not None:
                 self._version_cache.keep(key, chosen)
-            # A first loss may only mean that the cached version was stale.
+            # The first loss with a cached version may only mean that it was stale.
             if done is not CONFIRMED or turn is not _NO_TURN:
-                self._end_turn(call, chosen, turn, loss_is_contention=lost)
+                self._end_turn(call, chosen, turn, loss_is_contention=lost or verified)
+            verified = False  # a version that another proposal has won may be an old one
             if chosen is not None and same_proposal(chosen, own):
                 # This write may release a lock, so commit it at once. A Pass already does that.
                 if not blind and turn is _NO_TURN and lease_of(value) is not None:
                     self.rounds.notices.flush()
                 return chosen
-            if chosen is not None and chosen[VERSION] < call.top:  # it may be far behind
+            will_queue = turn is _NO_TURN and key in self._turns.contended  # and learn the latest
+            if chosen is not None and chosen[VERSION] < call.top and not will_queue:
                 known, verified = await self._lookup(name, key, deadline, writes=True), True
             lost = True
             self._expect_new_keys = self._expect_new_keys and ver > 0  # version 0 was taken

@@ -18,8 +18,7 @@ from ..limits import CATCH_UP_REST, FEED_TIME
 from ..links.link import Link
 from ..paxos.messages import MEMBERS, AcceptorId
 from ..wire.changelog import decode_entries
-from ..wire.greeting import PROTOCOL_7
-from ..wire.messages import Cursor, LogPage, ReadLog
+from ..wire.messages import PROTOCOL_7, Cursor, LogPage, ReadLog
 from ._learner import Learner, logger
 from ._retry import try_each
 

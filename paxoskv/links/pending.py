@@ -9,11 +9,11 @@ from typing import Any, Final
 import trio
 
 from ..paxos.requests import KIND, Array, implicit_reply
-from ..wire.codec import in_protocol_6
+from ..wire.codec import in_protocol
 from ..wire.frames import encode_requests
-from ..wire.greeting import PROTOCOL_7
 from ..wire.messages import (
     IMPLICIT,
+    PROTOCOL_8,
     REQUESTS,
     AnyReply,
     kinds_with,
@@ -58,9 +58,11 @@ class Frame:
 
     def data_for(self, protocol: int) -> bytes:
         """Return the frame as it travels on a connection with this version of the protocol."""
-        if protocol >= PROTOCOL_7:
+        if protocol >= PROTOCOL_8:
             return self.data
-        requests = [*map(in_protocol_6, self.requests)]
+        requests = [in_protocol(each, protocol) for each in self.requests]
+        if requests == self.requests:
+            return self.data
         return encode_requests(self.number, requests, self._chosen, self.epoch)
 
 

@@ -196,6 +196,12 @@ class Acquisition(ABC):
     # --- called by the agent -------------------------------------------------------------
 
     @property
+    def seconds_left(self) -> float:
+        """How long the lease of its running block lasts; infinite if there is none to renew."""
+        left = self._until - leases.now()
+        return left if self.state is AcquisitionState.HOLDING and left > 0 else math.inf
+
+    @property
     def wants_lease(self) -> bool:
         """Whether it is waiting for a lease, or holds one that is not lost."""
         return self.state is AcquisitionState.WAITING or (

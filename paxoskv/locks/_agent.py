@@ -8,6 +8,7 @@ closes.
 
 from __future__ import annotations
 
+import math
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Callable, Hashable
 from contextlib import asynccontextmanager
@@ -162,8 +163,13 @@ class Agent(ABC, Generic[AcquisitionT]):
             each.fail(copy(error))
 
     async def _write(self, waiters: list[AcquisitionT]) -> None:
+        # A renewal must not wait in the writer queue until its lease has run out.
+        left = min([each.seconds_left for each in self.acquisitions], default=math.inf)
+        needed_by = trio.current_time() + left / 2
         try:
-            written = await self._client.append(self._name, self._key, self._compute)
+            written = await self._client.append(
+                self._name, self._key, self._compute, needed_by=needed_by
+            )
         except Unavailable as error:
             if error.maybe is not None:
                 self._mark_freed()

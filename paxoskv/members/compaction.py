@@ -19,8 +19,7 @@ from .._base.tasks import map_concurrently
 from ..client.client import Client
 from ..errors import ProtocolError
 from ..paxos.messages import AcceptorId, Copy
-from ..wire.greeting import PROTOCOL_7
-from ..wire.messages import AnyReply, AnyRequest, Reclaim, Reclaimed, Status
+from ..wire.messages import PROTOCOL_7, AnyReply, AnyRequest, Reclaim, Reclaimed, Status
 from . import current_epoch
 from ._copier import commit_frames
 from ._participants import EpochOver, ask

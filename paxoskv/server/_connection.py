@@ -280,7 +280,7 @@ class Connection:
         if isinstance(request, Turn):
             if len(nursery.child_tasks) >= MAX_TURNS_AWAITED:
                 return False
-            waiter = host.writer_queues.request_turn(request.key, self._client)
+            waiter = host.writer_queues.request_turn(request, self._client)
             if waiter is not None:
                 nursery.start_soon(self._answer_turn, answer, waiter)
             return waiter is not None

@@ -1,7 +1,7 @@
 """Converts between messages and their arrays, by the tables of :mod:`.messages`.
 
-Most arrays list the fields of their message in order. The five requests that are spelled out here
-do not: they are relative to their sender (:mod:`paxoskv.paxos.requests`), or vary in length.
+Most arrays list the fields of their message in order. The requests that are spelled out here do
+not: they are relative to their sender (:mod:`paxoskv.paxos.requests`), or vary in length.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from ..paxos.messages import (
 )
 from ..paxos.requests import ACCEPT, COMMIT, FIND, KIND, PREPARE, SCAN, Array
 from .fields import Record, shown
-from .messages import REPLIES, REQUESTS, AnyReply, AnyRequest
+from .messages import PROTOCOL_7, PROTOCOL_8, REPLIES, REQUESTS, TURN, AnyReply, AnyRequest, Turn
 
 _REQUESTS: Final = {kind: each.record for kind, each in REQUESTS.items()}
 _BY_CLASS: Final = {
@@ -50,6 +50,8 @@ def to_array(request: AnyRequest, sender: bytes) -> Array:
             return commit if proposal is None else (*commit, proposal.value)
         case Scan(prefix, after, live):
             return (SCAN, prefix, after, True) if live else (SCAN, prefix, after)
+        case Turn(key, 0):
+            return TURN, key
     kind, record = _BY_CLASS[type(request)]
     return kind, *record.write(request)
 
@@ -73,6 +75,8 @@ def to_request(array: Array, sender: bytes) -> AnyRequest:
         return Prepare(Instance(key, ver), Ballot(n, sender))
     if kind == SCAN:
         return Scan(*array[1:])
+    if kind == TURN:
+        return Turn(*array[1:])
     request: AnyRequest = _REQUESTS[kind].take(iter(array[1:]))
     return request
 
@@ -108,9 +112,13 @@ def is_answer(reply: AnyReply, array: Array, sender: bytes) -> bool:
     return REQUESTS[array[KIND]].is_answer(reply, to_request(array, sender))
 
 
-def in_protocol_6(array: Array) -> Array:
-    """Return the request to send to a protocol 6 acceptor. Its reply is valid for the original."""
-    return array[:3] if array[KIND] == SCAN else array
+def in_protocol(array: Array, protocol: int) -> Array:
+    """Return a request as an earlier protocol has it. Its reply is valid for the original."""
+    if array[KIND] == SCAN and protocol < PROTOCOL_7:
+        return array[:3]
+    if array[KIND] == TURN and protocol < PROTOCOL_8:
+        return array[:2]
+    return array
 
 
 def _record_of(array: Any, table: Mapping[int, Record]) -> Record:

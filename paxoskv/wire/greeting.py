@@ -21,14 +21,12 @@ from ..limits import MAX_ENVELOPE_DEPTH, MAX_REASON_LENGTH, MAX_VERSION
 from .epochs import epoch_array, read_epoch
 from .fields import identifier, integer, shown, text
 from .frames import frame
+from .messages import PROTOCOL_7
 
 PROTOCOL: Final = "paxoskv"
 LOWEST: Final = 6
-HIGHEST: Final = 7
+HIGHEST: Final = 8
 """The range of protocol versions that this release supports."""
-
-PROTOCOL_7: Final = 7
-"""The version that added token bases, live scans, the change log, Unanimous and Reclaim."""
 
 UPGRADE_NOTICE: Final = encode_one(
     ["this cluster was restored from a backup; upgrade paxoskv on this client to use it"]

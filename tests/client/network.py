@@ -63,6 +63,7 @@ class Member:
         identity, storage: the arguments.
         address: where clients look for it, by its identity.
         delay: how much later its answers arrive, in seconds.
+        distances: for the ids of distant clients, how many more seconds data takes each way.
         uplink: how many bytes a second it takes from a client that connects from now on.
         buffered: whether a tunnel takes all at once that then passes the slow ``uplink``.
         cut_off: whether all data vanishes on its way, while connections stay open.
@@ -79,6 +80,7 @@ class Member:
         self.storage = storage
         self.address = str(identity.address)
         self.delay = ROUND_TRIP
+        self.distances: dict[bytes, float] = {}
         self.uplink = math.inf
         self.buffered = False
         self.cut_off = False
@@ -160,8 +162,10 @@ class Member:
         """Carry data both ways until an end is closed, or the connection is cut."""
         with connection:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._pump, outside, inside, self._noter(), connection)
-                nursery.start_soon(self._pump, inside, outside, None, connection)
+                client: list[bytes] = []  # its id, once it has said hello
+                note = self._noter(client)
+                nursery.start_soon(self._pump, outside, inside, note, connection, client)
+                nursery.start_soon(self._pump, inside, outside, None, connection, client)
         self._connections.remove(connection)
         for pipe in (outside, inside):
             pipe.send_stream.close()
@@ -173,8 +177,9 @@ class Member:
         sink: _Pipe,
         note: Callable[[bytes], None] | None,
         connection: trio.CancelScope,
+        client: list[bytes],
     ) -> None:
-        """Carry data one way. Only answers, which nobody notes, are delayed."""
+        """Carry data one way. Of a nearby client, only the answers are delayed."""
         coming, come = trio.open_memory_channel[tuple[float, bytes]](math.inf)
 
         async def arrive() -> None:
@@ -191,21 +196,21 @@ class Member:
                 while data := bytes(await source.receive_some(_PIECE)):
                     if self.cut_off:
                         continue
+                    due = trio.current_time() + sum([self.distances.get(me, 0) for me in client])
                     if note is None:
                         self.answered += len(data)
-                        coming.send_nowait((trio.current_time() + self.delay, data))
+                        coming.send_nowait((due + self.delay, data))
                     else:
                         note(data)
-                        coming.send_nowait((trio.current_time(), data))
+                        coming.send_nowait((due, data))
                         if self.uplink < math.inf:
                             await trio.sleep(len(data) / self.uplink)
                 nursery.cancel_scope.cancel()
         connection.cancel()
 
-    def _noter(self) -> Callable[[bytes], None]:
+    def _noter(self, client: list[bytes]) -> Callable[[bytes], None]:
         """Return a function that notes the frames in what a client sends on a connection."""
         buffer = FrameBuffer()
-        client: list[bytes] = []
 
         def note(data: bytes) -> None:
             for payload in buffer.feed(data):

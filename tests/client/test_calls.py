@@ -332,18 +332,46 @@ async def test_r9_old_versions_are_dropped_and_whoever_asks_for_them_gets_the_la
             assert kept[-DEFAULT_KEEP:] == [*range(4, DEFAULT_KEEP + 4)]
 
 
-async def test_r9_a_version_is_dropped_also_if_nobody_can_tell_the_latest(
+async def test_r9_without_a_quorum_a_dropped_version_is_unavailable(
     autojump_clock: MockClock,
 ) -> None:
+    """The latest version that one acceptor knows may be outdated."""
     async with network() as members, open_kv([each.address for each in members]) as kv:
         for ver in range(DEFAULT_KEEP + 4):
             await kv.put("foo", ver)
         await trio.sleep(1)
         members[1].freeze()
         members[2].freeze()
-        with pytest.raises(paxoskv.Compacted) as caught:
-            await kv.set("foo", 0, "late")
-        assert caught.value.latest == Entry("foo", DEFAULT_KEEP + 3, DEFAULT_KEEP + 3)
+        for call, maybe in [
+            (partial(kv.set, "foo", 0, "late"), Entry("foo", 0, "late")),  # it is on its way
+            (partial(kv.set, "foo", 0, "late", exclusive=True), None),
+            (partial(kv.get, "foo", 0), None),
+        ]:
+            with pytest.raises(paxoskv.Unavailable, match="1 of 3 acceptors answered") as caught:
+                await call()
+            assert caught.value.maybe == maybe
+
+
+async def test_r11_settle_answers_from_the_cache_if_the_version_is_dropped(
+    autojump_clock: MockClock,
+) -> None:
+    async with network(keep=2) as members, open_kv([members[0].address], timeout=1) as kv:
+        await kv.put("foo", 0)
+        await trio.sleep(1)
+        for member in members:
+            member.freeze()
+        with pytest.raises(paxoskv.Unavailable) as caught:
+            await kv.put("foo", "mine")
+        for member in members:
+            member.thaw()
+        await trio.sleep(1)
+        assert await kv.get("foo") == Entry("foo", 1, "mine")
+        async with open_kv([each.address for each in members]) as other:
+            for number in range(5):
+                await other.put("foo", number)
+            with pytest.raises(paxoskv.Compacted):
+                await other.settle(caught.value)
+        assert await kv.settle(caught.value)
 
 
 async def test_r9_an_acceptor_that_alone_knows_of_a_later_version_is_not_believed(

@@ -1,4 +1,4 @@
-"""One example of each form of each message, with the bytes that release 0.3.0 writes for it.
+"""One example of each form of each message, with the bytes that its first release writes for it.
 
 The bytes are the protocol, and the journal too: never change them to make a test pass. Fields are
 given by name and have distinct values, so that two fields cannot trade places unnoticed.
@@ -41,6 +41,7 @@ REQUESTS = [
     (m.Scan(prefix="", after="foo", live=True), "84056063666f6ff5"),
     (w.Status(), "8106"),
     (w.Turn(key="foo"), "820763666f6f"),
+    (w.Turn(key="foo", millis=300), "830763666f6f19012c"),  # from protocol 8 on
     (w.Pass(key="foo"), "820863666f6f"),
     (w.Watch(key="foo", known=m.NO_TOP), "830963666f6f20"),
     (w.Forget(number=11), "820a0b"),

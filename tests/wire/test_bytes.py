@@ -1,4 +1,4 @@
-"""The bytes of every message and frame are those of release 0.3.0, in both directions."""
+"""The bytes of every message and frame are those of earlier releases, in both directions."""
 
 from __future__ import annotations
 
@@ -37,6 +37,12 @@ EPOCH = Epoch(number=3, members=(A,), coming=(B,))
 
 _A, _B = b"\x82Paaaaaaaaaaaaaaaaca:1", b"\x82Pbbbbbbbbbbbbbbbbg[::1]:2"
 _IDS = b"PccccccccccccccccPaaaaaaaaaaaaaaaa"
+
+
+@pytest.fixture(autouse=True)
+def _protocol_7(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The greetings differ from those of release 0.3.0 only in their highest version."""
+    monkeypatch.setattr("paxoskv.wire.greeting.HIGHEST", 7)
 
 
 def named(examples: list[tuple[object, str]]) -> list[object]:

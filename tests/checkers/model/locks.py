@@ -309,7 +309,7 @@ class _Client:
         return self._history.chosen[ver]
 
     async def append(
-        self, name: str, key: str, compute: Callable[[Any], bytes], blind: bool = False
+        self, name: str, key: str, compute: Callable[[Any], bytes], **_: object
     ) -> Known | None:
         while True:
             ver, value = len(self._history.chosen), compute(self._latest())

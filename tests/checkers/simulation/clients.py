@@ -29,11 +29,17 @@ AT_ONCE = 1, 1, 3, 10, 30
 CONTENDED = 2
 """How often each client writes the key that all write at the end, at least."""
 
+UNFAIR = 10
+"""How many times as often one client may write a key as another one at the same distance."""
+
 SPREAD = 1.0
 """How many seconds after the last write all acceptors must know what is chosen."""
 
 FAR = TURN_TIME / 5
-"""With such a latency, a turn to write may end before it is used, and writers may starve."""
+"""From this latency on, clients get turns of different lengths, and write at different rates."""
+
+STARVED = 15.0
+"""Within how many seconds each client must have written the contended key, however far it is."""
 
 COLD = ["cold", "cool", "icy"]
 """Keys that are written so rarely that a lone vote outlasts a change of the members."""
@@ -211,9 +217,20 @@ class Clients:
 
     async def _contend(self, host: str) -> None:
         async with self._open(host, self._cluster.addresses, PATIENCE) as workload:
-            written = self.written
-            far = self._network.fair.latency >= FAR or self._network.distances
-            while (written[host] if far else min(written.values())) < CONTENDED:
+            written, deadline = self.written, trio.current_time() + STARVED
+            while min(written.values()) < CONTENDED and trio.current_time() < deadline:
                 # The outcome is unknown if the version was dropped meanwhile.
                 write = self._rng.choice((workload.put, workload.update))
                 written[host] += await write(self._keys[0])
+                if self._is_far:  # it still writes faster than a round trip of a distant client
+                    await trio.sleep(FAR)
+
+    @property
+    def _is_far(self) -> bool:
+        return self._network.fair.latency >= FAR or bool(self._network.distances)
+
+    @property
+    def has_starved(self) -> bool:
+        """Whether a client has not had its share of the key that all write at the end."""
+        written = self.written.values()
+        return min(written) < CONTENDED or (max(written) > UNFAIR * CONTENDED and not self._is_far)

@@ -23,7 +23,7 @@ from tests.checkers.linearizability.versions import check
 from . import backups
 from .absences import PASS_INTERVAL, WRITER, Absences
 from .checks import check_calls
-from .clients import CONTENDED, PATIENCE, Clients
+from .clients import PATIENCE, Clients
 from .clock import Clock
 from .cluster import Cluster
 from .holders import Holders
@@ -43,9 +43,6 @@ SECONDS = 10.0
 
 CALM = 2.0
 """How many simulated seconds the clients go on when nothing fails any more."""
-
-UNFAIR = 10
-"""How many times as often one client may write a key as another one that writes it as well."""
 
 WORKS = (
     "calls",
@@ -253,6 +250,9 @@ class _Simulation:
             self._write,
             self._seconds,
         )
+        rng = Random(f"{self.seed} distances")
+        if rng.random() < 0.3:
+            self.network.distances |= {host: rng.choice((0.0, 0.02, 0.1)) for host in clients.hosts}
         nursery.start_soon(clients.crowd, self._observer.epochs.moves)
         watchers = self._start_watchers(HOT, nursery)
         async with trio.open_nursery() as calling:
@@ -273,7 +273,7 @@ class _Simulation:
             await clients.finish()
         if finishing.cancelled_caught:
             self.violations.append("calls did not end in the end")
-        if max(clients.written.values()) > UNFAIR * CONTENDED:
+        if clients.has_starved:
             self.violations.append(f"some starved: {clients.written}")
         for machine in self.cluster.members:
             self._observer.check_spread(machine)

@@ -1,0 +1,219 @@
+"""Nobody starves: clients at different distances that write, lock and read one key.
+
+The clock is a mock, so times count round trips, however busy the machine is.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import AsyncIterator, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from functools import partial
+from typing import Any
+
+import pytest
+import trio
+from trio.testing import MockClock
+
+from paxoskv import KV, Unavailable, open_kv
+from paxoskv.limits import MAX_TURN_TIME, TURN_TIME, TURN_TIMEOUT
+from paxoskv.wire.messages import TURN, Pass, Turn
+from tests.jobs.expiring import expiring
+
+from .network import ROUND_TRIP, Member, network
+from .test_turns import coordinator_of
+from .together import together
+
+NEAR = 0.004  # slow enough to keep the tests quick, and still far below a turn
+
+
+@asynccontextmanager
+async def clients(
+    members: list[Member], distances: Sequence[float], **options: Any
+) -> AsyncIterator[list[KV]]:
+    """Open a client at each one-way distance. Each next member is a little further away."""
+    async with AsyncExitStack() as stack:
+        opened = []
+        for distance in distances:
+            kv = await stack.enter_async_context(open_kv([m.address for m in members], **options))
+            for number, member in enumerate(members):
+                member.distances[kv._client.cluster.me] = distance * (1 + number / 20)
+            opened.append(kv)
+        yield opened
+
+
+async def count(kv: KV) -> None:
+    await kv.update("foo", lambda old: (old or 0) + 1)
+
+
+async def keep_counting(kv: KV) -> None:
+    while True:
+        await count(kv)
+
+
+async def duel(writers: list[KV], seconds: float) -> tuple[list[int], float]:
+    """Let all clients count. Return how often each did, and the longest that it took."""
+    done, waits, end = Counter[KV](), [], trio.current_time() + seconds
+
+    async def write(kv: KV) -> None:
+        while (began := trio.current_time()) < end:
+            await count(kv)
+            done[kv] += 1
+            waits.append(trio.current_time() - began)
+
+    await together(*[partial(write, kv) for kv in writers])
+    assert (await writers[0].get("foo")).val == done.total()
+    return [done[kv] for kv in writers], max(waits)
+
+
+async def test_distant_writers_take_turns(autojump_clock: MockClock) -> None:
+    async with network() as members, clients(members, [0.02] * 12) as writers:
+        done, longest = await duel(writers, 8)
+        assert min(done) >= max(done) - 3
+        assert longest < 3
+        assert sum(kv.rounds for kv in writers) < 1.5 * sum(done)
+        assert sum(done) > 8 / 0.08, "a turn has room for two writes"
+
+
+@pytest.mark.parametrize("down", [0, 1])
+async def test_a_distant_writer_gets_its_turn_beside_a_nearby_one(
+    down: int, autojump_clock: MockClock
+) -> None:
+    async with network() as members, clients(members, [0.1, 0.02, NEAR]) as writers:
+        for member in members[:down]:
+            member.stop()
+        done, longest = await duel(writers, 4)
+        assert min(done) >= 2
+        assert longest < 3.5
+
+
+async def test_r6_no_writer_outruns_a_distant_reader(autojump_clock: MockClock) -> None:
+    async def scan() -> object:
+        (entry,) = [entry async for entry in far.scan("f")]
+        return entry
+
+    async with (
+        network(keep=4) as members,
+        clients(members, [0.1, NEAR]) as (far, near),
+        trio.open_nursery() as nursery,
+    ):
+        await count(near)
+        nursery.start_soon(keep_counting, near)
+        for read in 2 * [partial(far.get, "foo"), partial(far.latest, "foo"), scan]:
+            before, rounds = await near.get("foo"), far.rounds
+            assert (await read()).ver >= before.ver
+            assert far.rounds - rounds <= 4
+        nursery.cancel_scope.cancel()
+
+
+async def test_a_distant_client_gets_a_lock_that_nearby_ones_keep_taking(
+    autojump_clock: MockClock,
+) -> None:
+    async def keep_locking(kv: KV) -> None:
+        while True:
+            async with kv.lock("foo"):
+                await trio.sleep(NEAR)
+
+    async with (
+        expiring() as (members, _),
+        clients(members, [0.08, NEAR, NEAR]) as (far, *near),
+        trio.open_nursery() as nursery,
+    ):
+        for kv in near:
+            nursery.start_soon(keep_locking, kv)
+        async with far.lock("foo", wait=4):
+            nursery.cancel_scope.cancel()
+
+
+@asynccontextmanager
+async def slow_queue(coordinator: Member) -> AsyncIterator[None]:
+    """Fill the writer queue with distant strangers, whose turns take 8 s in all."""
+
+    async def hold(me: bytes) -> None:
+        await coordinator.ask(Turn("foo", 1000), client=me)
+        await trio.sleep(0.8)
+        await coordinator.ask(Pass("foo"), client=me)
+
+    async with trio.open_nursery() as nursery:
+        for number in range(10):
+            nursery.start_soon(hold, b"%16d" % number)
+        await trio.sleep(5 * ROUND_TRIP)
+        yield
+        nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize(("timeout", "wait"), [(20, 8), (3, 3 - TURN_TIMEOUT), (1, TURN_TIMEOUT)])
+async def test_a_client_stays_in_a_queue_that_moves_while_its_call_has_time(
+    timeout: float, wait: float, autojump_clock: MockClock
+) -> None:
+    async with network() as members, clients(members, [0], timeout=timeout) as (kv,):
+        await kv.put("foo", 0)
+        async with slow_queue(coordinator_of(members, "foo")):
+            await kv.put("foo", 1)  # the votes say that others wait
+            began = trio.current_time()
+            await kv.put("foo", 2)
+            assert trio.current_time() - began == pytest.approx(wait, abs=0.1)
+
+
+async def test_a_renewal_does_not_wait_for_a_queue_that_outlasts_its_lease(
+    autojump_clock: MockClock,
+) -> None:
+    async with (
+        expiring() as (members, kv),
+        kv.lock("foo", ttl=2) as held,
+        slow_queue(coordinator_of(members, "foo")),
+    ):
+        await trio.sleep(6)
+        assert not held.lost
+
+
+@pytest.mark.parametrize(("millis", "cost"), [(1, TURN_TIME), (700, 0.7), (10**9, MAX_TURN_TIME)])
+async def test_r12_a_frozen_holder_costs_the_time_that_it_asked_for_within_limits(
+    millis: int, cost: float, autojump_clock: MockClock
+) -> None:
+    async with network(1) as (coordinator,):
+        await coordinator.ask(Turn("foo", millis), client=b"a" * 16)
+        began = trio.current_time()
+        await coordinator.ask(Turn("foo"), client=b"b" * 16)
+        assert trio.current_time() - began == pytest.approx(cost, abs=5 * ROUND_TRIP)
+
+
+async def test_a_coordinator_of_protocol_7_gets_the_old_request_and_no_more_patience(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("paxoskv.wire.greeting.HIGHEST", 7)
+    async with network() as members, clients(members, [0.02]) as (kv,):
+        await kv.put("foo", 0)
+        async with slow_queue(coordinator := coordinator_of(members, "foo")):
+            await kv.put("foo", 1)
+            with trio.fail_after(TURN_TIMEOUT + 0.1):
+                await kv.put("foo", 2)
+        frames = [each for each in coordinator.frames if each.client == kv._client.cluster.me]
+        assert [TURN, "foo"] in [request for each in frames for request in each.requests]
+
+
+async def test_a_timeout_that_is_too_short_for_the_distance_says_so(
+    autojump_clock: MockClock,
+) -> None:
+    async with network() as members, clients(members, [0.1], timeout=0.3, fast=False) as (kv,):
+        for _ in range(3):
+            with suppress(Unavailable):
+                await kv.get("bar")
+        with pytest.raises(Unavailable, match=r"too short for round trips of 21\d ms"):
+            await kv.set("foo", 0, 1)
+
+
+@pytest.mark.parametrize("timeout", [1.5, 1.55, 1.6])
+async def test_a_timeout_under_contention_does_not_blame_the_acceptors(
+    timeout: float, autojump_clock: MockClock
+) -> None:
+    async with (
+        network() as members,
+        clients(members, [0.08, NEAR], timeout=timeout, courtesy=False) as (far, near),
+        trio.open_nursery() as nursery,
+    ):
+        await count(near)
+        nursery.start_soon(keep_counting, near)
+        with pytest.raises(Unavailable, match="other proposers kept overtaking it"):
+            await count(far)
+        nursery.cancel_scope.cancel()
