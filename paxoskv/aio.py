@@ -17,17 +17,18 @@ import math
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+from contextvars import ContextVar
 from random import Random
 from ssl import SSLContext
 from types import TracebackType
-from typing import Any, Concatenate, ParamSpec, TypeVar
+from typing import Any, Concatenate, Final, ParamSpec, TypeVar
 
 import trio
 from outcome import Error
 
 from . import kv as on_trio
 from . import local
-from ._bridge.blocks import BlockProxy, Caller, Hold
+from ._bridge.blocks import BlockProxy, Caller, Hold, enclosing_holds
 from ._bridge.forks import this_process
 from ._bridge.portal import Portal, PortalCall
 from ._bridge.proxies import (
@@ -43,7 +44,7 @@ from ._bridge.proxies import (
 )
 from .entry import Entry
 from .errors import LeaseLost
-from .limits import DEFAULT_TIMEOUT
+from .limits import CANCEL_INTERVAL, DEFAULT_TIMEOUT
 from .locks import AsyncBlock, Held, Statement, entering_statement, per_statement
 
 __all__ = ["KV", "Block", "LocalCluster", "connect", "open_kv", "open_local_cluster"]
@@ -52,6 +53,8 @@ ArgsT = ParamSpec("ArgsT")
 T = TypeVar("T")
 InnerT = TypeVar("InnerT")
 ProxyT = TypeVar("ProxyT", bound=Proxy[Any])
+
+_last_entered_by: Final[ContextVar[Caller]] = ContextVar("paxoskv_last_entered_by")
 
 
 class _Call(PortalCall[T]):
@@ -114,6 +117,14 @@ class _Call(PortalCall[T]):
             raise
         return received.unwrap()  # type: ignore[no-any-return]
 
+    async def in_blocks(self, function: Callable[[Any], Awaitable[T]]) -> T:
+        """Like :meth:`wait_for`, but raise ``LeaseLost`` in a block that has lost its lease."""
+        for hold in enclosing_holds(_responsible_caller):
+            if hold.acquisition.lost:
+                await asyncio.sleep(0)  # or a loop that retries the call would block all tasks
+                hold.check()
+        return await self.wait_for(function)
+
 
 def _current_task() -> asyncio.Task[Any] | None:
     """Return the current task, or None, as when a block is garbage collected outside a loop."""
@@ -126,6 +137,20 @@ def _current_caller() -> Caller:
     return Caller(this_process(), _current_task())
 
 
+def _responsible_caller() -> Caller:
+    """Return the task to whose blocks the current call belongs.
+
+    ``gather``, ``shield`` and, on Python 3.11, ``wait_for`` wrap a call in a new task. Such a task
+    runs nothing but a coroutine of this module, and acts for the task that created it.
+    """
+    task, caller = _current_task(), _current_caller()
+    frame = getattr(task and task.get_coro(), "cr_frame", None)
+    if frame is None or frame.f_globals is not globals():
+        return caller
+    creator = _last_entered_by.get(caller)
+    return creator if creator.process == caller.process else caller
+
+
 class _Hold(Hold):
     """The hold of a task's block.
 
@@ -135,7 +160,7 @@ class _Hold(Hold):
 
     _task: asyncio.Task[Any] | None = None
     _cancelling = 0  # the task's pending cancellations when the block began
-    _cancelled = False
+    _cancellations = 0  # how often this hold has cancelled the task
     _left = False  # after an ambiguous exit, the lease outlives its block
 
     def guard(self, task: asyncio.Task[Any] | None) -> None:
@@ -150,14 +175,18 @@ class _Hold(Hold):
                 self._task.get_loop().call_soon_threadsafe(self._cancel, self._task)
 
     def _cancel(self, task: asyncio.Task[Any]) -> None:
-        if not (self.ended or self._left):
-            self._cancelled = task.cancel()
+        """Cancel the task until it leaves the block: ordinary code may swallow a cancellation."""
+        if not (self.ended or self._left) and task.cancel():
+            self._cancellations += 1
+            task.get_loop().call_later(CANCEL_INTERVAL, self._cancel, task)
 
     async def leave(self, raised: BaseException | None) -> None:
         """Wait for the clean-up, and report a lost lease or a closed client."""
         task, self._left = _current_task(), True
-        if self._cancelled and task is not None and task is self._task:
-            ours_alone = task.uncancel() <= self._cancelling
+        if self._cancellations and task is not None and task is self._task:
+            for _ in range(self._cancellations):
+                task.uncancel()
+            ours_alone = task.cancelling() <= self._cancelling
             if ours_alone and isinstance(raised, asyncio.CancelledError):
                 raised = None
         await self.wait_for_clean_up()
@@ -177,8 +206,9 @@ class Block(BlockProxy[_Hold], AsyncBlock):
     yields its own :class:`~paxoskv.Held`. A block may be exited by a task other than the one that
     entered it.
 
-    If the lease is lost, the task that entered the block is cancelled. The end of the block raises
-    :class:`LeaseLost`, unless the block raises its own error.
+    If the lease is lost, the task that entered the block is cancelled, and again every 10 s while
+    it stays there. Its further calls in the block raise :class:`LeaseLost`. So does the end of the
+    block, unless the block raises its own error.
     """
 
     _hold = _Hold
@@ -187,10 +217,11 @@ class Block(BlockProxy[_Hold], AsyncBlock):
         statement, caller = entering_statement(self), _current_caller()
         hold, uses = self._begin(caller, statement)
         try:
-            held = await _Call[Held](hold.portal).wait_for(hold.acquire)
+            held = await _Call[Held](hold.portal).in_blocks(hold.acquire)
             hold.guard(_current_task())  # before the check, so that no loss is missed
             hold.check()
             uses.enter(hold.acquisition, caller, hold, statement)
+            _last_entered_by.set(caller)
         except BaseException as error:
             hold.end()
             if statement is not None:
@@ -222,7 +253,7 @@ def _awaiting(
 
     @mirrors(method)
     async def call(self: Proxy[InnerT], /, *args: ArgsT.args, **kwargs: ArgsT.kwargs) -> T:
-        return await _Call[T](self._portal).wait_for(lambda inner: method(inner, *args, **kwargs))
+        return await _Call[T](self._portal).in_blocks(lambda inner: method(inner, *args, **kwargs))
 
     return call
 
@@ -233,7 +264,7 @@ class _Entries(IteratorProxy, AsyncIterator[Entry]):
     async def __anext__(self) -> Entry:
         source = self._source
         while (entry := self._take(source)) is None:
-            await _Call[None](source.portal).wait_for(source.wait)
+            await _Call[None](source.portal).in_blocks(source.wait)
         return entry
 
 
@@ -396,7 +427,7 @@ class KV(ClientProxy):
         compute = on_trio.computing(function, ttl=ttl, renew=renew)
         call = _Call[Entry](self._portal)
         update = bind(on_trio.update, key, call.in_caller(compute))
-        return await call.wait_for(update)
+        return await call.in_blocks(update)
 
     async def aclose(self) -> None:
         """Close the client. Idempotent; a cancellation takes effect once it is closed.

@@ -182,6 +182,10 @@ WATCH_POLL_INTERVAL: Final = 10.0
 """How often a client that watches a key polls a quorum for a newer version. It polls three times
 per timeout if that is more frequent."""
 
+CANCEL_INTERVAL: Final = 10.0
+"""How often an asyncio task is cancelled while it stays in a block that has lost its lease. A
+clean-up that takes less is not disturbed."""
+
 CONNECT_TIMEOUT: Final = 2.0
 """The timeout of each step of connecting to an acceptor: name resolution, connect and greeting."""
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import logging
 import math
 import signal
 import sys
@@ -79,6 +80,8 @@ def lock(
     def locked(kv: KV) -> Block:
         return kv.lock(name, ttl=ttl, wait=wait, owner=owner)
 
+    # This command reports a loss itself. Without a handler, Python would print the log record too.
+    logging.getLogger("paxoskv.locks").addHandler(logging.NullHandler())
     guard = Guard(command)
     try:
         with unwrapped():

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import math
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Hashable
@@ -15,6 +16,8 @@ from ..client.client import Client
 from ..errors import LeaseLost, Unavailable
 from ..leases import Lease
 from ._held import Held
+
+logger: Final = logging.getLogger("paxoskv.locks")
 
 RENEW_AFTER: Final = 1 / 3
 """The fraction of its ttl after which a lease is renewed."""
@@ -108,6 +111,7 @@ class Acquisition(ABC):
         self._renew_at = self._until = -math.inf  # of the latest lease
         self._late_leases = 0
         self._lost = self._interrupted = False  # neither is ever reset
+        self._loss_logged = False  # reset when a value is restored
 
     def __str__(self) -> str:
         return self._description
@@ -164,6 +168,8 @@ class Acquisition(ABC):
             self._decided.set()
         else:
             self._lost = self.lost or self.scope.cancelled_caught
+            if self._lost:
+                self._log_loss()
             self._held._until = -math.inf
             self.scope.deadline = math.inf
             self._wakeup.cancel()
@@ -239,6 +245,8 @@ class Acquisition(ABC):
             self._decided.set()
             self._manager.nursery.start_soon(self._watch_clock)
         elif restored or self._held.lost:
+            self._log_loss()
+            self._loss_logged = False
             self._held.token = token
         self._held._until = lease.until
         self._set_deadline()
@@ -255,6 +263,7 @@ class Acquisition(ABC):
         if self.state is AcquisitionState.HOLDING:
             assert self._held is not None
             self._lost = True
+            self._log_loss()
             self._held._until = min(self._until, leases.now())
             self.interrupt()
 
@@ -275,7 +284,21 @@ class Acquisition(ABC):
         was_valid = self._held is not None and (self.restore or leases.now() < self._until)
         if revoked and was_valid:
             self._lost = True
+            self._log_loss()
         self._cleaned_up.set()
+
+    def _log_loss(self) -> None:
+        """Log each loss once: the block may swallow the error, or never see one."""
+        if self._loss_logged:
+            return
+        self._loss_logged = True
+        if self._interrupted:
+            reason = "its client is closed"
+        elif leases.now() >= self._until or self.scope.cancelled_caught:
+            reason = "it was not renewed in time"
+        else:
+            reason = "another write has replaced or deleted it"
+        logger.warning("%s was lost: %s", self, reason)
 
     # --- the clock -----------------------------------------------------------------------
 
@@ -286,6 +309,8 @@ class Acquisition(ABC):
         while self.wants_lease:
             self._set_deadline()
             now = leases.now()
+            if now >= self._until:  # with `restore`, the block continues
+                self._log_loss()
             if now >= self._renew_at:
                 self._agent.wake()
             deadlines = [each for each in (self._renew_at, self._until) if each > now]
