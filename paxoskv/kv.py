@@ -396,7 +396,8 @@ class KV:
 
         The value is written on entry, renewed in the background, and deleted on exit. If this
         process dies or cannot reach the acceptors, they delete it after about ``ttl`` seconds. If
-        several blocks of this client keep the same value, the last to end deletes it.
+        several blocks keep the same value with the same ``ttl``, also in different processes, it
+        stays until the last has ended.
 
         Args:
             key: as for :meth:`set`.

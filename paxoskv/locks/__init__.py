@@ -37,7 +37,7 @@ Read the modules in this order:
 
 - :mod:`._block`, :mod:`._held`: what a user sees
 - :mod:`._acquisition`, :mod:`._agent`: one use, and the task that serves it
-- :mod:`._keep`: the agent of a kept value
+- :mod:`._keep`, :mod:`._peers`: the agent of a kept value, and other clients that keep it too
 - :mod:`._queue`, :mod:`._lock`: the value of a lock, and its agent
 - :mod:`._uses`, :mod:`._statements`: which entry an exit belongs to
 """

@@ -8,11 +8,12 @@ from typing import Any, NamedTuple
 
 from ..client.client import NOTHING, Client, Computed
 from ..leases import alike, bare, lease_of, leased
-from ..paxos.operation import Known
+from ..paxos.operation import PROPOSER, Known
 from ..values import decode_value, encode_value
 from ._acquisition import Acquisition, AcquisitionState
 from ._agent import Agent, LeaseManager, value_of, version_of
 from ._block import Block
+from ._peers import Peers
 
 
 def keep(
@@ -59,6 +60,7 @@ class KeepAgent(Agent[Keeper]):
         super().__init__(client, "keep", spec.key)
         self._spec = spec
         self._own: set[bytes | None] = set()  # its proposals that may be the latest value
+        self._peers = Peers(spec.ttl)
         # For the latest proposal: the keepers that get its lease, those whose value was
         # overwritten, and the error that the check raised.
         self._leasing: list[Keeper] = []
@@ -71,6 +73,7 @@ class KeepAgent(Agent[Keeper]):
     def _next_value(self, value: bytes | None) -> Computed:
         new = leased(self._spec.value, self._spec.ttl)
         same = alike(value, new)
+        self._track_peers(value if same else None)
 
         def is_intact(keeper: Keeper) -> bool:
             return same or (value is None and keeper.restore)
@@ -90,9 +93,24 @@ class KeepAgent(Agent[Keeper]):
             self._own.add(new)
             return new
         self._leasing = []
+        if any(not each.lost for each in holding):
+            return NOTHING
+        if value in self._own:
+            return self._peers.last_write()
         # An equal value written by another client is left for that client to delete.
-        needed = any(not each.lost for each in holding)
-        return None if not needed and value in self._own else NOTHING
+        return (self._peers.last_write() or NOTHING) if same and self._ending else NOTHING
+
+    def _track_peers(self, equal: bytes | None) -> None:
+        """Update the peers with the latest version. ``equal`` is its value; None: it differs."""
+        lease = lease_of(equal)
+        if self._base is None or equal is None or lease is None:
+            self._peers.clear()
+            return
+        writer = self._base[PROPOSER]
+        if equal in self._own:
+            self._peers.discard(writer)
+        elif writer != self._client.cluster.me or lease.until is None:  # not an earlier block's
+            self._peers.add(writer, equal)
 
     def _check(self, value: bytes | None) -> Exception | None:
         """Return the check's objection to replacing a value, or None."""

@@ -1,0 +1,64 @@
+"""The other clients that keep an equal value, as two processes do during a graceful restart.
+
+Each of them takes the other's value for its own, and renews it. So whoever has written last must
+not delete it while a peer may still rely on it. A client learns of a peer by overwriting its value,
+and remembers it for one ttl; a live peer writes again long before that.
+
+A client that leaves says so by writing its peer's latest value once more, byte for byte. The peer
+finds its own value in another client's proposal, and forgets that client. A client with several
+peers writes nothing, so that whoever overwrites its value remembers it in their place. In doubt, a
+value is therefore left to expire.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from .. import leases
+from ..client.client import NOTHING, TOMBSTONE, Computed
+
+
+class _Seen(NamedTuple):
+    value: bytes
+    until: float  # on the clock of `leases.now`
+
+
+class Peers:
+    """The peers of one agent.
+
+    Args:
+        ttl: the ttl of the value, in seconds.
+    """
+
+    def __init__(self, ttl: float) -> None:
+        self._ttl = ttl
+        self._seen: dict[bytes, _Seen] = {}  # by client id
+
+    def add(self, client: bytes, value: bytes) -> None:
+        """Record the equal value that a client has written."""
+        self._drop_expired()
+        if client not in self._seen or self._seen[client].value != value:
+            self._seen[client] = _Seen(value, leases.now() + self._ttl)
+
+    def discard(self, client: bytes) -> None:
+        """Forget a client that has left."""
+        self._seen.pop(client, None)
+
+    def clear(self) -> None:
+        """Forget all peers, because the value is gone."""
+        self._seen.clear()
+
+    def last_write(self) -> Computed:
+        """Return what the agent writes over the equal value when its last block has ended."""
+        self._drop_expired()
+        match [*self._seen.values()]:
+            case []:
+                return TOMBSTONE
+            case [only]:
+                return only.value
+            case _:
+                return NOTHING
+
+    def _drop_expired(self) -> None:
+        now = leases.now()
+        self._seen = {client: seen for client, seen in self._seen.items() if now < seen.until}
