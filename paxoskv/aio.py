@@ -21,7 +21,7 @@ from contextvars import ContextVar
 from random import Random
 from ssl import SSLContext
 from types import TracebackType
-from typing import Any, Concatenate, Final, ParamSpec, TypeVar
+from typing import Any, Concatenate, Final, ParamSpec, Self, TypeVar
 
 import trio
 from outcome import Error
@@ -37,8 +37,7 @@ from ._bridge.proxies import (
     IteratorProxy,
     Proxy,
     bind,
-    cluster_addresses,
-    context_from_environment,
+    connected,
     mirrors,
     stop_acceptor,
 )
@@ -438,6 +437,12 @@ class KV(ClientProxy):
         """
         await _close(self)
 
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.aclose()
+
 
 class LocalCluster(ClusterProxy):
     """An in-process cluster for asyncio; see :func:`open_local_cluster`.
@@ -461,8 +466,9 @@ def connect(
     """Return a client that needs no ``with`` block, so that it can be a module global.
 
     It connects on first use, and again in each forked child. It needs no running event loop, and
-    serves whichever loop calls it. It is closed by :meth:`KV.aclose`, when it is garbage collected,
-    or when the interpreter exits.
+    serves whichever loop calls it. It is closed by :meth:`KV.aclose`, at the end of an
+    ``async with`` block, when it is garbage collected, or when the interpreter exits. Unless it was
+    given an ``ssl_context``, it can be pickled, and so be passed to another process.
 
     Args:
         addresses: ``HOST:PORT`` of one or more acceptors, in a list or in one string with commas;
@@ -478,10 +484,9 @@ def connect(
         TypeError, ValueError: as for :func:`open_kv`; or those files cannot be used.
         RuntimeError: gevent or eventlet has monkey-patched this process.
     """
-    if addresses is None and ssl_context is None:
-        ssl_context = context_from_environment()
-    return KV(
-        cluster_addresses(addresses),
+    return connected(
+        KV,
+        addresses,
         timeout=timeout,
         rng=rng,
         fast=fast,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import sys
-from collections.abc import AsyncIterator, Callable, Iterable
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from inspect import iscoroutinefunction
 from random import Random
@@ -223,7 +223,7 @@ class KV:
 
         Args:
             key: the key.
-            ver: the version; None: the latest.
+            ver: the version; None: the latest. Unlike in ``dict.get``, this is not a default value.
 
         Returns:
             The entry; None: nothing was chosen when the call began. ``get(key)`` also returns None
@@ -293,7 +293,7 @@ class KV:
                 the next one. It runs in the caller's thread, and runs again whenever another writer
                 wins the version. If it raises, the call raises that error and writes nothing; but
                 if its argument came from the client's cache, the client first reads the latest
-                value and calls it again.
+                value and calls it again. Its time counts towards the client's timeout.
             ttl: as for :meth:`set`.
             renew: whether the ttl restarts. If false, and the latest value has a ttl, the new value
                 keeps that ttl and expires at the same time.
@@ -609,7 +609,31 @@ def _apply(function: Callable[[Any], Any], value: Any) -> Any:
 async def update(kv: KV, key: str, compute: Compute) -> Entry:
     """Update a key with the result of :func:`computing`, or an equivalent coroutine function."""
     key = check_key(key)
-    written = await kv._client.append("update", key, compute)
+    client, spent = kv._client, 0.0
+
+    @trio.lowlevel.enable_ki_protection
+    async def timed(latest: Known | None) -> Any:
+        nonlocal spent
+        began = trio.current_time()
+        try:
+            value = compute(latest)
+            return await value if isinstance(value, Coroutine) else value
+        finally:
+            spent += trio.current_time() - began
+
+    try:
+        written = await client.append("update", key, timed)
+    except Unavailable as error:
+        if spent < client.timeout / 2:
+            raise
+        # The acceptors had little time or none, so their silence says nothing about them.
+        message = (
+            f"update {key!r}: not done within {client.timeout:g} s, and its function took "
+            f"{spent:.3g} s: do slow work before the call, or raise the timeout"
+        )
+        if spent < client.timeout:
+            message += f"; in the remaining time: {error.reason}"
+        raise Unavailable(message, error.maybe, error.proposal) from None
     assert written is not None, "there is always something to write"
     return _entry(key, written)
 

@@ -14,7 +14,6 @@ from __future__ import annotations
 
 import math
 import threading
-import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
 from functools import partial, wraps
@@ -23,7 +22,7 @@ from queue import SimpleQueue
 from random import Random
 from ssl import SSLContext
 from types import TracebackType
-from typing import Any, Concatenate, Final, ParamSpec, TypeVar
+from typing import Any, Concatenate, Final, ParamSpec, Self, TypeVar
 
 import trio
 from outcome import Error
@@ -32,6 +31,7 @@ from . import kv as on_trio
 from . import local
 from ._base.arguments import check_wait
 from ._bridge.blocks import BlockProxy, Caller, Hold, enclosing_holds
+from ._bridge.clock import monotonic
 from ._bridge.forks import this_process
 from ._bridge.portal import Portal, PortalCall, exiting
 from ._bridge.proxies import (
@@ -40,8 +40,7 @@ from ._bridge.proxies import (
     IteratorProxy,
     Proxy,
     bind,
-    cluster_addresses,
-    context_from_environment,
+    connected,
     mirrors,
     stop_acceptor,
 )
@@ -245,7 +244,7 @@ class _Entries(IteratorProxy, Iterator[Entry]):
         return self._next(math.inf)
 
     def _next(self, timeout: float) -> Entry:
-        deadline = time.monotonic() + timeout
+        deadline = monotonic() + timeout
         late = False
         while not self._closed:
             source = self._source
@@ -259,8 +258,8 @@ class _Entries(IteratorProxy, Iterator[Entry]):
                 raise
             if late:
                 raise TimeoutError(f"no entry came within {timeout:g} s")
-            _call(source.portal, partial(source.wait, timeout=max(deadline - time.monotonic(), 0)))
-            late = time.monotonic() >= deadline
+            _call(source.portal, partial(source.wait, timeout=max(deadline - monotonic(), 0)))
+            late = monotonic() >= deadline
         raise StopIteration
 
 
@@ -424,6 +423,12 @@ class KV(ClientProxy):
         """
         _close(self)
 
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
 
 class LocalCluster(ClusterProxy):
     """An in-process cluster for any number of threads; see :func:`open_local_cluster`.
@@ -447,7 +452,8 @@ def connect(
     """Return a client that needs no ``with`` block, so that it can be a module global.
 
     It connects on first use, and again in each forked child. It is closed by :meth:`KV.close`,
-    when it is garbage collected, or when the interpreter exits.
+    at the end of a ``with`` block, when it is garbage collected, or when the interpreter exits.
+    Unless it was given an ``ssl_context``, it can be pickled, and so be passed to another process.
 
     Args:
         addresses: ``HOST:PORT`` of one or more acceptors, in a list or in one string with commas;
@@ -463,10 +469,9 @@ def connect(
         TypeError, ValueError: as for :func:`open_kv`; or those files cannot be used.
         RuntimeError: gevent or eventlet has monkey-patched this process.
     """
-    if addresses is None and ssl_context is None:
-        ssl_context = context_from_environment()
-    return KV(
-        cluster_addresses(addresses),
+    return connected(
+        KV,
+        addresses,
         timeout=timeout,
         rng=rng,
         fast=fast,

@@ -16,7 +16,6 @@ import atexit
 import os
 import sys
 import threading
-import time
 import weakref
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine
@@ -28,6 +27,7 @@ from typing import Any, Final, Generic, ParamSpec, TypeAlias, TypeVar
 import trio
 from outcome import Error, Value
 
+from .clock import Clock, monotonic
 from .forks import UninheritedSockets, this_process
 from .green import refuse_green_threads
 
@@ -202,7 +202,7 @@ class Portal(Generic[InnerT]):
         _running.add(self)
         try:
             if not self._must_end:
-                trio.run(self._main)
+                trio.run(self._main, clock=Clock())
         except Exception as error:  # noqa: BLE001 - for example, there are too many open files
             self.failure = error
         finally:
@@ -404,11 +404,11 @@ def _end_all() -> None:
     global _exiting
     _exiting = True
     portals = [each for each in _running.copy() if each.ends_at_exit and not each.inherited]
-    deadline = time.monotonic() + EXIT_TIMEOUT
+    deadline = monotonic() + EXIT_TIMEOUT
     for portal in portals:
         portal.end()
     for portal in portals:
-        portal.join(max(deadline - time.monotonic(), 0))
+        portal.join(max(deadline - monotonic(), 0))
 
 
 def _pause_all() -> None:

@@ -11,8 +11,7 @@ from inspect import signature
 from operator import length_hint
 from pathlib import Path
 from random import Random
-from ssl import SSLContext
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final, Generic, Self, TypeVar
 
 import trio
 from outcome import Error, Value
@@ -27,6 +26,7 @@ from .green import refuse_green_threads
 from .portal import Portal, Result
 
 T = TypeVar("T")
+ClientT = TypeVar("ClientT", bound="ClientProxy")
 FunctionT = TypeVar("FunctionT", bound=Callable[..., Any])
 
 READ_LINGER: Final = 2.0
@@ -94,10 +94,25 @@ class ClientProxy(Proxy[KV]):
         refuse_green_threads()  # so that a server fails when it boots, not at each request
         self._addresses = [*addresses] if isinstance(addresses, Iterator) else addresses
         self._options = options
+        self._tls_files: list[Path] = []  # what the TLS context was read from, if that is known
         self._process = this_process()
         self._closed = False
         super().__init__(self._new_portal())  # this checks the arguments
         self._addresses = [*self._addresses]
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Pickle only the arguments: a copy is a new client, with its own id (rule R5)."""
+        if self._options.get("ssl_context") is not None and not self._tls_files:
+            raise TypeError(
+                "a paxoskv client with an ssl_context cannot be pickled: call connect() in the "
+                "other process, or let connect() read PAXOSKV_CLUSTER and "
+                + ", ".join(_TLS_VARIABLES)
+            )
+        options = {**self._options, "rng": None, "ssl_context": None}
+        return _new_client, (type(self), self._addresses, self._tls_files, options)
+
+    def __copy__(self) -> Self:
+        return self  # a shallow copy shares the connections
 
     @property
     def rounds(self) -> int:
@@ -136,31 +151,47 @@ class ClientProxy(Proxy[KV]):
         return super()._end()
 
 
-def cluster_addresses(addresses: str | Iterable[str] | None) -> Iterable[str]:
-    """Convert the ``addresses`` argument of ``connect`` to that of ``open_kv``.
+def connected(
+    kind: type[ClientT], addresses: str | Iterable[str] | None, **options: Any
+) -> ClientT:
+    """Return a client for the arguments of ``connect``, with defaults from the environment.
 
     Raises:
-        ValueError: there are none, not even in the environment.
+        TypeError, ValueError: see ``connect``.
     """
+    tls_files: list[Path] = []
     if addresses is None:
+        if options["ssl_context"] is None:
+            tls_files = _tls_files_from_environment()
         addresses = os.environ.get("PAXOSKV_CLUSTER", "")
         if not addresses.strip():
             raise ValueError("pass the addresses of the cluster, or set PAXOSKV_CLUSTER")
     if isinstance(addresses, str):
-        return split_addresses(addresses)
-    return addresses
+        addresses = split_addresses(addresses)
+    return _new_client(kind, addresses, tls_files, options)
 
 
-def context_from_environment() -> SSLContext | None:
-    """Return a TLS context from the same variables as the CLI, or None if none is set.
+def _new_client(
+    kind: type[ClientT], addresses: Iterable[str], tls_files: list[Path], options: dict[str, Any]
+) -> ClientT:
+    """Return a client, with a TLS context from these files if there are any."""
+    if tls_files:
+        options = {**options, "ssl_context": client_context(*tls_files)}
+    client = kind(addresses, **options)
+    client._tls_files = [each.absolute() for each in tls_files]
+    return client
+
+
+def _tls_files_from_environment() -> list[Path]:
+    """Return the files in the same variables as the CLI reads; none if no variable is set.
 
     Raises:
-        ValueError: only some are set, or a file cannot be used.
+        ValueError: only some are set.
     """
     files = [os.environ.get(name, "") for name in _TLS_VARIABLES]
     if any(files) and not all(files):
         raise ValueError(f"for TLS, set {', '.join(_TLS_VARIABLES)}: all three, or none")
-    return client_context(*map(Path, files)) if all(files) else None
+    return [Path(each) for each in files if each]
 
 
 class ClusterProxy(Proxy[LocalCluster]):

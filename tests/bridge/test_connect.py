@@ -97,7 +97,7 @@ def test_a_client_is_closed_when_nothing_refers_to_it(paxoskv_cluster: LocalClus
 def test_a_client_that_could_not_start_tries_again(
     paxoskv_cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def fail(_: object) -> None:
+    def fail(*_: object, **__: object) -> None:
         raise OSError(errno.EMFILE, "Too many open files")
 
     kv = sync.connect(paxoskv_cluster.addresses, timeout=30)

@@ -244,7 +244,7 @@ def test_a_call_in_the_own_thread_of_the_client_raises_an_error(nobody: str) -> 
 
 
 def test_a_thread_that_cannot_begin_says_why(nobody: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    def run(_: object) -> None:
+    def run(*_: object, **__: object) -> None:
         raise failure
 
     failure = OSError(errno.EMFILE, "Too many open files")
