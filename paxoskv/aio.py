@@ -350,6 +350,7 @@ class KV(ClientProxy):
     get = _awaiting(on_trio.KV.get)
     latest = _awaiting(on_trio.KV.latest)
     put = _awaiting(on_trio.KV.put)
+    create = _awaiting(on_trio.KV.create)
     delete = _awaiting(on_trio.KV.delete)
     settle = _awaiting(on_trio.KV.settle)
     history = _awaiting(on_trio.KV.history)

@@ -31,6 +31,8 @@ class PaxosKVError(Exception):
 class VersionTaken(PaxosKVError):  # noqa: N818 - the name describes the condition
     """The version already holds another value. Versions are immutable, so it always will.
 
+    ``create`` raises this with the latest entry of a key that has a value.
+
     Attributes:
         entry: the entry at that version.
     """
@@ -66,7 +68,7 @@ class Unavailable(PaxosKVError):  # noqa: N818 - the name describes the conditio
     """The call timed out, or its outcome is unknown.
 
     The message names the acceptors that did not respond, and why, or says what else the call was
-    waiting for. A put, an update or a delete raises this before its timeout if other writers
+    waiting for. A put, create, update or delete raises this before its timeout if other writers
     overtook it and it cannot determine whether its own entry was written (rule R7).
 
     Attributes:

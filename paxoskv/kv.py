@@ -123,8 +123,8 @@ class KV:
     - :class:`WrongCluster`, :class:`ProtocolError`: the acceptors that answer do not belong to one
       cluster, speak an incompatible protocol version, or violate the protocol.
     - ``TypeError``, ``ValueError``, :class:`TooLarge`: an argument is invalid, and nothing was
-      sent. ``put``, ``update`` and ``delete`` also raise :class:`TooLarge`, and write nothing, if
-      the key has reached the highest possible version.
+      sent. ``put``, ``create``, ``update`` and ``delete`` also raise :class:`TooLarge`, and write
+      nothing, if the key has reached the highest possible version.
     - ``trio.ClosedResourceError``: the client is closed.
     """
 
@@ -274,6 +274,38 @@ class KV:
         value = _encoded(val, ttl)
         written = await self._client.append("put", key, lambda _: value, blind=True)
         assert written is not None, "there is always something to put"
+        return _written_entry(key, written, val, ttl)
+
+    @trio.lowlevel.enable_ki_protection
+    async def create(self, key: str, val: Any, ttl: float | None = None) -> Entry:
+        """Write a value only if the key has none: it is new, or was deleted, or has expired.
+
+        Of concurrent calls exactly one succeeds, even if their values are equal. After
+        ``Unavailable``, call :meth:`settle`: a repeated call would be refused by its own value.
+
+        Args:
+            key: as for :meth:`set`.
+            val: as for :meth:`set`.
+            ttl: as for :meth:`set`.
+
+        Returns:
+            The entry that was written.
+
+        Raises:
+            VersionTaken: the key has a value, and nothing was written; ``.entry`` is its entry.
+        """
+        key, value = check_key(key), _encoded(val, ttl)
+        found: Known | None = None
+
+        def compute(latest: Known | None) -> bytes | Literal[Nothing.NOTHING]:
+            nonlocal found
+            found = latest
+            return value if latest is None or latest[VALUE] is TOMBSTONE else NOTHING
+
+        written = await self._client.append("create", key, compute)
+        if written is None:
+            assert found is not None, "only a value prevents the write"
+            raise VersionTaken(_entry(key, found))
         return _written_entry(key, written, val, ttl)
 
     @trio.lowlevel.enable_ki_protection

@@ -336,6 +336,7 @@ class KV(ClientProxy):
     get = _blocking(on_trio.KV.get)
     latest = _blocking(on_trio.KV.latest)
     put = _blocking(on_trio.KV.put)
+    create = _blocking(on_trio.KV.create)
     delete = _blocking(on_trio.KV.delete)
     settle = _blocking(on_trio.KV.settle)
     history = _blocking(on_trio.KV.history)

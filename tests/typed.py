@@ -15,3 +15,9 @@ def names(held: paxoskv.Held, taken: paxoskv.VersionTaken) -> Callable[[], float
     print(paxoskv.LockTimeot)  # type: ignore[attr-defined]
     print(paxoskv.limits.MAX_VALUE_BYTES, paxoskv.errors.Unavailable, paxoskv.kv.KV)
     return paxoskv.leases.now
+
+
+async def create(kv: paxoskv.KV, threads: paxoskv.sync.KV, tasks: paxoskv.aio.KV) -> None:
+    assert_type(await kv.create("foo", 5, ttl=1), paxoskv.Entry)
+    assert_type(threads.create("foo", 5, ttl=1), paxoskv.Entry)
+    assert_type(await tasks.create("foo", 5, ttl=1), paxoskv.Entry)

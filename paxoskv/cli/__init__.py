@@ -29,7 +29,7 @@ from .._version import __version__
 from ..errors import Compacted, LockTimeout, PaxosKVError, Unavailable, VersionTaken
 from ._acceptor import serve
 from ._backup import backup, restore_
-from ._client import get, history, propose, put, scan, set_, status, watch
+from ._client import create, get, history, propose, put, scan, set_, status, watch
 from ._compact import compact
 from ._delete import delete
 from ._demo import demo
@@ -80,6 +80,7 @@ for _command in (
     serve,
     get,
     put,
+    create,
     set_,
     propose,
     delete,

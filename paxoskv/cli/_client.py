@@ -160,6 +160,20 @@ def propose(
     show_entry(client.call(lambda kv: kv.propose(key, ver, value, ttl=ttl)), as_json)
 
 
+@click.command(cls=WithValue)
+@click.argument("key", type=KEY)
+@with_value
+@_TTL_OPTION
+@_with_client_and_json
+def create(key: str, value: Any, ttl: float | None, client: ClientOptions, as_json: bool) -> None:
+    """Write a key only if it has no value.
+
+    VALUE is parsed as JSON if possible, and otherwise stored as a string. Exits with 3 if KEY has a
+    value, even an equal one. A key that was deleted or has expired has none.
+    """
+    show_entry(client.call(lambda kv: kv.create(key, value, ttl)), as_json)
+
+
 @click.command()
 @click.argument("key", type=KEY)
 @click.option("--ver", type=VERSION, metavar="VER", help="Version to read.  [default: the latest]")
