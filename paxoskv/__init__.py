@@ -44,6 +44,7 @@ if TYPE_CHECKING:
     from .kv import KV, open_kv
     from .local import LocalCluster, open_local_cluster
     from .locks import Held
+    from .mirror import Mirror
 
 __all__ = [
     "KV",
@@ -55,6 +56,7 @@ __all__ = [
     "LeaseLost",
     "LocalCluster",
     "LockTimeout",
+    "Mirror",
     "PaxosKVError",
     "ProtocolError",
     "StoreDamaged",
@@ -82,6 +84,7 @@ _DEFINED_IN = {
     "Entry": "entry",
     "Held": "locks",
     "KV": "kv",
+    "Mirror": "mirror",
     "open_kv": "kv",
     "LocalCluster": "local",
     "open_local_cluster": "local",

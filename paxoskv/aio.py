@@ -28,8 +28,10 @@ from outcome import Error
 
 from . import kv as on_trio
 from . import local
+from . import mirror as trio_mirror
 from ._bridge.blocks import BlockProxy, Caller, Hold, enclosing_holds
 from ._bridge.forks import this_process
+from ._bridge.mirror import MirrorProxy
 from ._bridge.portal import Portal, PortalCall
 from ._bridge.proxies import (
     ClientProxy,
@@ -46,7 +48,7 @@ from .errors import LeaseLost
 from .limits import CANCEL_INTERVAL, DEFAULT_TIMEOUT
 from .locks import AsyncBlock, Held, Statement, entering_statement, per_statement
 
-__all__ = ["KV", "Block", "LocalCluster", "connect", "open_kv", "open_local_cluster"]
+__all__ = ["KV", "Block", "LocalCluster", "Mirror", "connect", "open_kv", "open_local_cluster"]
 
 ArgsT = ParamSpec("ArgsT")
 T = TypeVar("T")
@@ -281,6 +283,32 @@ def _iterating(
     return call
 
 
+class Mirror(MirrorProxy):
+    """A read-only mapping from the keys with a prefix to their values; see :meth:`KV.mirror`.
+
+    It follows the cluster while its ``async with`` block runs, and then keeps its last values.
+    Any thread may read it. Each read returns a new copy of the value.
+    """
+
+    async def __aenter__(self) -> Self:
+        try:
+            portal, replica, _ = self._source()
+            await _Call[None](portal).in_blocks(lambda _: replica.load())
+        except BaseException:
+            self._close()
+            raise
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        self._close()
+
+    @mirrors(trio_mirror.Mirror.wait)
+    async def wait(self, timeout: float | None = None, *, after: int | None = None) -> bool:  # noqa: D102
+        arguments = self._wait_arguments(timeout, after)
+        portal, replica, _ = self._source()
+        return await _Call[bool](portal).in_blocks(lambda _: replica.wait(*arguments))
+
+
 @asynccontextmanager
 async def _opened(proxy: ProxyT) -> AsyncIterator[ProxyT]:
     """Keep a proxy's target open while an ``async with`` block runs.
@@ -414,6 +442,10 @@ class KV(ClientProxy):
             RuntimeError: this task holds the lock already, and ``wait`` has no limit.
         """
         return Block(self, bind(on_trio.KV.lock, name, ttl=ttl, wait=wait, owner=owner))
+
+    @mirrors(on_trio.KV.mirror)
+    def mirror(self, prefix: str) -> Mirror:  # noqa: D102
+        return Mirror(self, prefix)
 
     @mirrors(on_trio.KV.update)
     async def update(  # noqa: D102

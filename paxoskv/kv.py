@@ -33,6 +33,7 @@ from .limits import DEFAULT_TIMEOUT
 from .locks import Block, LeaseManager, check_owner, contenders, keep, lock, open_lease_manager
 from .members import change_members, current_epoch
 from .members.compaction import compact
+from .mirror import Mirror
 from .paxos import messages
 from .paxos.operation import PROPOSER, VALUE, VERSION, Known, to_known
 from .values import PLAIN, decode_value, encode_value, to_entry
@@ -513,6 +514,27 @@ class KV:
                 memory.
         """
         return PrefixWatch(self._client, check_prefix(prefix, "prefix"))
+
+    def mirror(self, prefix: str) -> Mirror:
+        """Keep a local, read-only copy of the keys with a prefix, which follows the cluster.
+
+        The result is a context manager, and a ``Mapping`` from full keys to values. It is complete
+        when its block begins. Reads are local, and safe from any thread. A change usually arrives
+        within 20 ms; deleted and expired keys are dropped, and no key goes back to an older
+        version. In an outage it keeps its values, its ``age`` grows, and it recovers by itself.
+
+        Args:
+            prefix: the prefix of the keys; "": all keys.
+
+        Returns:
+            The mirror. Its ``wait`` method waits for the next change.
+
+        Raises:
+            Unavailable: on entry, no quorum has responded for the client's timeout.
+            TooLarge: the prefix has more than 1,000,000 keys or 256 MiB. If it grows beyond that
+                later, the mirror stops, and each read raises this.
+        """
+        return Mirror(self._client, check_prefix(prefix, "prefix"))
 
     # --- many versions, many keys --------------------------------------------------------
 

@@ -182,6 +182,19 @@ WATCH_POLL_INTERVAL: Final = 10.0
 """How often a client that watches a key polls a quorum for a newer version. It polls three times
 per timeout if that is more frequent."""
 
+MAX_MIRROR_KEYS: Final = 1_000_000
+"""The most keys in a mirror."""
+
+MAX_MIRROR_BYTES: Final = 256 * MIB
+"""The largest total size of the keys and encoded values in a mirror."""
+
+MIRROR_CHECK_INTERVAL: Final = 1.0
+"""How often a mirror checks that a quorum responds, in order to know its age."""
+
+MIRROR_FORK_WAIT: Final = 1.0
+"""How long the first reads of a ``sync`` mirror in a forked child wait for it to catch up, before
+they return the inherited values."""
+
 CANCEL_INTERVAL: Final = 10.0
 """How often an asyncio task is cancelled while it stays in a block that has lost its lease. A
 clean-up that takes less is not disturbed."""

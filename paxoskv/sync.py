@@ -29,10 +29,12 @@ from outcome import Error
 
 from . import kv as on_trio
 from . import local
-from ._base.arguments import check_wait
+from . import mirror as trio_mirror
+from ._base.arguments import check_optional_wait
 from ._bridge.blocks import BlockProxy, Caller, Hold, enclosing_holds
 from ._bridge.clock import monotonic
 from ._bridge.forks import this_process
+from ._bridge.mirror import MirrorProxy
 from ._bridge.portal import Portal, PortalCall, exiting
 from ._bridge.proxies import (
     ClientProxy,
@@ -44,12 +46,22 @@ from ._bridge.proxies import (
     mirrors,
     stop_acceptor,
 )
+from .client.replica import Versions
 from .entry import Entry
-from .errors import LeaseLost
-from .limits import DEFAULT_TIMEOUT
+from .errors import LeaseLost, PaxosKVError
+from .limits import DEFAULT_TIMEOUT, MIRROR_FORK_WAIT
 from .locks import Held, Statement, check_not_generator, entering_statement, per_statement
 
-__all__ = ["KV", "Block", "LocalCluster", "Watch", "connect", "open_kv", "open_local_cluster"]
+__all__ = [
+    "KV",
+    "Block",
+    "LocalCluster",
+    "Mirror",
+    "Watch",
+    "connect",
+    "open_kv",
+    "open_local_cluster",
+]
 
 ArgsT = ParamSpec("ArgsT")
 T = TypeVar("T")
@@ -276,7 +288,7 @@ class Watch(_Entries):
             TimeoutError: no entry arrived in time. None is lost, so the call can be retried.
             StopIteration: the watch is closed.
         """
-        return self._next(math.inf if timeout is None else check_wait(timeout))
+        return self._next(check_optional_wait(timeout))
 
     def close(self) -> None:
         """End the iteration, waking any thread that waits in it. Idempotent and thread-safe."""
@@ -297,6 +309,55 @@ def _iterating(
         return kind(self, method, *args, **kwargs)
 
     return call
+
+
+class Mirror(MirrorProxy):
+    """A read-only mapping from the keys with a prefix to their values; see :meth:`KV.mirror`.
+
+    It needs no ``with`` block, so it can be a module global. It loads in the background, and a read
+    before that is done waits for it, or raises :class:`Unavailable`. It follows the cluster until
+    it is closed or garbage collected, also in a forked child. Each read returns a new copy of the
+    value.
+    """
+
+    def __init__(self, client: ClientProxy, prefix: str) -> None:
+        super().__init__(client, prefix)
+        self._source()
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return Mirror, (self._client, self._empty.prefix)
+
+    def _versions(self) -> Versions:
+        portal, replica, started = self._source()
+        if not replica.complete:
+            _Call[None](portal).wait_for(lambda _: replica.load())
+        elif not replica.loaded and (left := started + MIRROR_FORK_WAIT - monotonic()) > 0:
+            # The inherited values may be old, but in an outage they are better than none.
+            with suppress(PaxosKVError, trio.ClosedResourceError):
+                _Call[None](portal).wait_for(lambda _: replica.load(left))
+        return replica.versions()
+
+    def __enter__(self) -> Self:
+        try:
+            portal, replica, _ = self._source()
+            _call(portal, lambda _: replica.load())
+        except BaseException:
+            self.close()
+            raise
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    @mirrors(trio_mirror.Mirror.wait)
+    def wait(self, timeout: float | None = None, *, after: int | None = None) -> bool:  # noqa: D102
+        arguments = self._wait_arguments(timeout, after)
+        portal, replica, _ = self._source()
+        return _call(portal, lambda _: replica.wait(*arguments))
+
+    def close(self) -> None:
+        """Stop following, and end all waits. The last values stay. Idempotent and thread-safe."""
+        self._close()
 
 
 @contextmanager
@@ -400,6 +461,10 @@ class KV(ClientProxy):
             RuntimeError: this thread holds the lock already, and ``wait`` has no limit.
         """
         return Block(self, bind(on_trio.KV.lock, name, ttl=ttl, wait=wait, owner=owner))
+
+    @mirrors(on_trio.KV.mirror)
+    def mirror(self, prefix: str) -> Mirror:  # noqa: D102
+        return Mirror(self, prefix)
 
     @mirrors(on_trio.KV.update)
     def update(  # noqa: D102

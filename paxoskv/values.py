@@ -92,6 +92,11 @@ def decode_value(data: bytes) -> Any:
     return decode_one(data, _VALUE_TAGS, MAX_VALUE_DEPTH, MAX_ENCODED_VALUE_BYTES, MAX_WEAK_KEYS)
 
 
+def decode_valid(data: bytes) -> Any:
+    """Decode a value that :func:`decode_value` has accepted before. This is much faster."""
+    return cbor2.loads(data)
+
+
 PLAIN: Final = frozenset({type(None), bool, int, float, str, bytes})
 """The types of values that are immutable and contain no other values."""
 

@@ -3,8 +3,8 @@
 In strict mode, an ``ignore`` that is not needed is an error.
 """
 
-from collections.abc import Callable
-from typing import assert_type
+from collections.abc import Callable, Mapping
+from typing import Any, assert_type
 
 import paxoskv
 
@@ -21,3 +21,14 @@ async def create(kv: paxoskv.KV, threads: paxoskv.sync.KV, tasks: paxoskv.aio.KV
     assert_type(await kv.create("foo", 5, ttl=1), paxoskv.Entry)
     assert_type(threads.create("foo", 5, ttl=1), paxoskv.Entry)
     assert_type(await tasks.create("foo", 5, ttl=1), paxoskv.Entry)
+
+
+async def mirror(kv: paxoskv.KV, tasks: paxoskv.aio.KV) -> Mapping[str, Any]:
+    async with kv.mirror("flags/") as first, tasks.mirror("flags/") as second:
+        assert_type(await first.wait(1, after=first.revision), bool)
+        assert_type(await second.wait(), bool)
+        first["flags/new"] = True  # type: ignore[index]
+    with paxoskv.sync.connect() as threads, threads.mirror("flags/") as third:
+        assert_type(third.wait(1), bool)
+        assert_type(third.age, float)
+    return third

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import math
+
 from ..errors import TooLarge
 from ..limits import MAX_KEY_BYTES, MAX_TTL, MAX_VERSION
 
@@ -106,6 +108,11 @@ def check_wait(wait: object) -> float:
         ValueError: it is below zero, or too large for a ``float``.
     """
     return 0.0 if type(wait) in (int, float) and wait == 0 else check_timeout(wait, "a wait")
+
+
+def check_optional_wait(wait: object) -> float:
+    """Like :func:`check_wait`, but None means no limit, as in the standard library."""
+    return math.inf if wait is None else check_wait(wait)
 
 
 def check_ttl(ttl: object) -> float | None:

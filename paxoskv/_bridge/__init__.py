@@ -5,6 +5,7 @@ Read the modules in this order:
 - :mod:`.portal`: the thread, and how a call enters and leaves it
 - :mod:`.proxies`: stand-ins for the clients and iterators that live in that thread
 - :mod:`.blocks`: ``lock`` and ``keep``
+- :mod:`.mirror`: ``mirror``
 - :mod:`.forks`: what a child process must not inherit
 - :mod:`.clock`: a clock that tests do not freeze
 - :mod:`.green`: refuses to start under gevent or eventlet

@@ -10,4 +10,5 @@ Read the modules in this order:
 - :mod:`._turns`: keeps the writers of one key from duelling
 - :mod:`._watching`, :mod:`._waits`, :mod:`.following`: watches on keys and on prefixes
 - :mod:`.iterators`: what ``watch``, ``watch_prefix`` and ``scan`` return
+- :mod:`.replica`: the data of a mirror
 """

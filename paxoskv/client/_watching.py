@@ -82,19 +82,23 @@ class ClientWatches:
         assert wait.found is not None
         return wait.found
 
-    async def changes(self, feeds: FeedWait) -> dict[AcceptorId, Changes]:
+    async def changes(self, feeds: FeedWait, name: str) -> dict[AcceptorId, Changes]:
         """Wait until acceptors report changed keys. Cancellation loses nothing.
+
+        Args:
+            feeds: the prefix, and the offset in each feed.
+            name: the call's name in error messages.
 
         Returns:
             The changes reported by some acceptors. The offsets of ``feeds`` are now past them.
         """
-        what = f"watch_prefix {feeds.prefix!r}"
+        what = f"{name} {feeds.prefix!r}"
 
         async def find_members() -> None:
             """Make any call: it waits until the members are known, or raises why they are not."""
             request = FIND, feeds.key, END, feeds.ver
             deadline = trio.current_time() + self._timeout
-            await self._rounds.perform(Call("watch_prefix", request, None, deadline, writes=False))
+            await self._rounds.perform(Call(name, request, None, deadline, writes=False))
 
         if not self._cluster.links:
             await self.read(what, feeds.key, find_members)

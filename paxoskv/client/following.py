@@ -47,17 +47,28 @@ class ClientPrefixWatch:
     Args:
         client: sends the requests.
         prefix: the prefix of the keys.
+        name: the call's name in error messages.
+        live: the version of each value that the caller has already. This object takes it over.
     """
 
-    def __init__(self, client: Client, prefix: str) -> None:
+    def __init__(
+        self,
+        client: Client,
+        prefix: str,
+        *,
+        name: str = "watch_prefix",
+        live: dict[str, int] | None = None,
+    ) -> None:
         self._client = client
         self._prefix = prefix
-        self._what = f"watch_prefix {prefix!r}"
-        self._live: dict[str, int] = {}  # the last delivered version of each live key
+        self._name = name
+        self._what = f"{name} {prefix!r}"
+        self._live = live or {}  # the last delivered version of each live key
         self._untracked = 0  # how many keys have left that dict since it was last rebuilt
         self._after: str | None = (
             None  # the scan continues after this key; None: no scan is running
         )
+        self._scanning = True  # until the results of a scan's last page are returned
         self._expected: list[str] = []  # live keys that pages have yet to list, in reverse order
         self._feeds_first = False  # whether to ask for changes before the next page of keys
         self._feeds = FeedWait(client.cluster, prefix)
@@ -73,19 +84,31 @@ class ClientPrefixWatch:
 
         A tombstone is returned only if a value of that key was returned before.
         """
-        while not (updates := self._take_pending()):
-            if self._to_look_up:
-                await self._wait_for_lookups()
-            elif self._after is None:
-                await self._follow()
-            elif self._feeds_first:
-                with trio.move_on_after(_FEED_WAIT):
-                    await self._follow()
-                self._feeds_first = False
-            else:
-                await self._read_page(self._after)
-                self._feeds_first = True
+        while not (updates := await self.step()):
+            pass
         return updates
+
+    async def step(self) -> list[tuple[str, _Found]]:
+        """Like :meth:`updates`, but return after one page or response, even without any."""
+        if updates := self._take_pending():
+            return updates
+        if self._to_look_up:
+            await self._wait_for_lookups()
+        elif self._after is None:
+            await self._follow()
+        elif self._feeds_first:
+            with trio.move_on_after(_FEED_WAIT):
+                await self._follow()
+            self._feeds_first = False
+        else:
+            await self._read_page(self._after)
+            self._feeds_first = True
+        return self._take_pending()
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether all that a scan has found was returned, and no gap since calls for another."""
+        return not self._scanning and self._client.cluster.quorums.reached(self._complete)
 
     def _take_pending(self) -> list[tuple[str, _Found]]:
         """Return the new versions among the pending keys, up to the first that needs a lookup."""
@@ -94,6 +117,8 @@ class ClientPrefixWatch:
             key, latest = self._pending.popitem(last=False)
             if latest is not None and self._is_new(key, latest):
                 updates.append((key, latest))
+        if self._complete and self._after is None and not self._pending:
+            self._scanning = False
         return updates
 
     def _is_new(self, key: str, latest: _Found) -> bool:
@@ -127,7 +152,7 @@ class ClientPrefixWatch:
     async def _follow(self) -> None:
         """Wait until the feeds report changes or gaps, and start a scan if one is needed."""
         self._pending, self._to_look_up = OrderedDict(), OrderedDict()  # empty, but perhaps large
-        changes = await self._client.watching.changes(self._feeds)
+        changes = await self._client.watching.changes(self._feeds, self._name)
         for acceptor, (_, _, items) in changes.items():
             if items is None:
                 self._complete.discard(acceptor)
@@ -140,7 +165,7 @@ class ClientPrefixWatch:
             self._complete.discard(former)
         if cluster.quorums.reached(offsets) and not cluster.quorums.reached(self._complete):
             self._complete = {*offsets}
-            self._after = ""
+            self._after, self._scanning = "", True
             self._expected = sorted(self._live, reverse=True)
 
     async def _read_page(self, after: str) -> None:
@@ -189,7 +214,7 @@ class ClientPrefixWatch:
 
     @trio.lowlevel.enable_ki_protection
     async def _look_up(self, key: str) -> None:
-        find = partial(self._client.find, key, name="watch_prefix")
+        find = partial(self._client.find, key, name=self._name)
         try:
             latest = await self._client.watching.read(self._what, key, find)
         except ProtocolError as error:

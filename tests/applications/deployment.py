@@ -27,7 +27,7 @@ from . import work
 
 PAGE = (Path(__file__).parents[2] / "docs" / "applications.md").read_text(encoding="utf-8")
 MODULES = dict(re.findall(r"^```python\n# (\S+)\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL))
-COMMANDS = {line.split()[0]: line for line in re.findall(r"^```sh\n(.*)", PAGE, re.MULTILINE)}
+COMMANDS = dict(zip(MODULES, re.findall(r"^```sh\n(.*)", PAGE, re.MULTILINE), strict=True))
 
 
 class Event(NamedTuple):
@@ -64,11 +64,11 @@ class Deployment:
         return [Event(*rest) for name, *rest in map(json.loads, lines) if name == kind]
 
     @asynccontextmanager
-    async def running(self, program: str, *options: str) -> AsyncIterator[trio.Process]:
-        """Run the page's command for a program. At the end, kill all that is left of it."""
+    async def running(self, module: str, *options: str) -> AsyncIterator[trio.Process]:
+        """Run the page's command for a module. At the end, kill all that is left of it."""
         with (self.folder / "log").open("ab") as log:
             process = await trio.lowlevel.open_process(
-                [sys.executable, "-m", *shlex.split(COMMANDS[program]), *options],
+                [sys.executable, "-m", *shlex.split(COMMANDS[module]), *options],
                 cwd=self.folder,
                 env=self.env,
                 stdin=subprocess.DEVNULL,

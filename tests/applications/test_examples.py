@@ -14,7 +14,7 @@ import trio
 
 from ..waiting import eventually
 from . import work
-from .deployment import COMMANDS, MODULES, Deployment, deploy, stop
+from .deployment import MODULES, Deployment, deploy, stop
 
 CELERY_CONFIG = """
 broker_url = "filesystem://"
@@ -31,9 +31,13 @@ async def site(tmp_path: Path) -> AsyncIterator[Deployment]:
         yield deployment
 
 
+def workers(site: Deployment) -> list[int]:
+    """Return the pid of each worker that gunicorn has started."""
+    return [*map(int, re.findall(r"Booting worker with pid: (\d+)", site.log))]
+
+
 def test_no_example_is_left_out() -> None:
-    assert [*MODULES] == ["web.py", "tasks.py", "api.py"]
-    assert [*COMMANDS] == ["gunicorn", "celery", "uvicorn"]
+    assert [*MODULES] == ["web.py", "shop.py", "tasks.py", "api.py"]
 
 
 async def test_flask_loses_no_increment(site: Deployment) -> None:
@@ -53,11 +57,8 @@ async def test_flask_loses_no_increment(site: Deployment) -> None:
         goal = len(tickets) + count
         await eventually(lambda: len(tickets) >= goal)
 
-    def workers() -> list[int]:
-        return [*map(int, re.findall(r"Booting worker with pid: (\d+)", site.log))]
-
-    async with site.running("gunicorn", "--bind", str(site.address)) as gunicorn:
-        await eventually(lambda: len(workers()) == 3)
+    async with site.running("web.py", "--bind", str(site.address)) as gunicorn:
+        await eventually(lambda: len(workers(site)) == 3)
         async with trio.open_nursery() as nursery:
             for _ in range(8):
                 nursery.start_soon(buy)
@@ -65,7 +66,7 @@ async def test_flask_loses_no_increment(site: Deployment) -> None:
             await site.acceptors[0].kill()
             await sell(100)
             assert 0 not in failures
-            for pid in workers():  # so all that follows is served by new forks
+            for pid in workers(site):  # so all that follows is served by new forks
                 os.kill(pid, signal.SIGKILL)
             await sell(100)
             enough.set()
@@ -74,6 +75,37 @@ async def test_flask_loses_no_increment(site: Deployment) -> None:
     assert len(set(tickets)) == len(tickets)
     assert max(tickets) <= (await site.kv.get("tickets")).val <= len(tickets) + len(failures)
     assert set(failures) <= {0, 503}
+    assert "Traceback" not in site.log
+
+
+async def test_flags_reach_every_worker_and_outlast_an_outage(site: Deployment) -> None:
+    async def all_serve(design: str, *, stale: bool) -> None:
+        """Wait until each of the latest workers has given this answer."""
+        seen: set[int] = set()
+        with trio.fail_after(60):
+            while not seen.issuperset(workers(site)[-3:]):
+                status, body = await site.request("GET", "/checkout")
+                assert status in {0, 200}
+                if body and (body["design"], body["stale"]) == (design, stale):
+                    seen.add(body["worker"])
+
+    async with site.running("shop.py", "--bind", str(site.address)) as gunicorn:
+        await eventually(lambda: len(workers(site)) == 3)
+        await all_serve("old", stale=False)
+        await site.acceptors[0].kill()
+        await site.kv.put("flags/new-checkout", True)
+        await all_serve("new", stale=False)
+
+        await site.acceptors[1].kill()  # no quorum is left
+        for pid in workers(site):
+            os.kill(pid, signal.SIGKILL)
+        await eventually(lambda: len(workers(site)) == 6)
+        await all_serve("new", stale=True)
+
+        site.acceptors[0] = await site.acceptors[0].start_again()
+        await site.kv.delete("flags/new-checkout")
+        await all_serve("old", stale=False)
+        assert await stop(gunicorn) == 0
     assert "Traceback" not in site.log
 
 
@@ -86,7 +118,7 @@ async def test_celery_runs_one_task_at_a_time(site: Deployment) -> None:
     stall = site.folder / work.STALL
     stall.touch()
 
-    async with site.running("celery") as celery:
+    async with site.running("tasks.py") as celery:
         await eventually(lambda: site.events("began"))
         await site.acceptors[0].kill()
         await trio.sleep(6)  # longer than the ttl
@@ -115,7 +147,7 @@ async def test_fastapi_has_one_leader(site: Deployment) -> None:
         return pid
 
     host, port = site.address
-    async with site.running("uvicorn", "--host", host, "--port", str(port)) as uvicorn:
+    async with site.running("api.py", "--host", host, "--port", str(port)) as uvicorn:
         first = await leader(1)
         await site.acceptors[0].kill()
         os.kill(first, signal.SIGKILL)

@@ -1,0 +1,151 @@
+"""A mirror follows the keys with a prefix."""
+
+from __future__ import annotations
+
+import math
+from datetime import UTC, datetime
+
+import pytest
+import trio
+from trio.testing import MockClock
+
+from paxoskv import TooLarge, Unavailable, open_kv
+from paxoskv.acceptor import _feed
+from paxoskv.client import replica
+from paxoskv.client.following import ClientPrefixWatch
+from paxoskv.limits import MAX_PAGE_KEYS
+from tests.jobs.expiring import expiring
+from tests.tiers import sample
+
+
+async def test_it_is_complete_when_its_block_begins(autojump_clock: MockClock) -> None:
+    wanted = {f"a/{number}": number for number in range(MAX_PAGE_KEYS + 10)}
+    async with expiring() as (members, kv):
+        async with kv.mirror("a/") as empty:
+            assert empty == {}
+        members[2].stop()
+        async with trio.open_nursery() as nursery:
+            for key, val in {**wanted, "a/gone": 1, "b": 2}.items():
+                nursery.start_soon(kv.put, key, val)
+        await kv.delete("a/gone")
+        async with kv.mirror("a/") as mirror:
+            assert mirror == wanted
+            assert mirror.age < 1
+        assert empty == {}
+
+
+async def test_it_drops_deleted_and_expired_keys(autojump_clock: MockClock) -> None:
+    async with expiring() as (_, kv):
+        await kv.put("deleted", 1)
+        async with kv.mirror("") as mirror:
+            before = mirror.items()
+            await kv.put("expires", None, ttl=2)
+            await kv.delete("deleted")
+            await trio.sleep(0.1)
+            assert mirror == {"expires": None}
+            await trio.sleep(3)
+            assert ("expires" in mirror, len(mirror), mirror.get("expires", 5)) == (False, 0, 5)
+            assert [*before] == [("deleted", 1)]
+
+
+async def test_a_reader_cannot_change_a_value(autojump_clock: MockClock) -> None:
+    val = {"hosts": [2**70, b"x", datetime(2020, 1, 2, tzinfo=UTC)]}
+    async with expiring() as (_, kv):
+        await kv.put("foo", val)
+        async with kv.mirror("") as mirror:
+            mirror["foo"]["hosts"].clear()
+            assert mirror["foo"] == val
+
+
+async def test_a_wait_ends_with_a_change_but_not_with_a_renewal(autojump_clock: MockClock) -> None:
+    async with expiring() as (_, kv), kv.keep("kept", 1), kv.mirror("") as mirror:
+        seen = mirror.revision
+        assert not await mirror.wait(30)
+        await kv.put("foo", 1)
+        assert await mirror.wait()
+        assert mirror["foo"] == 1
+        assert not await mirror.wait(0)
+        assert await mirror.wait(0, after=seen)
+
+
+@pytest.mark.parametrize("timeout", sample([1, math.inf], quick=[1]))
+async def test_it_outlasts_an_outage_and_tells_its_age(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, timeout: float
+) -> None:
+    async def read_slowly(self: ClientPrefixWatch, after: str) -> None:
+        await trio.sleep(3)
+        await read_page(self, after)
+
+    read_page = ClientPrefixWatch._read_page
+    monkeypatch.setattr(_feed, "MAX_FEED_KEYS", 0)  # so that it must scan again
+    async with expiring(timeout=timeout) as (members, kv):
+        await kv.put("old", 1)
+        async with kv.mirror("") as mirror:
+            for _ in range(20):
+                await trio.sleep(0.3)
+                assert mirror.age < 2
+            for member in members:
+                member.stop()
+            await trio.sleep(20)
+            assert mirror == {"old": 1}
+            assert 20 <= mirror.age < 22
+            monkeypatch.setattr(ClientPrefixWatch, "_read_page", read_slowly)
+            for member in members:
+                member.start()
+            async with open_kv([members[0].address]) as other:
+                await other.delete("old")
+                await other.put("new", 2)
+            with trio.fail_after(15):
+                while mirror.age > 2:  # noqa: ASYNC110
+                    await trio.sleep(0.01)
+            assert mirror == {"new": 2}
+
+
+async def test_without_a_quorum_the_entry_fails(autojump_clock: MockClock) -> None:
+    async with expiring() as (members, kv):
+        await kv.put("foo", 1)
+        for member in members[1:]:
+            member.stop()
+        mirror = kv.mirror("")
+        with pytest.raises(RuntimeError, match="inside its `async with` block"):
+            mirror.get("foo")
+        with pytest.raises(Unavailable, match="connection refused"):
+            await mirror.__aenter__()
+
+
+async def test_after_its_block_it_costs_nothing(autojump_clock: MockClock) -> None:
+    async with expiring() as (members, kv):
+        async with kv.mirror("") as mirror:
+            await trio.sleep(1)
+        await trio.sleep(5)
+        rounds = kv.rounds
+        await trio.sleep(30)
+        assert kv.rounds == rounds
+        assert not any(member.host.watches.count for member in members)
+        with pytest.raises(trio.ClosedResourceError, match="the mirror of '' is closed"):
+            await mirror.wait()
+
+
+async def test_an_invalid_value_hides_no_other(autojump_clock: MockClock) -> None:
+    async with expiring() as (_, kv):
+        await kv._client.decide("set", "bad", 0, b"\x1c")
+        await kv.put("good", 1)
+        async with kv.mirror("") as mirror:
+            assert mirror == {"good": 1}
+
+
+@pytest.mark.parametrize(("limit", "size"), [("MAX_MIRROR_KEYS", 2), ("MAX_MIRROR_BYTES", 4)])
+async def test_it_refuses_to_outgrow_a_limit(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, limit: str, size: int
+) -> None:
+    monkeypatch.setattr(replica, limit, size)
+    async with expiring() as (_, kv), kv.mirror("") as mirror:
+        for key, val in [("a", 1), ("b", 1), ("b", 2), ("b", None), ("c", 1)]:
+            await (kv.delete(key) if val is None else kv.put(key, val))
+            assert await mirror.wait()
+        await kv.put("d", 1)
+        await trio.sleep(1)
+        with pytest.raises(TooLarge, match="mirror a longer prefix"):
+            mirror.get("a")
+        with pytest.raises(TooLarge):
+            await kv.mirror("").__aenter__()
