@@ -29,8 +29,17 @@ from .client.iterators import PrefixWatch, Scan, Watch
 from .entry import Entry
 from .errors import Compacted, Unavailable, VersionTaken
 from .leases import alike, bare, leased
-from .limits import DEFAULT_TIMEOUT
-from .locks import Block, LeaseManager, check_owner, contenders, keep, lock, open_lease_manager
+from .limits import DEFAULT_TIMEOUT, MAX_PERMITS
+from .locks import (
+    Block,
+    LeaseManager,
+    check_owner,
+    contenders,
+    keep,
+    lock,
+    open_lease_manager,
+    semaphore,
+)
 from .members import change_members, current_epoch
 from .members.compaction import compact
 from .mirror import Mirror
@@ -486,6 +495,44 @@ class KV:
         seconds = _check_lease(ttl)
         return lock(
             self._lease_manager, check_key(name), seconds, check_wait(wait), check_owner(owner)
+        )
+
+    def semaphore(
+        self,
+        name: str,
+        n: int,
+        *,
+        ttl: float = 10.0,
+        wait: float = math.inf,
+        owner: str | None = None,
+    ) -> Block:
+        """Hold one of ``n`` permits while a block runs. It is used like :meth:`lock`.
+
+        The permits are the locks ``NAME/0`` to ``NAME/n-1``. A waiter takes any that is free, and a
+        dead holder blocks only its own. The waiters of different clients are served in no
+        particular order. ``held.key`` names the permit, and ``held.token`` increases among the
+        holders of that permit only.
+
+        Args:
+            name: the prefix of the permits' keys. Do not write those in any other way.
+            n: the number of permits, 1 … 4,096. If clients disagree, each uses the permits below
+                its own ``n``, so the largest ``n`` limits the holders.
+            ttl: as for :meth:`lock`.
+            wait: as for :meth:`lock`.
+            owner: as for :meth:`lock`; ``contenders(held.key)`` shows it.
+
+        Returns:
+            A context manager and decorator, which may be stored and shared. Each use has a permit.
+
+        Raises:
+            LockTimeout: others held all permits until ``wait`` ran out.
+            Unavailable, LeaseLost, TypeError: as for :meth:`lock`.
+            RuntimeError: ``n`` is 1, the caller holds the permit, and ``wait`` is unlimited.
+        """
+        name, n = check_key(name), check_int(n, "the number of permits", 1, MAX_PERMITS)
+        seconds = _check_lease(ttl)
+        return semaphore(
+            self._lease_manager, name, n, seconds, check_wait(wait), check_owner(owner)
         )
 
     @trio.lowlevel.enable_ki_protection

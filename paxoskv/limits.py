@@ -182,6 +182,10 @@ WATCH_POLL_INTERVAL: Final = 10.0
 """How often a client that watches a key polls a quorum for a newer version. It polls three times
 per timeout if that is more frequent."""
 
+MAX_PERMITS: Final = 4096
+"""The most permits of a semaphore. An acquisition reads them all, and a waiting client watches them
+all."""
+
 MAX_MIRROR_KEYS: Final = 1_000_000
 """The most keys in a mirror."""
 

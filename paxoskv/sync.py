@@ -462,6 +462,18 @@ class KV(ClientProxy):
         """
         return Block(self, bind(on_trio.KV.lock, name, ttl=ttl, wait=wait, owner=owner))
 
+    @mirrors(on_trio.KV.semaphore)
+    def semaphore(  # noqa: D102
+        self,
+        name: str,
+        n: int,
+        *,
+        ttl: float = 10.0,
+        wait: float = math.inf,
+        owner: str | None = None,
+    ) -> Block:
+        return Block(self, bind(on_trio.KV.semaphore, name, n, ttl=ttl, wait=wait, owner=owner))
+
     @mirrors(on_trio.KV.mirror)
     def mirror(self, prefix: str) -> Mirror:  # noqa: D102
         return Mirror(self, prefix)

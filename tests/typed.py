@@ -32,3 +32,10 @@ async def mirror(kv: paxoskv.KV, tasks: paxoskv.aio.KV) -> Mapping[str, Any]:
         assert_type(third.wait(1), bool)
         assert_type(third.age, float)
     return third
+
+
+async def semaphore(kv: paxoskv.KV, threads: paxoskv.sync.KV, tasks: paxoskv.aio.KV) -> None:
+    async with kv.semaphore("foo", 2, wait=1) as first, tasks.semaphore("foo", 2) as second:
+        assert_type(first.key, str)
+        assert_type(second.token, int)
+    assert_type(threads.semaphore("foo", 2)(len)([]), int)

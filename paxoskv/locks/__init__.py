@@ -39,6 +39,7 @@ Read the modules in this order:
 - :mod:`._acquisition`, :mod:`._agent`: one use, and the task that serves it
 - :mod:`._keep`, :mod:`._peers`: the agent of a kept value, and other clients that keep it too
 - :mod:`._queue`, :mod:`._lock`: the value of a lock, and its agent
+- :mod:`._semaphore`: finds a free lock among several
 - :mod:`._uses`, :mod:`._statements`: which entry an exit belongs to
 """
 
@@ -49,6 +50,7 @@ from ._held import Held
 from ._keep import keep
 from ._lock import contenders, lock
 from ._queue import check_owner
+from ._semaphore import semaphore
 from ._statements import Statement, entering_statement, per_statement
 from ._uses import Uses, check_not_nested, enclosing_uses
 
@@ -70,4 +72,5 @@ __all__ = [
     "lock",
     "open_lease_manager",
     "per_statement",
+    "semaphore",
 ]

@@ -57,6 +57,9 @@ class Worker(Protocol):
     def withdraw(self, acquisition: Any) -> None:
         """Clean up after an acquisition that has ended."""
 
+    def discard(self, acquisition: Any) -> None:
+        """Stop serving an acquisition, without a clean-up."""
+
     def wake(self) -> None:
         """Check for work."""
 
@@ -78,6 +81,7 @@ class Acquisition(ABC):
 
     Args:
         manager: the client's lease manager.
+        key: the key that has its lease.
         subject: acquisitions with equal subjects share an agent.
         description: its name in error messages.
         restore: whether the block continues when its lease expires.
@@ -92,12 +96,19 @@ class Acquisition(ABC):
     """
 
     def __init__(
-        self, manager: Manager, subject: Hashable, description: str, *, restore: bool = False
+        self,
+        manager: Manager,
+        key: str,
+        subject: Hashable,
+        description: str,
+        *,
+        restore: bool = False,
     ) -> None:
         self.on_interrupt: Callable[[], object] = lambda: None
         self.scope = trio.CancelScope()
         self.state = AcquisitionState.NEW
         self.proposed = self.freed = False
+        self.key = key
         self.subject = subject
         self.restore = restore
         self._manager = manager
@@ -191,6 +202,13 @@ class Acquisition(ABC):
     def _new_agent(self) -> Worker:
         """Create the agent for this subject."""
 
+    def _move(self, subject: Hashable, new: Callable[[], Worker]) -> None:
+        """Pass this acquisition to the agent for a subject, which is then responsible for it."""
+        assert self._agent is not None
+        old, self._agent = self._agent, self._manager.agent(subject, new)
+        old.discard(self)
+        self._agent.add(self)
+
     async def _wait(self) -> None:
         await self._decided.wait()
 
@@ -241,6 +259,7 @@ class Acquisition(ABC):
         token = self._manager.client.cluster.token_base + ver
         if self._held is None:
             self._held = Held(self._description, token, lease.until)
+            self._held.key = self.key
             self.state = AcquisitionState.HOLDING
             self._decided.set()
             self._manager.nursery.start_soon(self._watch_clock)

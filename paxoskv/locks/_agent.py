@@ -43,27 +43,106 @@ def value_of(known: Known | None) -> bytes | None:
     return None if known is None else known[VALUE]
 
 
-class Agent(ABC, Generic[AcquisitionT]):
-    """Does the I/O for the acquisitions of one key, for as long as there are any.
+class BaseAgent(ABC, Generic[AcquisitionT]):
+    """A task that serves some acquisitions of one client, for as long as there are any.
+
+    Attributes:
+        acquisitions: in arrival order. Each stays until it is cleaned up, or moves elsewhere.
+        done: set when none is left. The agent then accepts no more.
+    """
+
+    def __init__(self, client: Client) -> None:
+        self.acquisitions: dict[AcquisitionT, None] = {}
+        self.done = trio.Event()
+        self._client = client
+        self._lifetime = trio.CancelScope()
+        self._idle = trio.CancelScope()
+
+    # --- called by acquisitions --------------------------------------------------------------
+
+    def add(self, acquisition: AcquisitionT) -> None:
+        """Start serving an acquisition."""
+        self.acquisitions[acquisition] = None
+        self.wake()
+
+    def withdraw(self, acquisition: AcquisitionT) -> None:
+        """Clean up after an acquisition that has ended."""
+        if acquisition.proposed:
+            self.wake()
+        else:
+            self._remove(acquisition)
+
+    def wake(self) -> None:
+        """Make the agent check for work."""
+        self._idle.cancel()
+
+    def stop(self) -> None:
+        """Cancel the agent's task, so that it writes nothing more."""
+        self._lifetime.cancel()
+
+    def discard(self, acquisition: AcquisitionT) -> None:
+        """Stop serving an acquisition, without a clean-up."""
+        self.acquisitions.pop(acquisition, None)
+        if not self.acquisitions:
+            self.done.set()
+            self.stop()
+
+    def _remove(self, acquisition: AcquisitionT, *, revoked: bool = False) -> None:
+        self.discard(acquisition)
+        acquisition.finish(revoked=revoked)
+
+    def _in_state(self, state: AcquisitionState) -> list[AcquisitionT]:
+        return [each for each in self.acquisitions if each.state is state]
+
+    # --- the task ----------------------------------------------------------------------------
+
+    async def run(self) -> None:
+        """Work until no acquisition is left."""
+        failed = False
+        with self._lifetime:
+            while not self._lifetime.cancel_called:
+                waiters = self._in_state(AcquisitionState.WAITING)
+                deadline = trio.current_time() + self._client.timeout
+                try:
+                    await self._step(waiters, failed=failed)
+                    failed = False
+                except (PaxosKVError, trio.ClosedResourceError) as error:
+                    failed = True
+                    self._report(error, waiters, timed_out=trio.current_time() >= deadline)
+                    await trio.sleep(RETRY_DELAY)
+
+    @abstractmethod
+    async def _step(self, waiters: list[AcquisitionT], *, failed: bool) -> None:
+        """Do what is due, or wait for work inside the scope ``_idle``.
+
+        Args:
+            waiters: the acquisitions that are waiting. They fail if this raises.
+            failed: whether the previous step has raised.
+        """
+
+    def _report(self, error: Exception, waiters: list[AcquisitionT], *, timed_out: bool) -> None:
+        """Fail the waiters of a failed call. Holders continue while their lease lasts."""
+        if isinstance(error, Unavailable):
+            if error.maybe is not None and not timed_out:
+                return  # overtaken by other writers, so the cluster is available
+            error = Unavailable(error.args[0])  # the caller has nothing to settle
+        for each in waiters:
+            each.fail(copy(error))
+
+
+class Agent(BaseAgent[AcquisitionT]):
+    """Writes one key for its acquisitions.
 
     Args:
         client: the client.
         name: the name of its writes in error messages.
         key: the key.
-
-    Attributes:
-        acquisitions: in arrival order. Each stays until it is cleaned up.
-        done: set when none is left. The agent then accepts no more.
     """
 
     def __init__(self, client: Client, name: str, key: str) -> None:
-        self.acquisitions: dict[AcquisitionT, None] = {}
-        self.done = trio.Event()
-        self._client = client
+        super().__init__(client)
         self._name = name
         self._key = key
-        self._lifetime = trio.CancelScope()
-        self._idle = trio.CancelScope()
         self._proposed = NO_TOP  # the highest version that it has proposed for
         # For the latest proposal: the version it was computed from, the ended acquisitions that it
         # cleans up, and those among them whose lease it releases.
@@ -94,54 +173,7 @@ class Agent(ABC, Generic[AcquisitionT]):
         """Wait until a write by another client may require action."""
         await trio.sleep_forever()
 
-    # --- called by acquisitions --------------------------------------------------------------
-
-    def add(self, acquisition: AcquisitionT) -> None:
-        """Start serving an acquisition."""
-        self.acquisitions[acquisition] = None
-        self.wake()
-
-    def withdraw(self, acquisition: AcquisitionT) -> None:
-        """Clean up after an acquisition that has ended."""
-        if acquisition.proposed:
-            self.wake()
-        else:
-            self._remove(acquisition)
-
-    def wake(self) -> None:
-        """Make the agent check for work."""
-        self._idle.cancel()
-
-    def stop(self) -> None:
-        """Cancel the agent's task, so that it writes nothing more."""
-        self._lifetime.cancel()
-
-    def _remove(self, acquisition: AcquisitionT, *, revoked: bool = False) -> None:
-        self.acquisitions.pop(acquisition, None)
-        acquisition.finish(revoked=revoked)
-        if not self.acquisitions:
-            self.done.set()
-            self.stop()
-
-    def _in_state(self, state: AcquisitionState) -> list[AcquisitionT]:
-        return [each for each in self.acquisitions if each.state is state]
-
     # --- the task ----------------------------------------------------------------------------
-
-    async def run(self) -> None:
-        """Work until no acquisition is left."""
-        failed = False
-        with self._lifetime:
-            while not self._lifetime.cancel_called:
-                waiters = self._in_state(AcquisitionState.WAITING)
-                deadline = trio.current_time() + self._client.timeout
-                try:
-                    await self._step(waiters, failed=failed)
-                    failed = False
-                except (PaxosKVError, trio.ClosedResourceError) as error:
-                    failed = True
-                    self._report(error, waiters, timed_out=trio.current_time() >= deadline)
-                    await trio.sleep(RETRY_DELAY)
 
     async def _step(self, waiters: list[AcquisitionT], *, failed: bool) -> None:
         if failed:
@@ -152,15 +184,6 @@ class Agent(ABC, Generic[AcquisitionT]):
         else:
             with trio.CancelScope() as self._idle:
                 await self._wait_for_change()
-
-    def _report(self, error: Exception, waiters: list[AcquisitionT], *, timed_out: bool) -> None:
-        """Fail the waiters of a failed call. Holders continue while their lease lasts."""
-        if isinstance(error, Unavailable):
-            if error.maybe is not None and not timed_out:
-                return  # overtaken by other writers, so the cluster is available
-            error = Unavailable(error.args[0])  # the caller has nothing to settle
-        for each in waiters:
-            each.fail(copy(error))
 
     async def _write(self, waiters: list[AcquisitionT]) -> None:
         # A renewal must not wait in the writer queue until its lease has run out.
@@ -211,10 +234,10 @@ class LeaseManager:
     def __init__(self, client: Client, nursery: trio.Nursery) -> None:
         self.client = client
         self.nursery = nursery
-        self._agents: dict[Hashable, Agent[Any]] = {}
+        self._agents: dict[Hashable, BaseAgent[Any]] = {}
         self._used = self._closing = False
 
-    def agent(self, subject: Hashable, new: Callable[[], Agent[Any]]) -> Agent[Any]:
+    def agent(self, subject: Hashable, new: Callable[[], BaseAgent[Any]]) -> BaseAgent[Any]:
         """Return the agent for a subject, starting one if necessary.
 
         Raises:
@@ -231,7 +254,7 @@ class LeaseManager:
         return agent
 
     @trio.lowlevel.enable_ki_protection
-    async def _run(self, subject: Hashable, agent: Agent[Any]) -> None:
+    async def _run(self, subject: Hashable, agent: BaseAgent[Any]) -> None:
         await agent.run()
         if self._agents.get(subject) is agent:
             del self._agents[subject]

@@ -6,7 +6,7 @@ from .. import leases
 
 
 class Held:
-    """The lease of a running ``lock`` or ``keep`` block. Any thread may read it.
+    """The lease of a running ``lock``, ``semaphore`` or ``keep`` block. Any thread may read it.
 
     Attributes:
         token: a fencing token, higher than that of any earlier holder. Send it with every write to
@@ -14,7 +14,11 @@ class Held:
             the version of the key at which the block began, plus a large constant in a cluster that
             was restored from a backup. With ``restore=True`` it stays the same during a gap, and
             then follows the version that restored the value.
+        key: the key that has the lease. For a semaphore it names the permit, and only tokens of the
+            same permit can be compared.
     """
+
+    key: str
 
     def __init__(self, description: str, token: int, until: float) -> None:
         self.token = token

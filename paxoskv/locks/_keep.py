@@ -46,7 +46,7 @@ class Keeper(Acquisition):
     """One acquisition of a kept value."""
 
     def __init__(self, manager: LeaseManager, spec: KeepSpec, restore: bool) -> None:
-        super().__init__(manager, spec, f"the value of {spec.key!r}", restore=restore)
+        super().__init__(manager, spec.key, spec, f"the value of {spec.key!r}", restore=restore)
         self._spec = spec
 
     def _new_agent(self) -> KeepAgent:

@@ -26,7 +26,7 @@ from ..leases import Lease, lease_of, leased
 from ..paxos.messages import NO_TOP
 from ..paxos.operation import Known
 from ..values import encode_value
-from ._acquisition import Acquisition, AcquisitionState, renewal_time
+from ._acquisition import Acquisition, AcquisitionState, Worker, renewal_time
 from ._agent import Agent, LeaseManager, value_of, version_of
 from ._block import Block
 from ._queue import MAX_QUEUE, Queue, new_contender, offer_of, owner_of, to_queue
@@ -49,7 +49,7 @@ async def contenders(client: Client, name: str) -> list[str]:
     """Return the owners in the queue of a lock; see :meth:`.KV.contenders`."""
     queue = to_queue(value_of(await client.get(name)))
     if queue is None:
-        raise _no_lock(name)
+        raise no_lock(name)
     return [owner_of(each) for each in queue]
 
 
@@ -66,13 +66,22 @@ class Contender(Acquisition):
     def __init__(
         self, manager: LeaseManager, name: str, ttl: float, wait: float, owner: str | None
     ) -> None:
-        super().__init__(manager, name, f"the lock {name!r}")
+        super().__init__(manager, name, name, f"the lock {name!r}")
         self.id = new_contender(owner, ttl)
         self.ttl = ttl
         self.wait = wait
         self.attempted = False
         self.overdue = not wait
         self._name = name
+
+    @property
+    def queues(self) -> bool:
+        """Whether it waits in the queue if others are ahead of it."""
+        return not self.overdue
+
+    def refuse(self) -> None:
+        """Learn that others have the lock. It is not queued, and no write can still queue it."""
+        self.fail(LockTimeout(self._name, self.wait))
 
     def would_deadlock_on(self, other: Acquisition) -> bool:
         same = other._manager is self._manager and other.subject == self.subject
@@ -93,7 +102,7 @@ class Contender(Acquisition):
         if leases.now() < renewal_time(lease):
             self.grant_lease(ver, lease)
 
-    def _new_agent(self) -> LockAgent:
+    def _new_agent(self) -> Worker:
         return LockAgent(self._manager.client, self._name)
 
     async def _wait(self) -> None:
@@ -129,7 +138,7 @@ class LockAgent(Agent[Contender]):
         return (
             (first is not None and first.due)
             or any(
-                each.overdue or not each.attempted
+                not (each.queues and each.attempted)
                 for each in self._in_state(AcquisitionState.WAITING)
             )
             or any(
@@ -147,7 +156,7 @@ class LockAgent(Agent[Contender]):
         """Return the queue with ended and overdue contenders removed, and new ones appended."""
         waiting = self._in_state(AcquisitionState.WAITING)
         ended = {each.id for each in self._in_state(AcquisitionState.ENDED)}
-        overdue = {each.id for each in waiting if each.overdue}
+        overdue = {each.id for each in waiting if not each.queues}
         present = {*queue}
         staying = [each for each in queue if each not in ended]
         joining = [each.id for each in waiting if each.id not in present]
@@ -184,10 +193,13 @@ class LockAgent(Agent[Contender]):
                 each.lose()
         for each in waiters:
             each.attempted = True
-            refused = not is_lock or (each.overdue and each.id not in listed)
+            refused = not is_lock or not (each.queues or each.id in listed)
             if refused and each.state is AcquisitionState.WAITING:
-                each.fail(LockTimeout(self._key, each.wait) if is_lock else _no_lock(self._key))
-                self._remove(each)
+                each.proposed = False  # so there is nothing to clean up
+                if is_lock:
+                    each.refuse()
+                else:
+                    each.fail(no_lock(self._key))
         if self._leasing is not None:
             lease = lease_of(value_of(latest))
             assert lease is not None
@@ -229,5 +241,6 @@ def _lease_for_successor(successor: bytes, value: bytes | None) -> bytes | None:
     return offer if offered and current and offered.ttl <= current.ttl else value
 
 
-def _no_lock(name: str) -> TypeError:
+def no_lock(name: str) -> TypeError:
+    """Return the error for a key that holds other data."""
     return TypeError(f"{name!r} is no lock: it holds something else")

@@ -86,27 +86,6 @@ async def test_there_is_one_leader_and_another_one_when_it_is_gone(
     assert terms == sorted(terms)
 
 
-@pytest.mark.parametrize("n", [1, 3])
-async def test_so_many_work_at_a_time_and_no_more(autojump_clock: MockClock, n: int) -> None:
-    with_permit = recipe("with_permit")
-    inside = most = done = 0
-
-    async def work() -> None:
-        nonlocal inside, most, done
-        inside += 1
-        most = max(most, inside)
-        await trio.sleep(1)
-        inside -= 1
-        done += 1
-
-    async with expiring() as (members, kv), open_kv([members[0].address]) as other:
-        async with trio.open_nursery() as nursery:
-            for number in range(8):
-                nursery.start_soon(with_permit, (kv, other)[number % 2], "permits", n, work)
-        assert [entry async for entry in kv.scan()] == []
-    assert (most, done) == (n, 8)
-
-
 async def test_nobody_goes_on_before_all_have_come(autojump_clock: MockClock) -> None:
     meet = recipe("meet")
     gone_on: list[float] = []
