@@ -39,6 +39,7 @@ if TYPE_CHECKING:
         TooLarge,
         Unavailable,
         VersionTaken,
+        WaitCancelled,
         WrongCluster,
     )
     from .kv import KV, open_kv
@@ -64,6 +65,7 @@ __all__ = [
     "TooLarge",
     "Unavailable",
     "VersionTaken",
+    "WaitCancelled",
     "WrongCluster",
     "__version__",
     "aio",

@@ -29,7 +29,7 @@ from outcome import Error
 from . import kv as on_trio
 from . import local
 from . import mirror as trio_mirror
-from ._bridge.blocks import BlockProxy, Caller, Hold, enclosing_holds
+from ._bridge.blocks import BlockProxy, Caller, HeldProxy, Hold, enclosing_holds
 from ._bridge.forks import this_process
 from ._bridge.mirror import MirrorProxy
 from ._bridge.portal import Portal, PortalCall
@@ -46,9 +46,18 @@ from ._bridge.proxies import (
 from .entry import Entry
 from .errors import LeaseLost
 from .limits import CANCEL_INTERVAL, DEFAULT_TIMEOUT
-from .locks import AsyncBlock, Held, Statement, entering_statement, per_statement
+from .locks import AsyncBlock, Statement, TrioHeld, entering_statement, per_statement
 
-__all__ = ["KV", "Block", "LocalCluster", "Mirror", "connect", "open_kv", "open_local_cluster"]
+__all__ = [
+    "KV",
+    "Block",
+    "Held",
+    "LocalCluster",
+    "Mirror",
+    "connect",
+    "open_kv",
+    "open_local_cluster",
+]
 
 ArgsT = ParamSpec("ArgsT")
 T = TypeVar("T")
@@ -200,11 +209,26 @@ class _Hold(Hold):
                 await _Call[None](self.portal).wait_for(self.release)
 
 
-class Block(BlockProxy[_Hold], AsyncBlock):
+class Held(HeldProxy):
+    """What a :class:`Block` yields: a :class:`paxoskv.Held` with calls for any task."""
+
+    @mirrors(TrioHeld.wait_lost)
+    async def wait_lost(self, timeout: float | None = None) -> bool:  # noqa: D102
+        if self.lost:
+            await asyncio.sleep(0)  # every call yields to the event loop
+            return True
+        return await _Call[bool](self._portal).wait_for(lambda _: self._held.wait_lost(timeout))
+
+    @mirrors(TrioHeld.set)
+    async def set(self, val: Any) -> None:  # noqa: D102
+        await _Call[None](self._portal).in_blocks(lambda _: self._held.set(val))
+
+
+class Block(BlockProxy[_Hold], AsyncBlock[Held]):
     """Holds a lock or a value while an ``async with`` block, or a decorated function, runs.
 
     It may be stored and shared between tasks and loops. Each use is a separate acquisition, and
-    yields its own :class:`~paxoskv.Held`. A block may be exited by a task other than the one that
+    yields its own :class:`Held`. A block may be exited by a task other than the one that
     entered it.
 
     If the lease is lost, the task that entered the block is cancelled, and again every 10 s while
@@ -218,9 +242,10 @@ class Block(BlockProxy[_Hold], AsyncBlock):
         statement, caller = entering_statement(self), _current_caller()
         hold, uses = self._begin(caller, statement)
         try:
-            held = await _Call[Held](hold.portal).in_blocks(hold.acquire)
+            held = await _Call[TrioHeld](hold.portal).in_blocks(hold.acquire)
             hold.guard(_current_task())  # before the check, so that no loss is missed
             hold.check()
+            handle = Held(hold.portal, held)
             uses.enter(hold.acquisition, caller, hold, statement)
             _last_entered_by.set(caller)
         except BaseException as error:
@@ -230,7 +255,7 @@ class Block(BlockProxy[_Hold], AsyncBlock):
             if isinstance(error, asyncio.CancelledError):  # exit handlers may never run
                 await hold.wait_for_clean_up()
             raise
-        return held
+        return handle
 
     @per_statement
     def __aexit__(

@@ -114,6 +114,14 @@ class LockTimeout(PaxosKVError):  # noqa: N818 - the name describes the conditio
         return f"others had the lock {name!r} for {seconds:g} s"
 
 
+class WaitCancelled(PaxosKVError):  # noqa: N818 - the name describes the condition
+    """A block was not entered, because its ``cancel`` method was called."""
+
+    def _describe(self) -> str:
+        what, *_ = self.args
+        return f"the wait for {what} was cancelled"
+
+
 class TooLarge(PaxosKVError):  # noqa: N818 - the name describes the condition
     """A key or value exceeds its size limit, or a key has run out of version numbers."""
 

@@ -451,7 +451,7 @@ class KV:
 
         Returns:
             A context manager and decorator, which may be stored and shared. Each use yields its own
-                :class:`~.locks.Held`.
+                :class:`~.locks.TrioHeld`.
 
         Raises:
             LeaseLost: another value was written; or, without ``restore``, the value was deleted or
@@ -482,7 +482,7 @@ class KV:
 
         Returns:
             A context manager and decorator, which may be stored and shared. Each use yields its own
-                :class:`~.locks.Held`.
+                :class:`~.locks.TrioHeld`.
 
         Raises:
             LockTimeout: the lock was held by others until ``wait`` ran out.

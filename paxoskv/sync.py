@@ -31,7 +31,7 @@ from . import kv as on_trio
 from . import local
 from . import mirror as trio_mirror
 from ._base.arguments import check_optional_wait
-from ._bridge.blocks import BlockProxy, Caller, Hold, enclosing_holds
+from ._bridge.blocks import BlockProxy, Caller, HeldProxy, Hold, enclosing_holds
 from ._bridge.clock import monotonic
 from ._bridge.forks import this_process
 from ._bridge.mirror import MirrorProxy
@@ -50,11 +50,12 @@ from .client.replica import Versions
 from .entry import Entry
 from .errors import LeaseLost, PaxosKVError
 from .limits import DEFAULT_TIMEOUT, MIRROR_FORK_WAIT
-from .locks import Held, Statement, check_not_generator, entering_statement, per_statement
+from .locks import Statement, TrioHeld, check_not_generator, entering_statement, per_statement
 
 __all__ = [
     "KV",
     "Block",
+    "Held",
     "LocalCluster",
     "Mirror",
     "Watch",
@@ -139,11 +140,26 @@ class _Hold(Hold):
                 _Call[None](self.portal).wait_for(self.release)
 
 
+class Held(HeldProxy):
+    """What a :class:`Block` yields: a :class:`paxoskv.Held` with calls for any thread."""
+
+    @mirrors(TrioHeld.wait_lost)
+    def wait_lost(self, timeout: float | None = None) -> bool:  # noqa: D102
+        # Unlike other calls in the block, this one must not be aborted by the loss.
+        return self.lost or _Call[bool](self._portal).wait_for(
+            lambda _: self._held.wait_lost(timeout)
+        )
+
+    @mirrors(TrioHeld.set)
+    def set(self, val: Any) -> None:  # noqa: D102
+        _call(self._portal, lambda _: self._held.set(val))
+
+
 class Block(BlockProxy[_Hold], AbstractContextManager[Held]):
     """Holds a lock or a value while a ``with`` block, or a decorated function, runs.
 
     It may be stored and shared between threads. Each use is a separate acquisition, and yields its
-    own :class:`~paxoskv.Held`. A block may be exited by a thread other than the one that entered
+    own :class:`Held`. A block may be exited by a thread other than the one that entered
     it.
 
     A thread cannot be cancelled. If it loses its lease, ``held.lost`` becomes true, and its current
@@ -156,10 +172,11 @@ class Block(BlockProxy[_Hold], AbstractContextManager[Held]):
     def __enter__(self) -> Held:
         statement, caller = entering_statement(self), _current_caller()
         hold, uses = self._begin(caller, statement)
-        call = _Call[Held](hold.portal)
+        call = _Call[TrioHeld](hold.portal)
         try:
             held = _in_blocks(call, partial(call.wait_for, hold.acquire))
             hold.check()
+            handle = Held(hold.portal, held)
             uses.enter(hold.acquisition, caller, hold, statement)
         except BaseException:
             hold.end()
@@ -168,7 +185,7 @@ class Block(BlockProxy[_Hold], AbstractContextManager[Held]):
             if not call.completed:  # after Ctrl-C, exit handlers may never run
                 hold.wait_for_clean_up()
             raise
-        return held
+        return handle
 
     @per_statement
     def __exit__(

@@ -39,3 +39,16 @@ async def semaphore(kv: paxoskv.KV, threads: paxoskv.sync.KV, tasks: paxoskv.aio
         assert_type(first.key, str)
         assert_type(second.token, int)
     assert_type(threads.semaphore("foo", 2)(len)([]), int)
+
+
+async def held(kv: paxoskv.KV, threads: paxoskv.sync.KV, tasks: paxoskv.aio.KV) -> paxoskv.Held:
+    async with kv.keep("foo", 1) as first, tasks.keep("foo", 1) as second:
+        await first.set(2)
+        await second.set(2)
+        assert_type(await first.wait_lost(1), bool)
+        assert_type(await second.wait_lost(), bool)
+    with threads.keep("foo", 1) as third:
+        assert_type(third.wait_lost(1), bool)
+        assert_type(third.token, int)
+    threads.lock("foo").cancel()
+    return third

@@ -4,15 +4,24 @@ from __future__ import annotations
 
 import math
 import os
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from typing import Any, Final, Generic, NamedTuple, TypeVar, cast
 
 import trio
 
 from ..errors import LeaseLost
 from ..kv import KV
-from ..locks import Acquisition, Block, Held, Statement, Uses, check_not_nested, enclosing_uses
+from ..locks import (
+    Acquisition,
+    Block,
+    Held,
+    Statement,
+    TrioHeld,
+    Uses,
+    check_not_nested,
+    enclosing_uses,
+)
 from .forks import Process, this_process
 from .portal import Portal
 from .proxies import ClientProxy
@@ -32,6 +41,51 @@ _UNOPENED: Final = KV(cast("Any", None), cast("Any", None))  # only validates ar
 _holds: Final[set[Hold]] = set()  # acquired by this process and not yet ended
 
 
+class Waiters:
+    """The holds of one block that are being acquired, and whether the block is cancelled."""
+
+    def __init__(self) -> None:
+        self._holds: set[Hold] = set()
+        self._cancelled = False
+
+    def cancel(self) -> None:
+        """End the current and all future waits. This takes no lock, and never blocks."""
+        self._cancelled = True  # first, so that a wait that begins meanwhile sees it
+        for hold in self._holds.copy():
+            hold.portal.post(hold.cancel)
+
+    @contextmanager
+    def waiting(self, hold: Hold) -> Iterator[None]:
+        """Register a hold while it is being acquired, in its portal thread."""
+        self._holds.add(hold)
+        try:
+            if self._cancelled:
+                hold.cancel()
+            yield
+        finally:
+            self._holds.discard(hold)
+
+
+class HeldProxy(Held):
+    """A view of a trio handle, to which ``sync`` and ``aio`` add their own calls."""
+
+    def __init__(self, portal: Portal[KV], held: TrioHeld) -> None:
+        self.key = held.key
+        self._description = str(held)
+        self._portal = portal
+        self._held = held
+
+    @property
+    def token(self) -> int:  # type: ignore[override]
+        """The fencing token; see :class:`paxoskv.Held`."""
+        return self._held.token
+
+    @property
+    def until(self) -> float:
+        """When the lease ends unless it is renewed, on the clock of ``leases.now``."""
+        return self._held.until
+
+
 class Hold:
     """One use of a lock or a kept value by a thread or an asyncio task.
 
@@ -42,14 +96,20 @@ class Hold:
     """
 
     def __init__(
-        self, client: ClientProxy, portal: Portal[KV], acquisition: Acquisition, caller: Caller
+        self,
+        client: ClientProxy,
+        portal: Portal[KV],
+        acquisition: Acquisition,
+        caller: Caller,
+        waiters: Waiters,
     ) -> None:
         self.portal = portal
         self.acquisition = acquisition
         self.caller = caller
         self.interrupted = self.ended = False
         self._client: ClientProxy | None = client  # keeps it from being garbage collected
-        self._held: Held | None = None
+        self._waiters = waiters
+        self._held: TrioHeld | None = None
         acquisition.on_interrupt = self.interrupt
 
     # --- called by the caller ------------------------------------------------------------
@@ -80,9 +140,10 @@ class Hold:
 
     # --- called in the portal thread -----------------------------------------------------
 
-    async def acquire(self, _: KV) -> Held:
+    async def acquire(self, _: KV) -> TrioHeld:
         """Wait until the lock or value is held."""
-        held = self._held = await self.acquisition.acquire()
+        with self._waiters.waiting(self):
+            held = self._held = await self.acquisition.acquire()
         if not self.ended:
             _holds.add(self)
         return held
@@ -90,6 +151,11 @@ class Hold:
     async def release(self, _: KV) -> None:
         """Wait a bounded time for the clean-up after :meth:`end`."""
         await self.acquisition.release()
+
+    def cancel(self) -> None:
+        """End the wait with ``WaitCancelled``, unless it has ended."""
+        if self.portal.running:
+            self.acquisition.cancel()
 
     def interrupt(self) -> None:
         """Stop the block, as far as that is possible."""
@@ -140,11 +206,20 @@ class BlockProxy(Generic[HoldT]):
     def __init__(self, client: ClientProxy, new: Callable[[KV], Block]) -> None:
         self._client = client
         self._new = new
+        self._waiters = Waiters()
         self._shared: dict[Process, Uses[HoldT]] = {}
         self._explicit: list[HoldT] = []  # entered without `with`, and possibly still running
         # A module-level decorator must not connect at import time.
         inner = client._portal.inner or _UNOPENED
         self._block = inner, new(inner)
+
+    def cancel(self) -> None:
+        """Give up waiting: each current and future entry of this block raises ``WaitCancelled``.
+
+        Uses that were entered already are not affected. Any thread may call this, and so may a
+        signal handler. It is idempotent, and does not wait.
+        """
+        self._waiters.cancel()
 
     def _begin(self, caller: Caller, statement: Statement | None) -> tuple[HoldT, Uses[HoldT]]:
         """Return a new hold, and the registry in which to record its entry.
@@ -156,7 +231,7 @@ class BlockProxy(Generic[HoldT]):
         inner, block = self._block
         if inner is not portal.opened():
             _, block = self._block = portal.opened(), self._new(portal.opened())
-        hold = self._hold(self._client, portal, block.acquisition(), caller)
+        hold = self._hold(self._client, portal, block.acquisition(), caller, self._waiters)
         if enclosing_holds(lambda: caller):
             check_not_nested(hold.acquisition, caller)
         if statement is not None and statement.frame is not None:

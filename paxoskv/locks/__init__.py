@@ -46,7 +46,7 @@ Read the modules in this order:
 from ._acquisition import Acquisition
 from ._agent import LeaseManager, open_lease_manager
 from ._block import AsyncBlock, Block, check_not_generator
-from ._held import Held
+from ._held import Held, TrioHeld
 from ._keep import keep
 from ._lock import contenders, lock
 from ._queue import check_owner
@@ -61,6 +61,7 @@ __all__ = [
     "Held",
     "LeaseManager",
     "Statement",
+    "TrioHeld",
     "Uses",
     "check_not_generator",
     "check_not_nested",

@@ -13,9 +13,9 @@ import trio
 
 from .. import leases
 from ..client.client import Client
-from ..errors import LeaseLost, Unavailable
+from ..errors import LeaseLost, Unavailable, WaitCancelled
 from ..leases import Lease
-from ._held import Held
+from ._held import TrioHeld
 
 logger: Final = logging.getLogger("paxoskv.locks")
 
@@ -114,11 +114,12 @@ class Acquisition(ABC):
         self._manager = manager
         self._description = description
         self._agent: Worker | None = None
-        self._held: Held | None = None
+        self._held: TrioHeld | None = None
         self._error: Exception | None = None
         self._decided = trio.Event()  # set together with `_held` or `_error`
         self._cleaned_up = trio.Event()
         self._wakeup = trio.CancelScope()  # cancelled to wake `_watch_clock`
+        self._observers = trio.lowlevel.ParkingLot()  # tasks in `_wait_for_news`
         self._renew_at = self._until = -math.inf  # of the latest lease
         self._late_leases = 0
         self._lost = self._interrupted = False  # neither is ever reset
@@ -130,11 +131,12 @@ class Acquisition(ABC):
     # --- called by the user --------------------------------------------------------------
 
     @trio.lowlevel.enable_ki_protection
-    async def acquire(self) -> Held:
+    async def acquire(self) -> TrioHeld:
         """Wait until it is held. After an error or cancellation, there is nothing to release.
 
         Raises:
             LockTimeout, Unavailable, TypeError: see :meth:`.KV.lock` and :meth:`.KV.keep`.
+            WaitCancelled: :meth:`cancel` was called.
             trio.ClosedResourceError: the client is closed, or the acquisition was abandoned.
             RuntimeError: this was called before.
         """
@@ -152,6 +154,8 @@ class Acquisition(ABC):
             await self._wait_for_clean_up()
             raise
         if self._error is not None:
+            if isinstance(self._error, WaitCancelled):  # as after any other cancellation
+                await self._wait_for_clean_up()
             raise self._error
         assert self._held is not None
         return self._held
@@ -184,9 +188,33 @@ class Acquisition(ABC):
             self._held._until = -math.inf
             self.scope.deadline = math.inf
             self._wakeup.cancel()
+            self._observers.unpark_all()
         self.state = AcquisitionState.ENDED
         if self._agent is not None:
             self._agent.withdraw(self)
+
+    def cancel(self) -> None:
+        """Let :meth:`acquire` raise ``WaitCancelled``, unless it has succeeded already."""
+        if self.state in {AcquisitionState.NEW, AcquisitionState.WAITING}:
+            self._error = WaitCancelled(self._description)
+            self.abandon()
+
+    async def wait_lost(self) -> None:
+        """Wait until the lease is not valid; see :meth:`.TrioHeld.wait_lost`."""
+        assert self._held is not None
+        await trio.lowlevel.checkpoint()
+        while not self._held.lost:
+            await self._wait_for_news(self._until - leases.now())
+
+    async def change(self, val: Any) -> None:
+        """Change the kept value; see :meth:`.TrioHeld.set`."""
+        raise TypeError(f"{self} has no value to change: only a block of `keep` has one")
+
+    async def _wait_for_news(self, timeout: float) -> None:
+        """Wait until the lease is renewed, lost or given up, or for at most ``timeout`` seconds."""
+        self._manager.client.begin()
+        with trio.move_on_after(max(min(timeout, _MAX_SLEEP), _MIN_SLEEP)):
+            await self._observers.park()
 
     @property
     def lost(self) -> bool:
@@ -258,8 +286,7 @@ class Acquisition(ABC):
         self._renew_at = renewal_time(lease)
         token = self._manager.client.cluster.token_base + ver
         if self._held is None:
-            self._held = Held(self._description, token, lease.until)
-            self._held.key = self.key
+            self._held = TrioHeld(self, token, lease.until)
             self.state = AcquisitionState.HOLDING
             self._decided.set()
             self._manager.nursery.start_soon(self._watch_clock)
@@ -270,6 +297,7 @@ class Acquisition(ABC):
         self._held._until = lease.until
         self._set_deadline()
         self._wakeup.cancel()
+        self._observers.unpark_all()
 
     def fail(self, error: Exception) -> None:
         """End the wait with an error. Do nothing unless it is waiting."""
@@ -291,6 +319,7 @@ class Acquisition(ABC):
         if self.state is AcquisitionState.HOLDING and not self._interrupted:
             self._interrupted = True
             self.scope.cancel()
+            self._observers.unpark_all()
             self.on_interrupt()
 
     def finish(self, *, revoked: bool = False) -> None:

@@ -13,15 +13,16 @@ import trio
 
 from ..errors import LeaseLost
 from ._acquisition import Acquisition
-from ._held import Held
+from ._held import Held, TrioHeld
 from ._statements import Statement, entering_statement, per_statement
 from ._uses import Uses, check_not_nested
 
 ArgsT = ParamSpec("ArgsT")
+HeldT = TypeVar("HeldT", bound=Held)
 ResultT = TypeVar("ResultT")
 
 
-class AsyncBlock(AbstractAsyncContextManager[Held]):
+class AsyncBlock(AbstractAsyncContextManager[HeldT]):
     """The base of the trio and asyncio blocks, which makes them usable as decorators."""
 
     def __call__(
@@ -42,7 +43,7 @@ class AsyncBlock(AbstractAsyncContextManager[Held]):
         return in_block
 
 
-class Block(AsyncBlock):
+class Block(AsyncBlock[TrioHeld]):
     """Holds a lock or a value while an ``async with`` block, or a decorated function, runs.
 
     It may be stored and shared between tasks. Each use is a separate acquisition.
@@ -61,7 +62,7 @@ class Block(AsyncBlock):
         return self._new()
 
     @trio.lowlevel.enable_ki_protection
-    async def __aenter__(self) -> Held:
+    async def __aenter__(self) -> TrioHeld:
         statement = entering_statement(self)
         if statement is not None:
             statement.done()  # trio never skips an exit, and a callback would swallow Ctrl-C

@@ -2,7 +2,12 @@
 
 from __future__ import annotations
 
+from typing import Any, Protocol
+
+import trio
+
 from .. import leases
+from .._base.arguments import check_optional_wait
 
 
 class Held:
@@ -18,7 +23,7 @@ class Held:
             same permit can be compared.
     """
 
-    key: str
+    key: str = ""
 
     def __init__(self, description: str, token: int, until: float) -> None:
         self.token = token
@@ -27,6 +32,10 @@ class Held:
 
     def __repr__(self) -> str:
         return f"<{self}, token {self.token}{', lost' if self.lost else ''}>"
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Pickle the current state alone: a copy cannot reach the client."""
+        return Held, (self._description, self.token, self.until), {"key": self.key}
 
     def __str__(self) -> str:
         return self._description
@@ -42,4 +51,57 @@ class Held:
 
         Once true it stays true, except that with ``restore=True`` it is false again after the gap.
         """
-        return leases.now() >= self._until
+        return leases.now() >= self.until
+
+
+class _Acquisition(Protocol):
+    """What a handle needs of its :class:`.Acquisition`."""
+
+    key: str
+
+    async def wait_lost(self) -> None: ...
+
+    async def change(self, val: Any) -> None: ...
+
+
+class TrioHeld(Held):
+    """What a block on trio yields: a :class:`~paxoskv.Held` with calls."""
+
+    def __init__(self, acquisition: _Acquisition, token: int, until: float) -> None:
+        super().__init__(str(acquisition), token, until)
+        self.key = acquisition.key
+        self._acquisition = acquisition
+
+    @trio.lowlevel.enable_ki_protection
+    async def wait_lost(self, timeout: float | None = None) -> bool:
+        """Wait until :attr:`~paxoskv.Held.lost` is true: the lease is lost, or the block has ended.
+
+        Args:
+            timeout: how many seconds to wait; None: no limit.
+
+        Returns:
+            Whether it is true; false: the timeout has passed.
+
+        Raises:
+            trio.ClosedResourceError: the client is closed, so the lease is left to expire.
+        """
+        with trio.move_on_after(check_optional_wait(timeout)):
+            await self._acquisition.wait_lost()
+            return True
+        return self.lost
+
+    @trio.lowlevel.enable_ki_protection
+    async def set(self, val: Any) -> None:
+        """Change the value that this ``keep`` block keeps. The key has a value throughout.
+
+        Args:
+            val: the new value. The ``ttl`` and the token stay the same.
+
+        Raises:
+            LeaseLost: the value was lost, or the block has ended.
+            Unavailable: the value was not written within the client's timeout. The client keeps
+                trying, also after a cancellation; to wait for that, repeat the call.
+            TypeError: this is a lock, or the value is invalid.
+            trio.ClosedResourceError: the client is closed.
+        """
+        await self._acquisition.change(val)

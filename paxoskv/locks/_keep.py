@@ -6,7 +6,10 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, NamedTuple
 
+import trio
+
 from ..client.client import NOTHING, Client, Computed
+from ..errors import LeaseLost, Unavailable
 from ..leases import alike, bare, lease_of, leased
 from ..paxos.operation import PROPOSER, Known
 from ..values import decode_value, encode_value
@@ -43,11 +46,45 @@ class KeepSpec(NamedTuple):
 
 
 class Keeper(Acquisition):
-    """One acquisition of a kept value."""
+    """One acquisition of a kept value.
+
+    To change its value, it moves to the agent of the new one, whose next renewal writes it.
+
+    Attributes:
+        previous: the encoded value that it kept before, until the new one is written; then None.
+    """
 
     def __init__(self, manager: LeaseManager, spec: KeepSpec, restore: bool) -> None:
         super().__init__(manager, spec.key, spec, f"the value of {spec.key!r}", restore=restore)
+        self.previous: bytes | None = None
         self._spec = spec
+
+    @property
+    def due(self) -> bool:
+        return super().due or (self.wants_lease and self.previous is not None)
+
+    async def change(self, val: Any) -> None:
+        value, deadline = encode_value(val), self._manager.client.begin()
+        await trio.lowlevel.checkpoint()
+        await self._wait_until_written(deadline, "was not changed: an earlier change")
+        if value != self._spec.value:
+            old, spec = self._agent, self._spec._replace(value=value)
+            self._move(spec, partial(KeepAgent, self._manager.client, spec))
+            self.previous, self._spec, self.subject = self._spec.value, spec, spec
+            assert isinstance(old, KeepAgent)
+            assert isinstance(self._agent, KeepAgent)
+            self._agent.inherit(old)
+            await self._wait_until_written(deadline, "will be changed later: the change")
+
+    async def _wait_until_written(self, deadline: float, outcome: str) -> None:
+        client = self._manager.client
+        while self.wants_lease and self.previous is not None:
+            if trio.current_time() >= deadline:
+                late = f"{self} {outcome} was not written within {client.timeout:g} s"
+                raise Unavailable("; ".join(filter(None, [late, client.cluster.absent(())])))
+            await self._wait_for_news(deadline - trio.current_time())
+        if not self.wants_lease:
+            raise LeaseLost(str(self))
 
     def _new_agent(self) -> KeepAgent:
         return KeepAgent(self._manager.client, self._spec)
@@ -67,6 +104,10 @@ class KeepAgent(Agent[Keeper]):
         self._replaced: list[Keeper] = []
         self._refusal: Exception | None = None
 
+    def inherit(self, other: KeepAgent) -> None:
+        """Take over what another agent has written, to delete it when the last block ends."""
+        self._own |= other._own
+
     def _has_work(self) -> bool:
         return any(each.due for each in self.acquisitions)
 
@@ -76,7 +117,10 @@ class KeepAgent(Agent[Keeper]):
         self._track_peers(value if same else None)
 
         def is_intact(keeper: Keeper) -> bool:
-            return same or (value is None and keeper.restore)
+            if value is None:
+                return keeper.restore
+            previous = keeper.previous
+            return same or (previous is not None and alike(value, leased(previous, self._spec.ttl)))
 
         holding, waiting = (
             self._in_state(AcquisitionState.HOLDING),
@@ -126,6 +170,8 @@ class KeepAgent(Agent[Keeper]):
         for each in self._replaced:
             each.lose()
         for each in self._leasing:
+            if each.subject == self._spec:  # otherwise it has moved on during this write
+                each.previous = None
             lease = lease_of(value_of(latest))
             assert lease is not None
             each.grant_lease(version_of(latest), lease, restored=value_of(self._base) is None)

@@ -66,9 +66,10 @@ class Deployment:
     @asynccontextmanager
     async def running(self, module: str, *options: str) -> AsyncIterator[trio.Process]:
         """Run the page's command for a module. At the end, kill all that is left of it."""
+        command = COMMANDS[module].removeprefix("python -m ")
         with (self.folder / "log").open("ab") as log:
             process = await trio.lowlevel.open_process(
-                [sys.executable, "-m", *shlex.split(COMMANDS[module]), *options],
+                [sys.executable, "-m", *shlex.split(command), *options],
                 cwd=self.folder,
                 env=self.env,
                 stdin=subprocess.DEVNULL,

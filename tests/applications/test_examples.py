@@ -7,6 +7,7 @@ import re
 import signal
 import sys
 from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack
 from pathlib import Path
 
 import pytest
@@ -37,7 +38,7 @@ def workers(site: Deployment) -> list[int]:
 
 
 def test_no_example_is_left_out() -> None:
-    assert [*MODULES] == ["web.py", "shop.py", "tasks.py", "api.py"]
+    assert [*MODULES] == ["web.py", "shop.py", "tasks.py", "scheduler.py", "api.py"]
 
 
 async def test_flask_loses_no_increment(site: Deployment) -> None:
@@ -131,6 +132,39 @@ async def test_celery_runs_one_task_at_a_time(site: Deployment) -> None:
     assert not site.events("overlap")
     assert len({each.pid for each in site.events("done")}) > 1
     assert await site.kv.contenders("reports") == []
+
+
+async def test_one_scheduler_leads_and_all_stop_on_sigterm(site: Deployment) -> None:
+    async def queue(length: int) -> list[trio.Process]:
+        """Wait until so many contend for the lock, and the first has run jobs. Return them."""
+        with trio.fail_after(60):
+            while len(owners := await site.kv.contenders("scheduler")) != length:  # noqa: ASYNC110
+                await trio.sleep(0.05)
+        found = [processes[int(owner.rpartition(":")[2])] for owner in owners]
+        await eventually(lambda: [each.pid for each in site.events("began")[-1:]] == [found[0].pid])
+        return found
+
+    async with AsyncExitStack() as stack:
+        started = [await stack.enter_async_context(site.running("scheduler.py")) for _ in range(4)]
+        processes = {each.pid: each for each in started}
+        leader, _, _, standby = await queue(4)
+        await site.acceptors[0].kill()
+        assert await stop(standby) == 0
+        assert len(await site.kv.contenders("scheduler")) == 3
+        assert await stop(leader) == 0
+        assert len(await site.kv.contenders("scheduler")) == 2  # without waiting for a ttl
+        leader, _ = await queue(2)
+        leader.kill()
+        (leader,) = await queue(1)
+
+        await site.acceptors[1].kill()  # no quorum is left
+        await eventually(lambda: "LeaseLost" in site.log)
+        assert await stop(leader) == 0
+
+    assert not site.events("overlap")
+    tokens = [each.number for each in site.events("began")]
+    assert tokens == sorted(tokens)
+    assert len({*tokens}) >= 3
 
 
 async def test_fastapi_has_one_leader(site: Deployment) -> None:

@@ -41,6 +41,11 @@ def build_report(number: int) -> None:
         _record("done", number)
 
 
+def run_due_jobs(token: int) -> None:
+    with _alone(token):
+        time.sleep(0.5)
+
+
 async def schedule(token: int) -> None:
     with _alone(token):
         await asyncio.Event().wait()
