@@ -1,7 +1,8 @@
 """Lets the workloads, which run on trio, drive the sync client and the asyncio client.
 
 Each call is made as a user of that client would make it: in a thread, or in a task of asyncio.
-Cancelling it cancels the task. A thread cannot be cancelled, so its call is abandoned and goes on.
+Cancelling it cancels the task. A thread cannot be cancelled, so its call is abandoned and goes on;
+only its wait for a lock is given up.
 """
 
 from __future__ import annotations
@@ -120,13 +121,33 @@ class _Adapter:
         runtime, method = self._runtime, getattr(self._kv, name)
 
         def call(*args: Any, **kwargs: Any) -> Any:
-            if name in {"lock", "keep"}:
-                return _block(runtime, method(*args, **kwargs))
+            if name in {"lock", "semaphore", "keep", "mirror"}:
+                return _adapted_block(runtime, method(*args, **kwargs))
             if name in {"scan", "watch", "watch_prefix"}:
                 return _Entries(runtime, method(*args, **kwargs))
             return _call(runtime, partial(method, *args, **kwargs))
 
         return call
+
+
+class _Handle:
+    """What a block yields: a ``Held`` or a mirror. Its attributes can be read in any thread."""
+
+    def __init__(self, runtime: _Threads | _Tasks, inner: Any) -> None:
+        self._runtime = runtime
+        self._inner = inner
+
+    def __getattr__(self, name: str) -> Any:
+        found = getattr(self._inner, name)
+        if name not in {"set", "wait", "wait_lost"}:
+            return found
+        return lambda *args, **kwargs: _call(self._runtime, partial(found, *args, **kwargs))
+
+
+@asynccontextmanager
+async def _adapted_block(runtime: _Threads | _Tasks, manager: Any) -> AsyncIterator[_Handle]:
+    async with _block(runtime, manager) as inner:
+        yield _Handle(runtime, inner)
 
 
 class _Entries(AsyncIterator[Entry]):
@@ -170,6 +191,8 @@ async def _block(runtime: _Threads | _Tasks, manager: Any) -> AsyncIterator[Any]
     except trio.Cancelled:
         leave.set_result(None)
         ended.cancel()
+        if isinstance(manager, sync.Block):
+            manager.cancel()
         raise
     if not entered.done():
         ended.result()  # raises why

@@ -1,7 +1,7 @@
 """One client process: ``python -m tests.checkers.chaos.client SPEC``, a :class:`Spec` in JSON.
 
 It uses all features of the run at once. On SIGUSR1 it ends its last calls and says goodbye: it must
-get the lock once more, a write must succeed, and its watches must catch up. Then it ends its
+get the lock and a permit, a write must succeed, and its watches must catch up. Then it ends its
 watches, prints ``IDLE``, and stays connected. SIGTERM closes it in good order, at any time.
 
 An exception that the faults do not explain ends the process, which the run reports.
@@ -30,9 +30,10 @@ from .adapters import opener
 from .features import Feature
 from .holder import Holder, Skew
 from .keys import EXPIRING, MARKER, PERMANENT
+from .mirror import MirrorWatcher
 from .tls import Tls
 from .watcher import RETRY_PAUSE, Watcher
-from .workload import HOT, Workload
+from .workload import CALLS_WITH_CREATE, HOT, Workload
 
 T = TypeVar("T")
 
@@ -114,7 +115,9 @@ class Application:
             for suffix in ("holds", "permanent", "jsonl")
         )
         self._recorder = Recorder(spec.name, time.monotonic, write)
-        self._workload = Workload(self._recorder, spec.name, self._rng, self._key)
+        self._workload = Workload(
+            self._recorder, spec.name, self._rng, self._key, CALLS_WITH_CREATE
+        )
         self._workload.tolerated = self._tolerated
 
     async def run(self) -> None:
@@ -123,6 +126,7 @@ class Application:
             self._kv = self._workload.kv = kv
             self._holder = Holder(kv, self._name, time.monotonic, self._skew, self._write_hold)
             self._holder.tolerated = self._tolerated
+            self._holder.all_calls = True
             self._holder.is_cancelled = self._api is Feature.TRIO
             if Feature.CLOSED_CLIENTS in self._features:
                 self._holder.connect = self._connect
@@ -159,13 +163,16 @@ class Application:
         assert marker or Feature.STRAYS in self._features, f"{MARKER} is gone"
         return marker is not None
 
-    def _watchers(self) -> list[Watcher]:
+    def _watchers(self) -> list[Watcher | MirrorWatcher]:
         watch = partial(Watcher, self._kv, recorder=self._recorder, expected=self._expected)
-        watchers = []
+        watchers: list[Watcher | MirrorWatcher] = []
         if Feature.KEY_WATCHES in self._features:
             watchers += [watch(key) for key in self._rng.sample(HOT, 2)]
         if Feature.PREFIX_WATCHES in self._features:
             watchers += [watch(prefix, is_prefix=True) for prefix in ("e", "g")]
+        if Feature.MIRRORS in self._features:
+            prefix = self._rng.choice(("e", "g"))
+            watchers.append(MirrorWatcher(self._kv, prefix, self._recorder, self._expected))
         return watchers
 
     async def _work(self) -> None:
@@ -245,11 +252,14 @@ class Application:
 
         await cast("Any", self._kv).in_child(write)
 
-    async def _say_goodbye(self, watchers: list[Watcher]) -> None:
+    async def _say_goodbye(self, watchers: list[Watcher | MirrorWatcher]) -> None:
         """Show that everything works again. The last line printed says what does not."""
         if Feature.LOCKS in self._features:
             _say("waits for the lock")
             while not await self._holder.lock(ttl=4 * self._timeout, seconds=0):  # noqa: ASYNC110
+                await trio.sleep(RETRY_PAUSE)
+            _say("waits for a permit")
+            while not await self._holder.permit(ttl=4 * self._timeout, seconds=0):  # noqa: ASYNC110
                 await trio.sleep(RETRY_PAUSE)
         _say("waits for a write")
         await self._put("goodbye")

@@ -26,6 +26,7 @@ class Feature(StrEnum):
     STRAYS = "strays"  # acceptors of another cluster answer at the addresses of members
     METRICS = "metrics"  # a monitor scrapes the acceptors
     BACKUPS = "backups"
+    MIRRORS = "mirrors"
 
 
 Features = frozenset[Feature]

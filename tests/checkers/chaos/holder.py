@@ -15,11 +15,11 @@ from typing import NamedTuple
 import trio
 
 from paxoskv import KV, LeaseLost, LockTimeout, Unavailable
-from paxoskv.locks import Block, Held
+from paxoskv.locks import Block, TrioHeld
 from tests.checkers.linearizability.history import Event
 from tests.checkers.linearizability.holds import Hold
 
-from .keys import LOCK
+from .keys import LOCK, PERMITS, SEMAPHORE
 
 LOOKS = 5
 """How often in a ttl a block records that it still runs."""
@@ -53,6 +53,7 @@ class Holder:
             looks at ``Held.lost``.
         connect: opens another client, to close it while a block waits or runs; None: it never does.
         pace: scales how long its blocks and the pauses between them last.
+        all_calls: whether it also takes permits, changes kept values, and waits for losses.
     """
 
     kv: KV
@@ -64,6 +65,7 @@ class Holder:
     is_cancelled: bool = True
     connect: Callable[[], AbstractAsyncContextManager[KV]] | None = None
     pace: float = 1.0
+    all_calls: bool = False
     _locks: dict[tuple[float, float], Block] = field(default_factory=dict, init=False)
 
     async def step(self, rng: Random, ttls: Sequence[float]) -> None:
@@ -89,6 +91,9 @@ class Holder:
             if rng.random() < 0.2:
                 key = f"{LOCK}.{rng.randbytes(8).hex()}"
                 await self.keep(key, ttl, seconds, restore=rng.random() < 0.5)
+            elif self.all_calls and rng.random() < 0.6:
+                n = rng.choice((PERMITS - 1, PERMITS, PERMITS))
+                await self.permit(ttl, seconds, rng.choice((0.0, ttl, math.inf, math.inf)), n)
             else:
                 await self.lock(ttl, seconds, rng.choice((0.0, ttl, math.inf, math.inf)))
 
@@ -97,24 +102,31 @@ class Holder:
         lock = self.kv.lock(LOCK, ttl=ttl, wait=wait, owner=self.name)
         if isinstance(lock, Block):
             lock = self._locks.setdefault((ttl, wait), lock)  # all its tasks share one
-        return await self._hold(lock, LOCK, ttl, seconds)
+        return await self._hold(lock, ttl, seconds)
+
+    async def permit(
+        self, ttl: float, seconds: float, wait: float = math.inf, n: int = PERMITS
+    ) -> bool:
+        """Hold a permit of the semaphore for so many seconds. Return whether all went well."""
+        permit = self.kv.semaphore(SEMAPHORE, n, ttl=ttl, wait=wait, owner=self.name)
+        return await self._hold(permit, ttl, seconds)
 
     async def keep(self, key: str, ttl: float, seconds: float, *, restore: bool = False) -> bool:
         """Keep a value that looks like a line of one. Return whether all went well."""
         kept = self.kv.keep(key, [self.name], ttl=ttl, restore=restore)
-        return await self._hold(kept, key, ttl, seconds, restore=restore)
+        return await self._hold(kept, ttl, seconds, restore=restore, changes=self.all_calls)
 
     async def _hold(
         self,
-        block: AbstractAsyncContextManager[Held],
-        key: str,
+        block: AbstractAsyncContextManager[TrioHeld],
         ttl: float,
         seconds: float,
         *,
         restore: bool = False,
+        changes: bool = False,
     ) -> bool:
         def begin() -> Hold:
-            return Hold(key, self.clock(), self.name, held.token, ttl, -math.inf, -math.inf)
+            return Hold(held.key, self.clock(), self.name, held.token, ttl, -math.inf, -math.inf)
 
         if isinstance(block, Block) and not self.is_cancelled:
             block = _uncancelled(block)
@@ -131,7 +143,9 @@ class Holder:
                         if held.token != hold.token:  # it was restored: that is a new hold
                             hold = begin()
                         hold = self._note(hold, until=until)
-                        await trio.sleep(min(seconds, ttl / LOOKS))
+                        if changes:
+                            await self._change(held)
+                        await self._pause(held, min(seconds, ttl / LOOKS), restore=restore)
                         if not (lost and restore):
                             # Not the time after the sleep: the process may have been stopped since.
                             hold = hold._replace(seen=now)
@@ -148,6 +162,20 @@ class Holder:
             return False
         return True
 
+    async def _change(self, held: TrioHeld) -> None:
+        """Change a kept value. It still looks like a line that this process heads."""
+        value = [self.name, self.clock()]
+        await held.set(value)
+        entry = await self.kv.get(held.key)
+        assert entry is None or entry.val == value, f"{entry} after a set of {value}"
+
+    async def _pause(self, held: TrioHeld, seconds: float, *, restore: bool) -> None:
+        if self.all_calls:
+            if not await held.wait_lost(seconds):
+                return
+            assert restore or held.lost, f"{held} is not lost, but the wait for that has ended"
+        await trio.sleep(seconds)
+
     def _note(self, hold: Hold, **changes: float) -> Hold:
         hold = hold._replace(**changes)
         self.write(hold._asdict())
@@ -155,7 +183,7 @@ class Holder:
 
 
 @asynccontextmanager
-async def _uncancelled(block: Block) -> AsyncIterator[Held]:
+async def _uncancelled(block: Block) -> AsyncIterator[TrioHeld]:
     """Hold something as a thread does, whose block goes on after a loss or a close."""
     acquisition = block.acquisition()
     held = await acquisition.acquire()

@@ -6,6 +6,10 @@ UNRECORDED = "~"
 LOCK = "~lock"
 """The key of the lock, and the prefix of kept values."""
 
+SEMAPHORE = "~semaphore"
+PERMITS = 2
+"""The name of the semaphore, and the largest ``n`` that its clients give."""
+
 EXPIRING = "~ttl."
 """The prefix of values that have a TTL."""
 

@@ -21,7 +21,7 @@ from tests.checkers.linearizability.history import (
     operations,
     read_events,
 )
-from tests.checkers.linearizability.holds import Hold, check_holds, holds
+from tests.checkers.linearizability.holds import Hold, check_holds, check_permits, holds
 from tests.checkers.linearizability.versions import check
 
 from . import checks
@@ -29,7 +29,7 @@ from .backups import Backups
 from .client import Spec
 from .cluster import Cluster, open_cluster
 from .features import APIS, Feature, Features
-from .keys import MARKER
+from .keys import MARKER, PERMITS, SEMAPHORE
 from .machines import Client, ending
 from .nemesis import Nemesis
 from .reader import read_all
@@ -131,6 +131,7 @@ async def run(
         problems += checks.tracebacks(sorted(scratch.glob("*.log")))
         problems += check(history)
         problems += check_holds(held)
+        problems += check_permits(held, SEMAPHORE, PERMITS)
         problems += backups.check(history)
     return Result(problems, history, held, faults, recovery, interrupted.is_set())
 

@@ -10,6 +10,7 @@ import pytest
 from tests.conftest import needs_openssl
 
 from .features import APIS, Feature, draw
+from .keys import SEMAPHORE
 from .run import run
 from .summary import summary
 
@@ -52,6 +53,8 @@ async def test_all_features_together_survive_every_fault(tmp_path: Path) -> None
     assert faults <= result.faults.keys(), report
     assert len(result.history) > 100, report
     assert any(operation.call == "watch" for operation in result.history), report
+    assert any(operation.call == "create" for operation in result.history), report
+    assert any(hold.key.startswith(SEMAPHORE) for hold in result.holds), report
     assert len({hold.who for hold in result.holds}) > 1, report
 
 

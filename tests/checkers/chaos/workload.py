@@ -31,6 +31,9 @@ CALLS = {
 }  # fmt: skip
 """How often each is called, in proportion."""
 
+CALLS_WITH_CREATE = CALLS | {"create": 5, "delete": 4}
+"""Only a key that is deleted often can be created often."""
+
 CANCELLED = 0.03
 """How many of the calls are cancelled early."""
 
@@ -90,10 +93,13 @@ class Workload:
         await self.make(call, self._key())
 
     async def make(self, call: str, key: str) -> None:
-        """Make a call, one of those in ``CALLS``."""
+        """Make a call, one of those in ``CALLS_WITH_CREATE``."""
         match call:
             case "put":
                 await self.put(key)
+            case "create":
+                value = self._value()
+                await self._call("create", key, lambda: self.kv.create(key, value), val=value)
             case "update":
                 await self.update(key)
             case "set" | "propose":

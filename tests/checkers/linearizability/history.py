@@ -15,7 +15,7 @@ from typing import Any, Protocol
 Event = dict[str, Any]
 """An invoke, attempt or complete event, ready for JSON if its values are."""
 
-APPENDS = frozenset({"put", "update", "delete"})
+APPENDS = frozenset({"put", "create", "update", "delete"})
 """The calls that write the version after the latest."""
 
 
@@ -67,8 +67,9 @@ class Operation:
 
     Attributes:
         client, id: who called; the two together name the call.
-        call: ``set``, ``propose``, ``get``, ``latest``, ``put``, ``update``, ``delete``,
-            ``settle``, ``history`` or ``scan``; or ``watch``, for one entry that a watch yielded.
+        call: ``set``, ``propose``, ``get``, ``latest``, ``put``, ``create``, ``update``,
+            ``delete``, ``settle``, ``history`` or ``scan``; or ``watch``, for one entry that a
+            watch yielded.
         key: the key; the prefix of a ``scan``.
         ver, val: its arguments, if it has such.
         of: for a ``settle``, the id of the write that it is about.
@@ -96,7 +97,7 @@ class Operation:
 
     def __str__(self) -> str:
         ver = "" if self.ver is None else f", {self.ver}"
-        val = f", {self.val!r}" if self.call in {"set", "propose", "put"} else ""
+        val = f", {self.val!r}" if self.call in {"set", "propose", "put", "create"} else ""
         returned = ", ".join(
             f"{'' if each.key == self.key else each.key + ':'}{each.ver}="
             f"{'deleted' if each.deleted else repr(each.val)}"

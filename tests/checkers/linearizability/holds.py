@@ -59,6 +59,16 @@ def check_holds(found: Sequence[Hold]) -> Iterator[str]:
             yield f"a token does not grow: {first}, then {second}"
 
 
+def check_permits(found: Sequence[Hold], name: str, n: int) -> Iterator[str]:
+    """Yield the moments at which a semaphore has more than ``n`` holders, whatever their keys."""
+    running: list[Hold] = []
+    for hold in sorted(found, key=lambda each: each.began):
+        if hold.key.startswith(f"{name}/"):
+            running = [*(each for each in running if hold.began < each.ended), hold]
+            if len(running) > n:
+                yield f"too many holders: {running}"
+
+
 def check_versions(found: Sequence[Hold], keys: Mapping[str, Sequence[Version]]) -> Iterator[str]:
     """Yield what is wrong with all versions of the keys, long after the last holder has gone."""
     for hold in found:

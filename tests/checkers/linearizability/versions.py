@@ -14,6 +14,7 @@ What each call must find (a version is *absent* if it is not chosen when the cal
 - ``put``, ``update``, ``delete``: no other call wrote the version shown. That version and all above
   it are absent, and the one below it was chosen before it. An ``update`` was computed from the
   value of the one below.
+- ``create``: the same, and the one below is no value. If it is refused, the same as ``get(key)``.
 - ``history``: the versions shown are chosen, and all others above the lowest one are absent.
 - ``scan``: the same as ``get(key)``, for each key in its range.
 - ``watch``: the version shown is chosen.
@@ -195,7 +196,9 @@ class _Key:
                     self.absent_above.append((shown[0], began, operation))
                 case "latest" if outcome is Outcome.NONE:
                     self.absent_above.append((-1, began, operation))
-                case "put" | "update" | "delete" if outcome is Outcome.OK:
+                case "create" if outcome is Outcome.TAKEN:
+                    self.absent_above.append((shown[0], began, operation))
+                case "put" | "create" | "update" | "delete" if outcome is Outcome.OK:
                     self.absent_above.append((shown[0] - 1, began, operation))
                 case "history" if outcome is Outcome.OK:
                     self.absent_above.append((max(shown, default=-1), began, operation))
@@ -231,6 +234,8 @@ class _Key:
             base = writer.attempts[-1].base
             if token(base) != token(None if below is None else below.val):
                 self.found.append(f"not computed from {below}, but from {base!r}: {writer}")
+        if writer.call == "create" and below is not None and not below.deleted:
+            self.found.append(f"created over a value, {below}: {writer}")
         if writer.call == "delete" and (below is None or below.deleted):
             self.found.append(f"deleted what was not there, {below}: {writer}")
 
@@ -301,13 +306,15 @@ class _Writers:
     def _add(self, operation: Operation) -> None:
         if operation.outcome in (Outcome.FAILED, Outcome.NONE):
             return
+        if operation.call == "create" and operation.outcome is Outcome.TAKEN:
+            return
         if operation.call in {"set", "propose"}:
             assert operation.ver is not None
             self._placed[operation.ver, token(operation.val)].append(operation)
         elif operation.call in APPENDS and operation.entries:
             entry = operation.entries[0]
             self._placed[entry.ver, token_of(entry)].append(operation)
-        elif operation.call == "put":
+        elif operation.call in {"put", "create"}:
             self._anywhere[token(operation.val)].append(operation)
         elif operation.call == "delete":
             self._anywhere["deleted"].append(operation)
@@ -371,6 +378,9 @@ def _nonsense(operation: Operation) -> Iterator[str]:
     if operation.outcome is Outcome.COMPACTED:
         if entry is None or (operation.ver is not None and entry.ver <= operation.ver):
             yield "compacted, but what it calls the latest is not newer"
+    elif operation.outcome is Outcome.TAKEN and operation.call == "create":
+        if entry is None or entry.deleted:
+            yield "taken, but not by a value"
     elif operation.outcome is Outcome.TAKEN:
         if entry is None or entry.ver != operation.ver:
             yield "taken by another version"
@@ -391,7 +401,7 @@ def _nonsense_done(operation: Operation, entry: Entry | None) -> Iterator[str]:
     if operation.ver is not None and entry.ver != operation.ver:
         yield "another version than asked for"
     match operation.call:
-        case "set" | "put" if token_of(entry) != token(operation.val):
+        case "set" | "put" | "create" if token_of(entry) != token(operation.val):
             yield "another value than written"
         case "update" if operation.attempts:
             if token_of(entry) != token(operation.attempts[-1].val):

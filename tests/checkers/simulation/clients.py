@@ -10,7 +10,7 @@ from random import Random
 import trio
 
 from paxoskv.limits import TURN_TIME
-from tests.checkers.chaos.workload import CALLS, HOT, Workload
+from tests.checkers.chaos.workload import CALLS, CALLS_WITH_CREATE, HOT, Workload
 from tests.checkers.linearizability.history import Event, Recorder
 
 from .cluster import Cluster
@@ -58,6 +58,7 @@ class Clients:
         clock: gives the times of the calls. They are numbers from a counter, so no two are equal.
         write: records the events of the calls.
         seconds: for how many seconds things fail.
+        creates: whether they also call ``create``.
 
     Attributes:
         hosts: the hosts.
@@ -72,6 +73,8 @@ class Clients:
         clock: Callable[[], float],
         write: Callable[[Event], object],
         seconds: float,
+        *,
+        creates: bool = False,
     ) -> None:
         self.hosts = [f"c{number}" for number in range(1, rng.choice((2, 3, 4)) + 1)]
         self.written = dict.fromkeys(self.hosts, 0)
@@ -87,6 +90,8 @@ class Clients:
         weights = {call: weight * rng.choice((0, 1, 1, 3)) for call, weight in CALLS.items()}
         if not any(weights.values()):
             weights = CALLS
+        if creates:
+            weights = weights | {call: CALLS_WITH_CREATE[call] for call in ("create", "delete")}
         self._workloads = {
             host: Workload(Recorder(host, clock, write), host, rng, self.key, weights, cancelled)
             for host in [*self.hosts, LONER]

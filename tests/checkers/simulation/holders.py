@@ -14,8 +14,15 @@ from paxoskv.limits import LEASE_BYTES
 from paxoskv.paxos.messages import MEMBERS
 from paxoskv.values import to_entry
 from tests.checkers.chaos.holder import LOCK, Holder
+from tests.checkers.chaos.keys import PERMITS, SEMAPHORE
 from tests.checkers.linearizability.history import Event
-from tests.checkers.linearizability.holds import Version, check_holds, check_versions, holds
+from tests.checkers.linearizability.holds import (
+    Version,
+    check_holds,
+    check_permits,
+    check_versions,
+    holds,
+)
 
 from .cluster import Cluster
 from .network import Network
@@ -38,6 +45,7 @@ class Holders:
         cluster: the acceptors.
         network: the network that connects the holders.
         processes: has their clocks, and stops them.
+        all_calls: see :class:`.Holder`.
 
     Attributes:
         hosts: the hosts that are alive. Each process has one of its own.
@@ -45,7 +53,13 @@ class Holders:
     """
 
     def __init__(
-        self, rng: Random, cluster: Cluster, network: Network, processes: Processes
+        self,
+        rng: Random,
+        cluster: Cluster,
+        network: Network,
+        processes: Processes,
+        *,
+        all_calls: bool = False,
     ) -> None:
         self.hosts: list[str] = []
         self.events: list[Event] = []
@@ -53,6 +67,7 @@ class Holders:
         self._cluster = cluster
         self._network = network
         self._processes = processes
+        self._all_calls = all_calls
         self._names = (f"h{number}" for number in count(1))
         self._timeout = rng.choice((0.1, 0.5, 5.0, math.inf))
         self._ttls, self._pace = rng.choice(SCENES)
@@ -90,6 +105,7 @@ class Holders:
         async with connect() as kv, trio.open_nursery() as nursery:
             holder = Holder(kv, host, trio.current_time, self._processes.skew(host), self._write)
             holder.connect, holder.pace = connect, self._pace
+            holder.all_calls = self._all_calls
             for _ in range(rng.choice((1, 2, 3))):
                 nursery.start_soon(work)
 
@@ -120,4 +136,8 @@ class Holders:
             queue = to_entry(key, ver, chosen.proposal.value).val or []
             keys.setdefault(key, []).append(Version(chosen.time, queue))
         found = holds(self.events)
-        return [*check_holds(found), *check_versions(found, keys)]
+        return [
+            *check_holds(found),
+            *check_permits(found, SEMAPHORE, PERMITS),
+            *check_versions(found, keys),
+        ]

@@ -15,8 +15,9 @@ import trio
 
 from paxoskv._base.tasks import unwrapped
 from tests.checkers.chaos.holder import LOCK, Skew
+from tests.checkers.chaos.keys import SEMAPHORE
 from tests.checkers.chaos.workload import HOT
-from tests.checkers.linearizability.history import Event, operations
+from tests.checkers.linearizability.history import Event, Outcome, operations
 from tests.checkers.linearizability.holds import holds
 from tests.checkers.linearizability.versions import check
 
@@ -28,6 +29,7 @@ from .clock import Clock
 from .cluster import Cluster
 from .holders import Holders
 from .machines import Machine
+from .mirrors import MirrorWatcher
 from .nemesis import STRANGER, Nemesis
 from .network import Network, Stream, Weather
 from .observer import Observer
@@ -51,12 +53,17 @@ WORKS = (
     "locks+changes",
     "calls+backups",
     "calls+changes+backups",
+    "calls+applications",
+    "locks+applications",
+    "calls+changes+backups+applications",
+    "locks+changes+applications",
     "absences",
     "absences+changes",
 )
 """What the clients of a run do: they call; or they hold locks and keep values; or they write keys
 that members miss. And whether the members change, or backups are made, meanwhile. With calls and
-locks, others watch a key, and all keys."""
+locks, others watch a key, and all keys. With applications, they also create keys, or take
+permits and change kept values; and one keeps a mirror."""
 
 
 @dataclass
@@ -169,6 +176,9 @@ class _Simulation:
             Watcher(f"w{number}", key, rng, self.cluster, self.network, self._observer)
             for number, key in enumerate([rng.choice(keys), None], start=1)
         ]
+        if "applications" in self._work:
+            args = rng, self.cluster, self.network, self._observer
+            watchers.append(MirrorWatcher("w3", None, *args))
         for watcher in watchers:
             nursery.start_soon(watcher.run)
         return watchers
@@ -249,6 +259,7 @@ class _Simulation:
             self._observer.order.__next__,
             self._write,
             self._seconds,
+            creates="applications" in self._work,
         )
         rng = Random(f"{self.seed} distances")
         if rng.random() < 0.3:
@@ -282,7 +293,9 @@ class _Simulation:
     async def _lock(self, nursery: trio.Nursery) -> None:
         """Let clients hold locks while things fail. Then all die, and what they held must go."""
         rng = Random(f"{self.seed} holders")
-        holders = Holders(rng, self.cluster, self.network, self.processes)
+        holders = Holders(
+            rng, self.cluster, self.network, self.processes, all_calls="applications" in self._work
+        )
         nursery.start_soon(holders.run, nursery, self._seconds)
         watchers = self._start_watchers([LOCK], nursery)
         await self._fail(holders.hosts, nursery)
@@ -295,6 +308,9 @@ class _Simulation:
         self.violations += holders.check(self._observer)
         await self._check_watchers(watchers)
         self._counts["held"] = len(holds(holders.events))
+        self._counts["permits"] = sum(
+            each.key.startswith(SEMAPHORE) for each in holds(holders.events)
+        )
         self._counts["handed off"] = holders.count_handoffs(self._observer)
 
     async def _miss(self, nursery: trio.Nursery) -> None:
@@ -326,6 +342,9 @@ class _Simulation:
         self.violations += self._observer.violations
         self.violations += check_calls(calls, self._observer)
         self.violations += check(calls)
+        self._counts["created"] = sum(
+            each.call == "create" and each.outcome is Outcome.OK for each in calls
+        )
         outcomes = Counter(str(call.outcome) for call in calls) + self._counts
         return Report(seed, self.violations, outcomes, self._changes, self.clock.now, self.trace)
 

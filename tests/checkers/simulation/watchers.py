@@ -82,10 +82,13 @@ class Watcher:
             with trio.move_on_after(life) as self._client:
                 async with self._cluster.client(self._cluster.addresses, self._timeout, rng) as kv:
                     with trio.CancelScope() as self._watching:
-                        await self._follow(self._watch(kv))
+                        await self._use(kv)
                     await trio.sleep_forever()
             self._network.trace.note(self._host, "is killed")
             self._network.kill(self._host)
+
+    async def _use(self, kv: KV) -> None:
+        await self._follow(self._watch(kv))
 
     def _watch(self, kv: KV) -> AsyncIterator[Entry]:
         if self._key is None:

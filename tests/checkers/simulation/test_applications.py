@@ -1,0 +1,72 @@
+"""The simulation finds nothing wrong with the calls for applications, unless they are broken."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from paxoskv import KV
+from paxoskv.client.following import ClientPrefixWatch
+from paxoskv.client.replica import Replica
+from paxoskv.locks import Acquisition
+from paxoskv.locks._keep import Keeper
+from paxoskv.locks._semaphore import Permits
+
+from .run import simulate
+
+MAX_SEEDS = 60
+"""Within how many seeds each break is found."""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("work", ["calls+applications", "locks+applications"])
+def test_a_seed(work: str) -> None:
+    report = simulate(2, 2.0, work=work)
+    assert not report.violations
+    assert report.outcomes["created" if "calls" in work else "permits"]
+
+
+async def _create_by_get_and_put(self: KV, key: str, val: Any) -> Any:
+    return await (_create if await self.get(key) else KV.put)(self, key, val)
+
+
+def _keep_deleted_keys(self: Replica, key: str, latest: Any) -> None:
+    if latest.proposal.value is not None:
+        _apply(self, key, latest)
+
+
+def _permits_of_its_own(self: Permits, number: int) -> str:
+    return f"{self.name}/{number}.{id(self)}"
+
+
+async def _return_at_once(*_: object) -> None:
+    """Wait for nothing."""
+
+
+_create, _apply = KV.create, Replica._apply
+
+BREAKS = {
+    "create is not atomic": (KV, "create", _create_by_get_and_put, "calls", "created over"),
+    "a mirror keeps deleted keys": (
+        Replica,
+        "_apply",
+        _keep_deleted_keys,
+        "locks",
+        "lacks version",
+    ),
+    "a mirror begins empty": (ClientPrefixWatch, "is_complete", True, "calls", "lacks version"),
+    "permits are not shared": (Permits, "key", _permits_of_its_own, "locks", "too many holders"),
+    "set does not wait": (Keeper, "_wait_until_written", _return_at_once, "locks", "after a set"),
+    "wait_lost does not wait": (Acquisition, "wait_lost", _return_at_once, "locks", "is not lost"),
+}
+"""What to replace by what, the work that shows it, and what is wrong then."""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", BREAKS)
+def test_what_is_broken_is_found(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    owner, attribute, broken, work, wrong = BREAKS[name]
+    monkeypatch.setattr(owner, attribute, broken)
+    reports = (simulate(seed, 4.0, work=f"{work}+applications") for seed in range(MAX_SEEDS))
+    assert any(wrong in each for report in reports for each in report.violations)
