@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 import re
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -84,6 +85,40 @@ async def test_there_is_one_leader_and_another_one_when_it_is_gone(
         assert (await kv.get("leader")).val == "second"
         nursery.cancel_scope.cancel()
     assert terms == sorted(terms)
+
+
+async def test_concurrent_transfers_neither_lose_nor_overdraw(autojump_clock: MockClock) -> None:
+    transfer = recipe("transfer")
+
+    async def pay(client: KV) -> None:
+        with suppress(ValueError):
+            await transfer(client, "accounts", "a", "b", 3)
+
+    async with expiring() as (members, kv), open_kv([members[0].address]) as other:
+        await kv.put("accounts", {"a": 10, "b": 0})
+        async with trio.open_nursery() as nursery:
+            for client in (kv, other) * 3:
+                nursery.start_soon(pay, client)
+        assert [each.val for each in await kv.history("accounts")] == [
+            {"a": 10 - paid, "b": paid} for paid in (0, 3, 6, 9)
+        ]
+
+
+async def test_a_stale_holder_cannot_write_after_its_successor(autojump_clock: MockClock) -> None:
+    update_fenced = recipe("update_fenced")
+    async with expiring() as (members, kv), open_kv([members[0].address]) as other:
+        paused = kv.lock("lock").acquisition()
+        stale = await paused.acquire()
+        for count in (1, 2):
+            assert await update_fenced(kv, "count", stale, lambda val: (val or 0) + 1) == count
+        await other.delete("lock")  # as an expiry does
+        async with other.lock("lock") as held:
+            assert await update_fenced(other, "count", held, lambda val: val) == 2
+            assert not stale.lost  # it has not noticed yet
+            with pytest.raises(paxoskv.LeaseLost, match="the lock 'lock' was lost"):
+                await update_fenced(kv, "count", stale, lambda _: "stale")
+            assert (await kv.get("count")).val["val"] == 2
+        paused.abandon()
 
 
 async def test_nobody_goes_on_before_all_have_come(autojump_clock: MockClock) -> None:
