@@ -176,7 +176,7 @@ class Phases:
         """
         assert self.prepared is not None
         for number, reply in replies.items():
-            self.on_reply(number, reply)
+            self.hear(number, reply)
         promises = {k: reply.voted for k, reply in replies.items() if isinstance(reply, Promise)}
         votes = {ids[number]: vote for number, vote in promises.items()}
         quorum = quorums.reached(votes)
@@ -218,7 +218,7 @@ class Phases:
             self._proposal = prepared.bound or own
         return Accept(self._instance, prepared.ballot, self._proposal)
 
-    def on_reply(self, number: int, reply: Reply) -> None:
+    def hear(self, number: int, reply: Reply) -> None:
         """Record a reply as soon as it arrives, because the phase may be cancelled."""
         if isinstance(reply, Voted):
             self._votes.add(number)
@@ -238,7 +238,7 @@ class Phases:
         assert self.prepared is not None
         assert self._proposal is not None
         for number, reply in replies.items():
-            self.on_reply(number, reply)
+            self.hear(number, reply)
         chosen = quorums.reached([ids[number] for number in self._votes])
         phase = _phase(self.prepared.ballot, replies)
         return Accepted(*phase, self._proposal, frozenset(self._votes), chosen)
@@ -401,7 +401,7 @@ class ManualProposer:
             response = await self._cluster.ask(links[number], [request], epoch)
             if isinstance(reply := response.last_reply, Reply):
                 replies[number] = reply
-                self._phases.on_reply(number, reply)
+                self._phases.hear(number, reply)
 
         with self._with_timeout():
             async with trio.open_nursery() as nursery:
