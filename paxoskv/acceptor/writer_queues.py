@@ -2,8 +2,8 @@
 
 Clients that queue do not duel, and each learns from the acceptor what its predecessor has written.
 A turn ends when its holder passes it on, or after the time that the holder has asked for. So a
-queue always moves, and its clients need no timers. If it moves only because turns expire, they are
-all released. Queueing only reduces contention: no safety rule depends on it.
+queue always moves. If it moves only because turns expire, all its clients are released. Queueing
+only reduces contention: no safety rule depends on it.
 """
 
 from __future__ import annotations
@@ -49,9 +49,10 @@ class WriterQueue:
         """Return whether a client other than this one has the turn."""
         return self.holder != client and trio.current_time() < self.expires
 
-    def join(self, client: bytes, seconds: float) -> Waiter:
-        """Append a client to the queue, for a turn of this length."""
+    def join(self, client: bytes, seconds: float, *, urgent: bool) -> Waiter:
+        """Add a client at the end of the queue, or if ``urgent`` at its head."""
         waiter = self.waiters[client] = Waiter(self, client, seconds)
+        self.waiters.move_to_end(client, last=not urgent)
         self._wake_head()
         return waiter
 
@@ -119,12 +120,11 @@ class Waiter:
         completed = False
         try:
             await self.at_head.wait()  # only the head of the queue needs a timer
-            with trio.move_on_at(queue.expires):
-                await self.granted.wait()
-            if not self.granted.is_set():
-                head = next(iter(queue.waiters.values()))
-                assert head is self, "every earlier waiter has left or had its turn"
-                queue.expire()
+            while not self.granted.is_set():  # an urgent client may get the next turn instead
+                with trio.move_on_at(queue.expires):
+                    await self.granted.wait()
+                if not self.granted.is_set() and trio.current_time() >= queue.expires:
+                    queue.expire()
             completed = True
         finally:
             if not self.granted.is_set():
@@ -164,7 +164,7 @@ class WriterQueues:
             return None
         if len(queue.waiters) >= MAX_QUEUED_WRITERS:
             return None
-        return queue.join(client, seconds)
+        return queue.join(client, seconds, urgent=turn.urgent)
 
     def pass_turn(self, key: str, client: bytes) -> None:
         """Give the turn of a client to the next one. If the client still waits, remove it."""

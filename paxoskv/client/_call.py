@@ -9,7 +9,7 @@ from typing import Any, Final
 import trio
 
 from ..errors import Unavailable
-from ..limits import LATE
+from ..limits import LATE, MAX_ROUND_CALLS
 from ..links.cluster import Cluster
 from ..paxos.appender import Appender
 from ..paxos.ballots import Ballots
@@ -103,13 +103,16 @@ class Call(BatchedCall):
         self.request = None
         return trio.lowlevel.Abort.SUCCEEDED
 
-    def timed_out(self, cluster: Cluster, timeout: float, round_trip: float) -> Unavailable:
+    def timed_out(
+        self, cluster: Cluster, timeout: float, round_trip: float, backlog: int
+    ) -> Unavailable:
         """Return the error for a missed deadline. It says what the call was waiting for.
 
         Args:
             cluster: the acceptors.
             timeout: how long the call could take, in seconds.
             round_trip: how long a quorum takes to respond, in seconds.
+            backlog: how many calls of the client wait for a round.
         """
         text = f"{self.what}: not done within {timeout:g} s: "
         if not cluster.links:
@@ -122,6 +125,8 @@ class Call(BatchedCall):
             return self.unavailable(text + cluster.explain(replied))
         if timeout < _USUAL_ROUNDS * round_trip:
             text += f"that is too short for round trips of {1000 * round_trip:.0f} ms"
+        elif backlog > MAX_ROUND_CALLS:
+            text += f"this client has a backlog of {backlog} calls"
         else:
             text += "other proposers kept overtaking it"
         absent = cluster.absent(replied)

@@ -470,7 +470,9 @@ class Rounds:
     def _time_out(self, call: Call) -> None:
         for round_ in self._open:
             round_.part(call)  # only a state machine can say who replied, and what may be chosen
-        self._end(call, Error(call.timed_out(self._cluster, self._timeout, self.round_trip)))
+        round_trip = max(self.round_trip, self._latency)
+        error = call.timed_out(self._cluster, self._timeout, round_trip, len(self._ready))
+        self._end(call, Error(error))
 
     def _mark_slow_acceptors(self, round_: _OpenRound) -> None:
         """Stop relying on the acceptors that have not responded within the grace period."""

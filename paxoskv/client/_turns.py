@@ -7,6 +7,7 @@ writes without one, and at worst has to duel.
 from __future__ import annotations
 
 from collections import OrderedDict
+from enum import Enum
 from typing import Final, NamedTuple, TypeVar
 from zlib import crc32
 
@@ -43,6 +44,20 @@ _PROBE_BACKOFF: Final = 4
 
 _WAIT_MARGIN: Final = 1.5
 """A wait for a turn is normal until it has lasted so many times as long as the previous one."""
+
+
+class Patience(Enum):
+    """How a write waits for its turn.
+
+    Attributes:
+        FULL: until shortly before its call times out.
+        BRIEF: for ``TURN_TIMEOUT``, because its caller waits for less than a call's timeout.
+        URGENT: at the head of the queue, and for about one turn, because a lease depends on it.
+    """
+
+    FULL = "full"
+    BRIEF = "brief"
+    URGENT = "urgent"
 
 
 class WriteTurn(NamedTuple):
@@ -167,13 +182,17 @@ class Turns:
         """For how many seconds this client needs a turn."""
         return min(max(TURN_ROUND_TRIPS * self._rounds.round_trip, TURN_TIME), MAX_TURN_TIME)
 
-    async def take(self, key: str, deadline: float, needed_by: float) -> WriteTurn | None:
+    @property
+    def _is_distant(self) -> bool:
+        return self._turn_time > TURN_TIME
+
+    async def take(self, key: str, deadline: float, patience: Patience) -> WriteTurn | None:
         """Wait for the turn to write a :attr:`contended` key, or until it is time to write without.
 
         Args:
             key: the key.
             deadline: when the call times out, on trio's clock.
-            needed_by: when the write should be done, if that is earlier.
+            patience: how to wait.
 
         Returns:
             The turn, even if the wait has timed out. None if the key is no longer contended, so
@@ -188,13 +207,19 @@ class Turns:
             return kept
         before = self._cache.known(key)
         probe_delay = 0.0
-        # Time is left for a write without a turn, which may have to duel.
-        last_moment = min(deadline, needed_by) - max(turn_time, TURN_TIMEOUT)
-        with trio.CancelScope() as patience:
+        at_least, margin = now + TURN_TIMEOUT, max(turn_time, TURN_TIMEOUT)
+        at_most = {
+            Patience.FULL: max(deadline - margin, at_least),  # leaves time to write without a turn
+            Patience.BRIEF: at_least,
+            Patience.URGENT: now + margin,
+        }[patience]
+        millis = round(1000 * turn_time) if turn_time > TURN_TIME else 0
+        request = Turn(key, millis, urgent=patience is Patience.URGENT)
+        with trio.CancelScope() as waiting:
             while self._enabled and (coordinator := self._coordinator(key)):
-                until = last_moment if coordinator.protocol >= PROTOCOL_8 else now
-                patience.deadline = min(max(until, now + TURN_TIMEOUT), deadline)
-                if await self._wait_in_queue(key, coordinator, probe_delay):
+                until = at_most if coordinator.protocol >= PROTOCOL_8 else at_least
+                waiting.deadline = min(until, deadline)
+                if await self._wait_in_queue(request, coordinator, probe_delay):
                     break
                 # If a coordinator is killed, its whole queue moves at once. Simultaneous probes
                 # would make the next one seem slow too, so each waiter delays its own differently.
@@ -205,23 +230,22 @@ class Turns:
             self.mark_contended(key)
         return turn
 
-    async def _wait_in_queue(self, key: str, coordinator: Link, probe_delay: float) -> bool:
+    async def _wait_in_queue(self, turn: Turn, coordinator: Link, probe_delay: float) -> bool:
         """Wait until the coordinator grants the turn, or seems to have failed.
 
         A client that gets no turn leaves the queue, also if this is cancelled. Otherwise everybody
         behind it would have to wait for its turn to time out.
 
         Args:
-            key: the key.
-            coordinator: its coordinator.
+            turn: the request.
+            coordinator: the coordinator of its key.
             probe_delay: by how many seconds to postpone the first check of the coordinator.
 
         Returns:
             Whether the turn was granted. If not, another acceptor may be the coordinator by now.
         """
+        key = turn.key
         self._granted_by.pop(key, None)
-        seconds = self._turn_time
-        turn = Turn(key, round(1000 * seconds) if seconds > TURN_TIME else 0)
         frame = self._cluster.frame([to_array(turn, self._cluster.me)])
         request = coordinator.ask(frame, waits=True)
         scope = trio.CancelScope()
@@ -298,8 +322,8 @@ class Turns:
         """
         if turn is not None and (written is None or self._has_time_left(turn)):
             _put_last(self._kept, key, turn)
-            if written is not None:
-                self._nursery.start_soon(self._pass_if_unused, key, written)
+            if written is not None or self._is_distant:  # a nearby client's turn soon expires
+                self._nursery.start_soon(self._pass_if_unused, key, turn, written)
         elif written is not None and (turn is not None or key in self.contended):
             self._pass(key, written)
 
@@ -308,20 +332,24 @@ class Turns:
         rounds = self._rounds
         is_extended = rounds.fast_path and rounds.count < turn.rounds_before + TURN_ROUNDS
         seconds = MAX_TURN_SLICE if is_extended else TURN_SLICE
-        if self._turn_time > TURN_TIME:  # the client is distant
+        if self._is_distant:
             seconds = SLICE_ROUND_TRIPS * rounds.round_trip
         return trio.current_time() < turn.began + seconds
 
     @trio.lowlevel.enable_ki_protection
-    async def _pass_if_unused(self, key: str, written: Known) -> None:
+    async def _pass_if_unused(self, key: str, turn: WriteTurn, written: Known | None) -> None:
         """Pass the turn on, unless a call of this client is writing the key again.
 
-        As a new task, this runs after the caller has had the chance to make its next call.
+        As a new task, this runs after the caller has had the chance to make its next call. If that
+        caller has written nothing, it also gets the time for a read.
         """
-        if key not in self._locks and self._kept.pop(key, None) is not None:
+        if written is None:
+            await trio.sleep(SLICE_ROUND_TRIPS * self._rounds.round_trip)
+        if key not in self._locks and self._kept.get(key) is turn:
+            del self._kept[key]
             self._pass(key, written)
 
-    def _pass(self, key: str, written: Known) -> None:
+    def _pass(self, key: str, written: Known | None) -> None:
         """Pass the turn on, with a Commit from which the next writer learns the latest version."""
         coordinator = self._granted_by.pop(key, None) or self._coordinator(key)
         if coordinator is not None:

@@ -7,7 +7,6 @@ the calls to the acceptors. A call ends there with ``CONFIRMED`` (all replies we
 
 from __future__ import annotations
 
-import math
 from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import asynccontextmanager
 from enum import Enum
@@ -54,6 +53,7 @@ from ..wire.tls import ClientHandshake
 from ._call import CONFIRMED, UNFINISHED, Call, CallStatus
 from ._rounds import Rounds
 from ._turns import KeyLocks, Turns, WriteTurn
+from ._turns import Patience as Patience
 from ._version_cache import VersionCache
 from ._watching import ClientWatches
 
@@ -225,7 +225,7 @@ class Client:
             raise self.rounds.too_late(f"{name} {key!r}", what)
 
     async def _wait_for_turn(
-        self, name: str, key: str, deadline: float, needed_by: float = math.inf
+        self, name: str, key: str, deadline: float, patience: Patience = Patience.FULL
     ) -> WriteTurn | None:
         """Wait for the write turn on a :attr:`~.Turns.contended` key: see :meth:`.Turns.take`.
 
@@ -235,7 +235,7 @@ class Client:
         Raises:
             Unavailable: the deadline has passed. This attempt has written nothing.
         """
-        turn = await self._turns.take(key, deadline, needed_by)
+        turn = await self._turns.take(key, deadline, patience)
         if turn is not _NO_TURN and turn.began >= deadline:
             what = "its turn among the clients that write the key"
             raise self.rounds.too_late(f"{name} {key!r}", what)
@@ -515,7 +515,7 @@ class Client:
         compute: Compute,
         *,
         blind: bool = False,
-        needed_by: float = math.inf,
+        patience: Patience = Patience.FULL,
     ) -> Known | None:
         """Write the version after the latest, with a value computed from the latest (rule R7).
 
@@ -526,8 +526,7 @@ class Client:
                 If it returns ``NOTHING`` or raises for a cached version, which may be stale, the
                 call looks up the latest version and retries.
             blind: whether the value is independent of the latest version.
-            needed_by: when the write should be done, on trio's clock. A call that waits for a turn
-                writes without one rather than miss that.
+            patience: how to wait for a write turn.
 
         Returns:
             What was written; None: ``compute`` has returned ``NOTHING``.
@@ -536,7 +535,7 @@ class Client:
         if not self._key_locks.try_acquire(key):
             await self._wait_for_key_lock(name, key, deadline)
         try:
-            return await self._append(name, key, compute, deadline, needed_by, blind=blind)
+            return await self._append(name, key, compute, deadline, patience, blind=blind)
         finally:
             self._key_locks.release(key)
 
@@ -546,7 +545,7 @@ class Client:
         key: str,
         compute: Compute,
         deadline: float,
-        needed_by: float,
+        patience: Patience,
         *,
         blind: bool,
     ) -> Known | None:
@@ -557,7 +556,7 @@ class Client:
         while True:
             turn: WriteTurn | None = _NO_TURN
             if key in self._turns.contended:
-                turn = await self._wait_for_turn(name, key, deadline, needed_by)
+                turn = await self._wait_for_turn(name, key, deadline, patience)
             cached = self._version_cache.known(key)
             if known is None or (cached is not None and cached[VERSION] > known[VERSION]):
                 known = cached
@@ -570,6 +569,7 @@ class Client:
                     value = await value
             except Exception:
                 if verified:
+                    self._turns.end(key, turn, written=None)
                     raise
                 value = NOTHING
             if value is NOTHING:

@@ -248,10 +248,9 @@ class Acquisition(ABC):
     # --- called by the agent -------------------------------------------------------------
 
     @property
-    def seconds_left(self) -> float:
-        """How long the lease of its running block lasts; infinite if there is none to renew."""
-        left = self._until - leases.now()
-        return left if self.state is AcquisitionState.HOLDING and left > 0 else math.inf
+    def is_patient(self) -> bool:
+        """Whether it would wait for as long as a call may take."""
+        return True
 
     @property
     def wants_lease(self) -> bool:

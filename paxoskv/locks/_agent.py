@@ -8,7 +8,6 @@ closes.
 
 from __future__ import annotations
 
-import math
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Callable, Hashable
 from contextlib import asynccontextmanager
@@ -18,7 +17,7 @@ from typing import Any, Final, Generic, TypeVar
 import trio
 
 from .._base.tasks import background_nursery
-from ..client.client import NOTHING, Client, Computed
+from ..client.client import NOTHING, Client, Computed, Patience
 from ..errors import PaxosKVError, Unavailable
 from ..paxos.messages import NO_TOP
 from ..paxos.operation import VALUE, VERSION, Known
@@ -186,12 +185,9 @@ class Agent(BaseAgent[AcquisitionT]):
                 await self._wait_for_change()
 
     async def _write(self, waiters: list[AcquisitionT]) -> None:
-        # A renewal must not wait in the writer queue until its lease has run out.
-        left = min([each.seconds_left for each in self.acquisitions], default=math.inf)
-        needed_by = trio.current_time() + left / 2
         try:
             written = await self._client.append(
-                self._name, self._key, self._compute, needed_by=needed_by
+                self._name, self._key, self._compute, patience=self._patience()
             )
         except Unavailable as error:
             if error.maybe is not None:
@@ -204,6 +200,14 @@ class Agent(BaseAgent[AcquisitionT]):
             self._client.rounds.flush_commits()
         for each in self._ending:
             self._remove(each, revoked=not each.freed)
+
+    def _patience(self) -> Patience:
+        """Return how the next write waits if other clients write the key too."""
+        if any(each.state is not AcquisitionState.WAITING for each in self.acquisitions):
+            return Patience.URGENT  # it renews or cleans up
+        if all(each.is_patient for each in self.acquisitions):
+            return Patience.FULL
+        return Patience.BRIEF
 
     def _mark_freed(self) -> None:
         for each in self._freeing:

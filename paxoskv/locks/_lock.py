@@ -79,6 +79,10 @@ class Contender(Acquisition):
         """Whether it waits in the queue if others are ahead of it."""
         return not self.overdue
 
+    @property
+    def is_patient(self) -> bool:
+        return not self.overdue and self.wait >= self._manager.client.timeout
+
     def refuse(self) -> None:
         """Learn that others have the lock. It is not queued, and no write can still queue it."""
         self.fail(LockTimeout(self._name, self.wait))

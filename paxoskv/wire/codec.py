@@ -1,7 +1,7 @@
 """Converts between messages and their arrays, by the tables of :mod:`.messages`.
 
-Most arrays list the fields of their message in order. The requests that are spelled out here do
-not: they are relative to their sender (:mod:`paxoskv.paxos.requests`), or vary in length.
+Most arrays list the fields of their message in order. The four requests that are spelled out here
+do not, because they are relative to their sender (:mod:`paxoskv.paxos.requests`).
 """
 
 from __future__ import annotations
@@ -21,11 +21,10 @@ from ..paxos.messages import (
     Prepare,
     Proposal,
     ProposalId,
-    Scan,
 )
 from ..paxos.requests import ACCEPT, COMMIT, FIND, KIND, PREPARE, SCAN, Array
 from .fields import Record, shown
-from .messages import PROTOCOL_7, PROTOCOL_8, REPLIES, REQUESTS, TURN, AnyReply, AnyRequest, Turn
+from .messages import PROTOCOL_7, PROTOCOL_8, REPLIES, REQUESTS, TURN, AnyReply, AnyRequest
 
 _REQUESTS: Final = {kind: each.record for kind, each in REQUESTS.items()}
 _BY_CLASS: Final = {
@@ -48,12 +47,11 @@ def to_array(request: AnyRequest, sender: bytes) -> Array:
         case Commit((key, ver), (owner, serial), proposal):
             commit = COMMIT, key, ver, None if owner == sender else owner, serial
             return commit if proposal is None else (*commit, proposal.value)
-        case Scan(prefix, after, live):
-            return (SCAN, prefix, after, True) if live else (SCAN, prefix, after)
-        case Turn(key, 0):
-            return TURN, key
     kind, record = _BY_CLASS[type(request)]
-    return kind, *record.write(request)
+    items = record.write(request)
+    while items and record.items[len(items) - 1].is_trailing and not items[-1]:
+        items.pop()  # earlier protocols do not have it
+    return kind, *items
 
 
 def to_request(array: Array, sender: bytes) -> AnyRequest:
@@ -73,11 +71,8 @@ def to_request(array: Array, sender: bytes) -> AnyRequest:
     if kind == PREPARE:
         _, key, ver, n = array
         return Prepare(Instance(key, ver), Ballot(n, sender))
-    if kind == SCAN:
-        return Scan(*array[1:])
-    if kind == TURN:
-        return Turn(*array[1:])
-    request: AnyRequest = _REQUESTS[kind].take(iter(array[1:]))
+    record, values = _REQUESTS[kind], array[1:]
+    request: AnyRequest = record.build(*values) if record.is_flat else record.take(iter(values))
     return request
 
 
@@ -130,6 +125,6 @@ def _record_of(array: Any, table: Mapping[int, Record]) -> Record:
         raise ProtocolError(f"there is no message of kind {shown(kind)} here")
     record = table[kind]
     absent = 1 + len(record.items) - len(array)
-    if absent and not (absent == 1 and record.items[-1].is_trailing):
+    if absent and (absent < 0 or not record.items[-absent].is_trailing):
         raise ProtocolError(f"a message of kind {kind} does not have {len(array)} fields here")
     return record

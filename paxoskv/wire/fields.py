@@ -40,6 +40,7 @@ class Record:
     Attributes:
         build: the argument.
         items: the items of all fields, including those of records within this one.
+        is_flat: whether each field is one item.
         is_plain: whether the tuple is written as it is.
     """
 
@@ -48,8 +49,8 @@ class Record:
         self.items: list[Item] = []
         for field in fields:
             self.items += field.items if isinstance(field, Record) else [field]
-        self._is_flat = all(isinstance(field, Item) for field in fields)
-        self.is_plain = self._is_flat and not any(item.write for item in self.items)
+        self.is_flat = all(isinstance(field, Item) for field in fields)
+        self.is_plain = self.is_flat and not any(item.write for item in self.items)
         self._fields = fields
         self._readers = [item.read for item in self.items]
         self._takers = [field.take if isinstance(field, Record) else next for field in fields]
@@ -57,7 +58,7 @@ class Record:
     def read(self, items: Iterable[Any]) -> Any:
         """Validate the items of a whole array, and return the tuple. The caller counts them."""
         values = map(call, self._readers, items)
-        return self.build(*values) if self._is_flat else self.take(values)
+        return self.build(*values) if self.is_flat else self.take(values)
 
     def validate(self, items: Iterable[Any]) -> Iterator[Any]:
         """Yield the value of each item. The caller counts them."""
@@ -111,7 +112,7 @@ def optional(field: Item) -> Item:
 
 
 def trailing(field: Item) -> Item:
-    """Return a field that may be absent. It must be the last one of a request."""
+    """Return a field that may be absent, and is then 0 or false. Only such fields may follow it."""
     return field._replace(is_trailing=True)
 
 

@@ -38,7 +38,8 @@ PROTOCOL_7: Final = 7
 """The version that added token bases, live scans, the change log, Unanimous and Reclaim."""
 
 PROTOCOL_8: Final = 8
-"""The version in which a client chooses the length of its turn, and a stalled queue is released."""
+"""The version in which a client chooses the length and the urgency of its turn, and a stalled
+queue is released."""
 
 
 # --- Write turns ----------------------------------------------------------------------
@@ -51,10 +52,12 @@ class Turn(NamedTuple):
     come earlier, and a client may write the key without a turn.
 
     ``millis``: for how many milliseconds the client needs the turn; 0: for ``TURN_TIME``.
+    ``urgent``: the client goes to the head of the queue, to renew or release a lease.
     """
 
     key: str
     millis: int = 0
+    urgent: bool = False
 
 
 class Pass(NamedTuple):
@@ -236,7 +239,6 @@ TOP: Final = between(NO_TOP, limits.MAX_VERSION)
 N: Final = between(0, limits.MAX_BALLOT)  # the number of a ballot
 SERIAL: Final = between(1, limits.MAX_BALLOT)
 NUMBER: Final = between(0, limits.MAX_NUMBER)
-MILLIS: Final = between(1, limits.MAX_NUMBER)
 COUNT: Final = between(0, limits.MAX_STORE_BYTES)
 RELEASE: Final = Item(lambda item: text(item, limits.MAX_REASON_LENGTH))
 INCARNATION: Final = Item(lambda item: item if item == b"" else identifier(item))
@@ -377,6 +379,7 @@ def _answers_follow(reply: AnyReply, follow: Follow) -> bool:
 
 
 _NOTED: Final = _any(paxos.Noted)
+_TURN_OPTIONS: Final = trailing(NUMBER), trailing(BOOL)  # from protocol 8 on
 _OWN_ID: Final = optional(ID), SERIAL  # of a proposal; null stands for the sender
 
 # fmt: off
@@ -391,7 +394,7 @@ _request(FETCH,   paxos.Fetch,   [_page(PAIR, least=1)],                SYNC | D
 _request(DROP,    paxos.Drop,    [INSTANCE],                            SYNC | IMPLICIT | JOURNAL)
 
 STATUS    = _request(6,  Status,    [],                          SYNC | DEFER,     _any(State))
-TURN      = _request(7,  Turn,      [KEY, trailing(MILLIS)],     DEFER,            _answers_turn)
+TURN      = _request(7,  Turn,      [KEY, *_TURN_OPTIONS],       DEFER,            _answers_turn)
 PASS      = _request(8,  Pass,      [KEY],                       IMPLICIT,         _NOTED)
 WATCH     = _request(9,  Watch,     [KEY, TOP],                  DEFER,            _answers_watch)
 FORGET    = _request(10, Forget,    [NUMBER],                    DEFER | IMPLICIT, _NOTED)

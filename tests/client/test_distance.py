@@ -16,7 +16,7 @@ import trio
 from trio.testing import MockClock
 
 from paxoskv import KV, Unavailable, open_kv
-from paxoskv.limits import MAX_TURN_TIME, TURN_TIME, TURN_TIMEOUT
+from paxoskv.limits import MAX_OPEN_ROUNDS, MAX_ROUND_CALLS, MAX_TURN_TIME, TURN_TIME, TURN_TIMEOUT
 from paxoskv.wire.messages import TURN, Pass, Turn
 from tests.jobs.expiring import expiring
 
@@ -87,6 +87,7 @@ async def test_a_distant_writer_gets_its_turn_beside_a_nearby_one(
         assert longest < 3.5
 
 
+@pytest.mark.cpu(4)
 async def test_r6_no_writer_outruns_a_distant_reader(autojump_clock: MockClock) -> None:
     async def scan() -> object:
         (entry,) = [entry async for entry in far.scan("f")]
@@ -155,6 +156,63 @@ async def test_a_client_stays_in_a_queue_that_moves_while_its_call_has_time(
             assert trio.current_time() - began == pytest.approx(wait, abs=0.1)
 
 
+async def test_a_renewal_gets_the_next_turn_and_the_queue_goes_on(
+    autojump_clock: MockClock,
+) -> None:
+    async with network(1) as (coordinator,), trio.open_nursery() as nursery:
+        order = []
+
+        async def enter(name: str, *, urgent: bool) -> None:
+            await coordinator.ask(Turn("foo", urgent=urgent), client=name.encode() * 16)
+            order.append((name, round(trio.current_time() / TURN_TIME)))
+
+        for name in "abcU":
+            nursery.start_soon(partial(enter, name, urgent=name == "U"))
+            await trio.sleep(ROUND_TRIP)
+        await trio.sleep(5 * TURN_TIME)
+        assert order == [("a", 0), ("U", 1), ("b", 2), ("c", 3)]
+
+
+async def test_a_lock_with_a_short_wait_does_not_stay_in_a_long_queue(
+    autojump_clock: MockClock,
+) -> None:
+    async with expiring() as (members, kv), slow_queue(coordinator_of(members, "foo")):
+        await kv.put("foo", None)  # the votes say that others wait
+        await kv.delete("foo")
+        with trio.fail_after(2 * TURN_TIMEOUT + 0.1):
+            async with kv.lock("foo", wait=0):
+                pass
+
+
+async def test_a_distant_client_passes_on_a_turn_that_it_does_not_use(
+    autojump_clock: MockClock,
+) -> None:
+    async with network() as members, clients(members, [0.1]) as (kv,):
+        coordinator = coordinator_of(members, "foo")
+        await kv.put("foo", 0)
+        await coordinator.ask(Turn("foo", 300))
+        await kv.put("foo", 1)  # the votes say that another client has the turn
+        await kv.set("foo", 1, 1)  # it takes a turn, and finds the version in its cache
+        with trio.fail_after(0.5):
+            await coordinator.ask(Turn("foo"))
+
+
+async def test_a_timeout_in_a_backlog_says_so(autojump_clock: MockClock) -> None:
+    async def get() -> None:
+        try:
+            await kv.get("foo")
+        except Unavailable as error:
+            reasons.add(error.reason)
+
+    reasons: set[str] = set()
+    async with network() as members, clients(members, [0], timeout=0.1) as (kv,):
+        await kv.get("foo")
+        for member in members:
+            member.delay = 0.015
+        await together(*[get] * 8 * MAX_OPEN_ROUNDS * MAX_ROUND_CALLS)
+    assert "this client has a backlog" in reasons.pop()
+
+
 async def test_a_renewal_does_not_wait_for_a_queue_that_outlasts_its_lease(
     autojump_clock: MockClock,
 ) -> None:
@@ -165,6 +223,7 @@ async def test_a_renewal_does_not_wait_for_a_queue_that_outlasts_its_lease(
     ):
         await trio.sleep(6)
         assert not held.lost
+        assert [TURN, "foo", 0, True] in coordinator_of(members, "foo").requests
 
 
 @pytest.mark.parametrize(("millis", "cost"), [(1, TURN_TIME), (700, 0.7), (10**9, MAX_TURN_TIME)])

@@ -42,6 +42,7 @@ REQUESTS = [
     (w.Status(), "8106"),
     (w.Turn(key="foo"), "820763666f6f"),
     (w.Turn(key="foo", millis=300), "830763666f6f19012c"),  # from protocol 8 on
+    (w.Turn(key="foo", urgent=True), "840763666f6f00f5"),
     (w.Pass(key="foo"), "820863666f6f"),
     (w.Watch(key="foo", known=m.NO_TOP), "830963666f6f20"),
     (w.Forget(number=11), "820a0b"),

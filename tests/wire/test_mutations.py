@@ -18,7 +18,7 @@ from paxoskv.errors import ProtocolError
 from paxoskv.paxos.messages import NO_TOP
 from paxoskv.paxos.requests import ACCEPT, COMMIT, FIND, SCAN
 from paxoskv.wire.codec import read_reply, read_request, reply_array, to_array
-from paxoskv.wire.messages import AnyReply, AnyRequest
+from paxoskv.wire.messages import TURN, AnyReply, AnyRequest
 
 from .examples import ME, OTHER, REPLIES, REQUESTS
 
@@ -55,7 +55,9 @@ def shortest(array: list[Any]) -> list[Any]:
         array[owner] = None
     if array[0] == FIND:
         array[3] = NO_TOP
-    return array[:3] if array[0] == SCAN and array[3:] == [False] else array
+    while len(array) > {SCAN: 3, TURN: 2}.get(array[0], len(array)) and not array[-1]:
+        array.pop()
+    return array
 
 
 def check(examples: list[str], read: Callable[[Any], Any], agree: Callable[..., None]) -> None:
