@@ -82,8 +82,8 @@ class BaseMirror(Mapping[str, Any]):
     def age(self) -> float:
         """Seconds since the mirror was last known to be up to date; infinite until it is loaded.
 
-        It stays below 2 while a quorum responds promptly. It grows during an outage, until the
-        mirror has caught up, and after the mirror is closed.
+        It stays below 2 while a quorum responds promptly. It grows during an outage or a burst of
+        changes, until the mirror has caught up, and after the mirror is closed.
         """
         return leases.now() - self._replica().confirmed
 

@@ -18,6 +18,7 @@ delivered and its key untracked, and then an older lookup would resurrect the ke
 
 from __future__ import annotations
 
+import math
 from collections import OrderedDict
 from functools import partial
 from itertools import islice
@@ -25,11 +26,13 @@ from typing import Final, TypeAlias
 
 import trio
 
+from .. import leases
 from .._base.tasks import map_concurrently
 from ..errors import PaxosKVError, ProtocolError
-from ..limits import MAX_PAGE_KEYS
+from ..limits import MAX_PAGE_BYTES, MAX_PAGE_KEYS
 from ..paxos.messages import NO_TOP, AcceptorId
 from ..paxos.operation import Latest
+from ..wire.messages import Changes
 from ._waits import FeedWait
 from .client import Client
 
@@ -73,6 +76,7 @@ class ClientPrefixWatch:
         self._feeds_first = False  # whether to ask for changes before the next page of keys
         self._feeds = FeedWait(client.cluster, prefix)
         self._complete: set[AcceptorId] = set()  # the feeds without a gap since the last scan began
+        self._behind_until = -math.inf  # when the latest full page of a feed was delivered
         # Undelivered versions from the feeds or a page, in order, and the keys that need a lookup.
         self._pending: OrderedDict[str, _Found | None] = OrderedDict()
         self._to_look_up: OrderedDict[str, None] = OrderedDict()
@@ -109,6 +113,10 @@ class ClientPrefixWatch:
     def is_complete(self) -> bool:
         """Whether all that a scan has found was returned, and no gap since calls for another."""
         return not self._scanning and self._client.cluster.quorums.reached(self._complete)
+
+    def has_kept_up(self, since: float) -> bool:
+        """Return whether no feed had a backlog since a time on the clock of ``leases.now``."""
+        return self._behind_until < since
 
     def _take_pending(self) -> list[tuple[str, _Found]]:
         """Return the new versions among the pending keys, up to the first that needs a lookup."""
@@ -152,7 +160,10 @@ class ClientPrefixWatch:
     async def _follow(self) -> None:
         """Wait until the feeds report changes or gaps, and start a scan if one is needed."""
         self._pending, self._to_look_up = OrderedDict(), OrderedDict()  # empty, but perhaps large
+        self._behind_until = min(self._behind_until, leases.now())
         changes = await self._client.watching.changes(self._feeds, self._name)
+        if any(map(_is_full, changes.values())):
+            self._behind_until = math.inf
         for acceptor, (_, _, items) in changes.items():
             if items is None:
                 self._complete.discard(acceptor)
@@ -223,3 +234,10 @@ class ClientPrefixWatch:
             if latest is not None:
                 self._add_pending(key, latest)
         del self._to_look_up[key]
+
+
+def _is_full(changes: Changes) -> bool:
+    """Return whether a page of a feed has reached a limit, so that more changes may be waiting."""
+    items = changes.items or ()
+    size = sum(len(proposal.value or b"") for _, _, proposal in items)
+    return len(items) >= MAX_PAGE_KEYS or size >= MAX_PAGE_BYTES

@@ -216,7 +216,7 @@ class Replica:
                 answered = True
             # Meanwhile the feeds of those acceptors report any changes or gaps from before.
             await trio.sleep(MIRROR_CHECK_INTERVAL / 2)
-            if answered and self.loaded and following.is_complete:
+            if answered and self.loaded and following.is_complete and following.has_kept_up(asked):
                 self.confirmed = asked
                 if self._failure is not None:
                     self._failure = None

@@ -101,6 +101,31 @@ async def test_it_outlasts_an_outage_and_tells_its_age(
             assert mirror == {"new": 2}
 
 
+@pytest.mark.parametrize("limit", ["MAX_PAGE_KEYS", "MAX_PAGE_BYTES"])
+async def test_its_age_grows_while_it_works_off_a_backlog(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, limit: str
+) -> None:
+    for module in ("acceptor.watches", "client.following"):
+        monkeypatch.setattr(f"paxoskv.{module}.{limit}", 2, raising=False)
+    async with (
+        expiring() as (members, kv),
+        open_kv([members[0].address]) as distant,
+        distant.mirror("") as mirror,
+    ):
+        for member in members:
+            member.distances[distant._client.cluster.me] = 0.1
+        for number in range(30):
+            await kv.put(f"burst/{number}", 1)
+        await kv.put("last", 1)
+        written = trio.current_time()
+        while "last" not in mirror:
+            assert mirror.age >= trio.current_time() - written
+            await mirror.wait()
+        assert trio.current_time() > written + 3
+        await trio.sleep(3)
+        assert mirror.age < 2
+
+
 async def test_without_a_quorum_the_entry_fails(autojump_clock: MockClock) -> None:
     async with expiring() as (members, kv):
         await kv.put("foo", 1)
