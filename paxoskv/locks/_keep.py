@@ -73,7 +73,7 @@ class Keeper(Acquisition):
             self.previous, self._spec, self.subject = self._spec.value, spec, spec
             assert isinstance(old, KeepAgent)
             assert isinstance(self._agent, KeepAgent)
-            self._agent.inherit(old)
+            old.hand_over(self, self._agent)
             await self._wait_until_written(deadline, "will be changed later: the change")
 
     async def _wait_until_written(self, deadline: float, outcome: str) -> None:
@@ -98,15 +98,25 @@ class KeepAgent(Agent[Keeper]):
         self._spec = spec
         self._own: set[bytes | None] = set()  # its proposals that may be the latest value
         self._peers = Peers(spec.ttl)
+        self._changing: list[Keeper] = []
         # For the latest proposal: the keepers that get its lease, those whose value was
         # overwritten, and the error that the check raised.
         self._leasing: list[Keeper] = []
         self._replaced: list[Keeper] = []
         self._refusal: Exception | None = None
 
-    def inherit(self, other: KeepAgent) -> None:
-        """Take over what another agent has written, to delete it when the last block ends."""
-        self._own |= other._own
+    def hand_over(self, keeper: Keeper, other: KeepAgent) -> None:
+        """Record that a keeper has moved to another agent, which may then delete this value too."""
+        other._own |= self._own
+        self._changing = [*self._still_changing(), keeper]
+
+    def _still_changing(self) -> list[Keeper]:
+        """Return the keepers that have moved on, but rely on this value until theirs is written."""
+        return [
+            each
+            for each in self._changing
+            if each.wants_lease and each.previous == self._spec.value
+        ]
 
     def _has_work(self) -> bool:
         return any(each.due for each in self.acquisitions)
@@ -137,7 +147,7 @@ class KeepAgent(Agent[Keeper]):
             self._own.add(new)
             return new
         self._leasing = []
-        if any(not each.lost for each in holding):
+        if any(not each.lost for each in holding) or self._still_changing():
             return NOTHING
         if value in self._own:
             return self._peers.last_write()

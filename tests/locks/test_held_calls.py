@@ -108,6 +108,20 @@ async def test_a_block_that_ends_during_a_change_leaves_nothing(
         assert await kv.get("foo") is None
 
 
+@pytest.mark.parametrize("delay", [0, 0.0005])
+async def test_a_change_just_after_the_end_of_an_equal_block(
+    autojump_clock: MockClock, delay: float
+) -> None:
+    async with expiring() as (_, kv):
+        async with kv.keep("foo", "a") as held:
+            twin = kv.keep("foo", "a").acquisition()
+            await twin.acquire()
+            twin.abandon()
+            await trio.sleep(delay)
+            await held.set("b")
+        assert [each.val for each in await kv.history("foo")] == ["a", "a", "b", None]
+
+
 async def test_a_change_never_overwrites_another_value(autojump_clock: MockClock) -> None:
     async def change() -> None:
         async with kv.keep("foo", "a") as held:
