@@ -12,7 +12,7 @@ from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Callable, Hashable
 from contextlib import asynccontextmanager
 from copy import copy
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final, Generic, Self, TypeVar
 
 import trio
 
@@ -85,6 +85,9 @@ class BaseAgent(ABC, Generic[AcquisitionT]):
         if not self.acquisitions:
             self.done.set()
             self.stop()
+
+    def succeed(self, earlier: Self) -> None:
+        """Take over what the previous agent for this subject knew. That one is done."""
 
     def _remove(self, acquisition: AcquisitionT, *, revoked: bool = False) -> None:
         self.discard(acquisition)
@@ -253,7 +256,10 @@ class LeaseManager:
         self._used = True
         agent = self._agents.get(subject)
         if agent is None or agent.done.is_set():
-            agent = self._agents[subject] = new()
+            earlier, agent = agent, new()
+            if earlier is not None:
+                agent.succeed(earlier)
+            self._agents[subject] = agent
             self.nursery.start_soon(self._run, subject, agent)
         return agent
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, Self
 
 import trio
 
@@ -99,11 +99,22 @@ class KeepAgent(Agent[Keeper]):
         self._own: set[bytes | None] = set()  # its proposals that may be the latest value
         self._peers = Peers(spec.ttl)
         self._changing: list[Keeper] = []
+        self._lingering = trio.CancelScope()
         # For the latest proposal: the keepers that get its lease, those whose value was
         # overwritten, and the error that the check raised.
         self._leasing: list[Keeper] = []
         self._replaced: list[Keeper] = []
         self._refusal: Exception | None = None
+
+    async def run(self) -> None:
+        """Work, and then linger while there are peers: a later block must know them too."""
+        await super().run()
+        with self._lingering:
+            await trio.sleep(self._peers.seconds_left)
+
+    def succeed(self, earlier: Self) -> None:
+        self._own, self._peers = earlier._own, earlier._peers
+        earlier._lingering.cancel()
 
     def hand_over(self, keeper: Keeper, other: KeepAgent) -> None:
         """Record that a keeper has moved to another agent, which may then delete this value too."""
@@ -156,14 +167,13 @@ class KeepAgent(Agent[Keeper]):
 
     def _track_peers(self, equal: bytes | None) -> None:
         """Update the peers with the latest version. ``equal`` is its value; None: it differs."""
-        lease = lease_of(equal)
-        if self._base is None or equal is None or lease is None:
+        if self._base is None or equal is None:
             self._peers.clear()
             return
         writer = self._base[PROPOSER]
         if equal in self._own:
             self._peers.discard(writer)
-        elif writer != self._client.cluster.me or lease.until is None:  # not an earlier block's
+        elif writer != self._client.cluster.me:
             self._peers.add(writer, equal)
 
     def _check(self, value: bytes | None) -> Exception | None:

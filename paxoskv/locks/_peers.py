@@ -2,7 +2,8 @@
 
 Each of them takes the other's value for its own, and renews it. So whoever has written last must
 not delete it while a peer may still rely on it. A client learns of a peer by overwriting its value,
-and remembers it for one ttl; a live peer writes again long before that.
+and remembers it for one ttl, also from one block to the next; a live peer writes again long before
+that.
 
 A client that leaves says so by writing its peer's latest value once more, byte for byte. The peer
 finds its own value in another client's proposal, and forgets that client. A client with several
@@ -24,7 +25,7 @@ class _Seen(NamedTuple):
 
 
 class Peers:
-    """The peers of one agent.
+    """The peers of one agent, and of those that succeed it.
 
     Args:
         ttl: the ttl of the value, in seconds.
@@ -33,6 +34,12 @@ class Peers:
     def __init__(self, ttl: float) -> None:
         self._ttl = ttl
         self._seen: dict[bytes, _Seen] = {}  # by client id
+
+    @property
+    def seconds_left(self) -> float:
+        """How long it takes until all peers are forgotten."""
+        now = leases.now()
+        return max([now, *[seen.until for seen in self._seen.values()]]) - now
 
     def add(self, client: bytes, value: bytes) -> None:
         """Record the equal value that a client has written."""

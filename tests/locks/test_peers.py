@@ -57,3 +57,21 @@ async def test_a_dead_predecessor_is_forgotten_after_a_ttl(autojump_clock: MockC
         await kv.put("foo", 5, ttl=TTL)
         await keep(members[0].address, 0, TTL + 1)
         assert await kv.get("foo") is None
+
+
+@pytest.mark.parametrize("others", [1, 2])
+async def test_a_client_that_enters_again_remembers_its_peers(
+    autojump_clock: MockClock, others: int
+) -> None:
+    async with expiring() as (members, kv):
+        async with trio.open_nursery() as nursery:
+            for number in range(others):
+                nursery.start_soon(keep, members[0].address, number * 0.6, 1.5 + number / 10)
+            await trio.sleep(0.3)
+            for seconds in (0.5, 0.1, 0.1):
+                async with kv.keep("foo", 5, ttl=TTL):
+                    await trio.sleep(seconds)
+                await trio.sleep(0.01)
+            assert not any(each.deleted for each in await kv.history("foo"))
+        await trio.sleep(TTL + 1)
+        assert await kv.get("foo") is None
