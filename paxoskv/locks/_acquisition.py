@@ -93,7 +93,10 @@ class Acquisition(ABC):
         state: the current state.
         proposed: whether a write for it may have reached an acceptor, so that it needs a clean-up.
         freed: whether a write by this client has released it, or may have.
+        unlisted_waiters: whether others may wait for its release although no queue lists them.
     """
+
+    unlisted_waiters = False
 
     def __init__(
         self,

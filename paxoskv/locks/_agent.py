@@ -198,7 +198,7 @@ class Agent(BaseAgent[AcquisitionT]):
             raise
         self._mark_freed()
         self._apply_result(written or self._base, waiters)
-        if self._freeing and value_of(written) is not None:
+        if any(each.unlisted_waiters or value_of(written) is not None for each in self._freeing):
             # Send the commit now: waiters need it, and the process may exit right after releasing.
             self._client.rounds.flush_commits()
         for each in self._ending:

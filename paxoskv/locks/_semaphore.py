@@ -56,6 +56,8 @@ class PermitContender(Contender):
         arrived: when it began to wait, on trio's clock.
     """
 
+    unlisted_waiters = True
+
     def __init__(
         self, manager: LeaseManager, permits: Permits, ttl: float, wait: float, owner: str | None
     ) -> None:

@@ -50,6 +50,23 @@ async def test_n_work_at_a_time_and_no_more(autojump_clock: MockClock, n: int, d
     assert all(each == sorted({*each}) for each in tokens.values())
 
 
+async def test_a_waiter_learns_of_a_release_at_once(autojump_clock: MockClock) -> None:
+    async def hold_and_exit() -> None:
+        await hold(kv.semaphore("foo", 1), 1)
+        await trio.sleep(0.0001)
+        for member in members:  # as after `os._exit`, with which a forked worker ends
+            member.distances[kv._client.cluster.me] = 1000
+
+    async with (
+        expiring() as (members, kv),
+        open_kv([members[0].address]) as other,
+        trio.open_nursery() as nursery,
+    ):
+        nursery.start_soon(hold_and_exit)
+        await trio.sleep(0.2)
+        assert await hold(other.semaphore("foo", 1)) < 1.02
+
+
 async def test_a_dead_holder_frees_only_its_own_permit(autojump_clock: MockClock) -> None:
     async with expiring() as (_, kv):
         await kv.put("foo/0", [bytes(16)], ttl=3)
