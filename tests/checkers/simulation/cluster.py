@@ -17,6 +17,9 @@ from .network import Network
 
 PORT = 3331
 
+KEEP = [1], [1], [3], [8], [1, 3], [2, 8]
+"""For a run, the numbers of versions that a member may keep. Few make compaction frequent."""
+
 
 class Cluster:
     """The machines of a run.
@@ -40,7 +43,7 @@ class Cluster:
         self._check = check
         rng = Random(f"{seed} cluster")
         self._named = rng.choice((1, 2, 3, 3, 3, 4, 5))
-        self.keep = rng.choice(([1], [1], [3], [8], [1, 3], [2, 8]))
+        self.keep = rng.choice(KEEP)
         self._sync_time = rng.choice((0.0, 0.001, 0.01))
         self._clients: dict[trio.CancelScope, tuple[KV, list[str]]] = {}
 

@@ -10,8 +10,11 @@ from collections import Counter
 
 import pytest
 
+from paxoskv.client._turns import Turns
+from tests.checkers.chaos.workload import Workload
 from tests.tiers import sample
 
+from . import clients, cluster
 from .breaks import BREAKS
 from .conftest import Search
 from .operators import CHANGES
@@ -77,8 +80,22 @@ def test_each_rule_has_two_breaks_at_least() -> None:
     assert [number for number in range(1, 14) if rules[f"r{number}"] < 2] == []
 
 
+def leave_gaps(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let puts meet unused versions below the latest. Turns and compaction make that rare."""
+
+    def far_ahead(self: Workload, key: str) -> int:
+        return self._known.get(key, 0) + self._rng.randint(2, 9)
+
+    monkeypatch.setattr(Workload, "_version", far_ahead)
+    monkeypatch.setattr(clients, "CALLS", {"put": 1, "set": 1})
+    monkeypatch.setattr(cluster, "KEEP", [[100]])
+    monkeypatch.setattr(Turns, "mark_contended", lambda *_: None)
+
+
 @pytest.mark.parametrize("name", sample(BREAKS, [OBVIOUS]))
-def test_what_is_broken_is_found(name: str, search: Search) -> None:
+def test_what_is_broken_is_found(
+    name: str, search: Search, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def find(seed: int) -> list[str]:
         with patch():
             violations = simulate(seed, 5.0, faults, work, brief=name not in LATE).violations
@@ -86,5 +103,7 @@ def test_what_is_broken_is_found(name: str, search: Search) -> None:
         return violations[:1]
 
     patch, faults = BREAKS[name]
+    if name == "r7_a_put_ignores_the_tops":
+        leave_gaps(monkeypatch)
     work = "calls+changes" if name.startswith("r13") else "calls"
     search(MAX_SEEDS, find)
