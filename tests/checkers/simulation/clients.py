@@ -223,7 +223,12 @@ class Clients:
     async def _contend(self, host: str) -> None:
         async with self._open(host, self._cluster.addresses, PATIENCE) as workload:
             written, deadline = self.written, trio.current_time() + STARVED
-            while min(written.values()) < CONTENDED and trio.current_time() < deadline:
+            # If members are at different distances, clients may disagree about the coordinator.
+            is_uneven = any(self._network.distances.get(m.name) for m in self._cluster.members)
+            rivals = [host] if is_uneven else self.hosts
+            while min(written[each] for each in rivals) < CONTENDED:
+                if trio.current_time() > deadline:
+                    return
                 # The outcome is unknown if the version was dropped meanwhile.
                 write = self._rng.choice((workload.put, workload.update))
                 written[host] += await write(self._keys[0])
