@@ -232,14 +232,19 @@ def test_an_exit_in_doubt_frees_nothing_that_is_held(kv: sync.KV, other: sync.KV
         with ThreadPoolExecutor(1) as pool:
             return pool.submit(function, *args).result()
 
+    def leave() -> BaseException | None:
+        with ThreadPoolExecutor(1) as pool:
+            return pool.submit(lock.__exit__, None, None, None).exception()
+
     lock = kv.lock("lock", ttl=SHORT)
     first = elsewhere(lock.__enter__)
     other.delete("lock")
     second = elsewhere(lock.__enter__)
-    with suppress(LeaseLost):
-        elsewhere(lock.__exit__, None, None, None)
+    errors = [leave()]
     assert (first.lost, second.lost, len(other.contenders("lock"))) == (True, False, 1)
-    elsewhere(lock.__exit__, None, None, None)
+    errors.append(leave())
+    # Thread ids are reused by chance, so either exit may be matched with the lost block.
+    assert {*map(type, errors)} == {LeaseLost, type(None)}
     assert other.contenders("lock") == []
 
 
