@@ -66,7 +66,7 @@ class WriterQueue:
             self._wake_head()
 
     def advance(self) -> None:
-        """Give the turn to the client that has waited longest."""
+        """Give the turn to the client at the head of the queue."""
         client, waiter = self.waiters.popitem(last=False)
         self.grant(client, waiter.seconds)
         waiter.granted.set()
