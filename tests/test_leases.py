@@ -31,6 +31,7 @@ def test_the_process_that_made_a_lease_may_rely_on_nine_tenths_of_it(clock: list
     assert (entry.val, entry.ttl, entry.until) == (5, 10.0, 1009.0)
 
 
+@pytest.mark.filterwarnings("ignore:.*multi-threaded:DeprecationWarning")  # pytest has threads
 def test_another_process_may_rely_on_nothing() -> None:
     value = leased(FIVE, 10)
     reading, writing = os.pipe()
