@@ -1,4 +1,4 @@
-"""The runbook in docs/operations.md, with one member in place of three."""
+"""The runbook in docs/backup.md, with one member in place of three."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from .files import read
 def test_nightly_backup_restore_and_lost_majority(tmp_path, paxoskv_cluster):
     nightly, restore, rescue = (
         re.sub(r"[ ,]10\.0\.0\.[2-5]:3331", "", block).replace("/var/backups/paxoskv", ".")
-        for block in blocks("docs/operations.md", "bash")
+        for block in blocks("docs/backup.md", "bash")
     )
     (address,) = map(str, free_addresses(1))
     with sync.open_kv(paxoskv_cluster.addresses, timeout=60) as kv:

@@ -111,7 +111,7 @@ def test_the_commands_that_make_certificates(tmp_path: Path) -> None:
     (address,) = map(str, free_addresses(1))
     assert command("init", str(tmp_path / "demo"), address).code == 0
     make, *use = (
-        each for each in blocks("docs/operations.md", "sh") if "openssl" in each or ".pem" in each
+        each for each in blocks("docs/tls.md", "sh") if "openssl" in each or ".pem" in each
     )
     assert "openssl" in make
     script = "\n".join([make.replace("10.0.0.1", "127.0.0.1"), *use])

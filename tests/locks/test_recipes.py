@@ -18,13 +18,13 @@ from paxoskv import KV, open_kv
 from tests.jobs.expiring import expiring
 from tests.tiers import sizes
 
-LIBRARY = (Path(__file__).parents[2] / "docs/library.md").read_text(encoding="utf-8")
+RECIPES_PAGE = (Path(__file__).parents[2] / "docs/recipes.md").read_text(encoding="utf-8")
 
 
 def recipe(name: str) -> Callable[..., Any]:
     """Return the function of a recipe, which is short."""
     found = re.search(
-        rf"^```python\n(async def {name}\(.*?)^```", LIBRARY, re.MULTILINE | re.DOTALL
+        rf"^```python\n(async def {name}\(.*?)^```", RECIPES_PAGE, re.MULTILINE | re.DOTALL
     )
     assert found is not None
     assert found[1].count("\n") < 20

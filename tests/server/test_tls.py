@@ -30,14 +30,14 @@ from tests.waiting import eventually
 
 pytestmark = needs_openssl
 
-OPERATIONS = Path(__file__).parents[2] / "docs/operations.md"
+TLS_PAGE = Path(__file__).parents[2] / "docs/tls.md"
 
 
 @pytest.fixture(scope="session")
 def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Make two CAs, as the documents say: one here, and another one in ``other``."""
     here = tmp_path_factory.mktemp("certificates")
-    found = re.search(r"^openssl .*?^```", OPERATIONS.read_text(), re.MULTILINE | re.DOTALL)
+    found = re.search(r"^openssl .*?^```", TLS_PAGE.read_text(), re.MULTILINE | re.DOTALL)
     assert found
     commands = found[0].removesuffix("```").replace("10.0.0.1", "127.0.0.1")
     (here / "other").mkdir()
