@@ -7,4 +7,5 @@ Read the modules in this order:
 - :mod:`.strictcbor`: decodes untrusted CBOR
 - :mod:`.tasks`: helpers for nurseries and exception groups
 - :mod:`.progress`: when to report on long work
+- :mod:`.http`: the HTTP server
 """

@@ -7,7 +7,7 @@ Read this module first, then:
 
 - :mod:`._health`: whether the acceptor is ready
 - :mod:`._metrics`: its metrics
-- :mod:`._http`: the HTTP server
+- :mod:`._http`: how the pages are served
 """
 
 from __future__ import annotations
@@ -19,10 +19,11 @@ from typing import NoReturn
 
 import trio
 
+from .._base.http import Response
 from ..server.server import Server
 from ..wire.tls import Certificates
 from ._health import Health
-from ._http import Response, serve_pages
+from ._http import serve_pages
 from ._metrics import Metrics
 
 

@@ -19,13 +19,13 @@ from prometheus_client.metrics_core import (
 )
 from prometheus_client.registry import Collector
 
+from .._base.http import Response
 from .._version import __version__
 from ..acceptor.counters import SYNC_BUCKETS
 from ..errors import StoreError
 from ..server.server import Server
 from ..wire.tls import Certificates
 from ._health import Health
-from ._http import Response
 
 MAX_PAGE_AGE: Final = 0.5
 """For so many seconds, scrapes get the same page: making one holds up clients for milliseconds."""

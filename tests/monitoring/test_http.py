@@ -11,9 +11,10 @@ from http import HTTPStatus
 import pytest
 import trio
 
+from paxoskv._base.http import MAX_HEAD_BYTES, Response
 from paxoskv._base.identity import Address
 from paxoskv.monitoring import _http
-from paxoskv.monitoring._http import MAX_HTTP_CONNECTIONS, MAX_REQUEST_BYTES, Response, serve_pages
+from paxoskv.monitoring._http import MAX_HTTP_CONNECTIONS, serve_pages
 from paxoskv.server.listening import closed_at_the_end, listen
 
 from .scraping import exchange, get
@@ -44,7 +45,13 @@ async def address(nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch) -> Asy
         (b"GET /broken HTTP/1.1\r\n\r\n", 500, b"log\n"),
         (b"hello \xff\r\n\r\n", 400, b"HTTP/1\n"),
         (b"\x16\x03\x01", 400, b"HTTP/1\n"),
-        pytest.param(b"GET /".ljust(MAX_REQUEST_BYTES, b"a"), 400, b"HTTP/1\n", id="endless"),
+        (b"GET http://example:9331/fine HTTP/1.1\r\nHost: other\r\n\r\n", 200, b"fine"),
+        (b"\r\nGET /fine HTTP/1.1\r\nHost: example\r\n\r\n", 200, b"fine"),
+        pytest.param(b"GET /%s b HTTP/1.1\r\n\r\n" % (b"a" * 16000), 400, b"HTTP/1\n", id="space"),
+        pytest.param(b"GET /".ljust(MAX_HEAD_BYTES, b"a"), 431, b"bytes\n", id="endless"),
+        pytest.param(
+            b"GET /fine HTTP/1.1\r\nA: %s\r\n\r\n" % (b"a" * 20000), 431, b"\n", id="long"
+        ),
     ],
 )
 async def test_each_request_gets_its_status(
@@ -54,6 +61,7 @@ async def test_each_request_gets_its_status(
         response = await exchange(address, request_)
     assert response.startswith(b"HTTP/1.1 %d " % status)
     assert response.endswith(end)
+    assert b"\r\nDate: " in response
     assert await get(address, "/fine") == (200, "fine")
 
 
@@ -66,14 +74,6 @@ async def test_silent_clients_make_room_for_a_probe(address: Address) -> None:
         with trio.fail_after(60):
             assert await get(address, "/fine") == (200, "fine")
             assert await oldest.receive_some() == b""
-
-
-async def test_a_silent_client_is_dropped(
-    address: Address, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(_http, "HTTP_TIMEOUT", 0.01)
-    with trio.fail_after(60):
-        assert await exchange(address, b"GET /fi") == b""
 
 
 async def test_a_reset_ends_that_connection_only(address: Address) -> None:

@@ -1,0 +1,363 @@
+"""The HTTP/1.1 server of the monitoring endpoints, the gateway and the playground, on h11.
+
+It runs in the caller's event loop, so a probe fails if that loop hangs. Whatever a client does, it
+costs bounded memory and time, and ends no connection but its own.
+"""
+
+from __future__ import annotations
+
+import logging
+import re
+import ssl
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from email.utils import formatdate
+from functools import lru_cache
+from http import HTTPStatus
+from ipaddress import ip_address
+from time import time
+from typing import Final, NamedTuple, NoReturn, TypeAlias
+from urllib.parse import parse_qsl, unquote, urlsplit
+
+import h11
+import trio
+
+MAX_HEAD_BYTES: Final = 16 * 1024
+"""The longest request line with its headers."""
+
+_ACCEPT_BACKOFF: Final = 0.1  # seconds, after an error such as a shortage of file descriptors
+_LINGER: Final = 1.0  # seconds; closing with unread input would reset, and destroy the response
+
+_END_OF_HEAD: Final = re.compile(rb"\n\r?\n")
+_ABSOLUTE_FORM: Final = re.compile(r"https?://([^/?]*)", re.IGNORECASE)
+
+
+class Limits(NamedTuple):
+    """What a server grants its clients.
+
+    Attributes:
+        connections: for one more, the connection that has waited longest for its client is closed,
+            so slow clients cannot lock out the others. If none waits, the new one is closed.
+        body_bytes: the longest body of a request.
+        timeout: the seconds that a client has to send a head or a body, or to read a response.
+        idle_timeout: the seconds between two requests; 0: each connection carries only one.
+        accept_interval: the pause after each new connection, in seconds.
+    """
+
+    connections: int
+    body_bytes: int = 0
+    timeout: float = 10.0
+    idle_timeout: float = 0.0
+    accept_interval: float = 0.0
+
+
+class Response(NamedTuple):
+    """A response. The server adds its length and date, and omits the body for HEAD."""
+
+    status: HTTPStatus
+    body: bytes = b""
+    content_type: str = "text/plain; charset=utf-8"
+    headers: Sequence[tuple[str, str]] = ()
+
+
+class HttpError(Exception):
+    """Ends a request with a status and a message in plain text."""
+
+    def __init__(self, status: HTTPStatus, message: str, *headers: tuple[str, str]) -> None:
+        super().__init__(message)
+        self.response = Response(status, message.encode(errors="replace"), headers=headers)
+
+
+class Request:
+    """A request whose head has arrived.
+
+    Attributes:
+        method: such as ``GET``.
+        path: decoded once and never normalized.
+        query: the first value of each parameter; empty if it has none.
+        headers: the last value of each, by its name in lower case.
+        host: the host and port that the client has asked for; empty if it has named none.
+        peer: the client's IP address.
+    """
+
+    def __init__(self, head: h11.Request, connection: _Connection) -> None:
+        self._connection = connection
+        self.peer = connection.peer
+        self.method = head.method.decode()
+        self.headers = {name.decode(): value.decode("latin-1") for name, value in head.headers}
+        try:
+            target = head.target.decode()
+            absolute = _ABSOLUTE_FORM.match(target)
+            path, _, query = target[absolute.end() if absolute else 0 :].partition("?")
+            self.path = unquote(path, errors="strict") or "/"
+            self.query = dict(reversed(parse_qsl(query, keep_blank_values=True, errors="strict")))
+        except ValueError:
+            raise HttpError(HTTPStatus.BAD_REQUEST, "the URL is not UTF-8\n") from None
+        self.host = absolute[1] if absolute else self.headers["host"]
+
+    async def body(self) -> bytes:
+        """Read the body, once. So a request that is refused before costs no memory.
+
+        Raises:
+            HttpError: it is too large, malformed, cut off or late.
+        """
+        return await self._connection.receive_body(int(self.headers.get("content-length", 0)))
+
+    async def wait_closed(self) -> None:
+        """Return when the client has closed the connection. Do not read the body meanwhile."""
+        await self._connection.wait_closed()
+
+
+Handler: TypeAlias = Callable[[Request], Awaitable[Response]]
+"""Answers a request. It may raise :class:`HttpError`; any other error is logged, and gives 500."""
+
+
+def is_loopback_name(host: str) -> bool:
+    """Return whether :attr:`Request.host` can only mean this machine, whatever the DNS says.
+
+    A server that trusts all local clients must check this. Otherwise any web page can reach it
+    through the user's browser, by a name that resolves to 127.0.0.1 (DNS rebinding).
+    """
+    try:
+        name = urlsplit(f"//{host}").hostname or ""
+        return "@" not in host and (name == "localhost" or ip_address(name).is_loopback)
+    except ValueError:
+        return False
+
+
+class HttpServer:
+    """Serves the requests of each connection one after another.
+
+    Args:
+        handler: answers them.
+        limits: what clients are granted.
+        logger: takes the errors.
+        tls: returns the context for a new connection; None: plain HTTP.
+    """
+
+    def __init__(
+        self,
+        handler: Handler,
+        limits: Limits,
+        logger: logging.Logger,
+        tls: Callable[[], ssl.SSLContext] | None = None,
+    ) -> None:
+        self._handler = handler
+        self._limits = limits
+        self._logger = logger
+        self._tls = tls
+        self._accepting = trio.CancelScope()
+        self._open: set[_Connection] = set()
+        self._waiting: dict[_Connection, None] = {}  # for their clients; the longest wait first
+
+    @property
+    def connections(self) -> int:
+        """The number of open connections."""
+        return len(self._open)
+
+    async def serve(self, listeners: Sequence[trio.SocketListener]) -> None:
+        """Serve until cancelled or stopped. The caller closes the listeners."""
+        async with trio.open_nursery() as connections:
+            with self._accepting:
+                async with trio.open_nursery() as accepting:
+                    for listener in listeners:
+                        accepting.start_soon(self._accept, listener, connections)
+
+    def stop(self) -> None:
+        """Take no further request. :meth:`serve` returns when those in progress are answered."""
+        self._accepting.cancel()
+        for each in self._open:
+            each.stop()
+
+    async def _accept(self, listener: trio.SocketListener, nursery: trio.Nursery) -> NoReturn:
+        while True:
+            try:
+                nursery.start_soon(self._serve_connection, await listener.accept())
+            except OSError as error:
+                self._logger.debug("cannot accept an HTTP connection: %s", error)
+                await trio.sleep(_ACCEPT_BACKOFF)
+            await trio.sleep(self._limits.accept_interval)
+
+    async def _serve_connection(self, tcp: trio.SocketStream) -> None:
+        with tcp.socket, suppress(trio.BrokenResourceError, trio.TooSlowError, OSError):
+            if self._accepting.cancel_called or not self._make_room():
+                return
+            connection = _Connection(tcp, self._tls and self._tls(), self._limits, self._waiting)
+            self._open.add(connection)
+            try:
+                await connection.serve(self._respond)
+            finally:
+                self._open.discard(connection)
+
+    def _make_room(self) -> bool:
+        while len(self._open) >= self._limits.connections and self._waiting:
+            slowest = next(iter(self._waiting))
+            del self._waiting[slowest]
+            self._open.discard(slowest)
+            slowest.scope.cancel()
+        return len(self._open) < self._limits.connections
+
+    async def _respond(self, request: Request) -> Response:
+        try:
+            return await self._handler(request)
+        except HttpError as error:
+            return error.response
+        except Exception:
+            self._logger.exception("cannot answer %r, after an unexpected error", request.path)
+            return Response(HTTPStatus.INTERNAL_SERVER_ERROR, b"see the server's log\n")
+
+
+class _Connection:
+    """One client's connection. Each request has an h11 state machine of its own."""
+
+    def __init__(
+        self,
+        tcp: trio.SocketStream,
+        tls: ssl.SSLContext | None,
+        limits: Limits,
+        waiting: dict[_Connection, None],
+    ) -> None:
+        self.peer: str = tcp.socket.getpeername()[0]
+        self.scope = trio.CancelScope()
+        self._tcp = tcp
+        self._stream: trio.abc.Stream = tcp
+        if tls is not None:
+            self._stream = trio.SSLStream(tcp, tls, server_side=True, https_compatible=True)
+        self._limits = limits
+        self._waiting = waiting
+        self._http = h11.Connection(h11.SERVER)
+        self._keep_alive = limits.idle_timeout > 0
+        self._is_idle = True
+
+    def stop(self) -> None:
+        self._keep_alive = False
+        if self._is_idle:
+            self.scope.cancel()
+
+    async def serve(self, respond: Handler) -> None:
+        with self.scope:
+            idle_timeout = self._limits.timeout
+            while await self._serve_request(respond, idle_timeout):
+                idle_timeout = self._limits.idle_timeout
+
+    async def _serve_request(self, respond: Handler, idle_timeout: float) -> bool:
+        """Return whether the connection can carry another request."""
+        data, _ = self._http.trailing_data
+        self._http, self._is_idle = h11.Connection(h11.SERVER), True
+        with self._waiting_for_client(idle_timeout):
+            if not (data := data or bytes(await self._stream.receive_some())):
+                return False
+        self._is_idle, has_body = False, True
+        try:
+            head = await self._receive_head(data)
+            has_body = head.method != b"HEAD"
+            response = await respond(Request(head, self))
+        except HttpError as error:
+            response = error.response
+        is_complete = self._skip_body()
+        await self._send(response, has_body=has_body, is_last=not is_complete)
+        if not is_complete:
+            await self._linger()
+        return self._keep_alive and self._http.our_state is h11.DONE
+
+    @contextmanager
+    def _waiting_for_client(self, seconds: float) -> Iterator[None]:
+        self._waiting[self] = None
+        try:
+            with trio.fail_after(seconds):
+                yield
+        finally:
+            self._waiting.pop(self, None)
+
+    async def _receive_head(self, data: bytes) -> h11.Request:
+        not_http = "this is not HTTP/1\n"
+        if self._stream is self._tcp:
+            not_http = "this port speaks plain HTTP/1\n"
+        data = data.lstrip(b"\r\n")  # RFC 9112, 2.2
+        with self._waiting_for_client(self._limits.timeout):
+            while not (end := _END_OF_HEAD.search(data, 0, MAX_HEAD_BYTES)):
+                if data and not data[:1].isalpha():  # a TLS client would wait for an answer
+                    raise HttpError(HTTPStatus.BAD_REQUEST, not_http)
+                if len(data) >= MAX_HEAD_BYTES:
+                    too_long = f"the URL and headers are longer than {MAX_HEAD_BYTES} bytes\n"
+                    raise HttpError(HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE, too_long)
+                if not (more := await self._stream.receive_some()):
+                    raise HttpError(HTTPStatus.BAD_REQUEST, not_http)
+                data = (data + more).lstrip(b"\r\n")
+        if b"\nhost:" not in data[: end.start()].lower():  # h11 refuses such hand-written probes
+            data = data.replace(b"\n", b"\nHost:\r\n", 1)
+        self._http.receive_data(data)
+        try:
+            head = self._http.next_event()
+        except h11.RemoteProtocolError as error:  # its text may quote a secret
+            raise HttpError(HTTPStatus(error.error_status_hint), not_http) from None
+        assert isinstance(head, h11.Request)
+        return head
+
+    async def receive_body(self, announced: int) -> bytes:
+        body, most = bytearray(), self._limits.body_bytes
+        try:
+            with self._waiting_for_client(self._limits.timeout):
+                if self._http.they_are_waiting_for_100_continue and announced <= most:
+                    go_on = h11.InformationalResponse(status_code=100, headers=[])
+                    await self._stream.send_all(self._http.send(go_on))
+                while self._http.their_state is h11.SEND_BODY and max(announced, len(body)) <= most:
+                    if (event := self._http.next_event()) is h11.NEED_DATA:
+                        self._http.receive_data(await self._stream.receive_some())
+                    elif isinstance(event, h11.Data):
+                        body += event.data
+        except trio.TooSlowError:
+            raise HttpError(HTTPStatus.REQUEST_TIMEOUT, "the body came too slowly\n") from None
+        except (h11.RemoteProtocolError, trio.BrokenResourceError):
+            raise HttpError(HTTPStatus.BAD_REQUEST, "the body is malformed or cut off\n") from None
+        if max(announced, len(body)) > most:
+            too_large = f"the body is too large: the limit is {most} bytes\n"
+            raise HttpError(HTTPStatus.REQUEST_ENTITY_TOO_LARGE, too_large)
+        return bytes(body)
+
+    def _skip_body(self) -> bool:
+        """Drop what has arrived of a body that nobody has read. Return whether that was all."""
+        with suppress(h11.RemoteProtocolError):
+            while self._http.their_state is h11.SEND_BODY:
+                if self._http.next_event() is h11.NEED_DATA:
+                    break
+        return self._http.their_state in {h11.DONE, h11.MUST_CLOSE}
+
+    async def wait_closed(self) -> None:
+        with suppress(trio.BrokenResourceError):
+            while len(self._http.trailing_data[0]) < MAX_HEAD_BYTES:
+                if not (data := await self._stream.receive_some()):
+                    return
+                self._http.receive_data(data)  # its next request, which it has sent early
+            await trio.sleep_forever()
+
+    async def _send(self, response: Response, *, has_body: bool, is_last: bool) -> None:
+        status = response.status
+        headers = [
+            ("Content-Type", response.content_type),
+            ("Content-Length", str(len(response.body))),
+            ("Date", _date(int(time()))),
+            ("Cache-Control", "no-store"),
+            ("X-Content-Type-Options", "nosniff"),
+            *response.headers,
+        ]
+        if is_last or not self._keep_alive:
+            headers.append(("Connection", "close"))
+        head = h11.Response(status_code=status.value, reason=status.phrase, headers=headers)
+        data = self._http.send(head)
+        if has_body:
+            data += self._http.send(h11.Data(response.body))
+        data += self._http.send(h11.EndOfMessage())
+        with self._waiting_for_client(self._limits.timeout):
+            await self._stream.send_all(data)
+
+    async def _linger(self) -> None:
+        with self._waiting_for_client(_LINGER):
+            await self._tcp.send_eof()
+            async for _ in self._tcp:
+                pass
+
+
+@lru_cache(maxsize=1)
+def _date(second: int) -> str:
+    return formatdate(second, usegmt=True)
