@@ -159,6 +159,10 @@ TURN_TIMEOUT: Final = 0.5
 """How long a client waits for a write turn at least, before it writes without one. It waits no
 longer at a coordinator of protocol 7 or earlier, whose queue may stall."""
 
+LOCK_ATTEMPT_TIMEOUT: Final = 2.0
+"""Seconds allowed for the first attempt to take a lock, however short the wait; and for the last
+attempt, which either takes the lock or leaves the queue."""
+
 MAX_VERSION_CACHE_BYTES: Final = 16 * MIB
 """The memory limit of a client's cache of the latest versions that it has seen."""
 

@@ -16,6 +16,7 @@ import trio
 from .._base.tasks import process_ready_io
 from ..limits import (
     CONTENTION_MEMORY,
+    LOCK_ATTEMPT_TIMEOUT,
     MAX_CONTENDED_KEYS,
     MAX_TURN_SLICE,
     MAX_TURN_TIME,
@@ -37,7 +38,8 @@ from ..wire.messages import PASS, PROTOCOL_8, Turn
 from ._rounds import Rounds
 from ._version_cache import VersionCache
 
-_T = TypeVar("_T")
+_K = TypeVar("_K")
+_V = TypeVar("_V")
 
 _PROBE_BACKOFF: Final = 4
 """The factor by which the interval between the probes of a coordinator grows."""
@@ -45,13 +47,16 @@ _PROBE_BACKOFF: Final = 4
 _WAIT_MARGIN: Final = 1.5
 """A wait for a turn is normal until it has lasted so many times as long as the previous one."""
 
+_USUAL_LOSSES: Final = 1
+"""How many versions a client may lose in its turn to writers that do not queue yet."""
+
 
 class Patience(Enum):
     """How a write waits for its turn.
 
     Attributes:
         FULL: until shortly before its call times out.
-        BRIEF: for ``TURN_TIMEOUT``, because its caller waits for less than a call's timeout.
+        BRIEF: until shortly before ``LOCK_ATTEMPT_TIMEOUT``, because its caller then gives up.
         URGENT: at the head of the queue, and for about one turn, because a lease depends on it.
     """
 
@@ -75,7 +80,6 @@ class WriteTurn(NamedTuple):
 class _Pass(NamedTuple):
     """A Pass that was handed to the link of a coordinator, and what its frame commits."""
 
-    coordinator: Link
     request: Pending
     written: Known | None
 
@@ -134,6 +138,10 @@ class Turns:
     One acceptor, the key's *coordinator*, keeps the queue. With the turn, it sends what the
     previous writer has written.
 
+    Clients skip a coordinator that is slow for them, so those at different sites may disagree about
+    it. The more distant one then loses versions in its own turns, and takes its next turns at
+    every responsive acceptor. Its rivals queue at one of those, or learn there that they must.
+
     Args:
         cluster: the acceptors.
         cache: the latest versions that the client knows. Those that come with turns are added.
@@ -165,10 +173,11 @@ class Turns:
         self._rounds = rounds
         self._enabled = enabled
         self._last_wait = 0.0  # how many seconds the latest turn took to come
-        self._passes: OrderedDict[str, _Pass] = OrderedDict()  # the latest for each key
+        self._losses: OrderedDict[str, int] = OrderedDict()  # versions lost in its own turns
+        self._passes: OrderedDict[tuple[str, Link], _Pass] = OrderedDict()  # the latest ones
         self._kept: OrderedDict[str, WriteTurn] = OrderedDict()  # held, but no call is using them
-        # The acceptor that granted each turn. It gets the Pass, even if it has become slow since.
-        self._granted_by: OrderedDict[str, Link] = OrderedDict()
+        # The acceptors that granted each turn. They get the Pass, even if they are slow by then.
+        self._granted_by: OrderedDict[str, list[Link]] = OrderedDict()
         self._waiting: dict[trio.CancelScope, Link] = {}  # the waits, with their coordinators
 
     def mark_contended(self, key: str) -> None:
@@ -176,6 +185,14 @@ class Turns:
         if self._enabled:
             until = trio.current_time() + self._turn_time + CONTENTION_MEMORY
             _put_last(self.contended, key, until)
+
+    def mark_overtaken(self, key: str) -> None:
+        """Record that another client has won a version during this client's turn."""
+        _put_last(self._losses, key, self._losses.get(key, 0) + 1)
+
+    def _is_overtaken(self, key: str) -> bool:
+        """Return whether the writers of a key ignore this client's turns at its coordinator."""
+        return self._losses.get(key, 0) > _USUAL_LOSSES
 
     @property
     def _turn_time(self) -> float:
@@ -203,23 +220,27 @@ class Turns:
             del self.contended[key]
             return None
         kept, turn_time = self._kept.pop(key, None), self._turn_time
-        if kept is not None and now < kept.began + max(turn_time / 2, TURN_TIME):
+        is_enough = not self._is_overtaken(key) or len(self._granted_by.get(key, ())) > 1
+        if kept is not None and is_enough and now < kept.began + max(turn_time / 2, TURN_TIME):
             return kept
         before = self._cache.known(key)
         probe_delay = 0.0
         at_least, margin = now + TURN_TIMEOUT, max(turn_time, TURN_TIMEOUT)
         at_most = {
             Patience.FULL: max(deadline - margin, at_least),  # leaves time to write without a turn
-            Patience.BRIEF: at_least,
+            Patience.BRIEF: max(min(deadline, now + LOCK_ATTEMPT_TIMEOUT) - margin, at_least),
             Patience.URGENT: now + margin,
         }[patience]
         millis = round(1000 * turn_time) if turn_time > TURN_TIME else 0
         request = Turn(key, millis, urgent=patience is Patience.URGENT)
+        self._granted_by.pop(key, None)
         with trio.CancelScope() as waiting:
             while self._enabled and (coordinator := self._coordinator(key)):
                 until = at_most if coordinator.protocol >= PROTOCOL_8 else at_least
                 waiting.deadline = min(until, deadline)
                 if await self._wait_in_queue(request, coordinator, probe_delay):
+                    if self._is_overtaken(key):
+                        await self._wait_in_other_queues(request, coordinator)
                     break
                 # If a coordinator is killed, its whole queue moves at once. Simultaneous probes
                 # would make the next one seem slow too, so each waiter delays its own differently.
@@ -229,6 +250,20 @@ class Turns:
         if self._cache.known(key) != before:
             self.mark_contended(key)
         return turn
+
+    async def _wait_in_other_queues(self, turn: Turn, coordinator: Link) -> None:
+        """Take the turn at all other responsive acceptors too.
+
+        The coordinator's turn comes first, so clients that agree on it never wait for each other in
+        a cycle. Any other cycle ends when a turn expires.
+        """
+        before = self._cache.known(turn.key)
+        async with trio.open_nursery() as nursery:
+            for link in self._cluster.links.values():
+                if link.responsive and link is not coordinator:
+                    nursery.start_soon(self._wait_in_queue, turn, link, 0.0)
+        if self._cache.known(turn.key) == before:  # nobody has written during the first turn
+            self._losses.pop(turn.key, None)
 
     async def _wait_in_queue(self, turn: Turn, coordinator: Link, probe_delay: float) -> bool:
         """Wait until the coordinator grants the turn, or seems to have failed.
@@ -244,8 +279,7 @@ class Turns:
         Returns:
             Whether the turn was granted. If not, another acceptor may be the coordinator by now.
         """
-        key = turn.key
-        self._granted_by.pop(key, None)
+        key, is_granted = turn.key, False
         frame = self._cluster.frame([to_array(turn, self._cluster.me)])
         request = coordinator.ask(frame, waits=True)
         scope = trio.CancelScope()
@@ -256,13 +290,13 @@ class Turns:
                 latest = request.last_reply
                 if isinstance(latest, LatestChosen) and latest.proposal is not None:
                     self._cache.keep(key, to_known(latest.ver, latest.proposal))
-                _put_last(self._granted_by, key, coordinator)
-                return not request.rejected
-            return False
+                if is_granted := not request.rejected:
+                    _put_last(self._granted_by, key, [*self._granted_by.get(key, ()), coordinator])
+            return is_granted
         finally:
             del self._waiting[scope]
             coordinator.forget(frame)
-            if key not in self._granted_by:
+            if not is_granted:
                 self._send_pass(key, coordinator, None)
 
     async def _monitor_until(
@@ -280,8 +314,8 @@ class Turns:
         timeout = self._rounds.grace_period()
         normal_wait = min(_WAIT_MARGIN * self._last_wait, TURN_TIMEOUT / _PROBE_BACKOFF)
         interval = timeout + probe_delay
-        link, passed, written = self._passes.get(key, (None, None, None))
-        if passed and link is coordinator and trio.current_time() < passed.sent + timeout:
+        passed, written = self._passes.get((key, coordinator), (None, None))
+        if passed and trio.current_time() < passed.sent + timeout:
             await self._expect(passed, coordinator, 2 * timeout)
             if passed.last_reply is not None and written == self._cache.known(key):
                 self._rounds.notices.postpone(key)
@@ -320,6 +354,8 @@ class Turns:
             turn: what :meth:`take` returned to the call; None if the call has not waited.
             written: the version that the call has written, if any.
         """
+        if written is not None and not self._is_overtaken(key):
+            self._losses.pop(key, None)
         if turn is not None and (written is None or self._has_time_left(turn)):
             _put_last(self._kept, key, turn)
             if written is not None or self._is_distant:  # a nearby client's turn soon expires
@@ -351,27 +387,28 @@ class Turns:
 
     def _pass(self, key: str, written: Known | None) -> None:
         """Pass the turn on, with a Commit from which the next writer learns the latest version."""
-        coordinator = self._granted_by.pop(key, None) or self._coordinator(key)
-        if coordinator is not None:
+        granted_by = self._granted_by.pop(key, None)
+        for coordinator in granted_by or filter(None, [self._coordinator(key)]):
             self._send_pass(key, coordinator, written)
 
     def _send_pass(self, key: str, coordinator: Link, written: Known | None) -> None:
         """Send a Pass. A link that is congested or reconnecting keeps it until it can send it."""
-        if key in self._passes or len(self._passes) >= MAX_CONTENDED_KEYS:
-            stale = self._passes.pop(key if key in self._passes else next(iter(self._passes)))
-            stale.coordinator.forget(stale.request.frame)
+        queue = key, coordinator
+        if queue in self._passes or len(self._passes) >= MAX_CONTENDED_KEYS:
+            _, link = stale = queue if queue in self._passes else next(iter(self._passes))
+            link.forget(self._passes.pop(stale).request.frame)
         requests: list[Array] = [(PASS, key)]
         if written is not None:
             ver, proposer, serial, _ = written
             requests.insert(0, (COMMIT, key, ver, proposer, serial))
         request = coordinator.ask(self._cluster.frame(requests))
-        self._passes[key] = _Pass(coordinator, request, written)
+        self._passes[queue] = _Pass(request, written)
 
     def _coordinator(self, key: str) -> Link | None:
         """Return the link to the coordinator of a key, or None if no acceptor is responsive.
 
         The hash of the key selects an acceptor. While that one is down or slow, the next one takes
-        over. Clients that disagree on which acceptors are responsive queue separately, and duel.
+        over.
         """
         links = [link for _, link in sorted(self._cluster.links.items())]
         first = crc32(key.encode()) % len(links)
@@ -390,7 +427,7 @@ async def _is_set_within(event: trio.Event, seconds: float) -> bool:
     return event.is_set()
 
 
-def _put_last(items: OrderedDict[str, _T], key: str, value: _T) -> None:
+def _put_last(items: OrderedDict[_K, _V], key: _K, value: _V) -> None:
     """Insert an item as the newest, and evict the oldest if there are too many."""
     items[key] = value
     items.move_to_end(key)

@@ -204,6 +204,10 @@ class Client:
 
     # --- key locks and write turns -------------------------------------------------------
 
+    def is_contended(self, key: str) -> bool:
+        """Return whether this client has lately met other writers of a key."""
+        return key in self._turns.contended
+
     async def _wait_for_key_lock(
         self, name: str, key: str, deadline: float, *, is_read: bool = False
     ) -> None:
@@ -260,6 +264,8 @@ class Client:
             duelled = operation.lost > 0 and (won or others)
             if operation.contended or duelled or (loss_is_contention and others):
                 self._turns.mark_contended(key)
+            if loss_is_contention and others and turn is not _NO_TURN:
+                self._turns.mark_overtaken(key)
         self._turns.end(key, turn, written=chosen if won else None)
 
     # --- one version -------------------------------------------------------------------

@@ -23,6 +23,7 @@ from .. import leases
 from ..client.client import NOTHING, Client, Computed
 from ..errors import LockTimeout, Unavailable
 from ..leases import Lease, lease_of, leased
+from ..limits import LOCK_ATTEMPT_TIMEOUT
 from ..paxos.messages import NO_TOP
 from ..paxos.operation import Known
 from ..values import encode_value
@@ -30,10 +31,6 @@ from ._acquisition import Acquisition, AcquisitionState, Worker, renewal_time
 from ._agent import Agent, LeaseManager, value_of, version_of
 from ._block import Block
 from ._queue import MAX_QUEUE, Queue, new_contender, offer_of, owner_of, to_queue
-
-ATTEMPT_TIMEOUT: Final = 2.0
-"""Seconds allowed for the first attempt to take a lock, however short the wait; and for the last
-attempt, which either takes the lock or leaves the queue."""
 
 MAX_SKIP_TIME: Final = 0.05
 """Seconds for which a waiter that is not next in the queue skips versions. If one write removes
@@ -118,14 +115,19 @@ class Contender(Acquisition):
         assert self._agent is not None
         self.overdue = True
         self._agent.wake()
-        limit = self.wait + ATTEMPT_TIMEOUT if self.attempted else max(self.wait, ATTEMPT_TIMEOUT)
+        limit = max(self.wait, LOCK_ATTEMPT_TIMEOUT + (self.wait if self.attempted else 0))
         with trio.move_on_at(began + limit):
             await self._decided.wait()
             return
-        cluster = self._manager.client.cluster
-        absent = cluster.absent(()) if cluster.links else cluster.explain(())
-        reason = absent or "the acceptors have not answered"
-        self.fail(Unavailable(f"lock {self._name!r}: not done within {limit:g} s: {reason}"))
+        self.fail(Unavailable(f"lock {self._name!r}: not done within {limit:g} s: {self._cause()}"))
+
+    def _cause(self) -> str:
+        """Describe why an attempt has timed out."""
+        client = self._manager.client
+        absent = client.cluster.absent(()) if client.cluster.links else client.cluster.explain(())
+        if not absent and client.is_contended(self._name):
+            return "too many other clients join and leave its queue"
+        return absent or "the acceptors have not answered"
 
 
 class LockAgent(Agent[Contender]):

@@ -15,8 +15,15 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from paxoskv import KV, Unavailable, open_kv
-from paxoskv.limits import MAX_OPEN_ROUNDS, MAX_ROUND_CALLS, MAX_TURN_TIME, TURN_TIME, TURN_TIMEOUT
+from paxoskv import KV, LockTimeout, Unavailable, open_kv
+from paxoskv.limits import (
+    LOCK_ATTEMPT_TIMEOUT,
+    MAX_OPEN_ROUNDS,
+    MAX_ROUND_CALLS,
+    MAX_TURN_TIME,
+    TURN_TIME,
+    TURN_TIMEOUT,
+)
 from paxoskv.wire.messages import TURN, Pass, Turn
 from tests.jobs.expiring import expiring
 
@@ -53,6 +60,7 @@ async def keep_counting(kv: KV) -> None:
 
 async def duel(writers: list[KV], seconds: float) -> tuple[list[int], float]:
     """Let all clients count. Return how often each did, and the longest that it took."""
+    first = await writers[0].get("foo")
     done, waits, end = Counter[KV](), [], trio.current_time() + seconds
 
     async def write(kv: KV) -> None:
@@ -62,16 +70,18 @@ async def duel(writers: list[KV], seconds: float) -> tuple[list[int], float]:
             waits.append(trio.current_time() - began)
 
     await together(*[partial(write, kv) for kv in writers])
-    assert (await writers[0].get("foo")).val == done.total()
+    assert (await writers[0].get("foo")).val == (first.val if first else 0) + done.total()
     return [done[kv] for kv in writers], max(waits)
 
 
 async def test_distant_writers_take_turns(autojump_clock: MockClock) -> None:
     async with network() as members, clients(members, [0.02] * 12) as writers:
+        await duel(writers, 0.001)  # their first writes meet by chance, and so at random
+        before = sum(kv.rounds for kv in writers)
         done, longest = await duel(writers, 8)
-        assert min(done) >= max(done) - 3
+        assert min(done) >= max(done) - 4, "at most two turns apart"
         assert longest < 3
-        assert sum(kv.rounds for kv in writers) < 1.5 * sum(done)
+        assert sum(kv.rounds for kv in writers) - before < 1.3 * sum(done)
         assert sum(done) > 8 / 0.08, "a turn has room for two writes"
 
 
@@ -85,6 +95,49 @@ async def test_a_distant_writer_gets_its_turn_beside_a_nearby_one(
         done, longest = await duel(writers, 4)
         assert min(done) >= 2
         assert longest < 3.5
+
+
+def place(kv: KV, members: list[Member], beside: list[Member], far: float) -> None:
+    """Put a client at the site of some members."""
+    for member in members:
+        member.distances[kv._client.cluster.me] = NEAR if member in beside else far
+
+
+@pytest.mark.parametrize(
+    ("far", "each_site"),
+    [(0.02, 1), *(pytest.param(*each, marks=pytest.mark.slow) for each in [(0.05, 1), (0.02, 3)])],
+)
+async def test_writers_take_turns_although_one_site_counts_the_coordinator_as_slow(
+    far: float, each_site: int, autojump_clock: MockClock
+) -> None:
+    async with network() as members, clients(members, [0] * 2 * each_site) as writers:
+        remote = coordinator_of(members, "foo")
+        for kv in writers[:each_site]:
+            place(kv, members, [remote], far)
+        for kv in writers[each_site:]:
+            place(kv, members, [each for each in members if each is not remote], far)
+        done, longest = await duel(writers, 80 * far * each_site)
+        assert min(done) >= 2
+        assert longest < 40 * far * each_site
+
+
+async def test_a_client_that_is_no_longer_overtaken_queues_at_one_acceptor_again(
+    autojump_clock: MockClock,
+) -> None:
+    async with network() as members, clients(members, [0, 0]) as (far, near):
+        remote = coordinator_of(members, "foo")
+        others = [each for each in members if each is not remote]
+        place(far, members, [remote], 0.02)
+        place(near, members, others, 0.02)
+        await duel([far, near], 1)
+        for _ in range(3):
+            await count(far)
+        for member in members:
+            member.frames.clear()
+        for _ in range(3):
+            await count(far)
+        turns = [[each for each in member.requests if each[0] == TURN] for member in members]
+        assert [bool(each) for each in turns] == [member is remote for member in members]
 
 
 @pytest.mark.cpu(4)
@@ -179,9 +232,39 @@ async def test_a_lock_with_a_short_wait_does_not_stay_in_a_long_queue(
     async with expiring() as (members, kv), slow_queue(coordinator_of(members, "foo")):
         await kv.put("foo", None)  # the votes say that others wait
         await kv.delete("foo")
-        with trio.fail_after(2 * TURN_TIMEOUT + 0.1):
+        with trio.fail_after(LOCK_ATTEMPT_TIMEOUT):
             async with kv.lock("foo", wait=0):
                 pass
+
+
+async def poll(kv: KV, wait: float, errors: list[Exception]) -> None:
+    while True:
+        try:
+            async with kv.lock("foo", wait=wait):
+                pytest.fail("the lock is held")
+        except (LockTimeout, Unavailable) as error:
+            errors.append(error)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("distance", "fit"), [(0.02, True), (0.06, False)])
+async def test_distant_clients_that_poll_a_lock_take_turns_if_those_fit_into_an_attempt(
+    distance: float, fit: bool, autojump_clock: MockClock
+) -> None:
+    errors: list[Exception] = []
+    async with (
+        expiring() as (members, _),
+        clients(members, [distance] * 13) as (holder, *others),
+        holder.lock("foo", ttl=3 if fit else 30),
+        trio.open_nursery() as nursery,
+    ):
+        for kv in others:
+            nursery.start_soon(poll, kv, 1, errors)
+        await trio.sleep(8)
+        nursery.cancel_scope.cancel()
+    failures = [str(each) for each in errors if isinstance(each, Unavailable)]
+    assert bool(failures) is not fit
+    assert not [each for each in failures if "too many other clients" not in each]
 
 
 async def test_a_distant_client_passes_on_a_turn_that_it_does_not_use(

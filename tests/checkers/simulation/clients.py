@@ -223,10 +223,7 @@ class Clients:
     async def _contend(self, host: str) -> None:
         async with self._open(host, self._cluster.addresses, PATIENCE) as workload:
             written, deadline = self.written, trio.current_time() + STARVED
-            # If members are at different distances, clients may disagree about the coordinator.
-            is_uneven = any(self._network.distances.get(m.name) for m in self._cluster.members)
-            rivals = [host] if is_uneven else self.hosts
-            while min(written[each] for each in rivals) < CONTENDED:
+            while min(written[each] for each in self.hosts) < CONTENDED:
                 if trio.current_time() > deadline:
                     return
                 # The outcome is unknown if the version was dropped meanwhile.
