@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import signal
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
@@ -14,9 +14,10 @@ import trio
 import paxoskv
 
 from . import report
-from .duel.command import duel
+from .duel.command import duel, number
+from .harness.load import ORDINARY
 from .harness.progress import say
-from .report import pages, pictures
+from .report import Record, blocks, pages, pictures, provenance
 from .report.machine import describe, sentence
 from .systems import System
 from .systems.echo import Echo
@@ -24,7 +25,7 @@ from .systems.etcd import Etcd
 from .systems.paxoskv import PaxosKV
 from .systems.pysyncobj import PySyncObj
 from .systems.zookeeper import ZooKeeper
-from .workloads import WORKLOADS, Part, Record, Scale
+from .workloads import LONG_REPETITIONS, WORKLOADS, Part, Scale
 from .workloads.metrics import metrics
 
 PEERS: Final[tuple[System, ...]] = (Etcd(), ZooKeeper(), PySyncObj(), Echo())
@@ -84,8 +85,12 @@ def available(names: Sequence[str]) -> list[System]:
     return found
 
 
-async def measure(parts: Sequence[Part], emit: Callable[[Record], None]) -> None:
-    """Measure parts of workloads, until SIGTERM or SIGINT."""
+async def measure(
+    plan: Mapping[str, Sequence[Part]],
+    emit: Callable[[Record], None],
+    finished: Callable[[str], None],
+) -> None:
+    """Measure the parts of each workload, until SIGTERM or SIGINT."""
     with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
         async with trio.open_nursery() as nursery:
 
@@ -95,8 +100,10 @@ async def measure(parts: Sequence[Part], emit: Callable[[Record], None]) -> None
                     nursery.cancel_scope.cancel()
 
             nursery.start_soon(stop)
-            for part in parts:
-                await part.measure(emit)
+            for name, parts in plan.items():
+                for part in parts:
+                    await part.measure(emit)
+                finished(name)
             nursery.cancel_scope.cancel()
 
 
@@ -106,20 +113,27 @@ def run(scale: Scale, names: Sequence[str], results: Path | None = None) -> None
     say(f"{sentence(machine)}; paxoskv from {Path(paxoskv.__file__).parent}")
     systems = available(scale.peers)
     scale = replace(scale, workloads=tuple(names))
-    plan = {name: WORKLOADS[name](scale, systems) for name in names}
+    workloads = dict.fromkeys("ordinary" if name in ORDINARY else name for name in names)
+    plan = {name: WORKLOADS[name](scale, systems) for name in workloads}
     minutes = {name: sum(part.seconds for part in parts) / 60 for name, parts in plan.items()}
     each = ", ".join(f"{name} {took:.1f}" for name, took in minutes.items())
     say(f"this takes about {sum(minutes.values()):.1f} minutes ({each})")
     path = report.new_result(results or report.RESULTS)
     records: list[Record] = []
+    command, incomplete = provenance.command_line(), {*plan}
 
     def emit(record: Record) -> None:
         records.append(record)
         say(report.line(record))
-        report.save(path, machine, records)
+        report.save(path, machine, records, command, incomplete)
+
+    def finished(name: str) -> None:
+        if records and (name in names or {*ORDINARY} <= {*names}):  # not a few ordinary calls
+            incomplete.remove(name)
+            report.save(path, machine, records, command, incomplete)
 
     try:
-        trio.run(measure, [part for parts in plan.values() for part in parts], emit)
+        trio.run(measure, plan, emit, finished)
     finally:
         if records:
             click.echo(f"{pages.comparisons(machine, records)}\n\n{report.tables(records)}".strip())
@@ -129,14 +143,17 @@ def run(scale: Scale, names: Sequence[str], results: Path | None = None) -> None
 only: Final = click.option(
     "--only",
     multiple=True,
-    type=click.Choice([*WORKLOADS, *ALIASES]),
+    type=click.Choice([*WORKLOADS, *ORDINARY, *ALIASES]),
     callback=lambda _context, _option, names: tuple(ALIASES.get(name, name) for name in names),
     help="Only this workload; may be given several times. `latency` and `throughput` mean `calls`, "
-    "`recovery` means `growth`, and `doors` means `wrappers`.",
+    "`recovery` means `growth`, and `doors` means `wrappers`. The five from `exclusive` on are the "
+    "calls of `ordinary`.",
 )
 
 
-@click.group(context_settings={"help_option_names": ["-h", "--help"]})
+@click.group(
+    cls=provenance.RememberingGroup, context_settings={"help_option_names": ["-h", "--help"]}
+)
 def main() -> None:
     """Measure paxoskv beside etcd, ZooKeeper, PySyncObj, and an echo server."""
 
@@ -190,19 +207,66 @@ def smoke(only: tuple[str, ...]) -> None:
     type=click.IntRange(min=1),
     default=Scale.repetitions,
     show_default=True,
-    help="How often each short measurement is repeated.",
+    help=f"How often each measurement is repeated; the long ones at most {LONG_REPETITIONS} times.",
+)
+@click.option(
+    "--seconds",
+    type=click.FloatRange(0.1, 60),
+    default=Scale.seconds,
+    show_default=True,
+    callback=number,
+    help="How long each load of `calls`, `distance`, `degraded` and `tls` is measured. Those of "
+    "`processes`, `ordinary`, `duel`, `lock` and `jobs` take 2.5 times as long.",
+)
+@click.option(
+    "--window",
+    type=click.FloatRange(0.1, 600),
+    default=Scale.window,
+    show_default=True,
+    callback=number,
+    help="For how many seconds `restart` measures each throughput. Twice as many are the wait in "
+    "`jobs`, and the baseline in `members`.",
+)
+@click.option(
+    "--peer",
+    "peers",
+    multiple=True,
+    type=click.Choice(Scale.peers, case_sensitive=False),
+    help="Only this system beside paxoskv; may be given several times.",
+)
+@click.option(
+    "--published",
+    is_flag=True,
+    help="Skip what docs/figures.md does not show: the workload `duel`, `update` in `processes`, "
+    "and the plain cluster in `tls` and `degraded`.",
 )
 def full(
-    only: tuple[str, ...], keys: int, most_keys: int | None, stall_seconds: float, repetitions: int
+    only: tuple[str, ...],
+    keys: int,
+    most_keys: int | None,
+    stall_seconds: float,
+    repetitions: int,
+    seconds: float,
+    window: float,
+    peers: tuple[str, ...],
+    published: bool,
 ) -> None:
-    """Measure everything, most of it five times. It prints the expected duration first."""
+    """Measure everything, at least three times. It prints the expected duration first."""
     powers = [10**power for power in range(4, 8)]
     if most_keys is None:
         sizes = tuple(size for size in powers if size <= keys)
     else:
         sizes = (*(size for size in powers if size < most_keys), most_keys)
-    scale = Scale(repetitions=repetitions, keys=sizes, stall_seconds=stall_seconds)
-    run(scale, only or list(WORKLOADS))
+    scale = Scale(
+        peers=peers or Scale.peers,
+        seconds=seconds,
+        repetitions=repetitions,
+        keys=sizes,
+        stall_seconds=stall_seconds,
+        window=window,
+        published=published,
+    )
+    run(scale, only or [name for name in WORKLOADS if not (published and name == "duel")])
 
 
 @main.command()
@@ -219,31 +283,61 @@ def full(
     type=click.Path(path_type=Path, file_okay=False),
     help="Draw the pictures in this directory too.",
 )
-def readme(results: tuple[Path, ...], directory: Path | None) -> None:
-    """Write docs/figures.md, its pictures, and the figures in the README.
+@click.option(
+    "--draft",
+    is_flag=True,
+    help="Also accept a result that is incomplete, has too few runs, or is of another release.",
+)
+def readme(results: tuple[Path, ...], directory: Path | None, draft: bool) -> None:
+    """Write the figures into docs/figures.md, its pictures, and the README.
 
     Each workload is taken from the newest result that has it, or from the last --result that does.
-    The figures of a workload without a result are left as they are.
+    A result counts only if it is of this release, and has three runs of the whole workload. The
+    figures of a workload without such a result are left as they are.
     """
-    front, page = pages.ROOT / "README.md", pages.ROOT / "docs" / "figures.md"
+    front, page = pages.ROOT / "README.md", pages.ROOT / pages.PAGE
     try:
-        machine, records, sources = report.combine(results or sorted(report.RESULTS.glob("*.json")))
-        if not records:
-            raise click.ClickException("measure first: python -m bench full")
-        text = pages.with_headlines(front.read_text(encoding="utf-8"), machine, records)
+        chosen = _choose(results, draft=draft)
+        records = [record for each in chosen for record in each.records]
+        text = pages.with_headlines(front.read_text(encoding="utf-8"), chosen[0].machine, records)
     except ValueError as error:
         raise click.ClickException(str(error)) from None
-    for workload, path in sources.items():
-        say(f"{workload} is from {path}")
-    drawn = pictures.draw(records, page.with_name("pictures"))
+    for each in chosen:
+        say(f"{each.workload} is from {each.path}")
+    published = [record for record in records if record["workload"] in pictures.PUBLISHED]
+    drawn = pictures.draw(published, page.with_name("pictures"))
     if directory is not None:
         drawn += pictures.draw(records, directory)
     page.parent.mkdir(exist_ok=True)
-    old = page.read_text(encoding="utf-8") if page.exists() else ""
-    page.write_text(pages.figures(machine, records, old), encoding="utf-8")
+    old = page.read_text(encoding="utf-8") if page.exists() else "# Figures\n"
+    page.write_text(new := pages.figures(chosen, old), encoding="utf-8")
     front.write_text(text, encoding="utf-8")
     for file in (front, page, *drawn):
         say(f"wrote {file}")
+    if outdated := blocks.outdated(new):
+        say(f"not yet measured on this machine with this software: {', '.join(outdated)}")
+
+
+def _choose(named: Sequence[Path], *, draft: bool) -> list[provenance.Measurement]:
+    """Return the measurements to publish. Say why a workload's last result is passed over.
+
+    Raises:
+        ValueError: there is none, or a file that was asked for by name must not be published.
+    """
+    paths = named or sorted(report.RESULTS.glob("*.json"))
+    found = [each for path in paths for each in provenance.measurements(path)]
+    refusals = [
+        f"{each.workload} in {each.path} is refused: {each.objection}"
+        for each in {each.workload: each for each in found}.values()
+        if each.objection and not draft
+    ]
+    chosen = provenance.latest(each for each in found if draft or not each.objection)
+    if not chosen or (named and refusals):
+        advice = " (or add --draft, to see how the pages would look)" if refusals else ""
+        raise ValueError("\n".join([*refusals, f"measure first: python -m bench full{advice}"]))
+    for refusal in refusals:
+        say(refusal)
+    return chosen
 
 
 if __name__ == "__main__":

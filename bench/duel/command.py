@@ -23,6 +23,7 @@ from .. import report
 from ..harness.progress import say
 from ..report import pages
 from ..report.machine import describe, sentence
+from ..report.provenance import MIN_RUNS, command_line
 from ..systems.etcd import Etcd
 from . import documents, table, trace
 from .diagram import diagram
@@ -63,8 +64,9 @@ def _joined(_: click.Context, __: click.Parameter, lists: tuple[Any, ...]) -> tu
     return tuple(dict.fromkeys(item for items in lists for item in items))
 
 
-def _number(_: click.Context, __: click.Parameter, value: float) -> float:
-    if math.isnan(value):  # it would pass any range
+def number(_: click.Context, __: click.Parameter, value: float) -> float:
+    """Refuse nan as the value of an option: it would pass any range."""
+    if math.isnan(value):
         raise click.BadParameter("nan is not a number")
     return value
 
@@ -116,7 +118,7 @@ _FILE: Final = click.Path(path_type=Path, dir_okay=False, writable=True)
     type=click.FloatRange(0.01, MAX_SECONDS),
     default=2.0,
     show_default=True,
-    callback=_number,
+    callback=number,
     metavar="S",
     help="How long each line of the table is measured.",
 )
@@ -133,7 +135,7 @@ _FILE: Final = click.Path(path_type=Path, dir_okay=False, writable=True)
     type=click.FloatRange(0, MAX_DELAY_MS),
     default=0,
     show_default=True,
-    callback=_number,
+    callback=number,
     metavar="MS",
     help="One-way delay on every link, in milliseconds.",
 )
@@ -142,6 +144,12 @@ _FILE: Final = click.Path(path_type=Path, dir_okay=False, writable=True)
     type=click.IntRange(min=1),
     metavar="N",
     help="Give the --delay only to the links of the first N proposers.",
+)
+@click.option(
+    "--repetitions",
+    type=click.IntRange(min=1),
+    metavar="N",
+    help=f"Measure each line N times, and show the medians. [default: 1; with --docs, {MIN_RUNS}]",
 )
 @click.option("--json", "as_json", is_flag=True, help="Print a JSON object per line, not a table.")
 @click.option(
@@ -165,7 +173,8 @@ _FILE: Final = click.Path(path_type=Path, dir_okay=False, writable=True)
 @click.option(
     "--docs",
     is_flag=True,
-    help="Also write the table and the plot into docs/figures.md, and a summary into the README.",
+    help="Also write the table into docs/figures.md, which has one each for loopback, --delay and "
+    "--far. For loopback, also write the plot there, and a summary into the README.",
 )
 def duel(
     proposers: tuple[int, ...],
@@ -175,6 +184,7 @@ def duel(
     keys: int,
     delay: float,
     far: int | None,
+    repetitions: int | None,
     as_json: bool,
     plot_file: Path | None,
     trace_file: Path | None,
@@ -190,14 +200,22 @@ def duel(
         raise click.UsageError("--trace cannot draw etcd; add a --strategy of paxoskv")
     if far is not None and not delay:
         raise click.UsageError("--far needs a --delay")
+    repetitions = repetitions or (MIN_RUNS if docs else 1)
+    if docs and repetitions < MIN_RUNS:
+        raise click.UsageError(f"--docs needs at least {MIN_RUNS} --repetitions")
     plot_file = plot_file or report.RESULTS / "duel.svg"
     if trace_file is not None and trace_file.resolve() == plot_file.resolve():
         raise click.UsageError("--trace names the file of the plot; choose another")
-    plan = Plan(proposers, _available(strategies), acceptors, seconds, keys, delay, far)
+    plan = Plan(
+        proposers, _available(strategies), acceptors, seconds, keys, delay, far, repetitions
+    )
     duels = len(plan.proposers) * len(plan.strategies)
     machine = describe()
     say(sentence(machine))
-    say(f"{duels} duel{'s' * (duels > 1)} of {seconds:g} s")
+    say(
+        f"{duels} duel{'s' * (duels > 1)} of {seconds:g} s"
+        + f", {repetitions} times" * (repetitions > 1)
+    )
     results: list[Result] = []
 
     def show(result: Result) -> None:
@@ -215,7 +233,7 @@ def duel(
 
     try:
         if docs:
-            documents.check(pages.ROOT)
+            documents.check(pages.ROOT, plan)
         with unwrapped():
             stopped_by = trio.run(_until_signal, run)
         if results:
@@ -226,7 +244,8 @@ def duel(
             say("ended early")
             raise SystemExit(128 + stopped_by)
         if docs:
-            for path, text in documents.updated(pages.ROOT, machine, plan, results).items():
+            files = documents.updated(pages.ROOT, machine, command_line(), plan, results)
+            for path, text in files.items():
                 _write(path, text)
     except BrokenPipeError:
         raise  # click ends quietly
@@ -239,10 +258,12 @@ def duel(
 
 
 def _json(result: Result) -> str:
-    """Return a result as JSON. The field ``far`` is there only with that option."""
+    """Return a result as JSON. ``far`` and ``repetitions`` are there only with those options."""
     fields = asdict(result)
     if result.far is None:
         del fields["far"]
+    if result.repetitions == 1:
+        del fields["repetitions"]
     return json.dumps(fields)
 
 

@@ -9,9 +9,10 @@ import sys
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, fields, replace
 from pathlib import Path
-from typing import Final
+from statistics import median, median_low
+from typing import Any, Final
 
 import trio
 
@@ -58,6 +59,7 @@ class Plan:
         keys: over how many keys the proposers are spread. Each proposer keeps to one.
         delay_ms: the one-way delay on every link.
         far: if not None, only the links of the first so many proposers have that delay.
+        repetitions: how often each duel is run.
     """
 
     proposers: Sequence[int]
@@ -67,6 +69,7 @@ class Plan:
     keys: int
     delay_ms: float
     far: int | None = None
+    repetitions: int = 1
 
 
 @dataclass(frozen=True)
@@ -91,6 +94,7 @@ class Result:
     delay_ms: float
     other_cpu_percent: float
     far: int | None = None
+    repetitions: int = 1
 
 
 def winners(keys: Sequence[str], tallies: Sequence[Tally]) -> list[int]:
@@ -147,6 +151,18 @@ def summarize(plan: Plan, jobs: Sequence[Job], tallies: Sequence[Tally], others:
         other_cpu_percent=others,
         far=plan.far,
     )
+
+
+def medians(runs: Sequence[Result]) -> Result:
+    """Return the median of each figure in the runs of one duel. It needs the figure of each."""
+
+    def middle(name: str) -> Any:
+        values = [getattr(run, name) for run in runs]
+        if None in values:
+            return None
+        return median(values) if isinstance(values[0], float) else median_low(values)
+
+    return replace(Result(*(middle(each.name) for each in fields(Result))), repetitions=len(runs))
 
 
 def other_cpu_percent(results: Sequence[Result]) -> float:
@@ -271,9 +287,9 @@ async def _ask_all(
     raise DuelError(f"a proposer did not reply within {wait:.0f} s; is its cluster running?")
 
 
-async def _duel(plan: Plan, arena: _Arena, strategy: str, count: int) -> Result:
+async def _duel(plan: Plan, arena: _Arena, strategy: str, count: int, run: int) -> Result:
     grace = GRACE + GRACE_DELAYS * plan.delay_ms / 1e3
-    keys = [f"{strategy}-{count}-{number % plan.keys}" for number in range(count)]
+    keys = [f"{strategy}-{count}-{run * plan.keys + each % plan.keys}" for each in range(count)]
     far = count if plan.far is None else plan.far
     jobs = [
         Job(
@@ -299,7 +315,7 @@ async def _duel(plan: Plan, arena: _Arena, strategy: str, count: int) -> Result:
 
 
 async def measure(plan: Plan, report: Callable[[Result], None]) -> None:
-    """Run the duels of a plan one after the other, and report each result as it comes.
+    """Run the duels of a plan one after the other, and report each when all its runs are done.
 
     The strategies take turns, so that a change in the machine's load affects all of them.
 
@@ -312,5 +328,11 @@ async def measure(plan: Plan, report: Callable[[Result], None]) -> None:
             say(f"starting {'etcd' if etcd else 'acceptors'} and proposers")
             arenas[etcd] = await stack.enter_async_context(_arena(plan, etcd=etcd))
         for count in plan.proposers:
-            for strategy in plan.strategies:
-                report(await _duel(plan, arenas[strategy == ETCD], strategy, count))
+            runs: dict[str, list[Result]] = {strategy: [] for strategy in plan.strategies}
+            for run in range(plan.repetitions):
+                if plan.repetitions > 1:
+                    say(f"{count} proposer{'s' * (count > 1)}: run {run + 1} of {plan.repetitions}")
+                for strategy, own in runs.items():
+                    own.append(await _duel(plan, arenas[strategy == ETCD], strategy, count, run))
+                    if len(own) == plan.repetitions:
+                        report(medians(own))

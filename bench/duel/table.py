@@ -37,18 +37,22 @@ def head(columns: Sequence[Column] = COLUMNS) -> str:
     return f"{row(names)}\n{row(rules)}"
 
 
-def line(result: Result, columns: Sequence[Column] = COLUMNS) -> str:
+def line(result: Result, columns: Sequence[Column] = COLUMNS, *, published: bool = False) -> str:
     """Return the line of a result. A dash stands for a figure that is not defined."""
     cells = [result.strategy.ljust(_NAME_WIDTH)]
     for column in columns:
         value = getattr(result, column.field)
-        cells.append(("-" if value is None else column.show(value)).rjust(len(column.heading)))
+        is_measured = column.field != "proposers"
+        text = "-" if value is None else column.show(value, published=published and is_measured)
+        cells.append(text.rjust(len(column.heading)))
     return row(cells)
 
 
-def table(results: Iterable[Result], columns: Sequence[Column] = COLUMNS) -> str:
-    """Return the whole table."""
-    return "\n".join([head(columns), *(line(result, columns) for result in results)])
+def published(results: Iterable[Result], columns: Sequence[Column] = COLUMNS) -> str:
+    """Return the whole table, with two significant digits."""
+    return "\n".join(
+        [head(columns), *(line(result, columns, published=True) for result in results)]
+    )
 
 
 def setting(result: Result) -> str:

@@ -23,7 +23,20 @@ import trio
 
 from .usage import Usage, usage
 
-Operation = Literal["set", "put", "get", "first", "overwrite", "job", "duel", "lock"]
+Ordinary = Literal["exclusive", "scan-limit-10", "watch-1", "scan-10k", "put-shared"]
+"""The calls that `ordinary` makes, with one caller in each process:
+
+- ``exclusive``: write a new key by compare-and-set.
+- ``scan-limit-10``: read the ten keys that follow a random one of 10,000.
+- ``watch-1``: the first process writes a key now and then, and the second watches it. A sample is
+  the time from the start of a write until the watcher has its value.
+- ``scan-10k``: read all 10,000 keys.
+- ``put-shared``: put to a random one of 100 keys that all callers share, so their caches are stale.
+"""
+
+ORDINARY: tuple[Ordinary, ...] = get_args(Ordinary)
+
+Operation = Literal["set", "put", "get", "first", "overwrite", "job", "duel", "lock", Ordinary]
 """What a call does:
 
 - ``set``: write version 0 of a new key.

@@ -15,6 +15,9 @@ import aetcd  # type: ignore[import, unused-ignore]
 
 from bench.harness.load import SHARED_KEY, Load, parse, wait_for_go, write_samples
 
+TRANSACTION = 128
+"""The most operations that etcd accepts in one transaction."""
+
 
 def connect(url: str) -> Any:
     """Return a client of one member, for an ``async with`` block."""

@@ -1,12 +1,14 @@
 """Results as JSON, as lines of progress, and as tables.
 
-`machine` describes where a result comes from, and `summary` compares systems. `pages` writes the
-figures into the documents, with the tables of `sections` and the plots of `pictures`.
+`machine` describes where a result comes from, `provenance` decides whether it may be published, and
+`summary` compares systems. `pages` writes the figures into the `blocks` of the documents, with the
+tables of `sections` and the plots of `pictures`.
 """
 
 from __future__ import annotations
 
 import json
+import math
 import time
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
@@ -14,8 +16,6 @@ from itertools import pairwise
 from pathlib import Path
 from statistics import median
 from typing import Any, Final, NamedTuple, TypeAlias
-
-from .machine import sentence
 
 Record: TypeAlias = dict[str, Any]
 
@@ -35,21 +35,43 @@ VARIANTS: Final = {
 """The fields that a record has only if it departs from the default, and their labels."""
 
 
+def significant(value: float, most_decimals: int = 3) -> str:
+    """Return a number with two significant digits, as figures are published: 0.57, 1.0, 1,300."""
+    if not math.isfinite(value):
+        return str(value)
+    rounded = float(f"{value:.2g}")
+    if not round(rounded, most_decimals):
+        return "0"
+    decimals = 1 - math.floor(math.log10(abs(rounded)))
+    return f"{rounded:,.{min(max(decimals, 0), most_decimals)}f}"
+
+
 class Column(NamedTuple):
-    """A field of a record, as a column of a table."""
+    """A field of a record, as a column of a table.
+
+    Attributes:
+        digits: its decimals in a terminal.
+        published: whether the page of figures has it too.
+    """
 
     field: str
     heading: str
     digits: int = 0
+    published: bool = True
 
-    def show(self, value: float) -> str:
-        """Return a value as text."""
-        return f"{value:,.{self.digits}f}"
+    def show(self, value: float, *, published: bool = False) -> str:
+        """Return a value as text, for a terminal or as it is published."""
+        return significant(value, self.digits + 1) if published else f"{value:,.{self.digits}f}"
 
-    def median(self, records: Iterable[Record]) -> str:
-        """Return the median in some records as text; "" if none has this field."""
+    def median(self, records: Iterable[Record]) -> float | None:
+        """Return the median in some records; None if none has this field."""
         values = [record[self.field] for record in records if self.field in record]
-        return self.show(median(values)) if values else ""
+        return median(values) if values else None
+
+    def cell(self, records: Iterable[Record], *, published: bool = False) -> str:
+        """Return that median as text."""
+        value = self.median(records)
+        return "" if value is None else self.show(value, published=published)
 
 
 RATE: Final = Column("rate", "calls/s")
@@ -65,6 +87,7 @@ COLUMNS: Final[dict[str, tuple[Column, ...]]] = {
         ("calls", "processes", "distance", "tls", "degraded"),
         (RATE, MEDIAN, P99, *COSTS, OTHERS, ERRORS),
     ),
+    "ordinary": (Column("cpu", "CPU time, µs"), MEDIAN, RATE, *COSTS, OTHERS),
     "duel": (RATE, FAIRNESS, MEDIAN, P99, *COSTS, OTHERS, ERRORS),
     "lock": (MEDIAN, P99, FAIRNESS, *COSTS, OTHERS),
     "wrappers": (COSTS[0], Column("more", "more than on trio, µs")),
@@ -92,22 +115,22 @@ COLUMNS: Final[dict[str, tuple[Column, ...]]] = {
     "fill": (
         Column("rate", "throughput, keys/s"),
         Column("busy", "busy afterwards, s", 1),
-        Column("cpu", "members' CPU time afterwards, s", 1),
+        Column("cpu", "members' CPU time afterwards, s", 1, published=False),
         Column("members", "members' CPU time while filling, µs/key"),
     ),
     "restart": (
         Column("busy", "nothing missed: busy, s", 1),
-        Column("cpu", "nothing missed: CPU time, s", 1),
+        Column("cpu", "nothing missed: CPU time, s", 1, published=False),
         Column("missed", "writes missed"),
         Column("caught_up", "writes missed: caught up after, s", 1),
-        Column("missed_busy", "writes missed: busy, s", 1),
+        Column("missed_busy", "writes missed: busy, s", 1, published=False),
         Column("missed_cpu", "writes missed: CPU time, s", 1),
         Column("start", "start until listening, s", 2),
         Column("before", "throughput before a restart, writes/s"),
         Column("after", "throughput after it, writes/s"),
-        Column("percent", "after against before, %"),
+        Column("percent", "after against before, %", published=False),
         Column("comparing", "throughput during a full comparison, writes/s"),
-        Column("comparing_percent", "during against before, %"),
+        Column("comparing_percent", "during against before, %", published=False),
         Column("idle", "CPU use of the idle cluster, cores", 3),
     ),
     "growth": (
@@ -141,15 +164,15 @@ COLUMNS: Final[dict[str, tuple[Column, ...]]] = {
         Column("rescue_peak", "backup --from: peak memory, MiB"),
         Column("backup_cpu", "backup: CPU time, s", 1),
         Column("serving", "backup: members' CPU time, s", 1),
-        Column("restore_cpu", "restore: CPU time, s", 1),
-        Column("rescue_cpu", "backup --from: CPU time, s", 1),
+        Column("restore_cpu", "restore: CPU time, s", 1, published=False),
+        Column("rescue_cpu", "backup --from: CPU time, s", 1, published=False),
         Column("file", "file, MiB"),
     ),
 }
 """The figures of each workload. The first two are shown as progress."""
 
 TRANSPOSED: Final = "fill", "restart", "growth", "members", "backup"
-"""The workloads whose table has a column for each record: they run once, with many figures."""
+"""The workloads whose table has a column for each size: they have many figures."""
 
 _STORED_AS: Final = {"wrappers": "doors"}
 """The workloads that have another name in result files."""
@@ -161,10 +184,25 @@ def new_result(results: Path) -> Path:
     return results / time.strftime("%Y%m%d-%H%M%S.json")
 
 
-def save(path: Path, machine: dict[str, str], records: Sequence[Record]) -> None:
-    """Write a result to a file, atomically."""
+def save(
+    path: Path,
+    machine: dict[str, str],
+    records: Sequence[Record],
+    command: str = "",
+    incomplete: Iterable[str] = (),
+) -> None:
+    """Write a result to a file, atomically.
+
+    Args:
+        path: the file.
+        machine: where it was measured.
+        records: what was measured.
+        command: the command that measured it.
+        incomplete: the workloads of which it lacks a part.
+    """
+    result = {"machine": machine, "records": _renamed(records, _STORED_AS)}
     new = path.with_suffix(".new")
-    new.write_text(json.dumps({"machine": machine, "records": _renamed(records, _STORED_AS)}))
+    new.write_text(json.dumps({**result, "command": command, "incomplete": sorted(incomplete)}))
     new.replace(path)
 
 
@@ -202,28 +240,6 @@ def _upgraded(record: Record) -> Record | None:
     }
 
 
-def combine(paths: Iterable[Path]) -> tuple[dict[str, str], list[Record], dict[str, Path]]:
-    """Merge results: each workload is taken from the last one that has it.
-
-    Returns:
-        The machine, the records, and the file that each workload comes from.
-
-    Raises:
-        ValueError: they come from different machines.
-    """
-    results = {path: load(path) for path in paths}
-    sources = {each["workload"]: path for path, (_, own) in results.items() for each in own}
-    machine: dict[str, str] = {}
-    records = []
-    for workload, path in sources.items():
-        its, own = results[path]
-        if machine and sentence(its) != sentence(machine):
-            raise ValueError(f"{path} is of {sentence(its)}, and others are of {sentence(machine)}")
-        machine |= its
-        records += [record for record in own if record["workload"] == workload]
-    return machine, records, sources
-
-
 def by_workload(records: Iterable[Record]) -> dict[str, list[Record]]:
     """Return the records of each workload."""
     found: dict[str, list[Record]] = {}
@@ -253,7 +269,8 @@ def label(record: Record) -> str:
 def line(record: Record) -> str:
     """Return a record as a line of progress."""
     workload = record["workload"]
-    numbers = [f"{each.heading} {each.show(record[each.field])}" for each in COLUMNS[workload][:2]]
+    columns = [column for column in COLUMNS[workload] if column.field in record]
+    numbers = [f"{each.heading} {each.show(record[each.field])}" for each in columns[:2]]
     if record.get("errors"):
         numbers.append(f"{record['errors']} errors")
     return f"{workload:10}{record.get('system', OURS):10}{label(record):32} {'; '.join(numbers)}"
@@ -280,26 +297,28 @@ def _table(workload: str, records: Sequence[Record]) -> str:
     for (name, system), own in rows.items():
         values = [record[first.field] for record in own]
         spread = f"{first.show(min(values))} … {first.show(max(values))}"
-        medians = [column.median(own) for column in others]
-        lines.append(row([name, system, first.median(own), spread, *medians]))
+        medians = [column.cell(own) for column in others]
+        lines.append(row([name, system, first.cell(own), spread, *medians]))
     return "\n".join(lines)
 
 
-def plain_table(workload: str, records: Sequence[Record]) -> str:
-    """Return the table of a workload that runs once, and only for paxoskv."""
-    columns = COLUMNS[workload]
+def plain_table(workload: str, records: Sequence[Record], *, published: bool = False) -> str:
+    """Return the medians of a workload that is measured only for paxoskv."""
+    columns = [column for column in COLUMNS[workload] if column.published or not published]
+    cases: dict[str, list[Record]] = defaultdict(list)
+    for record in records:
+        cases[label(record)].append(record)
     if workload not in TRANSPOSED:
         lines = head(["", *(column.heading for column in columns)])
-        lines += [
-            row([label(each), *(column.median([each]) for column in columns)]) for each in records
-        ]
+        for name, own in cases.items():
+            lines.append(row([name, *(each.cell(own, published=published) for each in columns)]))
         return "\n".join(lines)
-    lines = head(["", *map(label, records)])
-    has_factors = workload == "growth" and len(records) > 1
+    lines = head(["", *cases])
+    has_factors = workload == "growth" and len(cases) > 1 and not published
     for column in columns:
-        values = [record[column.field] for record in records]
-        cells = [column.show(value) for value in values]
+        cells = [column.cell(own, published=published) for own in cases.values()]
         if has_factors:
+            values = [column.median(own) or 0.0 for own in cases.values()]
             for index, (before, value) in enumerate(pairwise(values), 1):
                 cells[index] += _factor(column.heading, before, value)
         lines.append(row([column.heading, *cells]))

@@ -95,6 +95,10 @@ PICTURES: Final = {"duel": duel, "calls": throughput}
 """The function that draws the two panels of a workload. Its name is also that of the file."""
 
 
+PUBLISHED: Final = ("calls",)
+"""The workloads whose picture is in the page of figures."""
+
+
 def draw(records: Sequence[Record], directory: Path) -> list[Path]:
     """Draw the pictures for which there are records, and return the files.
 

@@ -1,9 +1,10 @@
-"""The text and the tables of each workload in docs/figures.md, and the rows of the README."""
+"""The tables of each workload in docs/figures.md, and the rows of the README."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import Any, Final
 
 from .summary import CPU_TIME, FAIRNESS, GAP, MEDIAN, THROUGHPUT, Line, Metric, latency
@@ -17,17 +18,12 @@ class Section:
     """How a workload is presented.
 
     Attributes:
-        title: the heading.
-        text: the paragraph before the tables; a format string for the workload's first record.
-        tables: the comparisons with other systems, by title. Without any, the section has a plain
-            table of the workload's records.
-        after: the paragraph after the tables.
+        tables: the comparisons with other systems, by title. Without any, it has a plain table.
+        sizes: a line before them: a format string for the workload's first record.
     """
 
-    title: str
-    text: str = ""
     tables: Mapping[str, Sequence[Line]] = field(default_factory=dict)
-    after: str = ""
+    sizes: str = ""
 
 
 _OPERATIONS: Final = {
@@ -38,6 +34,14 @@ _OPERATIONS: Final = {
     "overwrite": "`put` of one shared key",
     "duel": "`update` of one shared key",
 }
+
+
+def _unpublished(line: Line) -> Line:
+    """Return a line for the terminal alone, because another section has its figure.
+
+    Contention is published by `python -m bench duel`, and an ordinary cluster by `calls`.
+    """
+    return replace(line, published=False)
 
 
 def _call(
@@ -59,7 +63,12 @@ def _own_keys(metric: Metric) -> list[Line]:
 
 
 def _shared_key(metric: Metric) -> list[Line]:
-    return [_process("duel", metric), _process("overwrite", metric)]
+    return [_unpublished(_process("duel", metric)), _process("overwrite", metric)]
+
+
+def _ordinary(operation: str, description: str, metric: Metric = CPU_TIME) -> Line:
+    wanted = {"workload": "ordinary", "operation": operation, "client": "trio"}
+    return Line(f"`{operation}`: {description}", metric, wanted, {"client": "aetcd"})
 
 
 def _delayed(operation: str, delay: int, etcd: str = "leader", **variant: bool) -> Line:
@@ -85,13 +94,12 @@ def _distance(etcd: str) -> list[Line]:
 
 
 def _with_and_without(workload: str, variant: str, labels: Sequence[str]) -> dict[str, list[Line]]:
-    cases = list(zip(labels, ({}, {variant: True}), strict=True))
+    def both(operation: str, callers: int, metric: Metric) -> tuple[Line, Line]:
+        call = partial(_call, workload, operation, callers, metric, client="trio", etcd="go")
+        return _unpublished(call(labels[0])), call(labels[1], **{variant: True})
+
     return {
-        title: [
-            _call(workload, operation, callers, metric, label, client="trio", etcd="go", **case)
-            for operation in ("set", "get")
-            for label, case in cases
-        ]
+        title: [line for operation in ("set", "get") for line in both(operation, callers, metric)]
         for title, callers, metric in (
             (f"{LATENCY}, one caller", 1, MEDIAN),
             ("throughput, 64 callers in one process", 64, THROUGHPUT),
@@ -130,11 +138,6 @@ def _listing(name: str) -> list[Line]:
 
 SECTIONS: Final = {
     "processes": Section(
-        "16 processes",
-        "Each process makes one call at a time, like a worker of a web server, with the trio "
-        "client or the blocking one (`sync`). etcd is called at its leader through aetcd, a "
-        "Python client. For `update`, etcd runs a compare-and-set loop in Go, which calls all "
-        "members.",
         {
             "throughput": _shared_key(THROUGHPUT) + _own_keys(THROUGHPUT),
             LATENCY: _own_keys(MEDIAN),
@@ -143,47 +146,26 @@ SECTIONS: Final = {
             "CPU time per call: clients + members": [
                 _process(each, CPU_TIME) for each in ("set", "get")
             ],
-        },
-        "CPU time limits these rates, and most of it is the client's. Processes that share a core "
-        "run each call with cold caches, several times slower than in a loop, so the cost follows "
-        "the amount of code and the number of wake-ups. With no leader, the client itself sends to "
-        "three acceptors and waits for each in a task of the round's nursery, where etcd's client "
-        "talks to one member. A call takes six frames, twelve task steps and up to three wake-ups. "
-        "Over half of the client's time goes into trio's scheduler and system calls, and no "
-        "function of paxoskv takes more than 3 % of it. Callers in one process share these costs; "
-        "processes cannot.\n\n"
-        "The largest single cost is the round's nursery, which paxoskv keeps by design. With "
-        "callbacks in its place, `get` is about 35 % faster and `set` 15 %. Bypassing most of the "
-        "validation and bookkeeping, in both client and acceptor, gains 15 to 20 %. Garbage "
-        "collection and buffer sizes make no measurable difference. These bounds come from "
-        "modified copies of the package, in 16 or more short runs interleaved with the original."
-        "\n\n"
-        "Writes to one key are sequential: each version needs its own round and an fsync on each "
-        "acceptor, while etcd's leader orders many puts in one fsync. Combining the puts of "
-        "different clients would leave them unsure of their versions if the combining client "
-        "failed (R7). These callers write again at once, so a [write "
-        "turn](how-it-works.md#write-turns) serves up to three versions, and the median latency "
-        "hides the wait for the turn. Passing it on takes almost as long as a write. Longer turns "
-        "would raise the throughput, but every other writer would wait longer, above all when a "
-        "member fails.",
+        }
+    ),
+    "ordinary": Section(
+        {
+            "CPU time: clients + members": [
+                _ordinary("exclusive", "compare-and-set of a new key"),
+                _ordinary("put-shared", "`put` with a stale cache"),
+                _ordinary("scan-limit-10", "`scan` for 10 keys"),
+                _ordinary("scan-10k", "`scan` of 10,000 keys, per key"),
+            ],
+            LATENCY: [_ordinary("watch-1", "from a lone write to its watcher", MEDIAN)],
+        }
     ),
     "distance": Section(
-        "Distance",
-        "One caller. Every link has the given one-way delay, including the links between members. "
-        "A paxoskv client needs one round trip to the acceptors, or two for a `set` while one of "
-        "three is down. etcd needs one to its leader and one from there to a majority; a follower "
-        "adds a third. An etcd client on the leader's own machine would need only one.",
         {
             f"{LATENCY}, etcd called at its leader": _distance("leader"),
             f"{LATENCY}, etcd called at a follower": _distance("follower"),
-        },
+        }
     ),
     "calls": Section(
-        "One process",
-        "All callers share one client, which batches their calls. These runs last under a second, "
-        "so they may miss a checkpoint: for writes, expect the [sustained "
-        "rate](#sustained-writes). PySyncObj never syncs to disk. The echo has no consensus and "
-        "no keys: it shows what a round trip and an fsync cost on this machine.",
         {
             f"{LATENCY}, one caller": [
                 _call("calls", operation, 1, MEDIAN) for operation in ("set", "put", "get")
@@ -197,77 +179,40 @@ SECTIONS: Final = {
             "CPU time per call, 64 callers: client + members": [
                 _call("calls", operation, 64, CPU_TIME) for operation in ("set", "put", "get")
             ],
-        },
-        "![Throughput and latency of writes by the number of callers](pictures/throughput.svg)",
+        }
     ),
     "stalls": Section(
-        "Sustained writes",
-        "64 callers in one process write new keys for {seconds:g} s, checkpoints included.",
         {
             "throughput": [_sustained(_OPERATIONS["set"], THROUGHPUT)],
             "latency": [
-                _sustained("median", latency("median", 1)),
-                _sustained("99.9th percentile", latency("p999", 1)),
-                _sustained("maximum", latency("longest", 1)),
+                _sustained("median", MEDIAN),
+                _sustained("99.9th percentile", latency("p999")),
+                _sustained("maximum", latency("longest")),
             ],
         },
+        "For {seconds:g} s:",
     ),
     "duel": Section(
-        "Contention on one key",
-        "16 clients in 4 processes write the next version of one key: with `update`, and in the "
-        "other systems by compare-and-set.",
         {
             "16 writers": [
-                Line("throughput", THROUGHPUT, {"workload": "duel", "callers": 16}),
-                Line("fairness (1 is even)", FAIRNESS, {"workload": "duel", "callers": 16}),
+                _unpublished(Line(name, metric, {"workload": "duel", "callers": 16}))
+                for name, metric in (("throughput", THROUGHPUT), ("fairness (1 is even)", FAIRNESS))
             ]
-        },
-        "![Throughput and fairness by the number of writers](pictures/duel.svg)",
+        }
     ),
-    "lock": Section(
-        "Lock handoff",
-        "The time from the call that releases a lock until the next process holds it.",
-        {LATENCY: [_handoff(2), _handoff(2, hold_ms=150), _handoff(8)]},
-        "A handoff in paxoskv takes three round trips in sequence: the holder asks for the write "
-        "turn, writes the release with an fsync on each acceptor, and commits it at the key's "
-        "coordinator, which notifies the next holder. The turn keeps the release from duelling "
-        "with clients that join the queue. Single runs of either system vary by about a quarter."
-        "\n\n"
-        "etcd's latency varies widely if a process has waited for less than 100 ms, as with two "
-        "processes and a 20 ms hold. Its waiter watches the key ahead of it from a past revision, "
-        "and etcd 3.4 serves such a watch only after a background loop, which runs every 100 ms, "
-        "has caught it up. With 8 processes or a longer hold, that has happened before the lock is "
-        "released.",
-    ),
+    "lock": Section({LATENCY: [_handoff(2), _handoff(2, hold_ms=150), _handoff(8)]}),
     "failover": Section(
-        "Failover",
-        "16 callers write, and one member gets SIGKILL or SIGSTOP. In a system with a leader it "
-        "is the leader, and the election timeout is the default.",
         {
             "longest time without a write": [
                 _failover(event, operation)
                 for operation in ("put", "duel")
                 for event in ("kill", "stop")
             ]
-        },
+        }
     ),
-    "degraded": Section(
-        "One member down",
-        "The steady state after a failure. paxoskv's fast path needs all three acceptors, so a "
-        "write now takes two rounds. etcd has lost a follower.",
-        _with_and_without("degraded", "down", ["all up", "one down"]),
-    ),
-    "tls": Section(
-        "TLS",
-        "Mutual TLS on every link, including the links between members.",
-        _with_and_without("tls", "tls", ["plain", "TLS"]),
-    ),
+    "degraded": Section(_with_and_without("degraded", "down", ["all up", "one down"])),
+    "tls": Section(_with_and_without("tls", "tls", ["plain", "TLS"])),
     "jobs": Section(
-        "A job queue",
-        "Ten live keys among {keys:,} deleted ones, under one prefix. They are listed directly "
-        "after the last deletion, after a wait of {wait:g} s, and while 16 callers create and "
-        "delete further jobs. etcd is listed through aetcd; by default it does not compact its "
-        "history.",
         {
             f"`scan`: {LATENCY}": _listing("scan"),
             f"start of `watch_prefix`: {LATENCY}": _listing("watch"),
@@ -276,38 +221,17 @@ SECTIONS: Final = {
                 Line("with listings", THROUGHPUT, {"workload": "jobs", "phase": "busy"}),
             ],
         },
+        "With {keys:,} deleted keys, and a wait of {wait:g} s:",
     ),
-    "fill": Section(
-        "Filling a new cluster",
-        "256 callers in one process write new keys. Afterwards the cluster counts as busy until "
-        "its members together use less than 5 % of a core for 2 s.",
-    ),
-    "restart": Section(
-        "Restarting a member",
-        "One member is stopped cleanly and started again. Times after the start count from when "
-        "it listens, and CPU time is that of all members. The cluster counts as busy until they "
-        "together use less than 5 % of a core for 2 s. Throughput is that of 64 callers that "
-        "write new keys for {seconds:g} s. In a full comparison, every member compares all its "
-        "keys with those of every member, as after a reconfiguration or an upgrade.",
-    ),
-    "growth": Section(
-        "With many keys",
-        after="First reads are measured with all tables in the page cache, and with none. Without "
-        "it, a key costs a disk read once the keys outgrow the acceptor's "
-        "[own memory](storage.md#memory). The newest keys add nothing on disk: they are still in "
-        "the journal, whose size is fixed. All these clusters run at the same time, so compare the "
-        "columns with each other, and not with the other tables.",
-    ),
-    "members": Section("Replacing a member", "One of three is dead, and 16 callers keep writing."),
-    "wrappers": Section("From threads and from asyncio", "The client's CPU time per call."),
+    "restart": Section(sizes="Each throughput is measured for {seconds:g} s:"),
+    **dict.fromkeys(("fill", "growth", "members", "wrappers", "backup"), Section()),
 }
-"""The section of each workload, in the order of the page."""
+"""The section of each workload."""
 
 HEADLINES: Final = {
     "throughput": [
         replace(line, name=name)
         for name, line in {
-            "duel: `update` of one key, 16 processes": _process("duel", THROUGHPUT),
             "`put` of one key, 16 processes": _process("overwrite", THROUGHPUT),
             "`set` of a new key, 16 processes": _process("set", THROUGHPUT),
             "`get` of a cached key, 16 processes": _process("get", THROUGHPUT),
@@ -322,6 +246,9 @@ HEADLINES: Final = {
             "lock handoff, 8 processes": _handoff(8),
             "longest write gap when a member (etcd: the leader) is killed": _failover(
                 "kill", "put"
+            ),
+            "`set` while one member is down, loopback": _call(
+                "degraded", "set", 1, MEDIAN, client="trio", etcd="go", down=True
             ),
         }.items()
     ],

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from statistics import median
 from typing import Any, Final, NamedTuple
 
-from . import OURS, VARIANTS, Record, head, row
+from . import OURS, VARIANTS, Record, head, row, significant
 
 PEER: Final = "etcd"
 """The system that paxoskv is compared with."""
@@ -24,22 +24,19 @@ class Metric(NamedTuple):
     """What a row shows.
 
     Attributes:
-        fields: the fields of a record. Several are shown with their sum.
-        form: the format of a number, with its unit.
+        fields: the fields of a record. Several are shown as a sum, and compared by it.
+        unit: what follows the number.
         above, below: the word for a value of paxoskv above and below etcd's; "": no comparison.
     """
 
     fields: tuple[str, ...]
-    form: str
+    unit: str
     above: str = ""
     below: str = ""
 
     def show(self, values: Sequence[float]) -> str:
         """Return the numbers of a system as text."""
-        if len(values) < 2:
-            return "".join(map(self.form.format, values))
-        parts = [round(value) for value in values]  # rounded first, so that the sum adds up
-        return f"{' + '.join(map(str, parts))} = {self.form.format(sum(parts))}"
+        return " + ".join(map(significant, values)) + self.unit if values else ""
 
     def compare(self, ours: float, theirs: float) -> str:
         """Return a comparison such as "5.1x slower", with two significant digits."""
@@ -49,19 +46,19 @@ class Metric(NamedTuple):
         if ratio == 1:
             return "the same"
         word = self.above if ours > theirs else self.below
-        return f"{ratio:,.{1 if ratio < 10 else 0}f}x {word}"
+        return f"{significant(ratio)}x {word}"
 
 
-def latency(name: str = "median", digits: int = 2) -> Metric:
+def latency(name: str = "median") -> Metric:
     """Return the metric of a field that is a latency in ms."""
-    return Metric((name,), f"{{:,.{digits}f}} ms", "slower", "faster")
+    return Metric((name,), " ms", "slower", "faster")
 
 
 MEDIAN: Final = latency()
-THROUGHPUT: Final = Metric(("rate",), "{:,.0f}/s", "faster", "slower")
-CPU_TIME: Final = Metric(("clients", "members"), "{:,.0f} µs", "more", "less")
-GAP: Final = Metric(("gap",), "{:,.0f} ms", "longer", "shorter")
-FAIRNESS: Final = Metric(("fairness",), "{:.2f}")
+THROUGHPUT: Final = Metric(("rate",), "/s", "faster", "slower")
+CPU_TIME: Final = Metric(("clients", "members"), " µs", "more", "less")
+GAP: Final = Metric(("gap",), " ms", "longer", "shorter")
+FAIRNESS: Final = Metric(("fairness",), "")
 
 
 @dataclass(frozen=True)
@@ -73,12 +70,14 @@ class Line:
         metric: what it shows.
         wanted: selects the records of paxoskv.
         theirs: the fields in which the records of the other systems differ from these.
+        published: whether the page of figures has it. It has each figure once.
     """
 
     name: str
     metric: Metric
     wanted: Mapping[str, Any]
     theirs: Mapping[str, Any] = field(default_factory=dict)
+    published: bool = True
 
     def values(self, records: Iterable[Record], system: str) -> list[float]:
         """Return the medians of a system's numbers; none if it has no such records.

@@ -18,7 +18,7 @@ import trio
 
 from ..harness.certificates import CA, CERT, KEY
 from ..harness.cluster import free_addresses
-from ..harness.load import Load, Operation
+from ..harness.load import ORDINARY, Load, Operation
 from ..harness.relay import Link, relays
 from . import Processes, processes_in_scratch, start_process
 
@@ -58,7 +58,8 @@ class EtcdCluster(Processes):
             members = [self._leader]
         elif load.client == "follower":
             members = [next(each for each in members if each != self._leader)]
-        python = [sys.executable, "-m", "bench.peers.aetcd_load"]
+        module = "aetcd_ordinary" if load.operation in ORDINARY else "aetcd_load"
+        python = [sys.executable, "-m", f"bench.peers.{module}"]
         return [
             *(python if load.client == "aetcd" else [str(BUILT)]),
             f"--addresses={','.join(self.client_urls[each] for each in members)}",
@@ -99,7 +100,9 @@ class Etcd:
     """etcd, from the packages of Debian."""
 
     name = "etcd"
-    operations: frozenset[Operation] = frozenset({"put", "get", "overwrite", "job", "duel", "lock"})
+    operations: frozenset[Operation] = frozenset(
+        {"put", "get", "overwrite", "job", "duel", "lock", *ORDINARY}
+    )
     has_leader = True
 
     def missing(self) -> str:

@@ -10,7 +10,7 @@ from typing import get_args
 
 from ..harness.certificates import CA, CERT, KEY
 from ..harness.cluster import Acceptor, Address, acceptor_processes
-from ..harness.load import Load, Operation
+from ..harness.load import ORDINARY, Load, Operation
 from ..harness.relay import Link, relays
 from . import Processes
 
@@ -34,12 +34,11 @@ class PaxosKVCluster(Processes):
 
     def client(self, load: Load) -> list[str]:
         """Return the command of a worker."""
+        worker = "sync_worker" if load.client == "sync" else "worker"
+        if load.operation in ORDINARY:
+            worker = "ordinary_worker"
         return [
-            *(
-                sys.executable,
-                "-m",
-                f"bench.harness.{'sync_worker' if load.client == 'sync' else 'worker'}",
-            ),
+            *(sys.executable, "-m", f"bench.harness.{worker}"),
             f"--addresses={','.join(self.addresses)}",
             f"--certificates={self._certificates or ''}",
         ]

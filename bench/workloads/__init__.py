@@ -2,8 +2,8 @@
 
 A part emits records. A record has the workload, the system, the parameters, and the figures.
 
-The workloads that need more than a load have modules of their own: `growth`, `jobs`, `restart`,
-`members`, `backup`, `wrappers` and `metrics`.
+Most are loads that `interleaved` measures. Those that need more have modules of their own:
+`ordinary`, `growth`, `jobs`, `restart`, `members`, `backup`, `wrappers` and `metrics`.
 """
 
 from __future__ import annotations
@@ -11,53 +11,25 @@ from __future__ import annotations
 import shutil
 import signal
 import time
-from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager
-from dataclasses import asdict, dataclass, replace
-from itertools import count
-from pathlib import Path
-from tempfile import TemporaryDirectory
-from typing import Any, Final, Protocol, TypeAlias
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from typing import Final, Protocol
 
 import trio
 
-from ..harness import certificates
 from ..harness.cluster import acceptor_processes
-from ..harness.load import HOLD, Client, Load, Operation, run
+from ..harness.load import ORDINARY, Client, Load, Operation, run
 from ..harness.progress import say, shown
-from ..harness.statistics import (
-    fairness,
-    handoffs,
-    longest_gap,
-    longest_wait,
-    percentile,
-    summarize,
-)
-from ..systems import Cluster, System
+from ..harness.statistics import longest_gap, longest_wait, percentile, summarize
+from ..systems import System
 from ..systems.etcd import Etcd, EtcdCluster, aetcd_missing
-from ..systems.paxoskv import PaxosKV, PaxosKVCluster
-from . import restart, wrappers
+from ..systems.paxoskv import PaxosKVCluster
+from . import ordinary, restart, wrappers
 from .backup import measure_backup
-from .growth import measure_growth
+from .growth import measure_growth, write
+from .interleaved import CLIENTS, CONNECT, START, Conditions, Emit, Interleaved
 from .jobs import EtcdQueue, PaxosKVQueue, Queue, measure_jobs
 from .members import measure_replacement
-
-Record: TypeAlias = dict[str, Any]
-Emit: TypeAlias = Callable[[Record], None]
-"""Receives each record as soon as it is measured."""
-
-START: Final = 1.5
-"""About how many seconds a cluster takes to start."""
-
-CONNECT: Final = 0.4
-PER_PROCESS: Final = 0.12
-"""About how many seconds a load takes to start and to end, and each of its processes adds."""
-
-CLIENTS: Final[dict[str, tuple[Client, ...]]] = {
-    "paxoskv": ("trio", "sync"),
-    "etcd": ("go", "leader", "follower", "aetcd"),
-}
-"""The clients of the systems that have several."""
 
 LONG_HOLD: Final = 0.15
 """A hold time, in seconds, that exceeds the 100 ms at which etcd serves new watches."""
@@ -80,10 +52,11 @@ AFTER: Final = 3.0
 STALLED: Final = 64
 """How many callers write new keys while stalls are measured."""
 
+LONG_REPETITIONS: Final = 3
+"""The most repetitions of a workload that takes minutes."""
+
 EVENTS: Final = {"kill": signal.SIGKILL, "stop": signal.SIGSTOP}
 """What happens to a member, and the signal that does it."""
-
-_names: Final = count()
 
 
 @dataclass(frozen=True)
@@ -92,8 +65,8 @@ class Scale:
 
     Attributes:
         peers: which systems besides paxoskv.
-        seconds: how long each load of `calls` is measured; those of `duel` and `lock` take longer.
-        repetitions: how often each figure in these, `failover` and `restart` is measured.
+        seconds: how long each load of `calls`, `distance`, `degraded` and `tls` is measured.
+        repetitions: how often each figure is measured; see also ``long_repetitions``.
         callers: the numbers of callers, in `calls`.
         proposers: the numbers of callers that write one key, in `duel`.
         holders: the numbers of callers that want one lock, in `lock`.
@@ -104,6 +77,7 @@ class Scale:
         window: the seconds of each rate in `restart`. Twice as many are the wait in `jobs`, and the
             baseline in `members`.
         workloads: all workloads of this run, so that they can share a cluster.
+        published: whether to skip the loads whose figures another workload publishes.
     """
 
     peers: tuple[str, ...] = ("etcd", "ZooKeeper", "PySyncObj", "echo")
@@ -118,6 +92,17 @@ class Scale:
     delays_ms: tuple[int, ...] = (1, 20)
     window: float = 10.0
     workloads: tuple[str, ...] = ()
+    published: bool = False
+
+    @property
+    def longer(self) -> float:
+        """How long a load with fewer calls per second is measured."""
+        return 2.5 * self.seconds
+
+    @property
+    def long_repetitions(self) -> int:
+        """How often the workloads from `stalls` on are measured."""
+        return min(self.repetitions, LONG_REPETITIONS)
 
 
 class Part(Protocol):
@@ -129,108 +114,6 @@ class Part(Protocol):
 
     async def measure(self, emit: Emit) -> None:
         """Measure it."""
-
-
-@dataclass(frozen=True)
-class Conditions:
-    """How a cluster differs from the default.
-
-    Attributes:
-        delay_ms: the one-way delay on every link.
-        tls: whether every link uses mutual TLS.
-        down: whether one member is down. It is not the leader.
-    """
-
-    delay_ms: int = 0
-    tls: bool = False
-    down: bool = False
-
-    @asynccontextmanager
-    async def start(self, system: System) -> AsyncIterator[Cluster]:
-        """Run a cluster under these conditions, for an ``async with`` block."""
-        async with AsyncExitStack() as stack:
-            directory = None
-            if self.tls:
-                directory = Path(stack.enter_context(TemporaryDirectory()))
-                await trio.to_thread.run_sync(certificates.create, directory)
-            if self.tls or self.delay_ms:
-                assert isinstance(system, PaxosKV | Etcd)
-                starting = system.start(delay=self.delay_ms / 1e3, certificates=directory)
-                cluster: Cluster = await stack.enter_async_context(starting)
-            else:
-                cluster = await stack.enter_async_context(system.start())
-            if self.down:
-                leader = await cluster.leader() if system.has_leader else 0
-                follower = cluster.processes[leader - 1]
-                follower.kill()
-                await follower.wait()
-            yield cluster
-
-
-@dataclass(frozen=True)
-class Interleaved:
-    """Loads on several systems, whose clusters run at the same time and are measured in turn."""
-
-    workload: str
-    systems: Sequence[System]
-    loads: Sequence[Load]
-    repetitions: int
-    conditions: Conditions = Conditions()
-
-    @property
-    def seconds(self) -> float:
-        """About how long it takes."""
-        each = [
-            CONNECT + PER_PROCESS * load.processes + load.warm_up + load.seconds
-            for load in self.loads
-            for system in self.systems
-            if supports(system, load)
-        ]
-        return START * len(self.systems) + self.repetitions * sum(each)
-
-    async def measure(self, emit: Emit) -> None:
-        """Measure each load on each system that supports it, and repeat all of this."""
-        async with AsyncExitStack() as stack:
-            clusters = [
-                (system, await stack.enter_async_context(self.conditions.start(system)))
-                for system in self.systems
-            ]
-            for _ in range(self.repetitions):
-                for load in self.loads:
-                    for system, cluster in clusters:
-                        if supports(system, load):
-                            emit({"system": system.name, **await self._measure(cluster, load)})
-
-    def describe(self, load: Load) -> Record:
-        """Return the fields that identify the records of a load."""
-        variant = {
-            "client": load.client,
-            "hold_ms": load.hold != HOLD and round(load.hold * 1e3),
-            **asdict(self.conditions),
-        }
-        return {
-            "workload": self.workload,
-            "operation": load.operation,
-            "callers": load.callers,
-            **{name: value for name, value in variant.items() if value},
-        }
-
-    async def _measure(self, cluster: Cluster, load: Load) -> Record:
-        if load.client in ("leader", "follower", "aetcd") and not self.conditions.down:
-            await cluster.leader()  # it may have changed
-        measured = await run(cluster, replace(load, name=f"{self.workload}{next(_names)}"))
-        if load.operation == "lock":
-            measured = handoffs(measured)
-        record = self.describe(load) | summarize(measured)
-        if load.operation in ("duel", "lock"):
-            record["fairness"] = fairness(measured)
-        return record
-
-
-def supports(system: System, load: Load) -> bool:
-    """Return whether a system has the operation and the client of a load."""
-    clients = "", *CLIENTS.get(system.name, ())
-    return load.operation in system.operations and load.client in clients
 
 
 @dataclass(frozen=True)
@@ -252,7 +135,13 @@ class Outage:
     @property
     def seconds(self) -> float:
         """About how long it takes."""
-        return START + CONNECT + CONTENDED_WARM_UP + BEFORE + AFTER
+        return START + CONNECT + self._load.warm_up + BEFORE + AFTER
+
+    @property
+    def _load(self) -> Load:
+        if self.operation == "duel":
+            return Load("duel", WRITERS, BEFORE + AFTER, PROCESSES, CONTENDED_WARM_UP)
+        return Load(self.operation, WRITERS, BEFORE + AFTER)
 
     @property
     def _who(self) -> str:
@@ -272,9 +161,7 @@ class Outage:
                 happened = time.time()
                 cluster.processes[member].send_signal(EVENTS[self.event])
 
-            processes = PROCESSES if self.operation == "duel" else 1
-            load = Load(self.operation, WRITERS, BEFORE + AFTER, processes, CONTENDED_WARM_UP)
-            measured = await run(cluster, load, fail)
+            measured = await run(cluster, self._load, fail)
         completed = measured.completed
         emit(
             {
@@ -333,7 +220,7 @@ class Growth:
     @property
     def seconds(self) -> float:
         """About how long it takes."""
-        return 10 * len(self.keys) + max(self.keys) / 3_000
+        return 5 * len(self.keys) + max(self.keys) / 3_500
 
     async def measure(self, emit: Emit) -> None:
         """Measure a cluster for each number of keys."""
@@ -346,16 +233,20 @@ class Replacement:
 
     keys: int
     before: float
+    repetitions: int
 
     @property
     def seconds(self) -> float:
         """About how long it takes."""
-        return 4 * self.before + self.keys / 1_800
+        return self.keys / 14_000 + self.repetitions * (3 + 2.25 * self.before + self.keys / 3_000)
 
     async def measure(self, emit: Emit) -> None:
         """Measure the command and the writers."""
-        record = await measure_replacement(self.keys, self.before)
-        emit({"workload": "members", "system": "paxoskv", **record})
+        async with acceptor_processes() as acceptors:
+            await write(acceptors, range(self.keys))
+            for _ in range(self.repetitions):
+                record = await measure_replacement(acceptors, self.keys, self.before)
+                emit({"workload": "members", "system": "paxoskv", **record})
 
 
 @dataclass(frozen=True)
@@ -363,15 +254,20 @@ class Backup:
     """A cluster of paxoskv is backed up and restored."""
 
     keys: int
+    repetitions: int
 
     @property
     def seconds(self) -> float:
         """About how long it takes."""
-        return 10 + self.keys / 4_000
+        return START + self.keys / 14_000 + self.repetitions * (3 + self.keys / 11_000)
 
     async def measure(self, emit: Emit) -> None:
         """Measure the commands."""
-        emit({"workload": "backup", "system": "paxoskv", **await measure_backup(self.keys)})
+        async with acceptor_processes() as acceptors:
+            await write(acceptors, range(self.keys))
+            for _ in range(self.repetitions):
+                record = await measure_backup(acceptors, self.keys)
+                emit({"workload": "backup", "system": "paxoskv", **record})
 
 
 @dataclass(frozen=True)
@@ -412,21 +308,18 @@ class Filled:
         order: in which order: an item of ``restart.ORDERS``.
         workloads: what is reported: `fill`, `restart` or both.
         window: for how many seconds `restart` measures each rate.
-        repetitions: how often it measures each throughput.
     """
 
     keys: int
     order: str
     workloads: Sequence[str]
     window: float
-    repetitions: int = 1
 
     @property
     def seconds(self) -> float:
         """About how long it takes."""
-        each = 4 * self.window + 12
-        restarts = self.window + 15 + self.repetitions * each if "restart" in self.workloads else 0
-        return START + self.keys / 20_000 + restart.IDLE_SECONDS + restarts
+        restarts = 5 * self.window + 16 if "restart" in self.workloads else 0
+        return START + self.keys / 15_000 + restart.IDLE_SECONDS + restarts
 
     async def measure(self, emit: Emit) -> None:
         """Measure the fill, and then the restarts of a member."""
@@ -436,7 +329,7 @@ class Filled:
                 emit({"workload": "fill", "system": "paxoskv", **record})
             if "restart" in self.workloads:
                 record = await restart.measure_restart(acceptors, self.keys, self.window)
-                record |= await restart.measure_throughput(acceptors, self.window, self.repetitions)
+                record |= await restart.measure_throughput(acceptors, self.window)
                 emit({"workload": "restart", "system": "paxoskv", **record})
 
 
@@ -451,11 +344,11 @@ class Wrappers:
             costs = await trio.to_thread.run_sync(
                 wrappers.measure, [each.address for each in acceptors]
             )
-        on_trio = {cost.callers: cost.microseconds for cost in costs if cost.api == "trio"}
-        for api, callers, took in costs:
-            load = {"operation": f"get, {api}", "callers": callers}
-            numbers = {"clients": took, "more": took - on_trio[callers]}
-            emit({"workload": "wrappers", "system": "paxoskv", **load, **numbers})
+        for callers, by_api in costs:
+            for api, took in by_api.items():
+                load = {"operation": f"get, {api}", "callers": callers}
+                numbers = {"clients": took, "more": took - by_api["trio"]}
+                emit({"workload": "wrappers", "system": "paxoskv", **load, **numbers})
 
 
 def _calls(scale: Scale, systems: Sequence[System]) -> Sequence[Part]:
@@ -471,15 +364,15 @@ def _calls(scale: Scale, systems: Sequence[System]) -> Sequence[Part]:
 
 def _duel(scale: Scale, systems: Sequence[System]) -> Sequence[Part]:
     loads = [
-        Load("duel", proposers, 2.5 * scale.seconds, min(proposers, PROCESSES), CONTENDED_WARM_UP)
+        Load("duel", proposers, scale.longer, min(proposers, PROCESSES), CONTENDED_WARM_UP)
         for proposers in scale.proposers
     ]
     return [Interleaved("duel", _supporting(systems, "duel"), loads, scale.repetitions)]
 
 
 def _lock(scale: Scale, systems: Sequence[System]) -> Sequence[Part]:
-    loads = [Load("lock", callers, 2.5 * scale.seconds, callers) for callers in scale.holders]
-    loads.append(Load("lock", 2, 2.5 * scale.seconds, 2, hold=LONG_HOLD))
+    loads = [Load("lock", callers, scale.longer, callers) for callers in scale.holders]
+    loads.append(Load("lock", 2, scale.longer, 2, hold=LONG_HOLD))
     return [Interleaved("lock", _supporting(systems, "lock"), loads, scale.repetitions)]
 
 
@@ -500,11 +393,23 @@ def _processes(scale: Scale, systems: Sequence[System]) -> Sequence[Part]:
         say(missing)
     number = scale.processes
     loads = [
-        Load(operation, number, 2.5 * scale.seconds, number, CONTENDED_WARM_UP / 2, client=client)
+        Load(operation, number, scale.longer, number, CONTENDED_WARM_UP / 2, client=client)
         for operation, client in calls
-        if not (missing and client == "aetcd")
+        if not (missing and client == "aetcd") and not (scale.published and operation == "duel")
     ]
     return [Interleaved("processes", _with_etcd(systems), loads, scale.repetitions)]
+
+
+def _ordinary(scale: Scale, systems: Sequence[System]) -> Sequence[Part]:
+    clients: list[Client] = ["trio"]
+    if missing := aetcd_missing():
+        say(missing)
+    else:
+        clients.append("aetcd")
+    named = [call for call in ORDINARY if call in scale.workloads]
+    calls = named if named and "ordinary" not in scale.workloads else ORDINARY
+    loads = ordinary.loads(calls, clients, scale.longer)
+    return [ordinary.Costs("ordinary", _with_etcd(systems), loads, scale.repetitions)]
 
 
 def _set_and_get(callers: int, seconds: float, *etcd_clients: Client) -> list[Load]:
@@ -532,7 +437,7 @@ def _against_default(
     loads = [load for callers in (1, 64) for load in _set_and_get(callers, scale.seconds, "go")]
     return [
         Interleaved(workload, _with_etcd(systems), loads, scale.repetitions, each)
-        for each in (Conditions(), conditions)
+        for each in ([conditions] if scale.published else [Conditions(), conditions])
     ]
 
 
@@ -571,14 +476,16 @@ def _supporting(systems: Sequence[System], operation: Operation) -> list[System]
 
 
 def _stalls(scale: Scale, systems: Sequence[System]) -> Sequence[Part]:
-    return [Stalls(system, scale.stall_seconds) for system in _with_etcd(systems)]
+    return scale.long_repetitions * [
+        Stalls(each, scale.stall_seconds) for each in _with_etcd(systems)
+    ]
 
 
 def _jobs(scale: Scale, systems: Sequence[System]) -> Sequence[Part]:
     if missing := aetcd_missing():
         say(missing)
-    return [
-        JobQueue(system, max(scale.keys), 2.5 * scale.seconds, 2 * scale.window)
+    return scale.long_repetitions * [
+        JobQueue(system, max(scale.keys), scale.longer, 2 * scale.window)
         for system in _with_etcd(systems)
         if not (missing and isinstance(system, Etcd))
     ]
@@ -587,16 +494,22 @@ def _jobs(scale: Scale, systems: Sequence[System]) -> Sequence[Part]:
 def _fill(scale: Scale, _: Sequence[System]) -> Sequence[Part]:
     # `restart` fills a cluster with scattered keys anyway, and reports that too.
     orders = ["ascending"] if "restart" in scale.workloads else list(restart.ORDERS)
-    return [Filled(max(scale.keys), order, ["fill"], scale.window) for order in orders]
+    return scale.long_repetitions * [
+        Filled(max(scale.keys), order, ["fill"], scale.window) for order in orders
+    ]
 
 
 def _restart(scale: Scale, _: Sequence[System]) -> Sequence[Part]:
     reported = ["restart", *scale.workloads]
-    return [Filled(max(scale.keys), "scattered", reported, scale.window, scale.repetitions)]
+    return scale.long_repetitions * [Filled(max(scale.keys), "scattered", reported, scale.window)]
 
 
 def _growth(scale: Scale, _: Sequence[System]) -> Sequence[Part]:
-    return [Growth(scale.keys)]
+    return scale.long_repetitions * [Growth(scale.keys)]
+
+
+def _members(scale: Scale, _: Sequence[System]) -> Sequence[Part]:
+    return [Replacement(max(scale.keys), 2 * scale.window, scale.long_repetitions)]
 
 
 WORKLOADS: Final[dict[str, Callable[[Scale, Sequence[System]], Sequence[Part]]]] = {
@@ -604,6 +517,7 @@ WORKLOADS: Final[dict[str, Callable[[Scale, Sequence[System]], Sequence[Part]]]]
     "duel": _duel,
     "lock": _lock,
     "processes": _processes,
+    "ordinary": _ordinary,
     "distance": _distance,
     "tls": _tls,
     "degraded": _degraded,
@@ -614,7 +528,7 @@ WORKLOADS: Final[dict[str, Callable[[Scale, Sequence[System]], Sequence[Part]]]]
     "fill": _fill,
     "restart": _restart,
     "growth": _growth,
-    "members": lambda scale, _: [Replacement(max(scale.keys), 2 * scale.window)],
-    "backup": lambda scale, _: [Backup(max(scale.keys))],
+    "members": _members,
+    "backup": lambda scale, _: [Backup(max(scale.keys), scale.long_repetitions)],
 }
 """Returns the parts of each workload."""

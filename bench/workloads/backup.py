@@ -3,50 +3,70 @@
 from __future__ import annotations
 
 import subprocess
+from collections.abc import Sequence
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Any
 
 import trio
 
 from paxoskv import open_kv
 
-from ..harness.cluster import PAXOSKV, acceptor_processes, free_addresses, start_acceptor
+from ..harness.cluster import PAXOSKV, Acceptor, free_addresses, start_acceptor
 from ..harness.progress import shown
 from ..harness.usage import cpu_time, memory
-from .growth import TIMEOUT, VALUE, key, write
+from .growth import TIMEOUT, VALUE, key
 
 MIB = 2**20
 
 
-async def measure_backup(keys: int) -> dict[str, Any]:
+async def measure_backup(acceptors: list[Acceptor], keys: int) -> dict[str, Any]:
     """Back up a cluster of three, then two of its directories, and restore three members.
+
+    Args:
+        acceptors: the members. They are killed, started again, and replaced in this list.
+        keys: how many keys they have.
 
     Returns:
         ``keys``; the size of the ``file`` in MiB; the members' CPU time during the backup, in
         seconds (``serving``); and for each of ``backup``, ``rescue`` (which is ``backup --from``)
         and ``restore`` what :func:`_run` returns.
     """
-    async with acceptor_processes() as acceptors:
-        await write(acceptors, range(keys))
-        first, second, _ = members = [*acceptors]
-        file, rescued, new = map(first.directory.with_name, ("backup", "rescued", "new"))
-        serving = -sum(cpu_time(each.process.pid) for each in members)
+    first, second, _ = acceptors
+    with TemporaryDirectory() as scratch:
+        file, rescued, new = (Path(scratch, name) for name in ("backup", "rescued", "new"))
+        serving = -sum(cpu_time(each.process.pid) for each in acceptors)
         figures = await _run("backup", "backup", file, f"--cluster={first.address}")
-        serving += sum(cpu_time(each.process.pid) for each in members)
-        for each in members:
+        serving += sum(cpu_time(each.process.pid) for each in acceptors)
+        for each in acceptors:
             await each.kill()
         survivors = f"--from={first.directory}", f"--from={second.directory}"
         figures |= await _run("rescue", "backup", rescued, *survivors)
         addresses = [*map(str, free_addresses(3))]
         figures |= await _run("restore", "restore", file, new, *addresses)
-        for name in "23":
-            acceptors.append(await start_acceptor(new / name))
+        await _check([new / "2", new / "3"], addresses, keys)
+        figures["file"] = file.stat().st_size / MIB
+    for index, each in enumerate(acceptors):
+        acceptors[index] = await each.start_again()
+    return {"keys": keys, "serving": serving, **figures}
+
+
+async def _check(directories: Sequence[Path], addresses: Sequence[str], keys: int) -> None:
+    """Run restored members, and raise :exc:`RuntimeError` if they lack one of a hundred keys."""
+    started: list[Acceptor] = []
+    try:
+        for directory in directories:
+            acceptor = await start_acceptor(directory)
+            started.append(acceptor)  # now, so that it ends even if the next does not start
         async with open_kv(addresses, timeout=TIMEOUT) as kv:
             for number in range(0, keys, max(keys // 100, 1)):
                 entry = await kv.get(key(number))
                 if entry is None or entry.val != VALUE:
                     raise RuntimeError(f"the restored cluster lacks {key(number)}")
-        return {"keys": keys, "file": file.stat().st_size / MIB, "serving": serving, **figures}
+    finally:
+        with trio.CancelScope(shield=True):
+            for acceptor in started:
+                await acceptor.kill()
 
 
 async def _run(name: str, *arguments: str | Path) -> dict[str, float]:

@@ -31,9 +31,6 @@ WORKERS: Final = 16
 INTERVAL: Final = 0.02
 """Seconds between two listings, so that listing itself is not the main load."""
 
-TRANSACTION: Final = 128
-"""The most operations that etcd accepts in one transaction."""
-
 Listing: TypeAlias = Callable[[], Awaitable[Iterable[str]]]
 """Lists a prefix, and returns the keys that it has found."""
 
@@ -123,6 +120,7 @@ class EtcdQueue:
 
     async def fill(self, jobs: Jobs) -> None:
         """Write and delete the keys in transactions, which saves time that is not measured."""
+        from ..peers.aetcd_load import TRANSACTION
 
         async def fill() -> None:
             live = jobs.live

@@ -13,13 +13,13 @@ from paxoskv import KV, open_kv
 
 from ..harness.cluster import (
     PAXOSKV,
-    acceptor_processes,
+    Acceptor,
     free_addresses,
     run_command,
     start_acceptor,
 )
 from ..harness.progress import shown
-from .growth import TIMEOUT, VALUE, key, write
+from .growth import TIMEOUT, VALUE, key
 
 CALLERS: Final = 16
 """How many callers write meanwhile, as fast as they can."""
@@ -28,10 +28,13 @@ BUSY_KEYS: Final = 1000
 """How many of the keys they write."""
 
 
-async def measure_replacement(keys: int, seconds: float) -> dict[str, Any]:
+async def measure_replacement(
+    acceptors: list[Acceptor], keys: int, seconds: float
+) -> dict[str, Any]:
     """Kill one of three members, and replace it with the command while callers write.
 
     Args:
+        acceptors: the members. The last one is replaced in this list.
         keys: how many keys the cluster has.
         seconds: how long the callers write before the command begins.
 
@@ -40,24 +43,23 @@ async def measure_replacement(keys: int, seconds: float) -> dict[str, Any]:
         and ``during`` the copy; and the longest gap between two puts, in ms, in the copy
         (``gap``) and from then on (``later_gap``).
     """
-    async with acceptor_processes() as acceptors:
-        await write(acceptors, range(keys))
-        addresses, lost = [each.address for each in acceptors], acceptors[-1]
-        await lost.kill()
-        cluster = f"--cluster={','.join(addresses)}"
-        directory, new = lost.directory.with_name("new"), str(*free_addresses(1))
-        await run_command("join", cluster, str(directory), new)
-        acceptors.append(await start_acceptor(directory))
-        puts: list[float] = []
-        async with open_kv(addresses, timeout=TIMEOUT) as kv, trio.open_nursery() as nursery:
-            for seed in range(CALLERS):
-                nursery.start_soon(_put, kv, Random(seed), puts)  # noqa: S311 - no secret
-            await trio.sleep(2 * seconds)  # the first half is to warm up
-            began = trio.current_time()
-            copied, ended = await _change(cluster, "--add", new, "--remove", lost.address)
-            await trio.sleep(seconds / 4)
-            nursery.cancel_scope.cancel()
-            puts.append(trio.current_time())
+    addresses, lost = [each.address for each in acceptors], acceptors[-1]
+    await lost.kill()
+    cluster = f"--cluster={','.join(addresses)}"
+    new = str(*free_addresses(1))
+    directory = lost.directory.with_name(f"after-{lost.directory.name}")
+    await run_command("join", cluster, str(directory), new)
+    acceptors[-1] = await start_acceptor(directory)
+    puts: list[float] = []
+    async with open_kv(addresses, timeout=TIMEOUT) as kv, trio.open_nursery() as nursery:
+        for seed in range(CALLERS):
+            nursery.start_soon(_put, kv, Random(seed), puts)  # noqa: S311 - no secret
+        await trio.sleep(2 * seconds)  # the first half is to warm up
+        began = trio.current_time()
+        copied, ended = await _change(cluster, "--add", new, "--remove", lost.address)
+        await trio.sleep(seconds / 4)
+        nursery.cancel_scope.cancel()
+        puts.append(trio.current_time())
     gaps = [(after, 1e3 * (after - before)) for before, after in pairwise(puts)]
     return {
         "keys": keys,

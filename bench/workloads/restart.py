@@ -6,16 +6,14 @@ Only public behaviour is observed: the CPU time of the members, their status, an
 from __future__ import annotations
 
 import math
-from collections import defaultdict, deque
+from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import closing
-from statistics import median
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 import trio
 
 from paxoskv._base.tasks import map_concurrently
-from paxoskv.paxos.messages import AcceptorId
 from paxoskv.storage.directory import hold_directory
 from paxoskv.wire.messages import Cursor
 
@@ -44,9 +42,6 @@ MISSED: Final = 10_000
 
 CALLERS: Final = 64
 """How many callers write new keys before and after a restart."""
-
-Cursors: TypeAlias = dict[AcceptorId, Cursor]
-"""How far a member has read the change log of each member."""
 
 _UNKNOWN: Final = Cursor(0, 2**48, None)
 
@@ -152,37 +147,31 @@ async def measure_restart(acceptors: list[Acceptor], keys: int, seconds: float) 
     }
 
 
-async def measure_throughput(
-    acceptors: list[Acceptor], seconds: float, repetitions: int
-) -> dict[str, float]:
+async def measure_throughput(acceptors: list[Acceptor], seconds: float) -> dict[str, float]:
     """Measure what a restart, and a full comparison of all keys by all members, cost the writers.
 
     Args:
         acceptors: the members. They are replaced in this list.
         seconds: how long each throughput is measured.
-        repetitions: how often the three are measured, in turn.
 
     Returns:
-        The median writes per second ``before`` a restart, ``after`` it, and while ``comparing``.
+        The writes per second ``before`` a restart, ``after`` it, and while ``comparing``.
         The last two are also given as ``percent`` and ``comparing_percent`` of the first.
     """
-    rates: dict[str, list[float]] = defaultdict(list)
+    record: dict[str, float] = {}
 
     async def measure(phase: str, warm_up: float) -> None:
-        load = Load("set", CALLERS, seconds, warm_up=warm_up, name=f"{phase}{len(rates[phase])}")
-        rates[phase].append(len((await run(PaxosKVCluster(acceptors), load)).completed) / seconds)
+        load = Load("set", CALLERS, seconds, warm_up=warm_up, name=phase)
+        record[phase] = len((await run(PaxosKVCluster(acceptors), load)).completed) / seconds
 
     # A phase leaves writes for the next one to checkpoint, unless the members were stopped. A long
     # warm-up makes up for that.
-    for _ in range(repetitions):
-        await measure("before", warm_up=seconds / 2)
-        await acceptors[-1].end()
-        acceptors[-1] = await acceptors[-1].start_again()
-        await measure("after", warm_up=0)
-        valid = await _restart_with(acceptors, [None] * len(acceptors))
-        await measure("comparing", warm_up=seconds / 2)
-        await _restart_with(acceptors, valid)
-    record = {phase: median(each) for phase, each in rates.items()}
+    await measure("before", warm_up=seconds / 2)
+    await acceptors[-1].end()
+    acceptors[-1] = await acceptors[-1].start_again()
+    await measure("after", warm_up=0)
+    await _restart_without_cursors(acceptors)
+    await measure("comparing", warm_up=seconds / 2)
     before = record["before"] or math.nan
     return record | {
         "percent": 100 * record["after"] / before,
@@ -190,22 +179,13 @@ async def measure_throughput(
     }
 
 
-async def _restart_with(
-    acceptors: list[Acceptor], cursors: Sequence[Cursors | None]
-) -> list[Cursors]:
-    """Restart all members with other cursors in the change logs. Return those that they had.
-
-    None stands for cursors that no log knows, as after it was trimmed.
-    """
+async def _restart_without_cursors(acceptors: list[Acceptor]) -> None:
+    """Restart all members with cursors that no change log knows, as after it was trimmed."""
     await map_concurrently(Acceptor.end, acceptors)
-    previous = []
-    for acceptor, own in zip(acceptors, cursors, strict=True):
+    for acceptor in acceptors:
         with hold_directory(acceptor.directory) as directory, closing(directory.disk()) as disk:
             keys, _ = disk.open()
             assert keys.log is not None
-            previous.append(keys.log.cursors)
-            unknown = {member.id: _UNKNOWN for member in directory.identity.members}
-            keys.log.write_cursors(unknown if own is None else own)
+            keys.log.write_cursors({member.id: _UNKNOWN for member in directory.identity.members})
     for index, acceptor in enumerate(acceptors):
         acceptors[index] = await acceptor.start_again()
-    return previous

@@ -6,7 +6,6 @@ import asyncio
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
-from statistics import median
 from time import process_time
 from typing import Final, NamedTuple
 
@@ -20,21 +19,19 @@ CALLS: Final = {1: 320, 64: 3_200}
 """How many callers share a client, and how many calls they make together each time."""
 
 REPETITIONS: Final = 3
-"""How often each is measured. The median counts."""
+"""How often each is measured."""
 
 
-class Cost(NamedTuple):
-    """What one ``get`` costs the process that makes it.
+class Costs(NamedTuple):
+    """What one ``get`` costs the process that makes it, in one repetition.
 
     Attributes:
-        api: how it is called: "trio", "threads" or "asyncio".
         callers: how many callers share the client.
-        microseconds: CPU time, of all threads of the process.
+        microseconds: CPU time, of all threads of the process, for each item of ``APIS``.
     """
 
-    api: str
     callers: int
-    microseconds: float
+    microseconds: dict[str, float]
 
 
 class _Stopwatch:
@@ -103,7 +100,7 @@ APIS: Final[dict[str, Callable[[Sequence[str], int, int, _Stopwatch], None]]] = 
 }
 
 
-def measure(addresses: Sequence[str]) -> list[Cost]:
+def measure(addresses: Sequence[str]) -> list[Costs]:
     """Measure what a ``get`` costs through each API. This blocks for some seconds.
 
     Nothing else may run in this process meanwhile. From trio, call it with
@@ -115,10 +112,10 @@ def measure(addresses: Sequence[str]) -> list[Cost]:
     watch = _Stopwatch()
     costs = []
     for callers, calls in CALLS.items():
-        took: dict[str, list[float]] = {api: [] for api in APIS}
         for _ in range(REPETITIONS):
+            took = {}
             for api, run in APIS.items():
                 run(addresses, callers, calls // callers, watch)
-                took[api].append(watch.took / calls * 1e6)
-        costs += [Cost(api, callers, median(each)) for api, each in took.items()]
+                took[api] = watch.took / calls * 1e6
+            costs.append(Costs(callers, took))
     return costs

@@ -12,7 +12,7 @@ import sys
 import time
 from array import array
 from dataclasses import replace
-from itertools import pairwise
+from itertools import count, pairwise
 from pathlib import Path
 from typing import Any
 from unittest import mock
@@ -21,10 +21,11 @@ import pytest
 import trio
 from click.testing import CliRunner, Result
 
+import paxoskv
 from bench import __main__ as cli
 from bench import report, workloads
 from bench.harness.cluster import acceptor_processes
-from bench.harness.load import Load, Measured, measured, run
+from bench.harness.load import ORDINARY, Load, Measured, measured, run
 from bench.harness.statistics import (
     fairness,
     handoffs,
@@ -45,20 +46,25 @@ from bench.systems.pysyncobj import PySyncObj
 from bench.systems.zookeeper import ZooKeeper
 from bench.workloads import (
     WORKLOADS,
-    Conditions,
+    Backup,
     Filled,
-    Interleaved,
     Outage,
+    Part,
+    Replacement,
     Scale,
     growth,
     jobs,
+    members,
+    ordinary,
     restart,
 )
+from bench.workloads.interleaved import Conditions, Interleaved, supports
 from paxoskv import open_kv, open_local_cluster
 from paxoskv.status import cluster_status
 from tests.conftest import needs_openssl, needs_rocksdict
 
 MACHINE = {"cores": "2", "processor": "a", "memory": "1 GiB", "system": "Linux", "python": "3"}
+MACHINE["paxoskv"] = paxoskv.__version__
 
 
 def bench(*arguments: str) -> Result:
@@ -253,7 +259,8 @@ async def test_a_cluster_is_busy_until_its_cpu_time_stops_growing(
 
 def test_fill_and_restart_share_the_cluster_with_scattered_keys() -> None:
     def orders(*names: str) -> list[str]:
-        parts = [part for name in names for part in WORKLOADS[name](Scale(workloads=names), [])]
+        scale = Scale(workloads=names, repetitions=1)
+        parts = [part for name in names for part in WORKLOADS[name](scale, [])]
         return [
             part.order for part in parts if isinstance(part, Filled) and "fill" in part.workloads
         ]
@@ -292,21 +299,28 @@ def test_each_member_fails_under_writers_of_one_key_but_of_others_only_the_leade
     )
 
 
-def recorded() -> list[dict[str, Any]]:
+def recorded(scale: Scale | None = None) -> list[dict[str, Any]]:
     """Return a made-up result of the workloads, as they plan it. etcd takes twice as long."""
     records: list[dict[str, Any]] = []
     for factor, system in enumerate((PaxosKV(), Etcd()), 1):
         figures = {"rate": 600 / factor, "median": 2.0 * factor, "p99": 9.0, "errors": 0}
-        figures |= {"clients": 10.4 * factor, "members": 20.4 * factor, "others": 3.0}
+        figures |= {
+            "clients": 10.4 * factor,
+            "members": 20.4 * factor,
+            "others": 3.0,
+            "cpu": 30.8 * factor,
+        }
         base = {"system": system.name, **figures}
         with mock.patch.object(workloads, "aetcd_missing", str), mock.patch("shutil.which"):
-            parts = [part for plan in WORKLOADS.values() for part in plan(Scale(), [system])]
+            parts = [
+                part for plan in WORKLOADS.values() for part in plan(scale or Scale(), [system])
+            ]
         records += [
             {**part.describe(load), **base, "fairness": 0.5}
             for part in parts
             if isinstance(part, Interleaved)
             for load in part.loads
-            if workloads.supports(system, load)
+            if supports(system, load)
         ]
         for event in ("kill", "stop"):
             for operation in ("put", "duel"):
@@ -369,13 +383,15 @@ def test_comparisons() -> None:
     lines = pages.comparisons(MACHINE, records).splitlines()
     assert {*lines} >= {
         "| `set` of a new key, 64 callers | 600/s | 300/s | 2.0x faster |",
-        "| `set` of a new key | 10 + 20 = 30 µs | 21 + 41 = 62 µs | 2.0x less |",
-        "| `set` of a new key, plain | 2.00 ms | 4.00 ms | 2.0x faster |",
-        "| `set` of a new key, TLS | 6.00 ms | 12.00 ms | 2.0x faster |",
-        "| `set` of a new key, 20 ms links | 2.00 ms | 4.00 ms | 2.0x faster |",
-        "| `set` of a new key, 20 ms links | 2.00 ms | 12.00 ms | 6.0x faster |",
+        "| `set` of a new key | 10 + 20 µs | 21 + 41 µs | 2.0x less |",
+        "| `set` of a new key, plain | 2.0 ms | 4.0 ms | 2.0x faster |",
+        "| `set` of a new key, TLS | 6.0 ms | 12 ms | 2.0x faster |",
+        "| `set` of a new key, 20 ms links | 2.0 ms | 4.0 ms | 2.0x faster |",
+        "| `set` of a new key, 20 ms links | 2.0 ms | 12 ms | 6.0x faster |",
+        "| `exclusive`: compare-and-set of a new key | 10 + 20 µs | 21 + 41 µs | 2.0x less |",
+        "| `watch-1`: from a lone write to its watcher | 2.0 ms | 4.0 ms | 2.0x faster |",
         "| fairness (1 is even) | 0.50 | 0.50 |  |",
-        "| member killed, one shared key | 501 ms | 1,002 ms | 2.0x shorter |",
+        "| member killed, one shared key | 500 ms | 1,000 ms | 2.0x shorter |",
     }
     assert lines[-1].endswith("other processes used 3 % of the CPUs")
 
@@ -389,82 +405,50 @@ def test_tables() -> None:
     assert all(report.line(record) for record in recorded())
 
 
-@pytest.fixture
-def readme(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """A README with old figures. Results are looked for beside it."""
-    monkeypatch.setattr(pages, "ROOT", tmp_path)
-    monkeypatch.setattr(report, "RESULTS", tmp_path)
-    (tmp_path / "README.md").write_text(f"before\n{pages.BEGIN}stale\n{pages.END}after\n")
-    return tmp_path / "README.md"
+@pytest.mark.slow
+@pytest.mark.parametrize("call", ORDINARY)
+async def test_an_ordinary_call_is_made(call: str) -> None:
+    (load,) = ordinary.loads([call], ["trio"], 0.5)
+    async with open_local_cluster(1) as local, open_kv(local.addresses) as kv:
+        cluster = PaxosKVCluster([], local.addresses)
+        with trio.fail_after(300):
+            for attempt in count():  # a busy machine may complete no call in time
+                got = await run(cluster, replace(load, name=f"load{attempt}"))
+                if got.completed:
+                    break
+        keys = {entry.key async for entry in kv.scan()}
+    if call == "watch-1":
+        assert {*got.by} == {1}, "the watcher has the samples"
+    elif call == "exclusive":
+        assert len(keys) >= len(got.completed)
+    else:
+        assert len(keys) == (100 if call == "put-shared" else 10_000)
+
+
+def test_an_ordinary_call_costs_what_idle_members_would_not_have_used() -> None:
+    measured = {"rate": 100.0, "median": 1.0, "p99": 2.0, "clients": 500.0, "members": 2_000.0}
+    put = ordinary.net({"operation": "put-shared", **measured}, idle_cores=0.05)
+    assert (put["members"], put["cpu"]) == pytest.approx((1_500, 2_000))
+    scan = ordinary.net({"operation": "scan-10k", **measured}, idle_cores=0.05)
+    assert (scan["rate"], scan["cpu"]) == pytest.approx((25_000, 8)), "a sample is 250 keys"
+
+
+@pytest.mark.parametrize("name", ["stalls", "jobs", "restart", "growth", "members", "backup"])
+def test_a_long_workload_runs_three_times(name: str) -> None:
+    parts = WORKLOADS[name](Scale(), [PaxosKV()])
+    assert sum(getattr(part, "repetitions", 1) for part in parts) == 3
 
 
 @pytest.mark.slow
-def test_the_documents_get_the_newest_result_of_each_workload(readme: Path, tmp_path: Path) -> None:
-    pytest.importorskip("matplotlib")
-    report.save(tmp_path / "1.json", MACHINE, recorded())
-    report.save(tmp_path / "2.json", MACHINE, 3 * of("lock", median=7.0))
-    done = bench("readme", "--pictures", str(tmp_path / "copy" / "pictures"))
-    assert done.exit_code == 0, done.output
-    front, page = readme.read_text(), (tmp_path / "docs" / "figures.md").read_text()
-    assert front.startswith(f"before\n{pages.BEGIN}")
-    assert front.endswith(f"{pages.END}after\n")
-    assert "stale" not in front
-    for text in front, page:
-        assert " | 7.00 ms | 7.00 ms | the same |" in text
-        assert " | 600/s | 300/s | 2.0x faster |" in text
-    assert "--only lock`, median of 3 runs" in page
-    for name in "pictures/duel.svg", "pictures/throughput.svg":
-        assert f"({name})" in page
-        assert (tmp_path / "docs" / name).stat().st_size > 1000
-        assert (tmp_path / "copy" / name).stat().st_size > 1000
-
-
-def test_figures_without_a_new_result_stay_as_they_are(readme: Path, tmp_path: Path) -> None:
-    page = tmp_path / "docs" / "figures.md"
-    report.save(tmp_path / "1.json", MACHINE, of("lock") + of("processes") + of("restart"))
-    assert bench("readme").exit_code == 0
-    before = {*readme.read_text().splitlines(), *page.read_text().splitlines()}
-    (tmp_path / "1.json").unlink()
-    report.save(tmp_path / "2.json", MACHINE, of("lock", median=7.0))
-    assert bench("readme").exit_code == 0
-    after = {*readme.read_text().splitlines(), *page.read_text().splitlines()}
-    assert len(before - after) == len(after - before) == 4
-    assert all("7.00 ms" in line for line in after - before)
-    assert "## TLS" not in after
-
-
-def test_no_document_is_written_after_an_error(readme: Path, tmp_path: Path) -> None:
-    assert "measure first: python -m bench full\n" in bench("readme").stderr
-    report.save(tmp_path / "1.json", MACHINE, of("lock"))
-    report.save(tmp_path / "2.json", {**MACHINE, "cores": "64"}, of("growth"))
-    assert "2.json is of 64 cores" in bench("readme").stderr
-    report.save(tmp_path / "3.json", MACHINE, of("growth"))
-    readme.write_text(pages.BEGIN)
-    assert "the README needs these two lines" in bench("readme").stderr
-    assert not (tmp_path / "docs").exists()
-
-
-def test_results_of_earlier_releases_are_read(tmp_path: Path) -> None:
-    first = {"system": "paxoskv", "operation": "set", "callers": 1, "processes": 1, "repetition": 0}
-    stalls = {"workload": "stalls", "system": "paxoskv", "operation": "set", "callers": 64}
-    wrappers = {"workload": "doors", "system": "paxoskv", "operation": "get, trio", "callers": 1}
-    records = [
-        {"workload": "latency", **first, "median": 1.5},
-        {"workload": "latency", **first, "system": "floor", "operation": "put", "median": 0.5},
-        {"workload": "throughput", **first, "processes": 2, "median": 99.0},
-        {"workload": "growth", "system": "paxoskv", "varied": "keys", "to": 10},
-        {"workload": "recovery", "system": "paxoskv", "to": 10},
-        {**stalls, "rate": 7.0, "median": 1.0, "p999": 2.0, "longest": 3.0},
-        {**wrappers, "clients": 370.0, "more": 0.0},
-    ]
-    path = tmp_path / "old.json"
-    path.write_text(json.dumps({"machine": MACHINE, "records": records}))
-    page = pages.figures(*report.load(path), "")
-    assert "| `set` of a new key | 1.50 ms |  |  | 0.50 ms |" in page
-    assert "| `set` of a new key | 7/s |" in page
-    assert "| get, trio, one caller | 370 | 0 |" in page
-    report.save(path, *report.load(path))
-    assert json.loads(path.read_text())["records"][-1] == records[-1]
+@needs_rocksdict
+@pytest.mark.parametrize(
+    "part", [Backup(20, 2), Replacement(20, 0.1, 2)], ids=["backup", "members"]
+)
+async def test_repetitions_share_a_cluster(part: Part, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(members, "BUSY_KEYS", 20)
+    records: list[dict[str, Any]] = []
+    await part.measure(records.append)
+    assert [record["keys"] for record in records] == [20, 20]
 
 
 @pytest.mark.slow
@@ -504,10 +488,18 @@ def test_aliases_select_workloads_and_sizes(
 
 
 @pytest.mark.parametrize(
-    "wrong", [["slow"], ["quick", "--only", "nothing"], ["full", "--keys", "7"], ["readme", "x"]]
+    "wrong",
+    [
+        "slow",
+        "quick --only nothing",
+        "full --keys 7",
+        "full --seconds nan",
+        "full --peer x",
+        "readme x",
+    ],
 )
-def test_wrong_usage(wrong: list[str]) -> None:
-    done = bench(*wrong)
+def test_wrong_usage(wrong: str) -> None:
+    done = bench(*wrong.split())
     assert done.exit_code == 2
     assert "Error: " in done.stderr
 

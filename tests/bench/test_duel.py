@@ -24,9 +24,9 @@ from click.testing import Result as Done
 import paxoskv
 from bench import __main__ as cli
 from bench import report
-from bench.duel import measure, table, trace
+from bench.duel import documents, measure, table, trace
 from bench.duel.diagram import diagram
-from bench.duel.measure import Plan, Result, summarize
+from bench.duel.measure import Plan, Result, medians, summarize
 from bench.duel.plot import plot
 from bench.duel.proposer import STRATEGIES, Job, Proposer, Tally, compete, create
 from bench.duel.svg import Picture, text_width
@@ -38,7 +38,7 @@ from paxoskv.limits import DEFAULT_KEEP
 from paxoskv.paxos.messages import Accept, Prepare
 from tests.conftest import needs_rocksdict
 
-from .test_bench import MACHINE, recorded
+from .test_bench import MACHINE
 
 ROOT = Path(__file__).parents[2]
 SVG = "{http://www.w3.org/2000/svg}"
@@ -154,6 +154,37 @@ def test_a_livelock_has_rounds_and_no_made_up_figures() -> None:
     assert "naive: two phases, immediate retry" in texts(plot([got]))
 
 
+def test_repeated_duels_have_the_median_of_each_figure() -> None:
+    one = result_of(Tally(0.0, 1.0, 100, [0.5], [(1, 0)], 1))
+    runs = [
+        replace(one, rounds_per_second=a, fairness=b)
+        for a, b in ((9.0, 0.5), (1.0, 0.9), (2.0, 0.1))
+    ]
+    got = medians([*runs[:2], replace(runs[2], median_ms=None)])
+    assert got == replace(one, rounds_per_second=2, fairness=0.5, median_ms=None, repetitions=3)
+    assert medians([one]) == one
+
+
+def test_each_setting_has_its_own_table_and_the_readme_shows_loopback() -> None:
+    result = result_of(Tally(0.0, 1.0, 1234, [0.5], [(1, 0)], 1))
+    settings = {
+        documents.LOOPBACK: {},
+        documents.DELAYED: {"delay_ms": 20.0},
+        documents.MIXED: {"delay_ms": 20.0, "far": 1},
+    }
+    for place, setting in settings.items():
+        plan = replace(PLAN, proposers=[1, 128], repetitions=3, **setting)
+        results = [replace(result, proposers=count, **setting) for count in plan.proposers]
+        files = documents.updated(ROOT, MACHINE, "the command", plan, results)
+        page = files[ROOT / pages.PAGE]
+        assert "|       128 |    1,200 |" in place.read(page)
+        assert "`the command`: medians of 3 runs." in place.read(page)
+        assert page.count("`the command`") == 1
+        assert len(files) == (3 if place is documents.LOOPBACK else 1)
+        if summary := place.read(files.get(ROOT / "README.md", "")):
+            assert summary.count("| naive ") == 1, "only the highest number of proposers"
+
+
 def test_a_curve_of_the_plot_rises_with_its_figure() -> None:
     one = result_of(Tally(0.0, 1.0, 100, [0.5], [(1, 0)], 1))
     results = [replace(one, proposers=n, rounds_per_second=100.0 * n) for n in (4, 1, 2)]
@@ -244,14 +275,15 @@ def test_the_default_strategies_run_without_etcd_and_fill_the_documents(
     page.write_text("no place")
     assert "needs these two lines" in duel("--docs").stderr
     for file in front, page:
-        file.write_text(f"before\n{pages.DUEL_BEGIN}stale\n{pages.DUEL_END}after\n")
-    done = duel("--proposers 1,2 --acceptors 1 --seconds 0.1 --docs")
+        file.write_text("before\n{}stale\n{}after\n".format(*documents.LOOPBACK))
+    assert "<!-- duel with --delay" in duel("--delay 1 --docs").stderr
+    done = duel(options := "--proposers 2 --acceptors 1 --seconds 0.02 --docs")
     assert done.exit_code == 0, done.output
     assert "etcd is skipped: apt-get install" in done.stderr
     rows = done.stdout.splitlines()[2:]
-    assert [row.split()[1] for row in rows] == 2 * ["naive", "backoff", "fast", "queued"]
-    assert done.stdout in page.read_text()
-    assert done.stdout in pages.figures(MACHINE, recorded(), page.read_text())
+    assert [row.split()[1] for row in rows] == ["naive", "backoff", "fast", "queued"]
+    assert page.read_text().count("\n| ") == 2 + len(rows)
+    assert f"`python -m bench duel {options}`: medians of 3 runs" in page.read_text()
     assert (page.parent / "pictures" / "rounds.svg").exists()
     assert re.fullmatch(
         r"before\n.*\n\n2 proposers, .*\n\n(\|.*\n){6}\n.*\nafter\n", front.read_text()
@@ -331,6 +363,7 @@ def test_ctrl_c_keeps_the_results_so_far_and_leaves_nothing_else(tmp_path: Path)
         ("--seconds inf", "--seconds"),
         ("--delay -1", "--delay"),
         ("--keys 0", "--keys"),
+        ("--docs --repetitions 2", "--docs needs at least 3 --repetitions"),
         ("--trace duel.png", "name it *.svg"),
         ("--plot nowhere/duel.svg", "not a writable directory"),
         ("--plot a.svg --trace a.svg", "the file of the plot"),

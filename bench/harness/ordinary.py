@@ -1,0 +1,158 @@
+"""The callers of the ordinary calls. Every system runs this code, through a :class:`Store`.
+
+Nothing here depends on an event loop: paxoskv runs it on trio, and etcd on asyncio.
+"""
+
+from __future__ import annotations
+
+import time
+from array import array
+from collections.abc import Awaitable, Callable, Iterable
+from itertools import count
+from random import Random
+from typing import Final, Protocol
+
+from .load import Load
+
+STORED: Final = 10_000
+"""How many keys there are to scan."""
+
+PREFIX: Final = "stored/"
+"""What they begin with."""
+
+LIMIT: Final = 10
+"""How many of them ``scan-limit-10`` asks for."""
+
+KEYS_PER_SAMPLE: Final = 250
+"""``scan-10k`` has a sample for so many keys, since a run may have time for only two scans."""
+
+SHARED: Final = 100
+"""How many keys the callers of ``put-shared`` share."""
+
+WRITE_INTERVAL: Final = 0.125
+"""Seconds between the writes of ``watch-1``: enough that none helps to announce the one before."""
+
+
+class Store(Protocol):
+    """A connected client."""
+
+    async def sleep(self, seconds: float) -> None:
+        """Wait, on the client's event loop."""
+
+    async def fill(self, keys: Iterable[str], value: bytes) -> None:
+        """Write new keys as fast as possible, and leave none of them in this client's cache."""
+
+    async def put(self, key: str, value: bytes) -> None:
+        """Write a key."""
+
+    async def create(self, key: str, value: bytes) -> None:
+        """Write a key by compare-and-set. It must not exist."""
+
+    async def page(self, after: int) -> int:
+        """Read up to ``LIMIT`` stored keys after the one with this number. Return how many."""
+
+    async def scan(self, seen: Callable[[], None]) -> None:
+        """Read all stored keys, and call ``seen`` for each."""
+
+    async def watch(self, key: str, seen: Callable[[bytes], bool]) -> None:
+        """Pass each new value of a key to ``seen``, until that returns False."""
+
+
+def stored(number: int) -> str:
+    """Return the stored key with a number."""
+    return f"{PREFIX}{number:07}"
+
+
+class Caller:
+    """The one caller of a client process. A call that fails ends the process, and so the run.
+
+    Attributes:
+        samples: as :func:`.load.write_samples` takes them.
+    """
+
+    def __init__(self, store: Store, load: Load) -> None:
+        self.samples = array("d")
+        self._store = store
+        self._load = load
+        self._rng = Random(load.name)  # noqa: S311 - no secret
+
+    async def prepare(self) -> None:
+        """Connect, and write what the calls expect, unless an earlier load has done so."""
+        is_filled = await self._store.page(STORED - 2)
+        if self._load.operation in ("scan-limit-10", "scan-10k") and not is_filled:
+            await self._store.fill(map(stored, range(STORED)), self._value())
+        if self._load.operation == "put-shared":  # now all are cached, and soon stale
+            for number in self._rng.sample(range(SHARED), SHARED):
+                await self._store.put(f"shared/{number}", self._value())
+
+    async def work(self) -> None:
+        """Make the calls, for the time of the load.
+
+        Raises:
+            RuntimeError: a scan lacks keys.
+        """
+        store, name, end = self._store, self._load.name, time.time() + self._load.seconds
+        match self._load.operation:
+            case "exclusive":
+                numbers = count()
+                await self._repeat(
+                    lambda: store.create(f"{name}/{next(numbers):07}", self._value()), end
+                )
+            case "put-shared":
+                await self._repeat(
+                    lambda: store.put(f"shared/{self._rng.randrange(SHARED)}", self._value()), end
+                )
+            case "scan-limit-10":
+                await self._repeat(self._page, end)
+            case "scan-10k":
+                while time.time() < end:
+                    await self._scan()
+            case "watch-1":
+                key, _, process = name.rpartition("-")
+                await (self._publish(key, end) if process == "0" else self._watch(key))
+            case other:
+                raise ValueError(f"{other} is not an ordinary call")
+
+    def _value(self) -> bytes:
+        return self._rng.randbytes(self._load.size)
+
+    def _sample(self, began: float) -> None:
+        now = time.time()
+        self.samples.extend((now, now - began, 0))
+
+    async def _repeat(self, call: Callable[[], Awaitable[None]], end: float) -> None:
+        while (began := time.time()) < end:
+            await call()
+            self._sample(began)
+
+    async def _page(self) -> None:
+        if (found := await self._store.page(self._rng.randrange(STORED - LIMIT))) != LIMIT:
+            raise RuntimeError(f"a scan for {LIMIT} keys has found {found}")
+
+    async def _scan(self) -> None:
+        began, found = time.time(), 0
+
+        def seen() -> None:
+            nonlocal found
+            found += 1
+            if found % KEYS_PER_SAMPLE == 0:
+                self._sample(began)
+
+        await self._store.scan(seen)
+        if found != STORED:
+            raise RuntimeError(f"a scan of {STORED} keys has found {found}")
+
+    async def _publish(self, key: str, end: float) -> None:
+        """Write the time at which each write begins, and at last an empty value."""
+        while (began := time.time()) < end:
+            await self._store.put(key, f"{began:<{self._load.size}f}".encode())
+            await self._store.sleep(max(0.0, began + WRITE_INTERVAL - time.time()))
+        await self._store.put(key, b"")
+
+    async def _watch(self, key: str) -> None:
+        def seen(value: bytes) -> bool:
+            if value:
+                self._sample(float(value))
+            return bool(value)
+
+        await self._store.watch(key, seen)

@@ -1,0 +1,78 @@
+"""A client process of paxoskv for the ordinary calls."""
+
+from __future__ import annotations
+
+import sys
+from array import array
+from collections.abc import Callable, Iterable, Sequence
+from typing import Final
+
+import trio
+
+from paxoskv import KV, open_kv
+
+from .load import Load, parse, wait_for_go, write_samples
+from .ordinary import LIMIT, PREFIX, Caller, stored
+
+FILLERS: Final = 256
+"""How many callers write the keys that are scanned."""
+
+TIMEOUT: Final = 30.0
+"""The timeout of a call, in seconds."""
+
+
+class PaxosKVStore:
+    """The :class:`.ordinary.Store` of a client, and of the cluster with these addresses."""
+
+    def __init__(self, kv: KV, addresses: Sequence[str]) -> None:
+        self._kv = kv
+        self._addresses = addresses
+
+    async def sleep(self, seconds: float) -> None:
+        await trio.sleep(seconds)
+
+    async def fill(self, keys: Iterable[str], value: bytes) -> None:
+        left = iter(keys)
+
+        async def write() -> None:
+            for key in left:
+                await other.set(key, 0, value)
+
+        async with (
+            open_kv(self._addresses, timeout=TIMEOUT) as other,
+            trio.open_nursery() as nursery,
+        ):
+            for _ in range(FILLERS):
+                nursery.start_soon(write)
+
+    async def put(self, key: str, value: bytes) -> None:
+        await self._kv.put(key, value)
+
+    async def create(self, key: str, value: bytes) -> None:
+        await self._kv.set(key, 0, value, exclusive=True)
+
+    async def page(self, after: int) -> int:
+        return len([None async for _ in self._kv.scan(PREFIX, after=stored(after), limit=LIMIT)])
+
+    async def scan(self, seen: Callable[[], None]) -> None:
+        async for _ in self._kv.scan(PREFIX):
+            seen()
+
+    async def watch(self, key: str, seen: Callable[[bytes], bool]) -> None:
+        async for entry in self._kv.watch(key):
+            if not seen(entry.val):
+                return
+
+
+async def work(load: Load, addresses: Sequence[str]) -> array[float]:
+    """Make the calls, and return their samples."""
+    async with open_kv(addresses, timeout=TIMEOUT) as kv:
+        caller = Caller(PaxosKVStore(kv, addresses), load)
+        await caller.prepare()
+        await trio.to_thread.run_sync(wait_for_go)
+        await caller.work()
+    return caller.samples
+
+
+if __name__ == "__main__":
+    write_samples(trio.run(work, *parse(sys.argv[1:])), errors=0)

@@ -1,0 +1,72 @@
+"""A client process of etcd for the ordinary calls, through aetcd on asyncio."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from array import array
+from collections.abc import Callable, Iterable, Sequence
+from itertools import islice
+from typing import Any
+
+from bench.harness.load import Load, parse, wait_for_go, write_samples
+from bench.harness.ordinary import LIMIT, PREFIX, Caller, stored
+
+from .aetcd_load import TRANSACTION, connect
+
+
+class EtcdStore:
+    """The :class:`bench.harness.ordinary.Store` of a client of aetcd."""
+
+    def __init__(self, client: Any) -> None:
+        self._client = client
+
+    async def sleep(self, seconds: float) -> None:
+        await asyncio.sleep(seconds)
+
+    async def fill(self, keys: Iterable[str], value: bytes) -> None:
+        left, put = iter(keys), self._client.transactions.put
+        while puts := [put(key.encode(), value) for key in islice(left, TRANSACTION)]:
+            await self._client.transaction([], puts, [])
+
+    async def put(self, key: str, value: bytes) -> None:
+        await self._client.put(key.encode(), value)
+
+    async def create(self, key: str, value: bytes) -> None:
+        name, operations = key.encode(), self._client.transactions
+        created, _ = await self._client.transaction(
+            [operations.create(name) == 0], [operations.put(name, value)], []
+        )
+        if not created:
+            raise RuntimeError(f"{key!r} exists")
+
+    async def page(self, after: int) -> int:
+        # aetcd has no limit, so the range ends where the limit would end it.
+        first, end = stored(after + 1), stored(after + 1 + LIMIT)
+        return len([*await self._client.get_range(first.encode(), end.encode())])
+
+    async def scan(self, seen: Callable[[], None]) -> None:
+        for _ in await self._client.get_prefix(PREFIX.encode()):
+            seen()
+
+    async def watch(self, key: str, seen: Callable[[bytes], bool]) -> None:
+        events = await self._client.watch(key.encode())
+        async for event in events:
+            if not seen(event.kv.value):
+                break
+        await events.cancel()
+
+
+async def work(load: Load, addresses: Sequence[str]) -> array[float]:
+    """Make the calls, and return their samples."""
+    (url,) = addresses
+    async with connect(url) as client:
+        caller = Caller(EtcdStore(client), load)
+        await caller.prepare()
+        await asyncio.to_thread(wait_for_go)
+        await caller.work()
+    return caller.samples
+
+
+if __name__ == "__main__":
+    write_samples(asyncio.run(work(*parse(sys.argv[1:]))), errors=0)
