@@ -283,21 +283,16 @@ def full(
     type=click.Path(path_type=Path, file_okay=False),
     help="Draw the pictures in this directory too.",
 )
-@click.option(
-    "--draft",
-    is_flag=True,
-    help="Also accept a result that is incomplete, has too few runs, or is of another release.",
-)
-def readme(results: tuple[Path, ...], directory: Path | None, draft: bool) -> None:
+def readme(results: tuple[Path, ...], directory: Path | None) -> None:
     """Write the figures into docs/figures.md, its pictures, and the README.
 
     Each workload is taken from the newest result that has it, or from the last --result that does.
-    A result counts only if it is of this release, and has three runs of the whole workload. The
-    figures of a workload without such a result are left as they are.
+    The figures of other workloads are left as they are. There is a warning for a result that is of
+    another release, or lacks three runs of the whole workload.
     """
     front, page = pages.ROOT / "README.md", pages.ROOT / pages.PAGE
     try:
-        chosen = _choose(results, draft=draft)
+        chosen = _choose(results)
         records = [record for each in chosen for record in each.records]
         text = pages.with_headlines(front.read_text(encoding="utf-8"), chosen[0].machine, records)
     except ValueError as error:
@@ -318,25 +313,19 @@ def readme(results: tuple[Path, ...], directory: Path | None, draft: bool) -> No
         say(f"not yet measured on this machine with this software: {', '.join(outdated)}")
 
 
-def _choose(named: Sequence[Path], *, draft: bool) -> list[provenance.Measurement]:
-    """Return the measurements to publish. Say why a workload's last result is passed over.
+def _choose(named: Sequence[Path]) -> list[provenance.Measurement]:
+    """Return the measurements to write, and warn of those that should not be published.
 
     Raises:
-        ValueError: there is none, or a file that was asked for by name must not be published.
+        ValueError: there is none.
     """
     paths = named or sorted(report.RESULTS.glob("*.json"))
-    found = [each for path in paths for each in provenance.measurements(path)]
-    refusals = [
-        f"{each.workload} in {each.path} is refused: {each.objection}"
-        for each in {each.workload: each for each in found}.values()
-        if each.objection and not draft
-    ]
-    chosen = provenance.latest(each for each in found if draft or not each.objection)
-    if not chosen or (named and refusals):
-        advice = " (or add --draft, to see how the pages would look)" if refusals else ""
-        raise ValueError("\n".join([*refusals, f"measure first: python -m bench full{advice}"]))
-    for refusal in refusals:
-        say(refusal)
+    chosen = provenance.latest(each for path in paths for each in provenance.measurements(path))
+    if not chosen:
+        raise ValueError("measure first: python -m bench full")
+    for each in chosen:
+        if each.objection:
+            say(f"warning: do not publish {each.workload} from {each.path}: {each.objection}")
     return chosen
 
 

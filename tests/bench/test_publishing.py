@@ -133,8 +133,7 @@ def test_a_figure_is_the_median_and_has_the_command_that_made_it(
     command = "full --only restart --only lock --most-keys 2000 --window 2"
     assert bench(*command.split()).exit_code == 1
     done = bench("readme")
-    assert re.search("lock in .* is refused: only a part of it was measured", done.stderr)
-    assert "with this software: lock\n" in done.stderr
+    assert re.search("do not publish lock from .*: only a part of it was measured", done.stderr)
     assert "| throughput before a restart, writes/s | 1,200 |" in page.read_text()
     assert f"`python -m bench {command}`: medians of 3" in page.read_text()
 
@@ -163,25 +162,22 @@ def test_one_ordinary_call_is_not_the_whole_workload(
     ("release", "runs", "reason"),
     [("0.2.0", 3, "it is of paxoskv 0.2.0"), (MACHINE["paxoskv"], 2, "it has 2 of the 3 runs")],
 )
-def test_an_old_or_short_result_is_only_a_draft(
+def test_an_old_or_short_result_gets_a_warning(
     release: str, runs: int, reason: str, readme: Path, page: Path, tmp_path: Path
 ) -> None:
     good, bad = tmp_path / "1.json", tmp_path / "2.json"
     report.save(bad, {**MACHINE, "paxoskv": release}, runs * of("lock", median=7.0))
-    before = page.read_text()
     done = bench("readme")
-    assert (done.exit_code, reason in done.stderr, page.read_text()) == (1, True, before)
-    report.save(good, MACHINE, 3 * of("lock", median=8.0))
-    assert bench("readme", "--result", str(good), "--result", str(bad)).exit_code == 1
-    assert reason in bench("readme").stderr
-    assert "| 8.0 ms" in page.read_text()
-    assert bench("readme", "--draft").exit_code == 0
+    assert (done.exit_code, f"do not publish lock from {bad}: {reason}" in done.stderr) == (0, True)
     assert "| 7.0 ms" in page.read_text()
+    report.save(good, MACHINE, 3 * of("lock", median=8.0))
+    assert "warning" not in bench("readme", "--result", str(bad), "--result", str(good)).stderr
+    assert "| 8.0 ms" in page.read_text()
 
 
-def test_a_run_without_a_call_is_refused(readme: Path, tmp_path: Path) -> None:
+def test_a_run_without_a_call_gets_a_warning(readme: Path, tmp_path: Path) -> None:
     report.save(tmp_path / "1.json", MACHINE, 2 * of("lock") + of("lock", clients=float("nan")))
-    assert "is refused: a run completed no call" in bench("readme").stderr
+    assert ": a run completed no call" in bench("readme").stderr
 
 
 def test_figures_without_a_new_result_stay_as_they_are(
