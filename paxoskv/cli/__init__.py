@@ -8,7 +8,7 @@ Read this module first, then:
 - :mod:`._init`, :mod:`._acceptor`, :mod:`._dev`: the commands that create and run acceptors, with
   :mod:`._process`, :mod:`._epoch_log`, :mod:`._garbage` and :mod:`._systemd`
 - :mod:`._members`, :mod:`._compact`, :mod:`._backup`: the commands of an operator
-- :mod:`._demo`: a narrated run of Paxos
+- :mod:`._demo`, :mod:`._playground`: a narrated run of Paxos, and one to try in a browser
 """
 
 from __future__ import annotations
@@ -47,6 +47,7 @@ from ._init import init
 from ._lock import contenders, lock
 from ._members import join, members
 from ._output import discard_output, ignoring_stderr_errors, note
+from ._playground import playground
 
 _EXPECTED: Final = PaxosKVError, click.ClickException, MemoryError, KeyboardInterrupt
 
@@ -57,7 +58,7 @@ def cli() -> None:
     """A linearizable key-value store: every version of every key is one Paxos instance.
 
     \b
-    See Paxos run:     paxoskv demo
+    See Paxos run:     paxoskv demo    (in a browser: paxoskv playground)
     Run a cluster:     paxoskv dev    (in production: paxoskv init, paxoskv serve)
     Write and read:    export PAXOSKV_CLUSTER=127.0.0.1:3331,127.0.0.1:3332,127.0.0.1:3333
                        paxoskv put foo '{"answer": 42}'
@@ -96,6 +97,7 @@ for _command in (
     backup,
     restore_,
     demo,
+    playground,
 ):
     cli.add_command(_command)
 
