@@ -28,7 +28,7 @@ RELEASES = {"0.3.0": "c0c4153", "0.2.0": "8b7f8bb"}
 LINTERS = "ruff", "import-linter >= 2.7"
 
 NOT_IN_FULL = {
-    *("hosts", "deployment"),  # they need root, or other programs
+    *("hosts", "deployment", "browser"),  # they need root, or other programs
     *("full", "check"),  # it requires `check`
     *("lint", "types", "tests", "duel"),  # `check` and `bench` include these
 }
@@ -200,6 +200,13 @@ def deployment(session: nox.Session) -> None:
     """Check docs/deploy/ with systemd-analyze, promtool and prometheus, which must be installed."""
     session.install(".[test]")
     session.run("pytest", "tests/deployment", *session.posargs)
+
+
+@nox.session
+def browser(session: nox.Session) -> None:
+    """Play the playground in Chromium, which must be installed; options go to pytest."""
+    session.install(".[test]", "playwright")
+    session.run("pytest", "tests/browser", *session.posargs)
 
 
 @nox.session
