@@ -41,7 +41,7 @@ TIERS = {
 MARGIN = 3
 """A test fails only at this multiple of the aim, because CPU times vary with a machine's load."""
 
-OWN_SESSIONS = "applications", "deployment", "hosts"
+OWN_SESSIONS = "applications", "browser", "deployment", "hosts"
 """Folders that need more than the test extra. Only the nox sessions of these names collect them."""
 
 REFERENCE_SECONDS = 0.15
