@@ -1,0 +1,131 @@
+"""What the gateway keeps in the cluster: its own keys, and the values of HTTP clients.
+
+A key over HTTP is the same key in Python. A plain PUT stores just ``bytes``. A key with flags or a
+lock stores a dict that is marked with ``$consul``. No HTTP client can imitate that, because a body
+always becomes ``bytes``.
+
+This module does no I/O, so that commands such as ``export`` can use it.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Any, Final
+
+RESERVED: Final = ".gateway/"
+"""The prefix of the gateway's own keys: sessions and tokens. No HTTP request reaches them."""
+
+SESSIONS: Final = f"{RESERVED}sessions/"
+"""The prefix of the sessions."""
+
+TOKENS: Final = f"{RESERVED}tokens/"
+"""The prefix of the tokens."""
+
+MAX_FLAGS: Final = 2**64 - 1
+"""The largest number that a key's flags can be."""
+
+_MARK: Final = "$consul"
+
+
+def is_reserved(key: str) -> bool:
+    """Return whether a key is one of the gateway's own."""
+    return key.startswith(RESERVED)
+
+
+def is_token(key: str) -> bool:
+    """Return whether a key holds the rights of a token."""
+    return key.startswith(TOKENS)
+
+
+def session_key(session: str) -> str:
+    """Return the key of the session with an id. Other sessions have it before and afterwards."""
+    return f"{SESSIONS}{session[-8:]}/{session[:4]}"
+
+
+def session_lives(record: Any, session: str) -> bool:
+    """Return whether a session lives, given the value of its key (None if that has no value)."""
+    return isinstance(record, dict) and record.get("id") == session and not record.get("ended")
+
+
+@dataclass(frozen=True, slots=True)
+class Item:
+    """The value of a key, with what Consul keeps beside it.
+
+    Attributes:
+        value: the bytes; None: HTTP clients see no such key. Such an item is stored, as a *hidden*
+            value, only to remember ``former``.
+        flags: a number that is the client's to use, 0 … ``MAX_FLAGS``.
+        locks: Consul's ``LockIndex``, which counts acquisitions.
+        session: the id of the session that holds the key for as long as it lives; "": none.
+        ephemeral: whether the key is deleted when that session ends.
+        former: the id of a session that ended as the holder, and whose lock-delay may still run.
+    """
+
+    value: bytes | None = None
+    flags: int = 0
+    locks: int = 0
+    session: str = ""
+    ephemeral: bool = False
+    former: str = ""
+
+    def to_value(self) -> Any:
+        """Return what to store: just the bytes, unless there is more to keep."""
+        if not (self.flags or self.locks or self.session or self.former):
+            return self.value
+        lock = [self.locks, self.session, self.ephemeral, self.former]
+        return {_MARK: 1, "value": self.value, "flags": self.flags, "lock": lock}
+
+
+def to_item(val: Any) -> Item | None:
+    """Return the item in a stored value; None: the gateway does not write such values."""
+    if type(val) is bytes:
+        return Item(val)
+    if type(val) is not dict or val.get(_MARK) != 1:
+        return None
+    match val:
+        case {
+            "value": bytes() | None as value,
+            "flags": int(flags),
+            "lock": [int(locks), str(session), bool(ephemeral), str(former)],
+        } if 0 <= flags <= MAX_FLAGS and 0 <= locks <= MAX_FLAGS:
+            return Item(value, int(flags), int(locks), session, ephemeral, former)
+    return None
+
+
+def with_flags(value: bytes, flags: int) -> Any:
+    """Return what a PUT of some bytes with flags stores.
+
+    Raises:
+        ValueError: the flags are not in the range 0 … ``MAX_FLAGS``.
+    """
+    if not 0 <= flags <= MAX_FLAGS:
+        raise ValueError(f"flags are a number from 0 to {MAX_FLAGS}, not {flags}")
+    return Item(value, flags).to_value()
+
+
+def holder(val: Any) -> str | None:
+    """Return the id of the session that a stored value names as its holder, or None.
+
+    That session holds the key only while it lives: see :func:`session_key` and
+    :func:`session_lives`.
+    """
+    item = to_item(val)
+    return item.session if item and item.session else None
+
+
+def is_hidden(val: Any) -> bool:
+    """Return whether a stored value only remembers the former holder of a deleted key."""
+    item = to_item(val)
+    return item is not None and item.value is None
+
+
+def without_holder(val: Any) -> Any:
+    """Return a stored value with its bytes and flags, but without any trace of a lock.
+
+    A value that the gateway has not written is returned as it is. A hidden value has nothing to
+    keep, and gives None: test for that first, with :func:`is_hidden`.
+    """
+    item = to_item(val)
+    if item is None:
+        return val
+    return None if item.value is None else with_flags(item.value, item.flags)
