@@ -5,6 +5,7 @@ Read the modules in this order:
 - :mod:`.identity`: ids, addresses, members and epochs (R10)
 - :mod:`.arguments`: validates what a user passes
 - :mod:`.strictcbor`: decodes untrusted CBOR
+- :mod:`.jsonvalues`: values as JSON
 - :mod:`.tasks`: helpers for nurseries and exception groups
 - :mod:`.progress`: when to report on long work
 - :mod:`.http`: the HTTP server

@@ -3,7 +3,7 @@
 Read this module first, then:
 
 - :mod:`._params`, :mod:`._values`, :mod:`._output`, :mod:`._exits`: what all commands share
-- :mod:`._client`, :mod:`._delete`: the commands that read and write keys
+- :mod:`._client`, :mod:`._delete`, :mod:`._transfer`: the commands that read and write keys
 - :mod:`._lock`, :mod:`._guard`: ``lock``, and the process that stops its command
 - :mod:`._init`, :mod:`._acceptor`, :mod:`._dev`: the commands that create and run acceptors, with
   :mod:`._process`, :mod:`._epoch_log`, :mod:`._garbage` and :mod:`._systemd`
@@ -28,7 +28,7 @@ from .._base.tasks import leaves, unwrapped
 from .._version import __version__
 from ..errors import Compacted, LockTimeout, PaxosKVError, Unavailable, VersionTaken
 from ._acceptor import serve
-from ._backup import backup, restore_
+from ._backup import backup, inspect, restore_
 from ._client import create, get, history, propose, put, scan, set_, status, watch
 from ._compact import compact
 from ._delete import delete
@@ -48,6 +48,7 @@ from ._lock import contenders, lock
 from ._members import join, members
 from ._output import discard_output, ignoring_stderr_errors, note
 from ._playground import playground
+from ._transfer import export, import_
 
 _EXPECTED: Final = PaxosKVError, click.ClickException, MemoryError, KeyboardInterrupt
 
@@ -96,6 +97,9 @@ for _command in (
     members,
     backup,
     restore_,
+    inspect,
+    export,
+    import_,
     demo,
     playground,
 ):

@@ -49,7 +49,7 @@ from ._block import AsyncBlock, Block, check_not_generator
 from ._held import Held, TrioHeld
 from ._keep import keep
 from ._lock import contenders, lock
-from ._queue import check_owner
+from ._queue import check_owner, owner_of, to_queue
 from ._semaphore import semaphore
 from ._statements import Statement, entering_statement, per_statement
 from ._uses import Uses, check_not_nested, enclosing_uses
@@ -72,6 +72,8 @@ __all__ = [
     "keep",
     "lock",
     "open_lease_manager",
+    "owner_of",
     "per_statement",
     "semaphore",
+    "to_queue",
 ]
