@@ -222,6 +222,13 @@ class BackupReader:
             if batch:
                 yield batch
 
+    def verify(self) -> Summary:
+        """Check whatever is still unread, and return the summary."""
+        for _ in self.batches():
+            pass
+        assert self.summary is not None, "it was read to its end"
+        return self.summary
+
     def _read_magic(self) -> None:
         line = self._file.readline(_MAX_MAGIC_BYTES)
         magic = _ANY_MAGIC.fullmatch(line)
@@ -328,6 +335,17 @@ def _earlier_backup(path: Path) -> Header | None:
             return BackupReader(file, str(path)).header
         except BackupError:
             return None
+
+
+def is_online_backup(path: Path) -> bool:
+    """Return whether a file is a complete backup that was made of a running cluster."""
+    if not os.path.isfile(path):  # noqa: PTH113 - `Path.is_file` may raise
+        return False
+    try:
+        with reading(path) as reader:
+            return reader.verify().guarantee is not Guarantee.SURVIVORS
+    except BackupError:
+        return False
 
 
 @contextmanager

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Sequence
+from dataclasses import dataclass
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
@@ -24,6 +25,7 @@ from ..storage.checkpoint import Checkpoint
 from ..storage.directory import init_cluster
 from ..storage.keys import Keys
 from ._progress import Progress
+from .contents import KeyCounts
 from .file import BackupEntry, BackupError, BackupReader, Header, Summary, now
 
 CHECKPOINT_BYTES: Final = 24 * MIB
@@ -43,24 +45,49 @@ class Restored(NamedTuple):
         directories: the new data directories, in the order of the addresses.
         token_base: the token base of the new cluster: the time, in microseconds since 1970.
         summary: what the backup contained.
+        keys: how many keys the new cluster has.
+        with_prefix: how many of the live ones begin with the prefix that was given.
     """
 
     directories: list[Path]
     token_base: int
     summary: Summary
+    keys: KeyCounts
+    with_prefix: int
 
 
-def restore(reader: BackupReader, base: Path, addresses: Sequence[Address]) -> Restored:
+@dataclass
+class _Tally:
+    """Counts keys by their latest versions."""
+
+    prefix: str
+    live: int = 0
+    deleted: int = 0
+    with_prefix: int = 0
+
+    def add(self, key: str, value: bytes | None, times: int) -> None:
+        if value is None:
+            self.deleted += times
+        else:
+            self.live += times
+            self.with_prefix += times * key.startswith(self.prefix)
+
+
+def restore(
+    reader: BackupReader, base: Path, addresses: Sequence[Address], prefix: str = ""
+) -> Restored:
     """Create the data directories of a new cluster from a backup: all of them, or none.
+
+    All keys are restored. Those with ``prefix`` are also counted separately.
 
     Raises:
         BackupError: the file is truncated or damaged, or this machine's clock is wrong.
         ValueError, DirectoryError: as :func:`.init_cluster`.
     """
-    token_base = _token_base(reader.header)
-    directories = init_cluster(base, addresses, token_base, partial(_load, reader))
-    assert reader.summary is not None, "it was read to its end"
-    return Restored(directories, token_base, reader.summary)
+    token_base, tally = _token_base(reader.header), _Tally(prefix)
+    directories = init_cluster(base, addresses, token_base, partial(_load, reader, tally))
+    keys = KeyCounts(tally.live, tally.deleted)
+    return Restored(directories, token_base, reader.verify(), keys, tally.with_prefix)
 
 
 def as_text(microseconds: int) -> str:
@@ -79,13 +106,13 @@ def _token_base(header: Header) -> int:
     return current
 
 
-def _load(reader: BackupReader, keys: Keys) -> None:
+def _load(reader: BackupReader, tally: _Tally, keys: Keys) -> None:
     """Store all entries of a backup, durably."""
     progress = Progress("restoring")
     proposer = new_id()
     size = 0
     for batch in reader.batches():
-        size += _learn(keys, batch, proposer)
+        size += _learn(keys, batch, proposer, tally)
         if size >= CHECKPOINT_BYTES:
             _write_out(keys)
             size = 0
@@ -93,13 +120,16 @@ def _load(reader: BackupReader, keys: Keys) -> None:
     _write_out(keys)
 
 
-def _learn(keys: Keys, batch: list[BackupEntry], proposer: bytes) -> int:
+def _learn(keys: Keys, batch: list[BackupEntry], proposer: bytes, tally: _Tally) -> int:
     """Learn entries as chosen, unless their keys have later versions. Return their memory use."""
     keys.prefetch({name: None for name, _, _ in batch if name not in keys.hot})
     size = 0
     for name, ver, value in batch:
         key = keys.get(name)
         if ver > key.latest:
+            if earlier := key.latest_chosen().proposal:
+                tally.add(name, earlier.value, -1)
+            tally.add(name, value, 1)
             key.learn(ver, (proposer, ver + 1, value, False, 0), keep=1)
             key.drop_below(ver)
             keys.mark_changed(name, key)

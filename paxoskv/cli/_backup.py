@@ -1,4 +1,4 @@
-"""``paxoskv backup`` and ``paxoskv restore``."""
+"""``paxoskv backup``, ``paxoskv inspect`` and ``paxoskv restore``."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import logging
 import signal
 from collections.abc import Iterator
 from contextlib import contextmanager
+from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
 from threading import current_thread, main_thread
@@ -14,14 +15,18 @@ import click
 from click.core import ParameterSource
 
 from .._base.identity import Address
-from ..backup.file import Guarantee, Summary, reading, writing
+from ..backup.contents import KeyCounts, count_keys
+from ..backup.file import BackupError, Guarantee, Summary, is_online_backup, reading, writing
 from ..backup.online import back_up
 from ..backup.restore import as_text, restore
 from ..backup.survivors import back_up_directories
+from ..backup.table import TableError
 from ..errors import Unavailable
+from ..gateway.stored import TOKENS
 from ._client import ClientOptions, with_client
 from ._init import MEMBERS_ARGUMENT, check_directory_comes_first, show_directories
-from ._output import ignoring_stderr_errors
+from ._output import count, ignoring_stderr_errors, show_result, warn
+from ._params import JSON_OPTION
 from ._process import check_rocksdb
 
 
@@ -45,8 +50,9 @@ def _file_to_write(_: click.Context, __: click.Parameter, name: str) -> Path:
     metavar="DIRECTORY",
     help="Read this stopped acceptor's directory instead of a running cluster. Repeatable.",
 )
+@click.option("--force", is_flag=True, help="With --from: also replace an online backup.")
 @partial(with_client, required=False)
-def backup(file: Path, directories: tuple[Path, ...], client: ClientOptions) -> None:
+def backup(file: Path, directories: tuple[Path, ...], force: bool, client: ClientOptions) -> None:
     """Save the latest version of every key to FILE.
 
     Clients may keep writing, and a minority of the members may be down. If FILE exists, it must be
@@ -56,21 +62,38 @@ def backup(file: Path, directories: tuple[Path, ...], client: ClientOptions) -> 
     If the majority of the members is lost for good, stop the others and give each of their data
     directories with --from. They are only read.
     """
+    check_one_source(client, "DIRECTORY", has_from=bool(directories))
     if directories:
-        _check_offline(file, directories)
-        with _as_long_job(signal.SIGINT), writing(file) as writer:
-            summary = back_up_directories(directories, writer)
-    elif not client.cluster:
-        raise click.UsageError("give --cluster (or set PAXOSKV_CLUSTER), or --from DIRECTORY")
+        summary = _back_up_directories(file, directories, force=force)
     else:
         summary = _back_up_cluster(file, client)
+    name = click.format_filename(file)
     entries = "1 entry" if summary.entries == 1 else f"{summary.entries} entries"
-    click.echo(f"{click.format_filename(file)}: {entries}. {_guarantee(summary)}")
+    report = f"{name}: {entries}. {_guarantee(summary)}"
+    try:
+        with as_long_job(signal.SIGINT), reading(file) as reader:
+            keys = count_keys(reader)
+    except TableError as error:
+        click.echo(report)
+        warn(f"the backup is complete, but its keys were not counted: {error}")
+        return
+    click.echo(f"{report} {_key_counts(keys)}")
+    if not keys.live:
+        warn(f"{name} has no live key; if that is a mistake, keep your earlier backups")
+
+
+def check_one_source(client: ClientOptions, what: str, *, has_from: bool) -> None:
+    """Check that a command has either a cluster or --from, whose argument is named ``what``."""
+    source = click.get_current_context().get_parameter_source("cluster")
+    if has_from and source is ParameterSource.COMMANDLINE:
+        raise click.UsageError("give either --cluster or --from, not both")
+    if not has_from and not client.cluster:
+        raise click.UsageError(f"give --cluster (or set PAXOSKV_CLUSTER), or --from {what}")
 
 
 def _back_up_cluster(file: Path, client: ClientOptions) -> Summary:
     try:
-        with _as_long_job(), writing(file) as writer:  # trio handles SIGINT
+        with as_long_job(), writing(file) as writer:  # trio handles SIGINT
             return client.call(lambda kv: back_up(kv._client, writer))
     except Unavailable as error:
         raise Unavailable(
@@ -79,13 +102,46 @@ def _back_up_cluster(file: Path, client: ClientOptions) -> Summary:
         ) from None
 
 
-def _check_offline(file: Path, directories: tuple[Path, ...]) -> None:
-    if click.get_current_context().get_parameter_source("cluster") is ParameterSource.COMMANDLINE:
-        raise click.UsageError("give either --cluster or --from, not both")
+def _back_up_directories(file: Path, directories: tuple[Path, ...], *, force: bool) -> Summary:
     for directory in directories:
         if file.resolve().is_relative_to(directory.resolve()):
             raise click.UsageError(f"{file} is inside {directory}, which must stay untouched")
     check_rocksdb()
+    with as_long_job(signal.SIGINT):
+        if not force and is_online_backup(file):
+            raise BackupError(
+                f"{file} is an online backup, which may have writes that these directories lack, "
+                "and is unchanged; give another file name, or --force to replace it"
+            )
+        with writing(file) as writer:
+            return back_up_directories(directories, writer)
+
+
+@click.command()
+@click.argument("file", type=click.Path(path_type=Path, readable=False), metavar="BACKUP")
+@JSON_OPTION
+def inspect(file: Path, as_json: bool) -> None:
+    """Verify a backup without restoring it, and print what it contains.
+
+    That is the id of its cluster, the time at which it began, its guarantee, and its numbers of
+    live and deleted keys. Exits with 6 if the file is truncated or damaged.
+    """
+    with as_long_job(signal.SIGINT), reading(file) as reader:
+        keys, summary = count_keys(reader), reader.verify()
+    cluster, created = reader.header.cluster.hex(), reader.header.created
+    fields = {
+        "cluster": cluster,
+        "time": datetime.fromtimestamp(created // 10**6, UTC).isoformat(),
+        "guarantee": summary.guarantee,
+        "live": keys.live,
+        "deleted": keys.deleted,
+        "uncertain": summary.uncertain,
+    }
+    text = (
+        f"{click.format_filename(file)} is an intact backup of cluster {cluster}, from "
+        f"{as_text(created)}.\n{_guarantee(summary)}\n{_key_counts(keys)}"
+    )
+    show_result(fields, text, as_json)
 
 
 @click.command("restore")
@@ -101,15 +157,16 @@ def restore_(file: Path, directory: Path, addresses: tuple[Address, ...]) -> Non
     """
     check_directory_comes_first(directory)
     check_rocksdb()
-    with _as_long_job(signal.SIGINT), reading(file) as reader:
+    with as_long_job(signal.SIGINT), reading(file) as reader:
         try:
-            restored = restore(reader, directory, addresses)
+            restored = restore(reader, directory, addresses, TOKENS)
         except ValueError as error:
             raise click.UsageError(str(error)) from None
     with ignoring_stderr_errors():
         click.echo(
             f"Restored the backup of {as_text(reader.header.created)}. "
             f"{_guarantee(restored.summary)}\n"
+            f"{_key_counts(restored.keys)}\n"
             "Each key has its version again, without the older ones, and every TTL starts over.\n"
             f"Fencing tokens now start at {restored.token_base}, from this machine's clock "
             f"({as_text(restored.token_base)}). They are above all earlier tokens if that time is "
@@ -118,7 +175,17 @@ def restore_(file: Path, directory: Path, addresses: tuple[Address, ...]) -> Non
             "TTL of its locks. Then restart the clients; upgrade any that run an earlier release.",
             err=True,
         )
+    if restored.with_prefix:
+        warn(
+            "the gateway's tokens are back as of the backup, so later revocations must be "
+            "repeated: before you start a gateway, check `paxoskv token list`, and run "
+            "`paxoskv token revoke` again"
+        )
     show_directories(restored.directories, addresses)
+
+
+def _key_counts(keys: KeyCounts) -> str:
+    return f"It has {count(keys.live, 'live key')} and {count(keys.deleted, 'deleted key')}."
 
 
 def _guarantee(summary: Summary) -> str:
@@ -148,7 +215,7 @@ class _Signalled(BaseException):
 
 
 @contextmanager
-def _as_long_job(*numbers: signal.Signals) -> Iterator[None]:
+def as_long_job(*numbers: signal.Signals) -> Iterator[None]:
     """Show progress in this block, and let it remove its temporary files if a signal ends it.
 
     These signals, SIGTERM and SIGHUP raise an exception, and have their usual effect afterwards.

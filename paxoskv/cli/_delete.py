@@ -2,21 +2,36 @@
 
 from __future__ import annotations
 
+from collections.abc import AsyncIterator
 from contextlib import suppress
-from typing import Final
+from typing import Final, NamedTuple
 
 import click
 
 from .._base.progress import ProgressTimer
 from .._base.tasks import map_concurrently
+from ..client.client import NOTHING, TOMBSTONE, Computed
+from ..entry import Entry
 from ..errors import Compacted, Unavailable, VersionTaken
+from ..gateway.stored import RESERVED, is_reserved
 from ..kv import KV
 from ..limits import MAX_VERSION
+from ..paxos.operation import VALUE, VERSION, Known
+from ..transfer.holders import holder_of
+from ..values import to_entry
 from ._client import ClientOptions, with_client
-from ._output import count, note, show_deleted, show_entry, show_nothing
+from ._output import count, note, show_deleted, show_entry, show_nothing, warn
 from ._params import JSON_OPTION, KEY, PREFIX
 
 _BATCH_KEYS: Final = 1000  # how many keys are deleted concurrently
+
+
+class _Scanned(NamedTuple):
+    """What is kept of an entry until it is deleted. Its value may be large."""
+
+    key: str
+    ver: int
+    is_held: bool
 
 
 @click.command()
@@ -28,10 +43,11 @@ _BATCH_KEYS: Final = 1000  # how many keys are deleted concurrently
     multiple=True,  # or click would silently ignore all but the last
     help="Delete all keys that begin with PREFIX, instead of KEY. Not atomic.",
 )
+@click.option("--dry-run", is_flag=True, help="With --prefix: name the keys, and delete nothing.")
 @with_client
 @JSON_OPTION
 def delete(
-    key: str | None, prefixes: tuple[str, ...], client: ClientOptions, as_json: bool
+    key: str | None, prefixes: tuple[str, ...], dry_run: bool, client: ClientOptions, as_json: bool
 ) -> None:
     """Delete a key, or all keys with a prefix.
 
@@ -39,6 +55,7 @@ def delete(
 
     With --prefix, deletes the keys in batches and prints how many were deleted. Readers may see a
     partial result, and keys written meanwhile may remain. If it is interrupted, run it again.
+    Locks that are held are deleted too, and named. The gateway's sessions and tokens remain.
     """
     if len(prefixes) + (key is not None) != 1:
         raise click.UsageError("give either KEY or one --prefix")
@@ -46,7 +63,10 @@ def delete(
         (prefix,) = prefixes
         if not prefix:  # most likely an unset shell variable
             raise click.UsageError("the prefix is empty, which would delete every key")
-        show_deleted(prefix, client.call(lambda kv: delete_prefix(kv, prefix)), as_json)
+        action = _preview if dry_run else delete_prefix
+        show_deleted(prefix, client.call(lambda kv: action(kv, prefix)), as_json, dry_run=dry_run)
+    elif dry_run:
+        raise click.UsageError("--dry-run needs --prefix; to look at one key, use `paxoskv get`")
     elif entry := client.call(lambda kv: kv.delete(key)):
         show_entry(entry, as_json)
     else:
@@ -57,16 +77,16 @@ async def delete_prefix(kv: KV, prefix: str) -> int:
     """Delete the keys with a prefix, report progress on standard error, and return their number."""
     deleted = 0
 
-    async def delete_one(scanned: tuple[str, int]) -> None:
+    async def delete_one(scanned: _Scanned) -> None:
         nonlocal deleted
         if await _delete_after(kv, *scanned):
             deleted += 1
 
     progress = ProgressTimer()
-    batch: list[tuple[str, int]] = []  # not entries: their values may be large
+    batch: list[_Scanned] = []
     try:
-        async for entry in kv.scan(prefix):
-            batch.append((entry.key, entry.ver))
+        async for entry in _Deletable(kv, prefix):
+            batch.append(_Scanned(entry.key, entry.ver, holder_of(entry) is not None))
             if len(batch) < _BATCH_KEYS:
                 continue
             await map_concurrently(delete_one, batch)
@@ -82,10 +102,48 @@ async def delete_prefix(kv: KV, prefix: str) -> int:
     return deleted
 
 
-async def _delete_after(kv: KV, key: str, ver: int) -> bool:
+async def _preview(kv: KV, prefix: str) -> int:
+    """Name the keys that :func:`delete_prefix` would delete, and return their number."""
+    found = 0
+    async for entry in _Deletable(kv, prefix):
+        found += 1
+        holder = holder_of(entry)
+        note(f"would delete {entry.key!r}" + (f", a lock held by {holder}" if holder else ""))
+    return found
+
+
+class _Deletable(AsyncIterator[Entry]):
+    """Scans a prefix without the gateway's own keys, and says once that it leaves them out."""
+
+    def __init__(self, kv: KV, prefix: str) -> None:
+        self._entries = kv.scan(prefix)
+        self._has_noted = False
+
+    async def __anext__(self) -> Entry:
+        while is_reserved((entry := await anext(self._entries)).key):
+            if not self._has_noted:
+                note(f"the gateway's sessions and tokens, under {RESERVED!r}, are left alone")
+            self._has_noted = True
+        return entry
+
+
+async def _delete_after(kv: KV, key: str, ver: int, is_held: bool) -> bool:
     """Delete a key whose latest version was ``ver``, and return whether this call did so."""
-    if ver < MAX_VERSION:
+    if not is_held and ver < MAX_VERSION:
         # Naming the version saves reading the value again.
         with suppress(VersionTaken, Compacted):  # it was written since the scan
             return await kv.delete(key, ver + 1) is not None
-    return await kv.delete(key) is not None
+    named = None
+
+    def compute(latest: Known | None) -> Computed:
+        nonlocal named
+        if latest is None or latest[VALUE] is TOMBSTONE:
+            return NOTHING
+        # Before the write, because that may take effect although the command is interrupted.
+        holder = holder_of(to_entry(key, latest[VERSION], latest[VALUE]))
+        if holder and holder != named:
+            named = holder
+            warn(f"deleting {key!r}, a lock held by {holder}; others can now take it too")
+        return TOMBSTONE
+
+    return await kv._client.append("delete", key, compute) is not None

@@ -13,11 +13,11 @@ from typing import Final
 import click
 import trio
 
+from .._base.jsonvalues import jsonable
 from ..byhand import Accepted, ManualProposer, Prepared, open_proposer, value_of
 from ..kv import open_kv
 from ..local import LocalCluster, open_local_cluster
 from ..paxos.messages import Ballot, Proposal, Vote
-from ._output import jsonable
 
 _WIDTH: Final = 78
 _COLOURS: Final = {"X": "cyan", "Y": "magenta"}

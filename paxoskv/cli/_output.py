@@ -1,37 +1,23 @@
-"""Output formats: human-readable in a terminal, otherwise one JSON object per line.
-
-A value that JSON cannot represent becomes an object with one key that begins with ``$``:
-``{"$bytes": BASE64}``, ``{"$datetime": RFC 3339}``,
-``{"$float": "NaN" | "Infinity" | "-Infinity"}``,
-``{"$int": HEX}`` for integers of more than about 4200 digits, and ``{"$map": [[KEY, VALUE], …]}``
-for dicts with keys other than str.
-"""
+"""Output formats: human-readable in a terminal, otherwise one JSON object per line."""
 
 from __future__ import annotations
 
-import base64
 import json
-import math
 import os
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import asdict
-from datetime import datetime
 from typing import Any, Final, TextIO
 
 import click
 
 from .._base.identity import Epoch
+from .._base.jsonvalues import jsonable
 from ..entry import Entry
 from ..status import ClusterStatus
 
-TYPE_TAGS: Final = frozenset({"$bytes", "$datetime", "$float", "$int", "$map"})
-"""The keys that tag values which JSON cannot represent."""
-
 _CHANGING: Final = "the members are changing; if `paxoskv members` was interrupted, run it again"
-
-_LONG_INT_BITS: Final = 14_000  # about 4200 digits; Python refuses to print more than 4300
 
 
 def show_entry(entry: Entry, as_json: bool) -> None:
@@ -59,12 +45,18 @@ def show_key(key: str, as_json: bool) -> None:
         click.echo(_dump(key) if _needs_quotes(key) or key.startswith('"') else key)
 
 
-def show_deleted(prefix: str, deleted: int, as_json: bool) -> None:
+def show_deleted(prefix: str, deleted: int, as_json: bool, *, dry_run: bool) -> None:
     """Print how many keys with a prefix were deleted."""
+    text = f"deleted {count(deleted, 'key')} with the prefix {_dump(prefix)}"
+    show_result({"prefix": prefix, "deleted": deleted}, text, as_json, dry_run=dry_run)
+
+
+def show_result(fields: dict[str, Any], text: str, as_json: bool, *, dry_run: bool = False) -> None:
+    """Print the result of a command: the text in a terminal, and otherwise the fields."""
     if as_json or not sys.stdout.isatty():
-        click.echo(_dump({"prefix": prefix, "deleted": deleted}))
+        click.echo(_dump({**fields, "dry_run": True} if dry_run else fields))
     else:
-        click.echo(f"deleted {count(deleted, 'key')} with the prefix {_dump(prefix)}")
+        click.echo(f"without --dry-run, this would have {text}" if dry_run else text)
 
 
 def show_raw(value: Any) -> None:
@@ -136,29 +128,6 @@ def show_members(epoch: Epoch, as_json: bool) -> None:
 def count(number: int, what: str) -> str:
     """Return "1 key", or "2 keys"."""
     return f"{number} {what}" if number == 1 else f"{number} {what}s"
-
-
-def jsonable(value: Any) -> Any:
-    """Convert a value to JSON types. Other types become objects with a ``$`` key."""
-    match value:
-        case bool() | None | str():
-            return value
-        case int():
-            return {"$int": hex(value)} if value.bit_length() > _LONG_INT_BITS else value
-        case float():
-            return value if math.isfinite(value) else {"$float": json.dumps(value)}
-        case bytes():
-            return {"$bytes": base64.b64encode(value).decode()}
-        case datetime():
-            return {"$datetime": value.isoformat()}
-        case list() | tuple():
-            return [jsonable(item) for item in value]
-        case dict() if all(isinstance(key, str) for key in value):
-            return {key: jsonable(item) for key, item in value.items()}
-        case dict():
-            return {"$map": [[jsonable(key), jsonable(item)] for key, item in value.items()]}
-        case _:
-            raise AssertionError(f"a value cannot contain a {type(value).__name__}")
 
 
 def _dump(item: Any) -> str:

@@ -16,10 +16,11 @@ from typing import Any, Final, TypeVar
 
 import click
 
+from .._base.jsonvalues import is_tagged
 from ..errors import TooLarge
 from ..limits import MIB
 from ..values import encode_value
-from ._output import TYPE_TAGS, warn
+from ._output import warn
 
 CommandT = TypeVar("CommandT", bound=Callable[..., Any])
 
@@ -229,7 +230,7 @@ def _parse_json(text: str, warnings: list[str]) -> Any:
         found = dict(items)
         if len(found) < len(items):
             nested.append("a key occurs twice in an object, and only the last one counts")
-        if len(found) == 1 and found.keys() <= TYPE_TAGS:
+        if is_tagged(found):
             nested.append(f"{next(iter(found))} has a meaning in output only: stored as a dict")
         return found
 

@@ -19,11 +19,11 @@ class Contents(NamedTuple):
     summary: Summary
 
 
-def make(items: list[BackupEntry], token_base: int = 0) -> bytes:
+def make(items: list[BackupEntry], token_base: int = 0, cluster: bytes = CLUSTER) -> bytes:
     """Return a backup with these entries."""
     file = io.BytesIO()
     writer = BackupWriter(file)
-    writer.begin(CLUSTER, token_base)
+    writer.begin(cluster, token_base)
     for item in items:
         writer.add(*item)
     writer.finish(Guarantee.SNAPSHOT)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 
 import pytest
@@ -9,8 +10,9 @@ import pytest
 from bench.harness.cluster import free_addresses
 from paxoskv import Entry, sync
 
+from ..cli.shell import command
 from ..cli.test_documents import blocks, run
-from .files import read
+from .files import make, read
 
 
 @pytest.mark.processes
@@ -33,3 +35,23 @@ def test_nightly_backup_restore_and_lost_majority(tmp_path, paxoskv_cluster):
     assert f"rescued/1  for the acceptor at {address}" in shown
     latest, _ = read((tmp_path / "rescued.backup").read_bytes())
     assert latest == {"after": (0, b"\x02"), "before": (0, b"\x01")}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_wiped", [False, True])
+def test_the_nightly_job_deletes_only_what_it_supersedes(tmp_path, paxoskv_cluster, is_wiped):
+    addresses = paxoskv_cluster.addresses
+    with sync.open_kv(addresses, timeout=60) as kv:
+        kv.put("config", 1)
+        for name in "old", "recent":
+            assert command("backup", f"{tmp_path}/{name}.backup", cluster=addresses).code == 0
+        if is_wiped:
+            kv.delete("config")
+    (tmp_path / "other cluster.backup").write_bytes(make([("config", 0, b"\x01")]))
+    (tmp_path / "unreadable.backup").write_bytes(b"paxoskv backup, format 2\n")
+    before = {*tmp_path.iterdir()}
+    for file in before - {tmp_path / "recent.backup"}:
+        os.utime(file, (0, 0))
+    job = blocks("docs/backup.md", "bash")[0].replace("/var/backups/paxoskv", ".")
+    run(re.sub("10.0.0.1:3331.*", addresses[0], job), tmp_path)
+    assert before - {*tmp_path.iterdir()} == (set() if is_wiped else {tmp_path / "old.backup"})

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import AsyncIterator
 
 import pytest
 
 from paxoskv import KV, Entry
+from paxoskv.gateway.stored import SESSIONS, TOKENS, Item
 from paxoskv.sync import LocalCluster, open_kv
 
 from .shell import command
@@ -66,3 +68,49 @@ def test_an_outage_says_how_to_finish() -> None:
     done = command("delete", "--prefix", "a/", "--timeout", "0.1", cluster=["127.0.0.1:1"])
     assert (done.code, done.output) == (4, b"")
     assert "at least 0 keys; run it again" in done.error
+
+
+def test_a_dry_run_names_the_keys_and_deletes_nothing(cluster: list[str]) -> None:
+    done = command("delete", "--prefix", "a/", "--dry-run", cluster=cluster)
+    assert done.json == [{"prefix": "a/", "deleted": 7, "dry_run": True}]
+    assert done.error.splitlines() == [f"would delete {key!r}" for key in KEYS]
+    assert command("delete", "a", "--dry-run", cluster=cluster).code == 2
+    assert len(keys(cluster)) == 9
+
+
+def test_held_locks_are_named_even_if_taken_after_the_scan(
+    cluster: list[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    scan = KV.scan
+    with open_kv(cluster) as kv:
+        with kv.lock("a/lock", ttl=600, owner="me"):
+            queue = kv.get("a/lock").val
+        kv.put("a/lock", queue, ttl=600)
+        kv.put("a/session", Item(b"", locks=1, session="s1").to_value())
+
+    async def racing_scan(kv: KV, prefix: str) -> AsyncIterator[Entry]:
+        async for entry in scan(kv, prefix):
+            if entry.key == "a/0":
+                await kv.put(entry.key, queue, ttl=600)
+            yield entry
+
+    dry = command("delete", "--prefix", "a/", "--dry-run", cluster=cluster)
+    assert "'a/lock', a lock held by 'me'" in dry.error
+    monkeypatch.setattr(KV, "scan", racing_scan)
+    done = command("delete", "--prefix", "a/", cluster=cluster)
+    assert done.json[0]["deleted"] == 9
+    assert sorted(re.findall("deleting '(.*)', a lock", done.error)) == [
+        "a/0",
+        "a/lock",
+        "a/session",
+    ]
+
+
+def test_the_keys_of_the_gateway_remain(cluster: list[str]) -> None:
+    own = [f"{SESSIONS}s", f"{TOKENS}t"]
+    with open_kv(cluster) as kv:
+        for key in (".a", *own, ".z"):
+            kv.put(key, 0)
+    done = command("delete", "--prefix", ".", cluster=cluster)
+    assert (done.json[0]["deleted"], done.error.count("left alone")) == (2, 1)
+    assert keys(cluster)[:3] == [*own, "a"]

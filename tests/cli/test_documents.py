@@ -84,8 +84,11 @@ def test_three_acceptors_by_hand(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_the_reference_of_the_command(tmp_path: Path, paxoskv_cluster: LocalCluster) -> None:
-    for block in blocks("docs/command.md", "console"):
+@pytest.mark.parametrize("page", ["docs/command.md", "docs/export.md"])
+def test_the_reference_of_the_command(
+    tmp_path: Path, paxoskv_cluster: LocalCluster, page: str
+) -> None:
+    for block in blocks(page, "console"):
         commands = "\n".join(re.findall(r"^\$ (.*)", block, re.MULTILINE))
         wanted = "".join(re.findall(r"^[^$].*\n", block, re.MULTILINE))
         assert wanted

@@ -206,20 +206,3 @@ async def test_a_watcher_prints_each_newer_entry(capsys: pytest.CaptureFixture[s
                     printed += capsys.readouterr().out
         nursery.cancel_scope.cancel()
     assert len(printed.splitlines()) == 2
-
-
-async def test_a_cluster_is_copied_with_its_versions() -> None:
-    copy = example("async def copy")
-    async with (
-        paxoskv.open_local_cluster() as one,
-        paxoskv.open_local_cluster() as two,
-        paxoskv.open_kv(one.addresses) as old,
-        paxoskv.open_kv(two.addresses) as new,
-    ):
-        for ver in range(3):
-            await old.put("foo", ver)
-        await old.put("alive", True, ttl=60)
-        await copy(old, new)
-        assert (await new.get("alive")).ttl == 60
-        assert await new.get("foo") == paxoskv.Entry("foo", 2, 2)
-        assert await new.put("foo", "next") == paxoskv.Entry("foo", 3, "next")

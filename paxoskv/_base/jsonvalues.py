@@ -1,0 +1,107 @@
+"""Values as JSON. One that JSON cannot represent becomes an object with one key, a *type tag*.
+
+These are ``{"$bytes": BASE64}``, ``{"$datetime": RFC 3339}``,
+``{"$float": "NaN" | "Infinity" | "-Infinity"}``,
+``{"$int": HEX}`` for integers of more than about 4200 digits, and ``{"$map": [[KEY, VALUE], …]}``
+for dicts with keys other than str.
+"""
+
+from __future__ import annotations
+
+import base64
+import json
+import math
+from datetime import datetime
+from reprlib import repr as shortened
+from typing import Any, Final
+
+TYPE_TAGS: Final = frozenset({"$bytes", "$datetime", "$float", "$int", "$map"})
+"""The keys that tag values which JSON cannot represent."""
+
+_LONG_INT_BITS: Final = 14_000  # about 4200 digits; Python refuses to print more than 4300
+
+
+def is_tagged(fields: dict[Any, Any]) -> bool:
+    """Return whether the only key of a dict is a type tag."""
+    return len(fields) == 1 and fields.keys() <= TYPE_TAGS
+
+
+def jsonable(value: Any, *, exact: bool = False) -> Any:
+    """Convert a value to JSON types. Other types become objects with a type tag.
+
+    Args:
+        value: the value.
+        exact: whether a dict that merely looks like such an object becomes a ``$map``. Only then
+            does :func:`from_jsonable` restore every value.
+    """
+    match value:
+        case bool() | None | str():
+            return value
+        case int():
+            return {"$int": hex(value)} if value.bit_length() > _LONG_INT_BITS else value
+        case float():
+            return value if math.isfinite(value) else {"$float": json.dumps(value)}
+        case bytes():
+            return {"$bytes": base64.b64encode(value).decode()}
+        case datetime():
+            return {"$datetime": value.isoformat()}
+        case list() | tuple():
+            return [jsonable(item, exact=exact) for item in value]
+        case dict() if not (exact and is_tagged(value)) and all(isinstance(k, str) for k in value):
+            return {key: jsonable(item, exact=exact) for key, item in value.items()}
+        case dict():
+            return {"$map": [jsonable(pair, exact=exact) for pair in value.items()]}
+        case _:
+            raise AssertionError(f"a value cannot contain a {type(value).__name__}")
+
+
+def from_jsonable(item: Any) -> Any:
+    """Convert parsed JSON to a value: the inverse of :func:`jsonable`.
+
+    Raises:
+        ValueError: an object with a type tag is malformed.
+        RecursionError: the item is nested too deeply.
+    """
+    match item:
+        case list():
+            return [*map(from_jsonable, item)]
+        case dict() if is_tagged(item):
+            ((tag, content),) = item.items()
+            return _from_tagged(tag, content)
+        case dict():
+            return {key: from_jsonable(each) for key, each in item.items()}
+        case _:
+            return item
+
+
+def from_base64(text: str) -> bytes:
+    """Decode base64 with its padding, and without any other characters.
+
+    Raises:
+        ValueError: the text is not base64.
+    """
+    try:
+        return base64.b64decode(text, validate=True)
+    except ValueError:
+        raise ValueError(f"{shortened(text)} is not base64") from None
+
+
+def _from_tagged(tag: str, content: Any) -> Any:
+    match tag, content:
+        case "$bytes", str():
+            return from_base64(content)
+        case "$datetime", str():
+            return datetime.fromisoformat(content)
+        case "$float", "NaN" | "Infinity" | "-Infinity":
+            return float(content)
+        case "$int", str() if content.startswith(("0x", "-0x")):
+            return int(content, 16)
+        case "$map", list() if all(type(pair) is list and len(pair) == 2 for pair in content):
+            pairs = from_jsonable(content)
+            if any(isinstance(key, list | dict) for key, _ in pairs):
+                raise ValueError("a key in a $map cannot be a list or a dict")
+            if len(found := dict(pairs)) < len(pairs):
+                raise ValueError("a key occurs twice in a $map")
+            return found
+        case _:
+            raise ValueError(f"{shortened(content)} is not a valid {tag}")

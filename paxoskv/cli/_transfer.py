@@ -1,0 +1,126 @@
+"""``paxoskv export`` and ``paxoskv import``."""
+
+from __future__ import annotations
+
+import signal
+import sys
+from functools import partial
+from itertools import islice
+from pathlib import Path
+from typing import Final
+
+import click
+
+from ..backup.contents import live_entries
+from ..backup.file import reading
+from ..backup.table import Table, open_table
+from ..errors import Unavailable
+from ..gateway.stored import RESERVED
+from ..kv import KV
+from ..transfer.exporting import exporting
+from ..transfer.importing import Importer, Outcome
+from ..transfer.reading import InputError, read_input
+from ._backup import as_long_job, check_one_source
+from ._client import ClientOptions, with_client
+from ._output import count, note, show_result, warn
+from ._params import JSON_OPTION, PREFIX
+
+_MAX_NAMED_DUPLICATES: Final = 20
+
+
+@click.command()
+@click.argument("prefix", type=PREFIX, default="")
+@click.option(
+    "--from",
+    "backup",
+    type=click.Path(path_type=Path, readable=False),
+    metavar="BACKUP",
+    help="Read this backup instead of a running cluster.",
+)
+@partial(with_client, required=False)
+def export(prefix: str, backup: Path | None, client: ClientOptions) -> None:
+    """Print the live keys with a prefix as JSON Lines, for `paxoskv import`.
+
+    Without PREFIX, prints all keys. Every type of value and every TTL is kept. Locks are left out,
+    and so are the gateway's sessions and tokens. An export of a running cluster is not a snapshot;
+    for one, export a backup.
+    """
+    check_one_source(client, "BACKUP", has_from=backup is not None)
+
+    async def export_cluster(kv: KV) -> None:
+        async for entry in kv.scan(prefix):
+            exporter.add(entry)
+
+    with exporting(sys.stdout.buffer, note) as exporter:
+        if backup is None:
+            client.call(export_cluster)
+        else:
+            with (
+                as_long_job(signal.SIGINT),
+                reading(backup) as reader,
+                live_entries(reader, prefix) as entries,
+            ):
+                for entry in entries:
+                    exporter.add(entry)
+    if exporter.reserved:
+        note(f"left out {count(exporter.reserved, 'key')} of the gateway, under {RESERVED!r}")
+    if not exporter.written:
+        warn("there is no key to export" + (f" with the prefix {prefix!r}" if prefix else ""))
+
+
+@click.command("import")
+@click.argument("file", type=click.Path(allow_dash=True, readable=False))
+@click.option("--missing", is_flag=True, help="Write only keys that have no value.")
+@click.option("--dry-run", is_flag=True, help="Report what would be done, and write nothing.")
+@with_client
+@JSON_OPTION
+def import_(file: str, missing: bool, dry_run: bool, client: ClientOptions, as_json: bool) -> None:
+    """Write the keys in FILE, each as its next version.
+
+    FILE is the output of `paxoskv export` or of `consul kv export`; - means standard input. All of
+    it is checked before the first write. Equal values are not written again. Locks and other values
+    with a TTL are never overwritten, but named. If it is interrupted, run it again.
+
+    \b
+    To undo a deletion:
+      paxoskv export PREFIX --from BACKUP | paxoskv import - --missing
+    """  # noqa: D301 - click needs the control character, which disables wrapping
+    importer = Importer(note, missing=missing, dry_run=dry_run)
+    with open_table() as table:
+        _read(file, table)
+        try:
+            client.call(lambda kv: importer.run(kv, table))
+        except BaseException as error:
+            if not dry_run:
+                note(f"stopped, and has at least {_describe(importer)}; run it again to finish")
+            if isinstance(error, Unavailable):  # the outcome for one key of many is of no interest
+                raise Unavailable(error.reason) from None
+            raise
+    counts = {outcome.value: importer.counts[outcome] for outcome in Outcome}
+    show_result(counts, _describe(importer), as_json, dry_run=dry_run)
+
+
+def _read(path: str, table: Table) -> None:
+    """Check a file and put it into a table, and warn of what is probably a mistake."""
+    name = "standard input" if path == "-" else click.format_filename(path)
+    try:
+        file = click.open_file(path, "rb")
+    except OSError as error:
+        raise InputError(f"cannot read {name}: {error.strerror}") from None
+    with file:
+        read_input(file, name, table, note)
+    if not table:
+        warn(f"{name} has no keys")
+    duplicates = table.repeated_keys()
+    for key in islice(duplicates, _MAX_NAMED_DUPLICATES):
+        warn(f"{key!r} occurs more than once in {name}, and only the last one counts")
+    if more := sum(1 for _ in duplicates):
+        warn(f"the same goes for {count(more, 'more key')}")
+
+
+def _describe(importer: Importer) -> str:
+    created, replaced, unchanged, skipped = (importer.counts[outcome] for outcome in Outcome)
+    return (
+        f"created {count(created, 'key')}, replaced {count(replaced, 'live value')}, "
+        f"left {unchanged} unchanged, and skipped {skipped}"
+    )

@@ -1,0 +1,76 @@
+"""Writes entries as JSON Lines, and leaves out what only means something in its own cluster."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from time import monotonic
+from typing import IO, Final
+
+from .._base.jsonvalues import jsonable
+from .._base.progress import ProgressTimer
+from ..entry import Entry
+from ..gateway import stored
+from .holders import lock_owner
+
+INCOMPLETE: Final = {"error": "this export is incomplete"}
+"""The last line of an export that has failed. Without it, the rest would look like a whole one."""
+
+
+class Exporter:
+    """Writes an export. Create it with :func:`exporting`.
+
+    Attributes:
+        written: the number of keys that it has written.
+        reserved: the number of the gateway's own keys, which it has left out.
+    """
+
+    def __init__(self, output: IO[bytes], report: Callable[[str], object]) -> None:
+        self.written = self.reserved = 0
+        self._output = output
+        self._report = report
+        self._progress = ProgressTimer(monotonic)
+
+    def add(self, entry: Entry) -> None:
+        """Write the line of a live entry, unless it is to be left out."""
+        if stored.is_reserved(entry.key):
+            self.reserved += 1
+        elif lock_owner(entry) is not None:
+            self._report(f"left out {entry.key!r}: it is a lock")
+        elif not stored.is_hidden(entry.val):
+            val = jsonable(stored.without_holder(entry.val), exact=True)
+            fields = {"key": entry.key, "ver": entry.ver, "val": val}
+            if entry.ttl is not None:
+                fields["ttl"] = entry.ttl
+            self.written += 1
+            self._output.write(_line(fields))
+        if self._progress.should_report():
+            self._report(f"exported {self.written} keys so far, up to {entry.key!r}")
+
+
+@contextmanager
+def exporting(output: IO[bytes], report: Callable[[str], object]) -> Iterator[Exporter]:
+    """Yield an exporter. If the ``with`` block fails, mark what it has written as incomplete.
+
+    Args:
+        output: receives the lines.
+        report: is called with each note for the operator.
+    """
+    exporter = Exporter(output, report)
+    try:
+        yield exporter
+    except BaseException:
+        if exporter.written:
+            with suppress(OSError):  # the output itself may be what has failed
+                output.write(_line(INCOMPLETE))
+                output.flush()
+        raise
+    output.flush()
+
+
+def _line(fields: object) -> bytes:
+    text = json.dumps(fields, ensure_ascii=False, separators=(",", ":"))
+    if not text.isprintable():  # some programs end a line at U+2028, and terminals obey controls
+        text = json.dumps(fields, separators=(",", ":"))
+    return f"{text}\n".encode()
