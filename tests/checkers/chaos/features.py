@@ -27,6 +27,7 @@ class Feature(StrEnum):
     METRICS = "metrics"  # a monitor scrapes the acceptors
     BACKUPS = "backups"
     MIRRORS = "mirrors"
+    TRANSFERS = "transfers"  # import and export
 
 
 Features = frozenset[Feature]

@@ -35,6 +35,7 @@ from .nemesis import Nemesis
 from .reader import read_all
 from .scraper import scrape
 from .strays import SHARED
+from .transfers import transfer
 
 PROGRESS = 5.0
 """Seconds between two lines that say how far the run is."""
@@ -110,6 +111,8 @@ async def run(
                 talk.start_soon(_progress, faults, seconds, say)
                 if Feature.METRICS in features:
                     talk.start_soon(scrape, cluster.made, problems)
+                if Feature.TRANSFERS in features:
+                    talk.start_soon(transfer, cluster, seed, problems)
                 await nemesis.run(seconds, exhaustive=exhaustive)
                 talk.cancel_scope.cancel()
             problems += nemesis.problems

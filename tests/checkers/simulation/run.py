@@ -21,7 +21,7 @@ from tests.checkers.linearizability.history import Event, Outcome, operations
 from tests.checkers.linearizability.holds import holds
 from tests.checkers.linearizability.versions import check
 
-from . import backups
+from . import backups, transfers
 from .absences import PASS_INTERVAL, WRITER, Absences
 from .checks import check_calls
 from .clients import PATIENCE, Clients
@@ -57,13 +57,14 @@ WORKS = (
     "locks+applications",
     "calls+changes+backups+applications",
     "locks+changes+applications",
+    "calls+changes+transfers",
     "absences",
     "absences+changes",
 )
 """What the clients of a run do: they call; or they hold locks and keep values; or they write keys
-that members miss. And whether the members change, or backups are made, meanwhile. With calls and
-locks, others watch a key, and all keys. With applications, they also create keys, or take
-permits and change kept values; and one keeps a mirror."""
+that members miss. And whether the members change, or backups or imports are made, meanwhile.
+With calls and locks, others watch a key, and all keys. With applications, they also create keys, or
+take permits and change kept values; and one keeps a mirror."""
 
 
 @dataclass
@@ -226,6 +227,10 @@ class _Simulation:
             clients = [*clients, backups.HOST]
             args = Random(f"{self.seed} backups"), self.cluster, self.network, self._observer
             nursery.start_soon(backups.make_backups, *args, self._counts)
+        if "transfers" in self._work:
+            clients = [*clients, transfers.HOST]
+            args = Random(f"{self.seed} transfers"), self.cluster, self._observer, self._counts
+            nursery.start_soon(transfers.transfer, *args, self._seconds)
         nemesis = Nemesis(
             self.clock,
             Random(f"{self.seed} nemesis"),
