@@ -23,8 +23,9 @@ _CREATE: Final = """
     CREATE TEMP TABLE entries (key BLOB PRIMARY KEY, number INTEGER, repeated INTEGER, value BLOB);
 """
 _ADD: Final = """
-    INSERT INTO entries VALUES (:key, :number, 0, :value) ON CONFLICT (key)
-    DO UPDATE SET number = :number, repeated = 1, value = :value WHERE :number > number
+    INSERT INTO entries VALUES (?, ?, 0, ?) ON CONFLICT (key)
+    DO UPDATE SET number = excluded.number, repeated = 1, value = excluded.value
+    WHERE excluded.number > number
 """
 
 
@@ -40,7 +41,7 @@ class Table:
 
     def add(self, entries: Iterable[BackupEntry]) -> None:
         """Add entries, in any order."""
-        rows = ({"key": key.encode(), "number": n, "value": value} for key, n, value in entries)
+        rows = ((key.encode(), number, value) for key, number, value in entries)
         self._database.executemany(_ADD, rows)
 
     def __len__(self) -> int:

@@ -17,6 +17,8 @@ from .holders import lock_owner
 INCOMPLETE: Final = {"error": "this export is incomplete"}
 """The last line of an export that has failed. Without it, the rest would look like a whole one."""
 
+_ENCODER: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), check_circular=False)
+
 
 class Exporter:
     """Writes an export. Create it with :func:`exporting`.
@@ -46,7 +48,7 @@ class Exporter:
             self.written += 1
             self._output.write(_line(fields))
         if self._progress.should_report():
-            self._report(f"exported {self.written} keys so far, up to {entry.key!r}")
+            self._report(f"exported up to {entry.key!r}; keys so far: {self.written}")
 
 
 @contextmanager
@@ -70,7 +72,7 @@ def exporting(output: IO[bytes], report: Callable[[str], object]) -> Iterator[Ex
 
 
 def _line(fields: object) -> bytes:
-    text = json.dumps(fields, ensure_ascii=False, separators=(",", ":"))
+    text = _ENCODER.encode(fields)
     if not text.isprintable():  # some programs end a line at U+2028, and terminals obey controls
         text = json.dumps(fields, separators=(",", ":"))
     return f"{text}\n".encode()

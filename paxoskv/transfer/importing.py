@@ -17,17 +17,17 @@ from .._base.tasks import map_concurrently
 from ..backup.table import Table
 from ..client.client import NOTHING, Computed
 from ..entry import Entry
-from ..errors import Compacted, Unavailable
+from ..errors import Unavailable
 from ..gateway import stored
 from ..kv import KV
-from ..leases import alike, leased
+from ..leases import alike, bare, lease_of, leased
 from ..limits import MIB
-from ..paxos.operation import VALUE, VERSION, Known
-from ..values import encode_value, to_entry
+from ..paxos.operation import PROPOSER, VALUE, VERSION, Known
+from ..values import decode_valid, encode_value, to_entry
 from .holders import holder_of, lock_owner
 
 MAX_ATTEMPTS: Final = 3
-"""How often the write of one key may time out and turn out not to be chosen."""
+"""How often the write of one key is attempted while its outcome is unknown."""
 
 _BATCH_KEYS: Final = 512  # how many keys are written concurrently
 _BATCH_BYTES: Final = 1 * MIB  # a batch ends with the value that reaches this size
@@ -90,50 +90,54 @@ class Importer:
                 self._report(f"done with {self.counts.total()} of {total} keys")
 
     async def _import_key(self, kv: KV, key: str, value: bytes) -> None:
-        new = to_entry(key, 0, value)
-        if reason := _why_not_data(new):
+        if reason := _why_not_data(key, value):
             decision = _Decision(Outcome.SKIPPED, reason=reason)
         elif self._dry_run:
-            decision = self._decide(new, await kv._client.get(key))
+            decision = self._decide(key, value, await kv._client.get(key))
         else:
-            decision = await self._write(kv, new)
+            decision = await self._write(kv, key, value)
         self.counts[decision.outcome] += 1
         if decision.reason:
             self._report(f"skipped {key!r}: {decision.reason}")
         elif self._dry_run and decision.outcome is Outcome.REPLACED:
             self._report(f"would replace {key!r}")
 
-    async def _write(self, kv: KV, new: Entry) -> _Decision:
-        decision = None
+    async def _write(self, kv: KV, key: str, value: bytes) -> _Decision:
+        """Decide and write. After an unknown outcome, decide again, as a second import would."""
+        decision: _Decision | None = None
+        unknown: _Decision | None = None  # the last write whose outcome is unknown
 
         def compute(latest: Known | None) -> Computed:
             nonlocal decision
-            decision = self._decide(new, latest)
+            if unknown and latest is not None and latest[PROPOSER] == kv._client.cluster.me:
+                decision = unknown  # it has taken effect
+                return NOTHING
+            decision = self._decide(key, value, latest)
             return decision.value
 
         for attempt in range(1, MAX_ATTEMPTS + 1):
             try:
-                await kv._client.append("import", new.key, compute)
+                # While keys turn out to be new, `blind` saves their lookups. That guess is as safe
+                # as a stale cache: if it is wrong, `compute` runs again with the latest version.
+                await kv._client.append("import", key, compute, blind=attempt == 1)
                 break
             except Unavailable as error:
-                try:
-                    if await kv.settle(error):
-                        break
-                except Compacted:
-                    return _Decision(Outcome.SKIPPED, reason="others have written it meanwhile")
                 if error.maybe is None or attempt == MAX_ATTEMPTS:
                     raise
+                unknown = decision
         assert decision is not None, "a write is computed before it is sent"
         return decision
 
-    def _decide(self, new: Entry, latest: Known | None) -> _Decision:
-        """Decide what to do with a key, given its latest version."""
+    def _decide(self, key: str, value: bytes, latest: Known | None) -> _Decision:
+        """Decide what to do with a key, given its encoded value and its latest version."""
         if latest is None or latest[VALUE] is None:
-            return _Decision(Outcome.CREATED, _encode(new, None))
-        old = to_entry(new.key, latest[VERSION], latest[VALUE])
+            return _Decision(Outcome.CREATED, value)
+        if alike(value, latest[VALUE]):
+            return _Decision(Outcome.UNCHANGED)
+        old = to_entry(key, latest[VERSION], latest[VALUE])
         if holder := holder_of(old):
             return _Decision(Outcome.SKIPPED, reason=f"it is a lock, held by {holder}")
-        value = _encode(new, stored.to_item(old.val))
+        value = _with_lock_history(value, old)
         if alike(value, latest[VALUE]):
             return _Decision(Outcome.UNCHANGED)
         if old.ttl is not None:
@@ -143,21 +147,24 @@ class Importer:
         return _Decision(Outcome.REPLACED, value)
 
 
-def _why_not_data(new: Entry) -> str | None:
-    """Return why an entry is never imported. The output of ``scan`` can have such entries."""
-    if stored.is_reserved(new.key):
+def _why_not_data(key: str, value: bytes) -> str | None:
+    """Return why a value is never imported. The output of ``scan`` can have such values."""
+    if stored.is_reserved(key):
         return "it belongs to the gateway"
-    if lock_owner(new) is not None or stored.is_hidden(new.val):
-        return "its value in the file is a lock"
+    if lease_of(value) is not None:
+        new = to_entry(key, 0, value)
+        if lock_owner(new) is not None or stored.is_hidden(new.val):
+            return "its value in the file is a lock"
     return None
 
 
-def _encode(new: Entry, old: stored.Item | None) -> bytes:
-    """Encode a value with a new lease. What the gateway knows of locks comes from the old one."""
-    val = new.val
-    if item := stored.to_item(val):
-        val = replace(old or stored.Item(), value=item.value, flags=item.flags).to_value()
-    return leased(encode_value(val), new.ttl)
+def _with_lock_history(value: bytes, old: Entry) -> bytes:
+    """Keep the lock-delay and the count of acquisitions of a key, as the gateway's PUT does."""
+    before = stored.to_item(old.val)
+    if before is None or (new := stored.to_item(decode_valid(bare(value)))) is None:
+        return value
+    merged = replace(before, value=new.value, flags=new.flags)
+    return leased(encode_value(merged.to_value()), None, value)
 
 
 def _batches(entries: Iterable[tuple[str, int, bytes]]) -> Iterator[list[tuple[str, bytes]]]:

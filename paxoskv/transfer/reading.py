@@ -77,7 +77,10 @@ def _parse(item: Item) -> tuple[Any, Any, Any]:
         _check_fields(fields, "value", _CONSUL_FIELDS)
         return fields["key"], _consul_value(fields["value"], fields.get("flags", 0)), None
     _check_fields(fields, "val", _FIELDS)
-    return fields["key"], from_jsonable(fields["val"]), fields.get("ttl")
+    val = from_jsonable(fields["val"])
+    if not stored.is_hidden(val):  # the output of `scan` still has the holders
+        val = stored.without_holder(val)
+    return fields["key"], val, fields.get("ttl")
 
 
 def _check_fields(fields: dict[str, Any], value: str, known: frozenset[str]) -> None:

@@ -128,7 +128,7 @@ def test_an_interrupted_import_says_so_and_is_finished_by_the_next(kv, run, monk
     monkeypatch.setattr("paxoskv._base.progress.REPORT_INTERVAL", 0)
     file, append = lines(dict.fromkeys("abc", 1)), Client.append
 
-    async def fail_at_c(client, name, key, compute):
+    async def fail_at_c(client, name, key, compute, **options):
         if key == "c":
             raise Unavailable("no quorum")
         return await append(client, name, key, compute)

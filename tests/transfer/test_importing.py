@@ -6,7 +6,7 @@ from collections import Counter
 
 import pytest
 
-from paxoskv import Compacted, Entry, Unavailable, open_kv, open_local_cluster
+from paxoskv import Entry, Unavailable, open_kv, open_local_cluster
 from paxoskv.transfer.importing import MAX_ATTEMPTS
 
 from .files import import_values
@@ -38,25 +38,36 @@ async def test_a_value_that_is_written_after_the_read_is_respected(clients, miss
     assert await other.history("a") == [Entry("a", 0, "theirs", ttl=ttl)]
 
 
+async def test_a_key_that_is_taken_for_new_is_respected(clients):
+    kv, other = clients
+    for ver in range(3):
+        await other.put("leased", ver, ttl=600)
+    await other.compact()
+    await other.set("high", 1000, "theirs")
+    for number, key in enumerate(["leased", "high"]):
+        assert await import_values(kv, {f"new{number}": 0}) == Counter(created=1)
+        before = await other.history(key)
+        assert await import_values(kv, {key: "ours"}, missing=True) == Counter(skipped=1)
+        assert await other.history(key) == before
+
+
 @pytest.mark.parametrize(
-    ("settled", "outcome", "values"),
-    [(True, "created", ["ours"]), (False, "replaced", [0, "ours"]), (None, "skipped", [0])],
+    ("outcome", "values"), [("created", ["ours"]), ("replaced", [0, "ours"]), ("skipped", [0])]
 )
-async def test_an_unknown_outcome_is_settled(clients, settled, outcome, values):
+async def test_after_an_unknown_outcome_it_decides_again(clients, outcome, values):
     kv, other = clients
     append = kv._client.append
 
-    async def time_out_once(name, key, compute):
+    async def time_out_once(name, key, compute, **options):
         kv._client.append = append
-        await (append(name, key, compute) if settled else other.put(key, 0))
+        if outcome == "created":
+            await append(name, key, compute)
+        else:
+            compute(None)
+            await other.put(key, 0, ttl=600 if outcome == "skipped" else None)
         raise Unavailable("no quorum", Entry(key, 0, "ours"))
 
-    async def settle(error):
-        if settled is None:
-            raise Compacted(error.maybe)
-        return settled
-
-    kv._client.append, kv.settle = time_out_once, settle
+    kv._client.append = time_out_once
     assert await import_values(kv, {"a": "ours"}) == Counter({outcome: 1})
     assert [entry.val for entry in await other.history("a")] == values
 
@@ -65,7 +76,7 @@ async def test_r12_a_write_is_not_retried_for_ever(clients):
     kv, _ = clients
     attempts = []
 
-    async def time_out(name, key, compute):
+    async def time_out(name, key, compute, **options):
         attempts.append(key)
         raise Unavailable("no quorum", Entry(key, 0, "ours"))
 

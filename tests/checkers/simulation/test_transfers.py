@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from paxoskv.entry import Entry
 from paxoskv.kv import KV
 from paxoskv.transfer.importing import Importer
+from paxoskv.values import decode_value
 
 from .conftest import Search
 from .run import simulate
@@ -24,10 +24,10 @@ def test_imports_are_made_while_things_fail() -> None:
 
 @pytest.mark.slow
 def test_an_import_without_compare_and_set_is_caught(search: Search) -> None:
-    async def read_then_put(self: Importer, kv: KV, new: Entry) -> object:
-        decision = self._decide(new, await kv._client.get(new.key))
+    async def read_then_put(self: Importer, kv: KV, key: str, value: bytes) -> object:
+        decision = self._decide(key, value, await kv._client.get(key))
         if isinstance(decision.value, bytes):
-            await kv.put(new.key, new.val)
+            await kv.put(key, decode_value(value))
         return decision
 
     def find(seed: int) -> list[str]:
