@@ -92,7 +92,7 @@ def import_(file: str, missing: bool, dry_run: bool, client: ClientOptions, as_j
             client.call(lambda kv: importer.run(kv, table))
         except BaseException as error:
             if not dry_run:
-                note(f"stopped, and has at least {_describe(importer)}; run it again to finish")
+                note(f"stopped after at least this: {_describe(importer)}; run it again to finish")
             if isinstance(error, Unavailable):  # the outcome for one key of many is of no interest
                 raise Unavailable(error.reason) from None
             raise

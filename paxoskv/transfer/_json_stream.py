@@ -20,6 +20,7 @@ MAX_OBJECT_LENGTH: Final = 16 * MIB
 """The most characters in one object. The largest value can take 14 times its size as JSON."""
 
 _READ_BYTES: Final = 64 * KIB
+_ENCODING_BYTES: Final = 4  # this many reveal the encoding
 _LONGEST_TOKEN: Final = 16  # if the buffer ends in a token, the error is at most this far before it
 _SPACE: Final = re.compile("[ \t\n\ufeff]*")  # each of several joined files may have a BOM
 _UNDECODABLE: Final = re.compile("[\udc80-\udcff]")
@@ -75,7 +76,7 @@ class _Stream:
         self._parser = json.JSONDecoder(
             object_pairs_hook=_to_dict, parse_float=_to_float, parse_constant=_refuse_constant
         )
-        start = file.read(4)
+        start = file.read(max(_READ_BYTES, _ENCODING_BYTES))
         # Undecodable bytes are let through, to be reported when their line is known.
         decoder = codecs.getincrementaldecoder(json.detect_encoding(start))("surrogateescape")
         self._decoder = io.IncrementalNewlineDecoder(decoder, translate=True)
@@ -154,8 +155,9 @@ class _Stream:
         data = self._file.read(max(_READ_BYTES, len(self._text) - self._at))
         if data:
             self._text, self._at = self._text[self._at :], 0
+        length = len(self._text)
         self._append(data)
-        return bool(data)
+        return bool(data) or len(self._text) > length  # the decoder holds back a last CR
 
     def _append(self, data: bytes) -> None:
         try:

@@ -96,13 +96,15 @@ def test_the_lines_are_as_released():
 
 
 @pytest.mark.parametrize("size", [1, 7, 1000])
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
-def test_files_as_other_programs_save_them(monkeypatch, size, encoding):
+@pytest.mark.parametrize(
+    ("encoding", "newline"), [("utf-8", "\r"), ("utf-8-sig", "\r\n"), ("utf-16", "\r\n")]
+)
+def test_files_as_other_programs_save_them(monkeypatch, size, encoding, newline):
     monkeypatch.setattr(_json_stream, "_READ_BYTES", size)
     lines = (
         '\n{"key":"b","val":[false,-1.5e3,"\\ud83d\\ude00"]}\n \n\ufeff{\n"key": "c",\n"val": 2}'
     )
-    text = f"{lines}\n[]{CONSUL}".replace("\n", "\r\n")
+    text = f"{lines}\n[]{CONSUL}\n".replace("\n", newline)
     assert {entry.key: entry.val for entry in read(text.encode(encoding))} == {
         "a/": b"",
         "a/b": with_flags(b"\xff\0", 2**64 - 1),
@@ -110,8 +112,8 @@ def test_files_as_other_programs_save_them(monkeypatch, size, encoding):
         "c": 2,
         "é": b"1",
     }
-    with pytest.raises(InputError, match=f"line {text.count(chr(10)) + 2}:"):
-        read(f"{text}\r\n{{}}".encode(encoding))
+    with pytest.raises(InputError, match=f"line {text.count(newline) + 1}:"):
+        read(f"{text}{{}}".encode(encoding))
 
 
 @pytest.mark.parametrize(
