@@ -121,10 +121,10 @@ def _back_up_directories(file: Path, directories: tuple[Path, ...], *, force: bo
 @click.argument("file", type=click.Path(path_type=Path, readable=False), metavar="BACKUP")
 @JSON_OPTION
 def inspect(file: Path, as_json: bool) -> None:
-    """Verify a backup without restoring it, and print what it contains.
+    """Verify a backup, and print what it contains.
 
     That is the id of its cluster, the time at which it began, its guarantee, and its numbers of
-    live and deleted keys. Exits with 6 if the file is truncated or damaged.
+    live and deleted keys. Nothing is restored. Exits with 6 if the file is truncated or damaged.
     """
     with as_long_job(signal.SIGINT), reading(file) as reader:
         keys, summary = count_keys(reader), reader.verify()

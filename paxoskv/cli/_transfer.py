@@ -39,11 +39,11 @@ _MAX_NAMED_DUPLICATES: Final = 20
 )
 @partial(with_client, required=False)
 def export(prefix: str, backup: Path | None, client: ClientOptions) -> None:
-    """Print the live keys with a prefix as JSON Lines, for `paxoskv import`.
+    """Print the live keys with a prefix as JSON Lines.
 
-    Without PREFIX, prints all keys. Every type of value and every TTL is kept. Locks are left out,
-    and so are the gateway's sessions and tokens. An export of a running cluster is not a snapshot;
-    for one, export a backup.
+    Without PREFIX, prints all keys. `paxoskv import` reads them, with every type of value and every
+    TTL. Locks are left out, and so are the gateway's sessions and tokens. An export of a running
+    cluster is not a snapshot; for one, export a backup.
     """
     check_one_source(client, "BACKUP", has_from=backup is not None)
 
