@@ -11,7 +11,7 @@ from paxoskv.sync import open_kv
 from ..cli.shell import command
 from .files import CLUSTER, make
 
-ITEMS = [("a", 0, b"\x00"), ("a", 1, None), ("b", 2, b"\xf6"), ("b", 1, None), ("b", 2, b"\xf6")]
+ITEMS = [("a", 0, b"\x00"), ("a", 1, None), ("b", 2, b"\xf6"), ("b", 2, b"\xf6"), ("b", 1, None)]
 ITEMS += [("c", 0, None), ("c", 1, b"\x01"), (f"{TOKENS}t", 0, b"\x00"), (f"{TOKENS}t", 1, None)]
 ITEMS += [("d", 0, None)]
 
