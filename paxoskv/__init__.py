@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from . import local as local
     from . import locks as locks
     from . import values as values
-    from .entry import Entry
+    from .entry import Delete, Entry, Put
     from .errors import (
         ChangeRefused,
         Compacted,
@@ -51,6 +51,7 @@ __all__ = [
     "KV",
     "ChangeRefused",
     "Compacted",
+    "Delete",
     "DirectoryError",
     "Entry",
     "Held",
@@ -60,6 +61,7 @@ __all__ = [
     "Mirror",
     "PaxosKVError",
     "ProtocolError",
+    "Put",
     "StoreDamaged",
     "StoreError",
     "TooLarge",
@@ -83,7 +85,9 @@ _MODULES = (
     *("entry", "errors", "kv", "leases", "limits", "local", "locks", "values"),
 )
 _DEFINED_IN = {
+    "Delete": "entry",
     "Entry": "entry",
+    "Put": "entry",
     "Held": "locks",
     "KV": "kv",
     "Mirror": "mirror",

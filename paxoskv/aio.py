@@ -43,7 +43,7 @@ from ._bridge.proxies import (
     mirrors,
     stop_acceptor,
 )
-from .entry import Entry
+from .entry import Delete, Entry, Put
 from .errors import LeaseLost
 from .limits import CANCEL_INTERVAL, DEFAULT_TIMEOUT
 from .locks import AsyncBlock, Statement, TrioHeld, entering_statement, per_statement
@@ -410,6 +410,7 @@ class KV(ClientProxy):
     contenders = _awaiting(on_trio.KV.contenders)
     compact = _awaiting(on_trio.KV.compact)
     members = _awaiting(on_trio.KV.members)
+    token_base = _awaiting(on_trio.KV.token_base)
     change_members = _awaiting(on_trio.KV.change_members)
     scan = _iterating(on_trio.KV.scan)
     watch = _iterating(on_trio.KV.watch)
@@ -497,6 +498,14 @@ class KV(ClientProxy):
         call = _Call[Entry](self._portal)
         update = bind(on_trio.update, key, call.in_caller(compute))
         return await call.in_blocks(update)
+
+    @mirrors(on_trio.KV.modify)
+    async def modify(  # noqa: D102
+        self, key: str, function: Callable[[Entry | None], Put | Delete | None]
+    ) -> Entry | None:
+        call = _Call[Entry | None](self._portal)
+        modify = bind(on_trio.modify, key, call.in_caller(on_trio.modifying(key, function)))
+        return await call.in_blocks(modify)
 
     async def aclose(self) -> None:
         """Close the client. Idempotent; a cancellation takes effect once it is closed.

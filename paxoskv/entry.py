@@ -1,4 +1,4 @@
-""":class:`Entry`, the result of most client calls."""
+""":class:`Entry`, the result of most client calls, and the writes of ``KV.modify``."""
 
 from __future__ import annotations
 
@@ -37,6 +37,24 @@ class Entry:
             if (value := getattr(self, name)) is not None:
                 shown += f", {name}={value!r}"
         return f"{type(self).__qualname__}({shown})"
+
+
+@dataclass(frozen=True, slots=True)
+class Put:
+    """What the function of :meth:`KV.modify` returns to write a value.
+
+    Attributes:
+        val: the value, as for :meth:`KV.set`.
+        ttl: seconds after which the acceptors delete it; None: never.
+    """
+
+    val: Any
+    ttl: float | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Delete:
+    """What the function of :meth:`KV.modify` returns to delete the key, if that has a value."""
 
 
 def _unpickle(entry: Entry, state: list[Any]) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import sys
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterable
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from inspect import iscoroutinefunction
 from random import Random
@@ -24,9 +24,9 @@ from ._base.arguments import (
 )
 from ._base.identity import Address, parse_addresses
 from ._base.tasks import Protected
-from .client.client import NOTHING, TOMBSTONE, Client, Compute, Nothing, open_client
+from .client.client import NOTHING, TOMBSTONE, Client, Compute, Computed, Nothing, open_client
 from .client.iterators import PrefixWatch, Scan, Watch
-from .entry import Entry
+from .entry import Delete, Entry, Put
 from .errors import Compacted, Unavailable, VersionTaken
 from .leases import alike, bare, leased
 from .limits import DEFAULT_TIMEOUT, MAX_PERMITS
@@ -133,8 +133,8 @@ class KV:
     - :class:`WrongCluster`, :class:`ProtocolError`: the acceptors that answer do not belong to one
       cluster, speak an incompatible protocol version, or violate the protocol.
     - ``TypeError``, ``ValueError``, :class:`TooLarge`: an argument is invalid, and nothing was
-      sent. ``put``, ``create``, ``update`` and ``delete`` also raise :class:`TooLarge`, and write
-      nothing, if the key has reached the highest possible version.
+      sent. ``put``, ``create``, ``update``, ``modify`` and ``delete`` also raise :class:`TooLarge`,
+      and write nothing, if the key has reached the highest possible version.
     - ``trio.ClosedResourceError``: the client is closed.
     """
 
@@ -346,6 +346,27 @@ class KV:
         return await update(self, key, computing(function, ttl=ttl, renew=renew))
 
     @trio.lowlevel.enable_ki_protection
+    async def modify(
+        self, key: str, function: Callable[[Entry | None], Put | Delete | None]
+    ) -> Entry | None:
+        """Atomically write, delete or keep a key, as a function of its latest entry decides.
+
+        This is :meth:`update` for a decision that needs the version or the ttl. If the client has
+        seen the latest version, a write usually takes one round trip.
+
+        Args:
+            key: the key.
+            function: receives what :meth:`latest` returns, and returns a :class:`Put`, a
+                :class:`Delete`, or None to write nothing. It runs as the function of
+                :meth:`update` does: perhaps several times, and at first perhaps with an outdated
+                entry. Only its last call counts, whose entry was the latest.
+
+        Returns:
+            The entry or tombstone that was written; None: nothing was.
+        """
+        return await modify(self, key, modifying(key, function))
+
+    @trio.lowlevel.enable_ki_protection
     async def delete(self, key: str, ver: int | None = None) -> Entry | None:
         """Write a tombstone as the version after the latest, or as exactly the version ``ver``.
 
@@ -546,7 +567,9 @@ class KV:
         """
         return await contenders(self._client, check_key(name))
 
-    def watch_prefix(self, prefix: str) -> AsyncIterator[Entry]:
+    def watch_prefix(
+        self, prefix: str, after: Mapping[str, int] | None = None
+    ) -> AsyncIterator[Entry]:
         """Iterate over the latest entries of the keys with a prefix, and then over each newer one.
 
         This is :meth:`watch` for many keys, including new ones. The current entries come in key
@@ -555,12 +578,19 @@ class KV:
 
         Args:
             prefix: the prefix of the keys; "": all keys.
+            after: the version of each value that the caller has already, from a :meth:`scan` or an
+                earlier watch. These count as delivered, so only what has changed since is
+                delivered, deletions included.
 
         Returns:
             An iterator, like that of :meth:`watch`. It keeps the version of each live key in
                 memory.
+
+        Raises:
+            ValueError: a key in ``after`` lacks the prefix.
         """
-        return PrefixWatch(self._client, check_prefix(prefix, "prefix"))
+        prefix = check_prefix(prefix, "prefix")
+        return PrefixWatch(self._client, prefix, _check_versions(prefix, after))
 
     def mirror(self, prefix: str) -> Mirror:
         """Keep a local, read-only copy of the keys with a prefix, which follows the cluster.
@@ -648,6 +678,16 @@ class KV:
         return [*map(str, epoch.all_members.values())]
 
     @trio.lowlevel.enable_ki_protection
+    async def token_base(self) -> int:
+        """Return what to add to a version to get a fencing token, such as :attr:`.Held.token`.
+
+        It is 0 in a new cluster. A restore takes versions back, so it raises the base above all
+        earlier tokens. It never changes for one client, because a restored cluster is a new one.
+        """
+        await current_epoch(self._client)
+        return self._client.cluster.token_base
+
+    @trio.lowlevel.enable_ki_protection
     async def change_members(
         self, *, add: Iterable[str] = (), remove: Iterable[str] = ()
     ) -> list[str]:
@@ -688,10 +728,7 @@ def computing(
     ttl = check_ttl(ttl)
     if not isinstance(renew, bool):
         raise TypeError(f"renew is True or False, not {type(renew).__name__}")
-    if not callable(function):
-        raise TypeError(f"update takes a function, not {type(function).__name__}")
-    if iscoroutinefunction(function):
-        raise TypeError("update takes a plain function, not an async one: await before the call")
+    _check_function("update", function)
 
     def compute(latest: Known | None) -> bytes:
         value = None if latest is None else latest[VALUE]
@@ -699,6 +736,34 @@ def computing(
         return leased(new, ttl, None if renew else value)
 
     return compute
+
+
+def modifying(
+    key: str, function: Callable[[Entry | None], Put | Delete | None]
+) -> Callable[[Known | None], Computed]:
+    """Wrap the function of :meth:`KV.modify`, as :func:`computing` does that of an update."""
+    _check_function("modify", function)
+
+    def compute(latest: Known | None) -> Computed:
+        match _apply(function, None if latest is None else _entry(key, latest)):
+            case Put(val, ttl):
+                return _encoded(val, ttl)
+            case Delete() if latest is not None and latest[VALUE] is not TOMBSTONE:
+                return TOMBSTONE
+            case Delete() | None:
+                return NOTHING
+            case other:
+                kind = type(other).__name__
+                raise TypeError(f"the function must return Put(...), Delete() or None, not {kind}")
+
+    return compute
+
+
+def _check_function(name: str, function: object) -> None:
+    if not callable(function):
+        raise TypeError(f"{name} takes a function, not {type(function).__name__}")
+    if iscoroutinefunction(function):
+        raise TypeError(f"{name} takes a plain function, not an async one: await before the call")
 
 
 @trio.lowlevel.disable_ki_protection
@@ -709,6 +774,13 @@ def _apply(function: Callable[[Any], Any], value: Any) -> Any:
 
 async def update(kv: KV, key: str, compute: Compute) -> Entry:
     """Update a key with the result of :func:`computing`, or an equivalent coroutine function."""
+    written = await modify(kv, key, compute, "update")
+    assert written is not None, "there is always something to write"
+    return written
+
+
+async def modify(kv: KV, key: str, compute: Compute, name: str = "modify") -> Entry | None:
+    """Modify a key with the result of :func:`modifying`, or an equivalent coroutine function."""
     key = check_key(key)
     client, spent = kv._client, 0.0
 
@@ -723,24 +795,35 @@ async def update(kv: KV, key: str, compute: Compute) -> Entry:
             spent += trio.current_time() - began
 
     try:
-        written = await client.append("update", key, timed)
+        written = await client.append(name, key, timed)
     except Unavailable as error:
         if spent < client.timeout / 2:
             raise
         # The acceptors had little time or none, so their silence says nothing about them.
         message = (
-            f"update {key!r}: not done within {client.timeout:g} s, and its function took "
+            f"{name} {key!r}: not done within {client.timeout:g} s, and its function took "
             f"{spent:.3g} s: do slow work before the call, or raise the timeout"
         )
         if spent < client.timeout:
             message += f"; in the remaining time: {error.reason}"
         raise Unavailable(message, error.maybe, error.proposal) from None
-    assert written is not None, "there is always something to write"
-    return _entry(key, written)
+    return None if written is None else _entry(key, written)
 
 
 def _entry(key: str, known: Known) -> Entry:
     return to_entry(key, known[VERSION], known[VALUE])
+
+
+def _check_versions(prefix: str, versions: Mapping[str, int] | None) -> dict[str, int]:
+    if versions is None:
+        return {}
+    if not isinstance(versions, Mapping):
+        raise TypeError(f"after maps keys to versions, and is no {type(versions).__name__}")
+    checked = {check_key(key): check_version(ver) for key, ver in versions.items()}
+    for key in checked:
+        if not key.startswith(prefix):
+            raise ValueError(f"the key {key!r} in after does not begin with {prefix!r}")
+    return checked
 
 
 def _check_lease(ttl: float) -> float:

@@ -47,7 +47,7 @@ from ._bridge.proxies import (
     stop_acceptor,
 )
 from .client.replica import Versions
-from .entry import Entry
+from .entry import Delete, Entry, Put
 from .errors import LeaseLost, PaxosKVError
 from .limits import DEFAULT_TIMEOUT, MIRROR_FORK_WAIT
 from .locks import Statement, TrioHeld, check_not_generator, entering_statement, per_statement
@@ -421,6 +421,7 @@ class KV(ClientProxy):
     contenders = _blocking(on_trio.KV.contenders)
     compact = _blocking(on_trio.KV.compact)
     members = _blocking(on_trio.KV.members)
+    token_base = _blocking(on_trio.KV.token_base)
     change_members = _blocking(on_trio.KV.change_members)
     scan = _iterating(on_trio.KV.scan, _Entries, "Iterator[Entry]")
     watch = _iterating(on_trio.KV.watch, Watch, "Watch")
@@ -508,6 +509,14 @@ class KV(ClientProxy):
         call = _Call[Entry](self._portal)
         update = bind(on_trio.update, key, call.in_caller(compute))
         return _in_blocks(call, partial(call.wait_for, update))
+
+    @mirrors(on_trio.KV.modify)
+    def modify(  # noqa: D102
+        self, key: str, function: Callable[[Entry | None], Put | Delete | None]
+    ) -> Entry | None:
+        call = _Call[Entry | None](self._portal)
+        modify = bind(on_trio.modify, key, call.in_caller(on_trio.modifying(key, function)))
+        return _in_blocks(call, partial(call.wait_for, modify))
 
     def close(self) -> None:
         """Close the client. Idempotent and thread-safe.

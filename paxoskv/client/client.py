@@ -75,7 +75,7 @@ _NO_TURN: Final = None
 
 Computed: TypeAlias = bytes | Literal[Nothing.NOTHING] | None
 
-Compute: TypeAlias = Callable[[Known | None], Computed | Coroutine[Any, Any, bytes]]
+Compute: TypeAlias = Callable[[Known | None], Computed | Coroutine[Any, Any, Computed]]
 """Computes the next encoded value, ``TOMBSTONE`` or ``NOTHING`` from the latest version.
 
 Its argument is None if the key has no version. It may be a coroutine function; the call keeps the

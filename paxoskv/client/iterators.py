@@ -57,11 +57,12 @@ class PrefixWatch(AsyncIterator[Entry]):
     Args:
         client: sends the requests.
         prefix: the prefix of the keys.
+        live: the version of each value that the caller has already.
     """
 
-    def __init__(self, client: Client, prefix: str) -> None:
+    def __init__(self, client: Client, prefix: str, live: dict[str, int] | None = None) -> None:
         self._client = client
-        self._following = ClientPrefixWatch(client, prefix)
+        self._following = ClientPrefixWatch(client, prefix, live=live)
         self._buffered: deque[tuple[str, Latest | ProtocolError]] = deque()
         self._waiting = trio.Lock()  # several tasks may share the iterator
 
