@@ -10,7 +10,7 @@ import logging
 import re
 import ssl
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from email.utils import formatdate
 from functools import lru_cache
 from http import HTTPStatus
@@ -27,6 +27,7 @@ MAX_HEAD_BYTES: Final = 16 * 1024
 
 _ACCEPT_BACKOFF: Final = 0.1  # seconds, after an error such as a shortage of file descriptors
 _LINGER: Final = 1.0  # seconds; closing with unread input would reset, and destroy the response
+_SEND_BYTES: Final = 64 * 1024  # at a time, so that a body for many clients is not copied for each
 
 _END_OF_HEAD: Final = re.compile(rb"\n\r?\n")
 _ABSOLUTE_FORM: Final = re.compile(r"https?://([^/?]*)", re.IGNORECASE)
@@ -39,7 +40,8 @@ class Limits(NamedTuple):
         connections: for one more, the connection that has waited longest for its client is closed,
             so slow clients cannot lock out the others. If none waits, the new one is closed.
         body_bytes: the longest body of a request.
-        timeout: the seconds that a client has to send a head or a body, or to read a response.
+        timeout: the seconds that a client has to send a head or a body, or to read a part of a
+            response.
         idle_timeout: the seconds between two requests; 0: each connection carries only one.
         accept_interval: the pause after each new connection, in seconds.
     """
@@ -78,10 +80,13 @@ class Request:
         headers: the last value of each, by its name in lower case.
         host: the host and port that the client has asked for; empty if it has named none.
         peer: the client's IP address.
+        length: of the body; None: it is chunked.
+        until_sent: is closed when the response is sent or abandoned.
     """
 
-    def __init__(self, head: h11.Request, connection: _Connection) -> None:
+    def __init__(self, head: h11.Request, connection: _Connection, until_sent: ExitStack) -> None:
         self._connection = connection
+        self.until_sent = until_sent
         self.peer = connection.peer
         self.method = head.method.decode()
         self.headers = {name.decode(): value.decode("latin-1") for name, value in head.headers}
@@ -94,6 +99,8 @@ class Request:
         except ValueError:
             raise HttpError(HTTPStatus.BAD_REQUEST, "the URL is not UTF-8\n") from None
         self.host = absolute[1] if absolute else self.headers["host"]
+        is_chunked = "transfer-encoding" in self.headers
+        self.length = None if is_chunked else int(self.headers.get("content-length", 0))
 
     async def body(self) -> bytes:
         """Read the body, once. So a request that is refused before costs no memory.
@@ -101,7 +108,7 @@ class Request:
         Raises:
             HttpError: it is too large, malformed, cut off or late.
         """
-        return await self._connection.receive_body(int(self.headers.get("content-length", 0)))
+        return await self._connection.receive_body(self.length or 0)
 
     async def wait_closed(self) -> None:
         """Return when the client has closed the connection. Do not read the body meanwhile."""
@@ -156,12 +163,15 @@ class HttpServer:
         return len(self._open)
 
     async def serve(self, listeners: Sequence[trio.SocketListener]) -> None:
-        """Serve until cancelled or stopped. The caller closes the listeners."""
+        """Serve until cancelled or stopped. Unless it is stopped, the caller closes listeners."""
         async with trio.open_nursery() as connections:
             with self._accepting:
                 async with trio.open_nursery() as accepting:
                     for listener in listeners:
                         accepting.start_soon(self._accept, listener, connections)
+            if self._accepting.cancel_called:
+                for listener in listeners:  # now, so that a load balancer moves on at once
+                    listener.socket.close()
 
     def stop(self) -> None:
         """Take no further request. :meth:`serve` returns when those in progress are answered."""
@@ -248,14 +258,15 @@ class _Connection:
             if not (data := data or bytes(await self._stream.receive_some())):
                 return False
         self._is_idle, has_body = False, True
-        try:
-            head = await self._receive_head(data)
-            has_body = head.method != b"HEAD"
-            response = await respond(Request(head, self))
-        except HttpError as error:
-            response = error.response
-        is_complete = self._skip_body()
-        await self._send(response, has_body=has_body, is_last=not is_complete)
+        with ExitStack() as until_sent:
+            try:
+                head = await self._receive_head(data)
+                has_body = head.method != b"HEAD"
+                response = await respond(Request(head, self, until_sent))
+            except HttpError as error:
+                response = error.response
+            is_complete = self._skip_body()
+            await self._send(response, has_body=has_body, is_last=not is_complete)
         if not is_complete:
             await self._linger()
         return self._keep_alive and self._http.our_state is h11.DONE
@@ -344,12 +355,14 @@ class _Connection:
         if is_last or not self._keep_alive:
             headers.append(("Connection", "close"))
         head = h11.Response(status_code=status.value, reason=status.phrase, headers=headers)
-        data = self._http.send(head)
-        if has_body:
-            data += self._http.send(h11.Data(response.body))
-        data += self._http.send(h11.EndOfMessage())
-        with self._waiting_for_client(self._limits.timeout):
-            await self._stream.send_all(data)
+        data, body = self._http.send(head), response.body if has_body else b""
+        for start in range(0, len(body) or 1, _SEND_BYTES):
+            if body:
+                data += self._http.send(h11.Data(body[start : start + _SEND_BYTES]))
+            with self._waiting_for_client(self._limits.timeout):
+                await self._stream.send_all(data)
+            data = b""
+        self._http.send(h11.EndOfMessage())  # no bytes: the length was announced
 
     async def _linger(self) -> None:
         with self._waiting_for_client(_LINGER):
