@@ -119,8 +119,10 @@ async def _serve(
     manager = ServiceManager()
     with receive_signals() as signals, ExitStack() as ports:
         option = "--listen" if address == directory.identity.address else "another --listen"
-        listeners = await _listen(address, option, ports)
-        http_listeners = await _listen(metrics, "another --metrics", ports) if metrics else []
+        listeners = await listen_until_closed(address, option, ports)
+        http_listeners = (
+            await listen_until_closed(metrics, "another --metrics", ports) if metrics else []
+        )
         # Open the storage only after binding: --memory marks the directory permanently.
         with closing(_storage(directory, memory)) as storage:
             host = _open(directory.identity, storage, keep, memory)
@@ -152,7 +154,9 @@ async def _serve(
             stop_host(host, directory)
 
 
-async def _listen(address: Address, option: str, ports: ExitStack) -> list[trio.SocketListener]:
+async def listen_until_closed(
+    address: Address, option: str, ports: ExitStack
+) -> list[trio.SocketListener]:
     """Listen on an address until ``ports`` is closed.
 
     Raises:

@@ -82,9 +82,9 @@ def _installed_from() -> str | None:
     return None
 
 
-def raise_open_file_limit() -> int:
-    """Raise the open file limit as far as needed, and return how many connections it allows."""
-    needed = MAX_CONNECTIONS + MAX_OPEN_TABLES + _OTHER_FILES
+def raise_open_file_limit(most: int = MAX_CONNECTIONS) -> int:
+    """Raise the open file limit for ``most`` connections, and return how many it allows."""
+    needed = most + MAX_OPEN_TABLES + _OTHER_FILES
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft != resource.RLIM_INFINITY and soft < needed:
         wanted = needed if hard == resource.RLIM_INFINITY else min(needed, hard)
@@ -92,15 +92,15 @@ def raise_open_file_limit() -> int:
             resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
             soft = wanted
         if soft < needed:
-            connections = max(MAX_CONNECTIONS - (needed - soft), MIN_CONNECTIONS)
+            connections = max(most - (needed - soft), MIN_CONNECTIONS)
             click.echo(
-                f"only {soft} files may be open at a time, too few for {MAX_CONNECTIONS} "
+                f"only {soft} files may be open at a time, too few for {most} "
                 f"connections: it takes {connections}, and may run out of file descriptors; raise "
                 f"the limit to {needed} (ulimit -n)",
                 err=True,
             )
             return connections
-    return MAX_CONNECTIONS
+    return most
 
 
 @contextmanager

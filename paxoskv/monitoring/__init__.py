@@ -23,7 +23,7 @@ from .._base.http import Response
 from ..server.server import Server
 from ..wire.tls import Certificates
 from ._health import Health
-from ._http import serve_pages
+from ._http import serve_pages as serve_pages
 from ._metrics import Metrics
 
 
