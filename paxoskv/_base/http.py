@@ -314,7 +314,7 @@ class _Connection:
                     await self._stream.send_all(self._http.send(go_on))
                 while self._http.their_state is h11.SEND_BODY and max(announced, len(body)) <= most:
                     if (event := self._http.next_event()) is h11.NEED_DATA:
-                        self._http.receive_data(await self._stream.receive_some())
+                        self._http.receive_data(bytes(await self._stream.receive_some()))
                     elif isinstance(event, h11.Data):
                         body += event.data
         except trio.TooSlowError:
@@ -339,7 +339,7 @@ class _Connection:
             while len(self._http.trailing_data[0]) < MAX_HEAD_BYTES:
                 if not (data := await self._stream.receive_some()):
                     return
-                self._http.receive_data(data)  # its next request, which it has sent early
+                self._http.receive_data(bytes(data))  # its next request, which it has sent early
             await trio.sleep_forever()
 
     async def _send(self, response: Response, *, has_body: bool, is_last: bool) -> None:
