@@ -10,7 +10,7 @@ import errno
 import logging
 import signal
 from collections.abc import AsyncIterator, Sequence
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, asynccontextmanager, closing, suppress
 from ipaddress import ip_address
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -22,8 +22,10 @@ from .._base.identity import Address, Identity, Member, addresses_of
 from .._base.tasks import unwrapped
 from ..acceptor.host import Host
 from ..errors import DirectoryError, StoreError
+from ..gateway import DEFAULT_PORT
 from ..jobs.background import Background
-from ..limits import MIN_CONNECTIONS
+from ..kv import open_kv
+from ..limits import MAX_CONNECTIONS, MIN_CONNECTIONS
 from ..server.listening import closed_at_the_end, listen
 from ..server.server import Server
 from ..storage.directory import IDENTITY_FILE, Directory, hold_directory, init_cluster
@@ -55,12 +57,18 @@ class _Endpoint(NamedTuple):
     metavar="PORT",
     help="Listen on this port and the next two, or fail; 0: on any free ports.",
 )
-def dev(directory: Path, port: int | None) -> None:
+@click.option(
+    "--gateway",
+    is_flag=True,
+    help=f"Also serve HTTP, without tokens, on port {DEFAULT_PORT} or the next free one.",
+)
+def dev(directory: Path, port: int | None, gateway: bool) -> None:
     """Run a durable three-member cluster for development.
 
     It listens on loopback until Ctrl-C or SIGTERM, and stores its data in DIRECTORY (default:
     ./paxoskv-dev), which is created on first use. When it is ready, it prints an
-    `export PAXOSKV_CLUSTER=...` line for its clients.
+    `export PAXOSKV_CLUSTER=...` line for its clients, and with --gateway another for
+    CONSUL_HTTP_ADDR.
 
     A new cluster listens on ports 3331 to 3333, an existing one on the ports it was created with.
     If these are in use, it takes the next free ones. It does not use TLS, and all members run in
@@ -68,13 +76,14 @@ def dev(directory: Path, port: int | None) -> None:
     """
     logging.basicConfig(format="%(asctime)s %(levelname)s %(message)s")
     defer_full_collections()
-    connections = raise_open_file_limit()
+    servers = 2 if gateway else 1  # the gateway gets as many connections as all acceptors
+    connections = raise_open_file_limit(servers * MAX_CONNECTIONS) // servers
     check_rocksdb()
     with unwrapped():
-        trio.run(_run, directory.absolute(), port, connections)
+        trio.run(_run, directory.absolute(), port, connections, gateway)
 
 
-async def _run(base: Path, port: int | None, connections: int) -> None:
+async def _run(base: Path, port: int | None, connections: int, gateway: bool) -> None:
     stop_signals = {signal.SIGTERM, signal.SIGINT}
     if signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:  # as it is under nohup
         stop_signals.add(signal.SIGHUP)  # the terminal was closed
@@ -86,6 +95,7 @@ async def _run(base: Path, port: int | None, connections: int) -> None:
         else:
             directories = _hold_all(base, stack)
             endpoints = await _bind([each.identity.address for each in directories], port, stack)
+        http = await _bind_gateway(port, stack) if gateway else None
         hosts = [
             Host(_relocated(each.identity, endpoints), stack.enter_context(closing(each.disk())))
             for each in directories
@@ -97,14 +107,35 @@ async def _run(base: Path, port: int | None, connections: int) -> None:
                     await nursery.start(server.serve, endpoint.listeners)
                     nursery.start_soon(Background(host).run)
                 nursery.start_soon(collect_old_objects)
-                _announce(base, hosts)
-                await _wait_for(stop_signals, signals)
+                async with _running_gateway(http, endpoints, connections):
+                    _announce(base, hosts, http)
+                    await _wait_for(stop_signals, signals)
                 for host in hosts:
                     with suppress(StoreError):  # only commit hints can be lost (rule R8)
                         await host.durable()
                 nursery.cancel_scope.cancel()
         for host, directory in zip(hosts, directories, strict=True):
             stop_host(host, directory)
+
+
+@asynccontextmanager
+async def _running_gateway(
+    http: _Endpoint | None, acceptors: Sequence[_Endpoint], connections: int
+) -> AsyncIterator[None]:
+    """Run an anonymous gateway during a block, if there is an endpoint for one."""
+    if http is None:
+        yield
+        return
+    from ..gateway.server import Gateway  # no other command pays for importing it
+
+    async with (
+        open_kv([str(each.address) for each in acceptors]) as kv,
+        trio.open_nursery() as nursery,
+    ):
+        gateway = Gateway(kv, anonymous=True, loopback_only=True, connections=connections)
+        nursery.start_soon(gateway.serve, http.listeners)
+        yield
+        gateway.stop()
 
 
 async def _wait_for(wanted: set[signal.Signals], signals: AsyncIterator[int]) -> None:
@@ -197,6 +228,18 @@ async def _bind(usual: list[Address], port: int | None, stack: ExitStack) -> lis
         raise click.BadParameter(f"{size} ports from {port} do not exist", param_hint="'--port'")
     else:
         candidates = [_consecutive(port, size) if port else [Address(_HOST, 0)] * size]
+    return await _bind_first(candidates, stack)
+
+
+async def _bind_gateway(port: int | None, stack: ExitStack) -> _Endpoint:
+    """Listen at Consul's port or the next free one; with ``--port 0``, at any."""
+    ports = [0] if port == 0 else range(DEFAULT_PORT, DEFAULT_PORT + _PORT_RANGES)
+    [endpoint] = await _bind_first([[Address(_HOST, each)] for each in ports], stack)
+    return endpoint
+
+
+async def _bind_first(candidates: list[list[Address]], stack: ExitStack) -> list[_Endpoint]:
+    """Listen at the first list of addresses that are all free."""
     problem = ""
     for addresses in candidates:
         endpoints = []
@@ -223,7 +266,7 @@ def _consecutive(first: int, size: int) -> list[Address]:
     return [Address(_HOST, port) for port in range(first, first + size)]
 
 
-def _announce(base: Path, hosts: Sequence[Host]) -> None:
+def _announce(base: Path, hosts: Sequence[Host], http: _Endpoint | None) -> None:
     """Print the state of the cluster, and on standard output the shell lines for its clients."""
     members = hosts[0].identity.members
     epoch = max((host.membership.epoch for host in hosts), key=lambda each: each.number)
@@ -241,3 +284,5 @@ def _announce(base: Path, hosts: Sequence[Host]) -> None:
     if variables:
         click.echo(f"unset {' '.join(variables)}")
     click.echo(f"export PAXOSKV_CLUSTER={addresses_of(members)}")
+    if http is not None:
+        click.echo(f"export CONSUL_HTTP_ADDR={http.address}")

@@ -1,6 +1,30 @@
 """The gateway: the keys and sessions of Consul's HTTP API, served by a client of the cluster.
 
+All state is in the cluster, so any number of gateways may run, and any may die at any moment. The
+first lines of each module say why its part is safe. This module imports none of them, because every
+command imports it.
+
 Read the modules in this order:
 
 - :mod:`.stored`: what the gateway keeps in the cluster
+- :mod:`.limits`, :mod:`._refusals`: what it grants, and how it says no
+- :mod:`._writes`: a write happens at most once, and an unknown outcome is reported as such
+- :mod:`._sessions`: a session is one key with a TTL
+- :mod:`._keys`: indexes, compare-and-set, and locks
+- :mod:`._listings`: the keys with a prefix, as of one moment
+- :mod:`.tokens`: who may read and write what
+- :mod:`._shares`: fairness between clients
+- :mod:`._shared_read`, :mod:`._queries`: blocking queries, which share their reads and watches
+- :mod:`._formats`: Consul's parameters and responses
+- :mod:`._kv_endpoints`, :mod:`._session_endpoints`, :mod:`._api`: its endpoints
+- :mod:`.server`: one gateway, from start to stop
+- :mod:`.certificates`, :mod:`.metrics`: TLS files that can be reloaded, and ``--metrics``
 """
+
+from typing import Final
+
+DEFAULT_PORT: Final = 8500
+"""Consul's port, where its clients look by default."""
+
+DEFAULT_DATACENTER: Final = "dc1"
+"""Consul's name for a datacenter that was given none."""

@@ -1,0 +1,210 @@
+"""``paxoskv gateway``: serve Consul's keys and sessions over HTTP.
+
+The gateway's modules are imported only when it runs, so that no other command pays for them.
+"""
+
+from __future__ import annotations
+
+import logging
+import signal
+from collections.abc import AsyncIterator, Sequence
+from contextlib import ExitStack
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+import click
+import trio
+
+from .._base.identity import Address
+from .._base.tasks import background_nursery, unwrapped
+from ..gateway import DEFAULT_DATACENTER, DEFAULT_PORT
+from ..wire.tls import client_context
+from ._acceptor import listen_until_closed
+from ._client import ClientOptions, with_client
+from ._garbage import collect_old_objects, defer_full_collections
+from ._params import LISTEN_ADDRESS
+from ._process import raise_open_file_limit, receive_signals
+from ._systemd import ServiceManager
+
+if TYPE_CHECKING:
+    from ..gateway.certificates import ReloadableContext
+
+logger: Final = logging.getLogger("paxoskv.gateway")
+
+
+class _Settings(NamedTuple):
+    listen_on: Address
+    metrics: Address | None
+    https: ReloadableContext | None
+    anonymous: bool
+    is_local: bool
+    datacenter: str
+
+
+@click.command()
+@click.option(
+    "--listen",
+    "listen_on",
+    type=LISTEN_ADDRESS,
+    default=f"127.0.0.1:{DEFAULT_PORT}",
+    show_default=True,
+    metavar="HOST:PORT",
+    help="Where to serve HTTP. Port 0: any free port.",
+)
+@click.option(
+    "--https-cert",
+    type=click.Path(path_type=Path),
+    metavar="FILE",
+    help="Serve HTTPS with this certificate, followed by any intermediate CAs.",
+)
+@click.option(
+    "--https-key",
+    type=click.Path(path_type=Path),
+    metavar="FILE",
+    help="Private key of that certificate, without a password.",
+)
+@click.option("--anonymous", is_flag=True, help="Require no token: every client has all rights.")
+@click.option(
+    "--insecure",
+    is_flag=True,
+    help="Allow --anonymous or plain HTTP on an address other than loopback.",
+)
+@click.option(
+    "--datacenter",
+    default=DEFAULT_DATACENTER,
+    show_default=True,
+    metavar="NAME",
+    help="The only datacenter that clients may ask for.",
+)
+@click.option(
+    "--metrics",
+    type=LISTEN_ADDRESS,
+    metavar="HOST:PORT",
+    help="Serve /metrics (Prometheus), /livez and /readyz there, over plain HTTP.",
+)
+@with_client
+def gateway(
+    listen_on: Address,
+    https_cert: Path | None,
+    https_key: Path | None,
+    anonymous: bool,
+    insecure: bool,
+    datacenter: str,
+    metrics: Address | None,
+    client: ClientOptions,
+) -> None:
+    """Serve the keys and sessions of Consul's HTTP API.
+
+    It keeps no state: run any number, and kill any. Its clients need a token from
+    `paxoskv token add`, except for the health check, GET /v1/status/leader.
+
+    When it listens, it prints `listening on URL` on standard error, and notifies systemd through
+    NOTIFY_SOCKET. SIGHUP reloads all certificates. After SIGTERM or SIGINT, it finishes the
+    requests in progress and exits. After a restore of the cluster, it exits with code 6.
+    """
+    from .._base.http import is_loopback_name
+    from ..gateway.certificates import ReloadableContext, https_context
+    from ..gateway.limits import MAX_CONNECTIONS
+
+    if bool(https_cert) != bool(https_key):
+        raise click.UsageError("for HTTPS, give both --https-cert and --https-key")
+    is_local = is_loopback_name(str(listen_on))
+    if not (is_local or insecure):
+        _refuse_exposure(listen_on, anonymous=anonymous, is_plain=not https_cert)
+    https = None
+    try:
+        if https_cert and https_key:
+            https = ReloadableContext(partial(https_context, https_cert, https_key))
+        contexts = [https] if https else []
+        if client.ssl_context is not None:
+            options = click.get_current_context().params
+            files = [options[f"{each}_file"] for each in ("ca", "cert", "key")]
+            contexts.append(ReloadableContext(partial(client_context, *files)))
+            client = client._replace(ssl_context=contexts[-1])
+    except ValueError as error:
+        raise click.UsageError(str(error)) from None
+    logging.basicConfig(format="%(asctime)s %(levelname)s %(message)s", level=logging.INFO)
+    defer_full_collections()
+    connections = raise_open_file_limit(MAX_CONNECTIONS)
+    settings = _Settings(listen_on, metrics, https, anonymous, is_local, datacenter)
+    with unwrapped():
+        trio.run(_run, client, settings, connections, contexts)
+
+
+def _refuse_exposure(address: Address, *, anonymous: bool, is_plain: bool) -> None:
+    if anonymous:
+        raise click.UsageError(
+            f"with --anonymous, anybody who reaches {address} could read and write every key; "
+            "use tokens, listen on 127.0.0.1, or add --insecure"
+        )
+    if is_plain:
+        raise click.UsageError(
+            f"over plain HTTP on {address}, tokens and values would cross the network unencrypted; "
+            "give --https-cert and --https-key, listen on 127.0.0.1, or add --insecure"
+        )
+
+
+async def _run(
+    client: ClientOptions,
+    settings: _Settings,
+    connections: int,
+    contexts: Sequence[ReloadableContext],
+) -> None:
+    from ..gateway.server import Gateway
+
+    manager = ServiceManager()
+
+    async def handle(signals: AsyncIterator[int]) -> None:
+        async for number in signals:
+            if number == signal.SIGHUP:
+                _reload(contexts)
+            else:
+                await manager.report_stopping()
+                server.stop()
+
+    with receive_signals() as signals, ExitStack() as ports:
+        listeners = await listen_until_closed(settings.listen_on, "another --listen", ports)
+        async with client.open() as kv, background_nursery() as nursery:
+            server = Gateway(
+                kv,
+                anonymous=settings.anonymous,
+                loopback_only=settings.anonymous and settings.is_local,
+                datacenter=settings.datacenter,
+                connections=connections,
+                tls=settings.https,
+            )
+            if settings.metrics:
+                from ..gateway.metrics import serve_metrics
+
+                probes = await listen_until_closed(settings.metrics, "another --metrics", ports)
+                nursery.start_soon(serve_metrics, server, probes)
+                click.echo(f"metrics at http://{_address_of(probes)}/metrics", err=True)
+            scheme = "https" if settings.https else "http"
+            click.echo(f"listening on {scheme}://{_address_of(listeners)}", err=True)
+            nursery.start_soon(manager.report_ready)
+            nursery.start_soon(collect_old_objects)
+            nursery.start_soon(handle, signals)
+            await server.serve(listeners)
+
+
+def _address_of(listeners: Sequence[trio.SocketListener]) -> Address:
+    host, port, *_ = listeners[0].socket.getsockname()
+    return Address(host, port)
+
+
+def _reload(contexts: Sequence[ReloadableContext]) -> None:
+    """Handle SIGHUP."""
+    if not contexts:
+        logger.info("ignores SIGHUP: without TLS, there is nothing to reload")
+        return
+    problems = []
+    for each in contexts:
+        try:
+            each.reload()
+        except ValueError as error:
+            problems.append(str(error))
+    if problems:
+        logger.warning("keeps certificates from before: %s", "; ".join(problems))
+    else:
+        logger.info("read the certificates again")

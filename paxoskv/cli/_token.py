@@ -1,0 +1,141 @@
+"""``paxoskv token``: the rights of a gateway's clients.
+
+The gateway's modules are imported only when a command runs, so that no other pays for them.
+"""
+
+from __future__ import annotations
+
+import json
+import sys
+from typing import TYPE_CHECKING
+
+import click
+
+from ..gateway.limits import MAX_NAME_CHARACTERS
+from ..kv import KV
+from ._client import ClientOptions, with_client
+from ._exits import EXIT_NOT_FOUND
+from ._output import count, note
+from ._params import JSON_OPTION, PREFIX
+
+if TYPE_CHECKING:
+    from ..gateway.tokens import Token
+
+
+@click.group()
+def token() -> None:
+    """Add, list and revoke the tokens of the gateway's clients."""
+
+
+def _check_name(_ctx: click.Context, _param: click.Parameter, name: str) -> str:
+    if not (0 < len(name) <= MAX_NAME_CHARACTERS and name.isprintable() and name == name.strip()):
+        raise click.BadParameter(
+            f"a name has 1 to {MAX_NAME_CHARACTERS} printable characters, and no space at its ends"
+        )
+    return name
+
+
+def _check_prefixes(
+    _ctx: click.Context, _param: click.Parameter, prefixes: tuple[str, ...]
+) -> tuple[str, ...]:
+    from ..gateway.stored import RESERVED, is_reserved
+
+    if any(map(is_reserved, prefixes)):
+        raise click.BadParameter(f"the keys that begin with {RESERVED} are the gateway's own")
+    return prefixes
+
+
+@token.command()
+@click.argument("name", callback=_check_name)
+@click.option(
+    "--read",
+    type=PREFIX,
+    multiple=True,
+    callback=_check_prefixes,
+    metavar="PREFIX",
+    help="It may read the keys with this prefix. Repeatable; '' means all keys.",
+)
+@click.option(
+    "--write",
+    type=PREFIX,
+    multiple=True,
+    callback=_check_prefixes,
+    metavar="PREFIX",
+    help="It may read, write and lock the keys with this prefix. Repeatable.",
+)
+@with_client
+def add(name: str, read: tuple[str, ...], write: tuple[str, ...], client: ClientOptions) -> None:
+    """Make a token, and print its secret.
+
+    The cluster keeps only a hash, so the secret cannot be shown again. A prefix is plain text:
+    `app` also covers `apple`, so end it with a slash.
+
+    Repeating a NAME adds another secret, which shares the sessions of the earlier ones. Without
+    --read and --write, it gets the rights of the newest.
+    """
+    from ..gateway.tokens import add_token
+
+    async def run(kv: KV) -> str:
+        if read or write:
+            return await add_token(kv, name, read, write)
+        earlier = await _named(kv, name)
+        if not earlier:
+            raise click.UsageError("a new token needs --read PREFIX or --write PREFIX")
+        return await add_token(kv, name, earlier[-1].read, earlier[-1].write)
+
+    click.echo(client.call(run))
+
+
+@token.command("list")
+@JSON_OPTION
+@with_client
+def list_(as_json: bool, client: ClientOptions) -> None:
+    """List the tokens, one line for each secret.
+
+    The id of a token is the beginning of the SHA-256 of its secret.
+    """
+    from ..gateway.tokens import list_tokens
+
+    tokens = client.call(list_tokens)
+    width = max((len(each.name) for each in tokens), default=0)
+    for each in tokens:
+        created = f"{each.created:%Y-%m-%dT%H:%M:%SZ}"
+        rights = {"read": each.read, "write": each.write}
+        if as_json or not sys.stdout.isatty():
+            fields = {"name": each.name, "id": each.id, "created": created, **rights}
+            click.echo(json.dumps(fields, separators=(",", ":")))
+        else:
+            shown = [f"{right} {prefix!r}" for right in rights for prefix in rights[right]]
+            name = click.style(f"{each.name:{width}}", bold=True)
+            click.echo(f"{name}  id {each.id}  {created}  {', '.join(shown)}")
+
+
+@token.command()
+@click.argument("name")
+@click.option("--id", "id_", metavar="ID", help="Only the secret with this id in `token list`.")
+@with_client
+def revoke(name: str, id_: str | None, client: ClientOptions) -> int:
+    """Revoke all secrets of a NAME, or one of them.
+
+    Within a second, no gateway accepts them. Their sessions are no longer renewed, and expire.
+    The exit code is 1 if there is no such token.
+    """
+
+    async def run(kv: KV) -> int:
+        tokens = [each for each in await _named(kv, name) if id_ in {None, each.id}]
+        for each in tokens:
+            await kv.delete(each.key)
+        return len(tokens)
+
+    if revoked := client.call(run):
+        note(f"revoked {count(revoked, 'secret')} of {name!r}")
+        return 0
+    which = "" if id_ is None else " with that id"
+    note(f"there is no token of that name{which}; see `paxoskv token list`")  # it may be a secret
+    return EXIT_NOT_FOUND
+
+
+async def _named(kv: KV, name: str) -> list[Token]:
+    from ..gateway.tokens import list_tokens
+
+    return [each for each in await list_tokens(kv) if each.name == name]

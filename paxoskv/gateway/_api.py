@@ -1,0 +1,167 @@
+"""Takes a request from its token, through its client's share, to its endpoint."""
+
+from __future__ import annotations
+
+from http import HTTPStatus
+from typing import Final
+
+from .._base.http import HttpError, Request, Response
+from ..kv import KV
+from . import _kv_endpoints, _session_endpoints
+from ._formats import NODE, Call, as_json, to_number, to_seconds, with_index
+from ._keys import Keys
+from ._kv_endpoints import KeyView, Store
+from ._listings import Listings
+from ._queries import Queries, View
+from ._refusals import bad_request, denied, failed, unsupported
+from ._session_endpoints import InfoView, ListView
+from ._sessions import Sessions
+from ._shares import Shares
+from .limits import DEFAULT_WAIT, MAX_BODY_BYTES, MAX_WAIT
+from .tokens import ANONYMOUS, Token, TokenCache
+
+_KV: Final = "/v1/kv/"
+
+_UNSUPPORTED_PARAMETERS: Final = "ns", "partition", "peer", "filter"
+_UNSUPPORTED_HEADERS: Final = "x-consul-namespace", "x-consul-partition"
+"""Ignoring one of these would answer another question than the client has asked."""
+
+
+class Api:
+    """Consul's API on a cluster with the token base ``base``.
+
+    Args:
+        kv: the client of the cluster.
+        base: its token base.
+        queries: runs the blocking queries.
+        shares: admits the requests.
+        anonymous: whether every client has all rights.
+        datacenter: the only one that requests may name.
+    """
+
+    def __init__(
+        self,
+        kv: KV,
+        base: int,
+        queries: Queries,
+        shares: Shares,
+        *,
+        anonymous: bool,
+        datacenter: str,
+    ) -> None:
+        sessions = Sessions(kv, base)
+        keys = Keys(kv, sessions, base)
+        self._store = Store(keys, Listings(kv, keys, sessions), sessions)
+        self._tokens = None if anonymous else TokenCache(kv)
+        self._queries = queries
+        self._shares = shares
+        self._datacenter = datacenter
+
+    async def respond(self, request: Request) -> Response:
+        """Answer a request.
+
+        Raises:
+            HttpError: it is refused.
+            PaxosKVError: the cluster has failed, or a key is too long.
+        """
+        token = await self._authenticate(request)
+        self._check_scope(request)
+        client, until_sent = token.name or request.peer, request.until_sent
+        room = self._shares.queries if may_block(request) else self._shares.requests
+        room.take(client)
+        until_sent.callback(room.give_back, client)
+        share, body = self._shares.of(client), b""
+        if request.method == "PUT":
+            size = MAX_BODY_BYTES if request.length is None else min(request.length, MAX_BODY_BYTES)
+            until_sent.enter_context(share.buffering(request, size))
+            body = await request.body()
+        response = await self._route(Call(request, token, share, body))
+        until_sent.enter_context(share.buffering(response.body, len(response.body)))
+        return response
+
+    async def _authenticate(self, request: Request) -> Token:
+        if self._tokens is None:
+            return ANONYMOUS
+        scheme, _, credentials = request.headers.get("authorization", "").partition(" ")
+        bearer = credentials.strip() if scheme.lower() == "bearer" else ""
+        secret = request.query.get("token") or request.headers.get("x-consul-token") or bearer
+        if not secret:
+            raise denied("send a token in X-Consul-Token; `paxoskv token add` makes one")
+        token = await self._tokens.find(secret)
+        if token is None:
+            raise HttpError(HTTPStatus.FORBIDDEN, "ACL not found")
+        return token
+
+    def _check_scope(self, request: Request) -> None:
+        query = request.query
+        if query.get("dc", "") not in {"", self._datacenter}:
+            raise failed(f"No path to datacenter: this is {self._datacenter}")
+        for name in _UNSUPPORTED_PARAMETERS:
+            if query.get(name):
+                raise bad_request(f"paxoskv does not support the parameter {name}")
+        for name in _UNSUPPORTED_HEADERS:
+            if request.headers.get(name):
+                raise bad_request(f"paxoskv does not support the header {name}")
+
+    async def _route(self, call: Call) -> Response:
+        method, path, store = call.request.method, call.request.path, self._store
+        if path.startswith(_KV):
+            key = path.removeprefix(_KV)
+            match method:
+                case "GET":
+                    return await self._query(call, _kv_endpoints.view(store, call, key))
+                case "PUT":
+                    return await _kv_endpoints.put(store, call, key)
+                case "DELETE":
+                    return await _kv_endpoints.delete(store, call, key)
+            raise _not_allowed("GET, PUT, DELETE")
+        match path.split("/"):
+            case "", "v1", "txn":
+                _require(method, "PUT")
+                return await _kv_endpoints.transaction(store, call)
+            case "", "v1", "session", "create":
+                _require(method, "PUT")
+                return await _session_endpoints.create(store.sessions, call)
+            case "", "v1", "session", "renew", id_:
+                _require(method, "PUT")
+                return await _session_endpoints.renew(store.sessions, call, id_)
+            case "", "v1", "session", "destroy", id_:
+                _require(method, "PUT")
+                return await _session_endpoints.destroy(store.sessions, call, id_)
+            case "", "v1", "session", "info", id_:
+                _require(method, "GET")
+                return await self._query(call, InfoView(store.sessions, call.token.name, id_))
+            case "", "v1", "session", "list":
+                _require(method, "GET")
+                return await self._query(call, ListView(store.sessions, call.token.name))
+            case "", "v1", "agent", "self":  # `consul lock` and `consul watch` ask for the node
+                _require(method, "GET")
+                return as_json({"Config": {"Datacenter": self._datacenter, "NodeName": NODE}})
+        raise unsupported("paxoskv serves only the keys and sessions of Consul's API")
+
+    async def _query(self, call: Call, view: View) -> Response:
+        request = call.request
+        known = to_number(request.query.get("index") or 0, "index")
+        wait = to_seconds(request.query.get("wait") or "0", "wait time") or DEFAULT_WAIT
+        if not known and isinstance(view, KeyView):  # sharing would cost more than this read
+            return with_index(await view.read(call.share, None), known)
+        wait = min(wait, MAX_WAIT)
+        snapshot = await self._queries.run(view, call.share, known, wait, request.wait_closed)
+        if known:
+            await self._authenticate(request)  # the token may have been revoked meanwhile
+        return with_index(snapshot, known)
+
+
+def may_block(request: Request) -> bool:
+    """Return whether a request is a blocking query."""
+    return request.method == "GET" and request.query.get("index", "") not in {"", "0"}
+
+
+def _require(method: str, allowed: str) -> None:
+    if method != allowed:
+        raise _not_allowed(allowed)
+
+
+def _not_allowed(allowed: str) -> HttpError:
+    message = f"method not allowed: use {allowed}"
+    return HttpError(HTTPStatus.METHOD_NOT_ALLOWED, message, ("Allow", allowed))

@@ -1,0 +1,102 @@
+"""How Consul writes parameters and responses, and what the endpoints know of a request."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Mapping
+from http import HTTPStatus
+from typing import Any, Final, NamedTuple
+
+from .._base.http import Request, Response
+from ._queries import Snapshot
+from ._refusals import bad_request
+from ._shares import Share
+from .stored import MAX_FLAGS
+from .tokens import Token
+
+NODE: Final = "paxoskv"
+"""The name of the only node that clients see."""
+
+JSON: Final = "application/json"
+
+_UNITS: Final = {"ns": 1e-9, "us": 1e-6, "µs": 1e-6, "ms": 1e-3, "s": 1.0, "m": 60.0, "h": 3600.0}
+_PART: Final = re.compile(rf"([0-9]+(?:\.[0-9]*)?|\.[0-9]+)({'|'.join(_UNITS)})")
+_MAX_DURATION_CHARACTERS: Final = 64
+_NUMBER: Final = re.compile(r"[0-9]{1,20}")
+
+_ENCODER: Final = json.JSONEncoder(separators=(",", ":"))
+
+
+class Call(NamedTuple):
+    """A request that was admitted.
+
+    Attributes:
+        request: its head.
+        token: the client's rights.
+        share: the client's share of the gateway.
+        body: its body; empty unless it is a PUT.
+    """
+
+    request: Request
+    token: Token
+    share: Share
+    body: bytes
+
+    def number(self, name: str) -> int | None:
+        """Return a parameter that is a number; None: it is absent."""
+        text = self.request.query.get(name)
+        return None if text is None else to_number(text, name)
+
+    def json(self) -> Any:
+        """Return the decoded body; None: it is empty."""
+        try:
+            return json.loads(self.body or b"null")
+        except (ValueError, RecursionError):
+            raise bad_request("Request decode failed: the body is not JSON") from None
+
+
+def to_number(given: object, name: str) -> int:
+    """Parse an unsigned integer of 64 bits."""
+    text = str(given) if isinstance(given, str | int) else ""
+    if not _NUMBER.fullmatch(text) or int(text) > MAX_FLAGS:
+        raise bad_request(f"Invalid {name}: expected an integer from 0 to {MAX_FLAGS}")
+    return int(text)
+
+
+def to_seconds(given: object, name: str) -> float:
+    """Parse a duration as Go writes it, such as ``1m30s``."""
+    if given == "0":
+        return 0.0
+    is_short = isinstance(given, str) and 0 < len(given) <= _MAX_DURATION_CHARACTERS
+    if not is_short or _PART.sub("", str(given)):
+        raise bad_request(f"Invalid {name}: expected a duration with a unit, such as 10s")
+    return sum(float(number) * _UNITS[unit] for number, unit in _PART.findall(str(given)))
+
+
+def to_fields(given: object) -> Mapping[str, Any]:
+    """Return the fields of a JSON object in lower case. Go reads any case, and clients use that."""
+    if not isinstance(given, dict):
+        raise bad_request("Request decode failed: expected a JSON object")
+    return {name.lower(): each for name, each in given.items() if each is not None}
+
+
+def encode(content: object) -> bytes:
+    """Return compact JSON."""
+    return _ENCODER.encode(content).encode()
+
+
+def as_json(content: object, status: HTTPStatus = HTTPStatus.OK) -> Response:
+    """Return a response with a JSON body."""
+    return Response(status, encode(content), JSON)
+
+
+def with_index(snapshot: Snapshot, known: int) -> Response:
+    """Return the response of a snapshot, for a client that has the index ``known``."""
+    status, body, content_type, headers = snapshot.response
+    index = (  # Go's client rejects a response that lacks any of these, also a 404
+        ("X-Consul-Index", str(snapshot.index(known))),
+        ("X-Consul-KnownLeader", "true"),
+        ("X-Consul-LastContact", "0"),
+    )
+    return Response(status, body, content_type, (*headers, *index))

@@ -1,0 +1,241 @@
+"""``/v1/kv/`` and ``/v1/txn``.
+
+A path is decoded once and never normalized, so rights are checked for the very key that is used.
+A listing, its index and its limits cover only the keys that the token may read.
+"""
+
+from __future__ import annotations
+
+from base64 import b64decode, b64encode
+from collections.abc import Awaitable, Callable, Iterable
+from dataclasses import dataclass
+from functools import partial
+from http import HTTPStatus
+from itertools import islice
+from typing import Any, Final, NamedTuple
+
+import trio
+
+from .._base.arguments import check_key, check_prefix
+from .._base.http import Response
+from ..limits import MAX_PAGE_KEYS
+from ._formats import JSON, Call, as_json, encode, to_fields, to_number
+from ._keys import Keys, Version
+from ._listings import Listing, Listings, Selection, holders_of
+from ._queries import Snapshot, View, digest_index
+from ._refusals import bad_request, denied, failed, too_large, unsupported
+from ._session_endpoints import own_session
+from ._sessions import Session, Sessions
+from ._shares import Share
+from .limits import MAX_VALUE_BYTES
+from .stored import RESERVED, is_reserved
+from .tokens import Token
+
+_NOT_FOUND: Final = Response(HTTPStatus.NOT_FOUND)
+_TRUE: Final = as_json(True)
+_FALSE: Final = as_json(False)
+
+_NO_PAGE: Final = (("Content-Security-Policy", "sandbox"),)
+"""With a plain type and the server's ``nosniff``, this keeps a browser from running a value."""
+
+
+class Store(NamedTuple):
+    """The content of a cluster."""
+
+    keys: Keys
+    listings: Listings
+    sessions: Sessions
+
+    def ends_of(self, holders: Iterable[str]) -> list[Callable[[], Awaitable[None]]]:
+        """Return a watch for each holder. Its end changes a key only when somebody reads that."""
+        return [partial(self.sessions.wait_for_end, each) for each in holders if each]
+
+
+# --- reads -------------------------------------------------------------------------------------
+
+
+def view(store: Store, call: Call, key: str) -> View:
+    """Return what a GET asks for."""
+    query = call.request.query
+    if "keys" not in query and "recurse" not in query:
+        _check_access(call.token, key, write=False)
+        return KeyView(store, key, "raw" in query)
+    prefixes = call.token.readable(check_prefix(key, "prefix"))
+    selection = Selection(prefixes, values="keys" not in query, stale="stale" in query)
+    separator = query.get("separator") or query.get("seperator", "")  # Consul takes both
+    return _PrefixView(store, key, selection, separator)
+
+
+@dataclass(frozen=True)
+class KeyView:
+    """One key, as JSON or as its ``raw`` value."""
+
+    store: Store
+    key: str
+    raw: bool
+
+    async def read(self, share: Share, previous: Snapshot | None) -> Snapshot:
+        """See :class:`.View`."""
+        keys = self.store.keys
+        async with share.turn:
+            version = await keys.read(self.key)
+        index, item = keys.index(version), version.item
+        if previous and previous.state == index:
+            return previous
+        if item.value is None:
+            response = _NOT_FOUND
+        elif self.raw:
+            response = Response(HTTPStatus.OK, item.value, "text/plain", _NO_PAGE)
+        else:
+            response = as_json([_show(keys, self.key, version)])
+        change = partial(keys.wait_for_change, self.key, version.ver)
+        ends = self.store.ends_of([item.session])
+        return Snapshot(index, response, lambda _: index, [change, *ends])
+
+
+@dataclass(frozen=True)
+class _PrefixView:
+    """The keys with a prefix: with their values, or only their names up to a ``separator``."""
+
+    store: Store
+    prefix: str
+    selection: Selection
+    separator: str
+
+    async def read(self, share: Share, previous: Snapshot | None) -> Snapshot:
+        keys, listings, _ = self.store
+        listing = await listings.read(self.selection, share)
+        versions = {key: each.ver for key, each in listing.items()}
+        if previous and previous.state == versions:
+            return previous
+        visible = {key: each for key, each in listing.items() if each.exists}
+        response = await self._pairs(visible) if self.selection.values else self._names(visible)
+        index = digest_index(
+            encode([self.prefix, [*visible], [*map(keys.index, visible.values())]])
+        )
+        changes = listings.watches(self.selection, versions)
+        return Snapshot(
+            versions, response, index, changes + self.store.ends_of(holders_of(listing))
+        )
+
+    async def _pairs(self, listing: Listing) -> Response:
+        parts, rest = [], iter(listing.items())
+        while page := [_show(self.store.keys, *each) for each in islice(rest, MAX_PAGE_KEYS)]:
+            parts.append(encode(page)[1:-1])
+            await trio.lowlevel.checkpoint()
+        return Response(HTTPStatus.OK, b"[%b]" % b",".join(parts), JSON) if parts else _NOT_FOUND
+
+    def _names(self, listing: Listing) -> Response:
+        names = [*dict.fromkeys(map(self._cut, listing))] if self.separator else [*listing]
+        return as_json(names) if names or not self.prefix else _NOT_FOUND  # as Consul does
+
+    def _cut(self, key: str) -> str:
+        end = key.find(self.separator, len(self.prefix))
+        return key if end < 0 else key[: end + len(self.separator)]
+
+
+def _show(keys: Keys, key: str, version: Version) -> dict[str, Any]:
+    item, index = version.item, keys.index(version)
+    value = b64encode(item.value).decode() if item.value else None
+    shown = {"LockIndex": item.locks, "Key": key, "Flags": item.flags, "Value": value}
+    if item.session:
+        shown["Session"] = item.session
+    shown["CreateIndex"] = shown["ModifyIndex"] = index
+    return shown
+
+
+# --- writes ------------------------------------------------------------------------------------
+
+
+async def put(store: Store, call: Call, key: str) -> Response:
+    """Answer a PUT of a key."""
+    query, keys = call.request.query, store.keys
+    _check_access(call.token, key, write=True)
+    if len(query.keys() & {"cas", "acquire", "release"}) > 1:
+        raise bad_request("Conflicting flags: give only one of cas, acquire and release")
+    value, flags, cas = _check_value(call.body), call.number("flags") or 0, call.number("cas")
+
+    async def read_session() -> Session:
+        if session := await own_session(store.sessions, call.token, query["acquire"]):
+            return session
+        raise failed(f'invalid session "{query["acquire"]}"')  # Patroni reads this
+
+    async with call.share.turn:
+        if "acquire" in query:
+            written = await keys.acquire(key, value, flags, read_session)
+        elif "release" in query:
+            session = await own_session(store.sessions, call.token, query["release"])
+            written = await keys.release(key, value, flags, session.id) if session else None
+        else:
+            written = await keys.put(key, value, flags, cas)
+    return _TRUE if written else _FALSE
+
+
+async def delete(store: Store, call: Call, key: str) -> Response:
+    """Answer a DELETE of a key or a prefix."""
+    if "recurse" not in call.request.query:
+        _check_access(call.token, key, write=True)
+        cas = call.number("cas")
+        async with call.share.turn:
+            return _TRUE if await store.keys.delete(key, cas) else _FALSE
+    if "cas" in call.request.query:
+        raise bad_request("Conflicting flags: give only one of cas and recurse")
+    if not call.token.may_write(check_prefix(key, "prefix")):
+        raise denied("the token may not write all keys with this prefix")
+    await store.listings.delete(key, call.share)
+    return _TRUE
+
+
+async def transaction(store: Store, call: Call) -> Response:
+    """Answer a transaction of one operation. More cannot be atomic, so they are refused."""
+    operations = call.json()
+    if not isinstance(operations, list):
+        raise bad_request("Request decode failed: expected a JSON array")
+    if len(operations) != 1:
+        raise unsupported("paxoskv supports only transactions of exactly one operation")
+    kinds = to_fields(operations[0])
+    if kinds.keys() - {"kv"}:
+        raise unsupported("paxoskv supports only KV operations")
+    operation = to_fields(kinds.get("kv"))
+    verb, keys = operation.get("verb"), store.keys
+    try:
+        key = operation.get("key", "").encode().decode()
+        value = b64decode(operation.get("value", ""), validate=True)
+    except (AttributeError, TypeError, ValueError):
+        raise bad_request("Request decode failed: invalid Key or Value") from None
+    if verb not in ("get", "set", "cas", "delete", "delete-cas"):
+        raise unsupported("paxoskv supports only the verbs get, set, cas, delete and delete-cas")
+    _check_access(call.token, key, write=verb != "get")
+    flags = to_number(operation.get("flags", 0), "Flags")
+    cas = to_number(operation.get("index", 0), "Index") if verb in {"cas", "delete-cas"} else None
+    results: list[dict[str, Any]] | None = None
+    async with call.share.turn:
+        if verb == "get":
+            if (version := await keys.read(key)).exists:
+                results = [{"KV": _show(keys, key, version)}]
+        elif verb in {"set", "cas"}:
+            if written := await keys.put(key, _check_value(value), flags, cas):
+                results = [{"KV": {**_show(keys, key, written), "Value": None}}]
+        elif await keys.delete(key, cas):
+            results = []
+    if results is not None:
+        return as_json({"Results": results, "Errors": None})
+    why = "doesn't exist" if verb == "get" else "was not written, index is stale"
+    errors = [{"OpIndex": 0, "What": f'key "{key}" {why}'}]
+    return as_json({"Results": None, "Errors": errors}, HTTPStatus.CONFLICT)
+
+
+def _check_access(token: Token, key: str, *, write: bool) -> None:
+    if not key:
+        raise bad_request("Missing key name")
+    if is_reserved(key):
+        raise denied(f"the keys that begin with {RESERVED} are the gateway's own")
+    if not (token.may_write(key) if write else token.may_read(key)):
+        raise denied(f"the token may not {'write' if write else 'read'} this key")
+    check_key(key)
+
+
+def _check_value(value: bytes) -> bytes:
+    if len(value) > MAX_VALUE_BYTES:
+        raise too_large("the value", f"{MAX_VALUE_BYTES} bytes")
+    return value

@@ -1,0 +1,207 @@
+"""Blocking queries. Equal ones share their reads, their watch, and the body of their response.
+
+**A query blocks only while the client's index equals the current one.** Any other index, such as
+one from before a restore, is answered at once. For a key, the index is its ModifyIndex.
+
+**The index of a listing is a counter above a digest of its keys and versions.** The counter is that
+of the client's own index, plus one if the digest differs. So any gateway can tell whether a client
+is up to date, and each client sees rising indexes. With probability 2**-32, a change goes unnoticed
+until the next one. A digest alone would lose changes for clients that compare with ``>``. A sum of
+versions would be exact, but would have to read every tombstone.
+
+A watch only says when to read again. Every answer comes from a read that began after its request
+arrived, and the watch starts from the versions of that read, so no change falls between the two.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Hashable, Sequence
+from dataclasses import dataclass, field
+from hashlib import blake2b
+from typing import Final, Protocol
+
+import trio
+
+from .._base.http import Response
+from .._base.tasks import map_concurrently
+from ._shared_read import SharedRead
+from ._shares import Share
+
+_DIGEST_BITS: Final = 32
+_MAX_COUNT: Final = (1 << (53 - _DIGEST_BITS)) - 1  # JavaScript's numbers have 53 bits
+
+
+@dataclass(frozen=True)
+class Snapshot:
+    """The result of a read.
+
+    Attributes:
+        state: equal for two reads only if nothing has changed between them.
+        response: the answer, without its index.
+        index: maps the client's index, or 0, to the one to answer with.
+        watches: calls, of which one returns when the result may have changed.
+    """
+
+    state: object
+    response: Response
+    index: Callable[[int], int]
+    watches: Sequence[Callable[[], Awaitable[None]]]
+
+
+class View(Hashable, Protocol):
+    """What a query asks for. Equal views have equal results, whoever asks."""
+
+    async def read(self, share: Share, previous: Snapshot | None) -> Snapshot:
+        """Read the result. If nothing has changed, this may return ``previous``."""
+
+
+def digest_index(content: bytes) -> Callable[[int], int]:
+    """Return :attr:`Snapshot.index` for a result that has no version of its own."""
+    digest = int.from_bytes(blake2b(content, digest_size=_DIGEST_BITS // 8).digest())
+
+    def index(known: int) -> int:
+        count, known_digest = divmod(known, 1 << _DIGEST_BITS)
+        if count and known_digest == digest:
+            return known
+        return ((count % _MAX_COUNT + 1) << _DIGEST_BITS) + digest
+
+    return index
+
+
+@dataclass
+class _Watch:
+    """The task that watches one snapshot, and the queries that wait for it."""
+
+    scope: trio.CancelScope = field(default_factory=trio.CancelScope)
+    waiters: set[trio.CancelScope] = field(default_factory=set)
+    error: Exception | None = None
+
+
+class _Topic:
+    """The state that the queries for one view share."""
+
+    def __init__(self, view: View, nursery: trio.Nursery) -> None:
+        self.users = 0
+        self.watch: _Watch | None = None
+        self._view = view
+        self._nursery = nursery
+        self._reads = SharedRead[Snapshot]()
+        self._latest: Snapshot | None = None
+
+    async def read(self, share: Share) -> Snapshot:
+        async def read() -> Snapshot:
+            snapshot = await self._view.read(share, self._latest)
+            if self._latest is None or snapshot.state != self._latest.state:
+                self._latest = snapshot
+                self.end_watch()
+            return self._latest
+
+        return await self._reads.run(read)
+
+    async def wait(
+        self, seen: Snapshot, share: Share, deadline: float, hang_up: Callable[[], Awaitable[None]]
+    ) -> Snapshot | None:
+        """Return a later snapshot than ``seen``, at the latest by reading at the deadline.
+
+        Returns:
+            The snapshot; None: ``hang_up`` has returned.
+        """
+        if seen is self._latest:
+            if self.watch is None:
+                self.watch = _Watch()
+                self._nursery.start_soon(self._run_watch, self.watch, seen, share)
+            watch, waiter = self.watch, trio.CancelScope(deadline=deadline)
+            watch.waiters.add(waiter)
+            try:
+                with waiter:
+                    await hang_up()
+                    return None
+            finally:
+                watch.waiters.discard(waiter)
+            if watch.error is not None:
+                raise watch.error
+        return await self.read(share) if seen is self._latest else self._latest
+
+    def end_watch(self) -> None:
+        """Stop watching, and wake all queries."""
+        if self.watch is not None:
+            watch, self.watch = self.watch, None
+            for scope in (watch.scope, *watch.waiters):
+                scope.cancel()
+
+    async def _run_watch(self, watch: _Watch, seen: Snapshot, share: Share) -> None:
+        with watch.scope:
+            try:
+                while self.watch is watch:  # a read that finds a change ends the watch
+                    await _race(seen.watches)
+                    await self.read(share)
+            except Exception as error:  # noqa: BLE001 - the queries raise it
+                if self.watch is watch:
+                    watch.error = error
+                    self.end_watch()
+
+
+class Queries:
+    """The queries of one gateway. Their watches run in ``nursery``."""
+
+    def __init__(self, nursery: trio.Nursery) -> None:
+        self._nursery = nursery
+        self._topics: dict[View, _Topic] = {}
+        self._is_stopping = False
+
+    @property
+    def watches(self) -> int:
+        """For how many different views queries are waiting."""
+        return sum(topic.watch is not None for topic in self._topics.values())
+
+    def stop(self) -> None:
+        """Let all queries answer now, as if their time were up."""
+        self._is_stopping = True
+        for topic in self._topics.values():
+            topic.end_watch()
+
+    async def run(
+        self,
+        view: View,
+        share: Share,
+        known: int,
+        wait: float,
+        hang_up: Callable[[], Awaitable[None]],
+    ) -> Snapshot:
+        """Read a view. While its index is ``known``, wait for a change, up to ``wait`` seconds.
+
+        ``hang_up`` returns when the client has gone, which ends the wait too.
+        """
+        deadline = trio.current_time() + wait
+        topic = self._topics.get(view)
+        if topic is None:
+            topic = self._topics[view] = _Topic(view, self._nursery)
+        topic.users += 1
+        try:
+            snapshot = await topic.read(share)
+            while snapshot.index(known) == known:
+                if self._is_stopping or trio.current_time() >= deadline:
+                    break
+                with share.buffering(snapshot.response.body, len(snapshot.response.body)):
+                    later = await topic.wait(snapshot, share, deadline, hang_up)
+                if later is None:
+                    break
+                snapshot = later
+            return snapshot
+        finally:
+            topic.users -= 1
+            if not topic.users:
+                topic.end_watch()
+                del self._topics[view]
+
+
+async def _race(calls: Sequence[Callable[[], Awaitable[None]]]) -> None:
+    """Run calls until one of them returns or raises. Without any, wait forever."""
+
+    async def run(call: Callable[[], Awaitable[None]]) -> None:
+        await call()
+        first.cancel()
+
+    with trio.CancelScope() as first:
+        await map_concurrently(run, calls)
+        await trio.sleep_forever()

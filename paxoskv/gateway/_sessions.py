@@ -1,0 +1,161 @@
+"""Sessions. Each is one key with a TTL, and a lock is a key that names a session which lives.
+
+So all locks of a session end at one moment, and a renewal touches none of them. A renewal writes
+only over the session's own record, never over a tombstone: **a session that has ended never lives
+again**. A session of an earlier token base counts as gone, so a restore ends all sessions, also
+those without a TTL.
+
+**The lock-delay needs no clock.** A destroyed session keeps its record for the delay. One that can
+expire has a second key, its *shadow*, which is written with it and outlives it by the delay.
+
+**Sessions reuse keys**, or each would leave a tombstone forever. The last digits of an id are a
+hash of its owner, and the first are one of that owner's ``MAX_SESSIONS`` slots. That limits each
+owner on all gateways together, without any counting.
+"""
+
+from __future__ import annotations
+
+import secrets
+from dataclasses import dataclass, replace
+from hashlib import sha256
+from uuid import uuid4
+
+from ..entry import Delete, Entry, Put
+from ..kv import KV
+from ._refusals import too_many
+from ._writes import write
+from .limits import MAX_ATTEMPTS, MAX_SESSIONS
+from .stored import RESERVED, SESSIONS, session_key
+
+
+@dataclass(frozen=True)
+class Session:
+    """The record of a session. Its key stores these fields as a dict.
+
+    Attributes:
+        owner: the name of the token that created it; "": an anonymous client.
+        name: the client's label.
+        ephemeral: whether its keys are deleted when it ends, instead of released.
+        ttl, lock_delay: as the client sees them: a duration as it was given, and nanoseconds.
+        life: the seconds from a renewal to its end; 0: it lives until it is destroyed.
+        delay: the seconds after its end in which nobody can acquire its keys.
+        id: a UUID.
+        base: the cluster's token base when it was created.
+        ended: whether it was destroyed, and the record remains only for the delay.
+    """
+
+    owner: str
+    name: str
+    ephemeral: bool
+    ttl: str
+    lock_delay: int
+    life: float
+    delay: float
+    id: str = ""
+    base: int = 0
+    ended: bool = False
+
+    @property
+    def has_shadow(self) -> bool:
+        """Whether it can expire, and has a delay after that."""
+        return bool(self.life and self.delay)
+
+
+class Sessions:
+    """The sessions of a cluster with the token base ``base``."""
+
+    def __init__(self, kv: KV, base: int) -> None:
+        self._kv = kv
+        self._base = base
+
+    def _record(self, entry: Entry | None) -> Session | None:
+        """Return the record in a session's key or shadow; None: that slot is free."""
+        if entry is None or not isinstance(entry.val, dict):
+            return None
+        try:
+            record = Session(**entry.val)
+        except TypeError:  # not written by a gateway
+            return None
+        return record if record.base == self._base else None
+
+    def _living(self, entry: Entry | None, id_: str) -> Session | None:
+        record = self._record(entry)
+        return record if record and record.id == id_ and not record.ended else None
+
+    async def get(self, id_: str) -> Session | None:
+        """Return a session, if it lives."""
+        return self._living(await self._kv.get(session_key(id_)), id_)
+
+    async def owned_by(self, owner: str) -> list[Session]:
+        """Return the living sessions of an owner."""
+        entries = self._kv.scan(f"{SESSIONS}{_digits_of(owner)}/")
+        records = [self._record(entry) async for entry in entries]
+        return [each for each in records if each and each.owner == owner and not each.ended]
+
+    async def create(self, settings: Session) -> str:
+        """Create a session, and return its id.
+
+        Raises:
+            HttpError: its owner has too many.
+        """
+        for _ in range(MAX_ATTEMPTS):
+            slot = secrets.randbelow(MAX_SESSIONS)
+            id_ = f"{slot:04x}{str(uuid4())[4:-8]}{_digits_of(settings.owner)}"
+            # Look first, or a shadow would be left beside the session that has the slot.
+            is_free = self._record(await self._kv.get(session_key(id_))) is None
+            if is_free and await self._claim(replace(settings, id=id_, base=self._base)):
+                return id_
+        raise too_many(f"sessions: the limit is about {MAX_SESSIONS}; destroy those it has left")
+
+    async def _claim(self, session: Session) -> bool:
+        async def claim(key: str, ttl: float) -> bool:
+            put = Put(vars(session), ttl or None)
+            return bool(await write(self._kv, key, lambda old: None if self._record(old) else put))
+
+        shadow = _shadow_key(session.id)
+        if session.has_shadow and not await claim(shadow, session.life + session.delay):
+            return False
+        return await claim(session_key(session.id), session.life)
+
+    async def renew(self, session: Session) -> bool:
+        """Restart the TTL of a session that has just been read. Return whether it still lived."""
+        if not session.life:
+            return True
+        if session.has_shadow:  # first, so that a failure in between cannot shorten the delay
+            shadow = Put(vars(session), session.life + session.delay)
+            await self._replace(_shadow_key(session.id), session, shadow)
+        renewed = Put(vars(session), session.life)
+        return await self._replace(session_key(session.id), session, renewed)
+
+    async def destroy(self, session: Session) -> None:
+        """End a session with one write."""
+        ended = Put(vars(replace(session, ended=True)), session.delay)
+        new = ended if session.delay else Delete()
+        if await self._replace(session_key(session.id), session, new) and session.has_shadow:
+            await self._replace(_shadow_key(session.id), session, Delete())
+
+    async def _replace(self, key: str, session: Session, new: Put | Delete) -> bool:
+        """Write over a session's own record, unless that has ended."""
+        id_ = session.id
+        return bool(await write(self._kv, key, lambda old: new if self._living(old, id_) else None))
+
+    async def is_delaying(self, id_: str) -> bool:
+        """Return whether the lock-delay of a session that has ended still runs."""
+        record = self._record(await self._kv.get(session_key(id_)))
+        if record and record.id == id_:
+            return record.delay > 0
+        return self._living(await self._kv.get(_shadow_key(id_)), id_) is not None
+
+    async def wait_for_end(self, id_: str) -> None:
+        """Return when a session that once lived has ended."""
+        async for entry in self._kv.watch(session_key(id_)):
+            if not self._living(entry, id_):
+                return
+
+
+def _shadow_key(id_: str) -> str:
+    return session_key(id_).replace(SESSIONS, f"{RESERVED}shadows/", 1)
+
+
+def _digits_of(owner: str) -> str:
+    return sha256(owner.encode()).hexdigest()[:8]

@@ -1,0 +1,139 @@
+"""Fairness: no client can use up what the others need.
+
+**Room** (for requests, blocking queries and large bodies) follows one rule: a client may hold no
+more than remains free. So one client gets at most half, a second as greedy a quarter, and a
+newcomer still finds some. Past that, a request is refused at once.
+
+**Time** is shared by turns. The event loop serves all tasks alike, so a client with a thousand
+connections would get a thousand times as much of it. Instead, each client has ``MAX_TURNS``
+operations in progress, and one piece of bulk work. Its other requests queue behind its own.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Final
+from weakref import WeakValueDictionary
+
+import trio
+
+from ..limits import KIB
+from ._refusals import failed, too_many
+from .limits import BLOCKING_FRACTION, MAX_BUFFERED_BYTES, MAX_QUEUE_TIME, MAX_TURNS
+
+_SMALL_BYTES: Final = 16 * KIB  # the limit on connections is enough for bodies up to this size
+
+
+class Room:
+    """An amount of something that clients hold for a while.
+
+    Attributes:
+        used: how much all clients hold.
+    """
+
+    def __init__(self, capacity: int, what: str) -> None:
+        self.used = 0
+        self._capacity = capacity
+        self._what = what
+        self._held: dict[str, int] = {}
+
+    def take(self, client: str, amount: int = 1) -> None:
+        """Give a client some more.
+
+        Raises:
+            HttpError: it would then hold more than remains free.
+        """
+        held = self._held.get(client, 0) + amount
+        if held > self._capacity - self.used - (amount if client in self._held else 0):
+            raise too_many(self._what)
+        self._held[client] = held
+        self.used += amount
+
+    def give_back(self, client: str, amount: int = 1) -> None:
+        """Undo :meth:`take`."""
+        self.used -= amount
+        self._held[client] -= amount
+        if not self._held[client]:
+            del self._held[client]
+
+
+class _Turns:
+    """A semaphore that costs no pass of the event loop while it is free, and limits the wait."""
+
+    def __init__(self, turns: int) -> None:
+        self._semaphore = trio.Semaphore(turns)
+
+    async def __aenter__(self) -> None:
+        if self._semaphore.value:
+            self._semaphore.acquire_nowait()
+            return
+        with trio.move_on_after(MAX_QUEUE_TIME):
+            await self._semaphore.acquire()
+            return
+        raise failed("the request has waited too long behind others of this client; try again")
+
+    async def __aexit__(self, *_: object) -> None:
+        self._semaphore.release()
+
+
+class Share:
+    """What one client has in progress.
+
+    Attributes:
+        turn: to hold during an operation in the cluster.
+        bulk_turn: to hold, instead, during one that reads or writes many keys.
+    """
+
+    def __init__(self, client: str, buffers: Room) -> None:
+        self.turn = _Turns(MAX_TURNS)
+        self.bulk_turn = _Turns(1)
+        self._client = client
+        self._buffers = buffers
+        self._users: Counter[int] = Counter()
+
+    @contextmanager
+    def buffering(self, buffer: object, size: int) -> Iterator[None]:
+        """Account for a buffer during a block. One that several requests share counts once.
+
+        Raises:
+            HttpError: the client has too much buffered.
+        """
+        if size <= _SMALL_BYTES:
+            yield
+            return
+        if id(buffer) not in self._users:
+            self._buffers.take(self._client, size)
+        self._users[id(buffer)] += 1
+        try:
+            yield
+        finally:
+            self._users[id(buffer)] -= 1
+            if not self._users[id(buffer)]:
+                del self._users[id(buffer)]
+                self._buffers.give_back(self._client, size)
+
+
+class Shares:
+    """The shares of all clients of a gateway with so many connections.
+
+    Attributes:
+        queries: room for blocking queries.
+        requests: room for other requests, so that a client's queries cannot delay its renewals.
+        buffers: room for large bodies, in bytes.
+    """
+
+    def __init__(self, connections: int) -> None:
+        blocking = int(connections * BLOCKING_FRACTION)
+        self.queries = Room(blocking, "blocking queries")
+        self.requests = Room(connections - blocking, "requests in progress")
+        self.buffers = Room(MAX_BUFFERED_BYTES, "large requests and unread responses")
+        self._shares: WeakValueDictionary[str, Share] = WeakValueDictionary()
+
+    def of(self, client: str) -> Share:
+        """Return the share of a client. It is forgotten when no request refers to it."""
+        share = self._shares.get(client)
+        if share is None:
+            share = self._shares[client] = Share(client, self.buffers)
+        return share

@@ -1,0 +1,69 @@
+"""The limits of a gateway. A *client* is a token's name or, without tokens, an IP address."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from ..limits import KIB, MIB
+
+MAX_VALUE_BYTES: Final = 512 * KIB
+"""The longest value. It is Consul's limit: OpenTofu cuts a large state into pieces of this size."""
+
+MAX_BODY_BYTES: Final = 1 * MIB
+"""The longest body of a request, which leaves room for a value in base64."""
+
+MAX_LISTING_KEYS: Final = 100_000
+MAX_LISTING_BYTES: Final = 64 * MIB
+"""The most keys in a listing, and the most bytes of their names and values."""
+
+MAX_SESSIONS: Final = 10_000
+"""The sessions of one token's name, on all gateways together, including those whose lock-delay
+runs. Each takes a free slot at random, so refusals begin when about nine in ten are taken."""
+
+MIN_SESSION_TTL: Final = 1.0
+MAX_SESSION_TTL: Final = 86_400.0
+"""The range of a session's TTL, in seconds."""
+
+MAX_LOCK_DELAY: Final = 60.0
+"""The longest lock-delay, in seconds. As in Consul, a longer one is cut to this."""
+
+MAX_NAME_CHARACTERS: Final = 255
+"""The longest name of a token. A session's name is cut to this."""
+
+DEFAULT_WAIT: Final = 300.0
+MAX_WAIT: Final = 600.0
+"""For how many seconds a blocking query waits, as in Consul."""
+
+MAX_CONNECTIONS: Final = 16_384
+"""The open connections of a gateway. For one more, it closes the one that has been idle longest."""
+
+BLOCKING_FRACTION: Final = 0.75
+"""The part of the connections that may carry blocking queries; the rest is for other requests. One
+client gets at most half of each."""
+
+MAX_BUFFERED_BYTES: Final = 512 * MIB
+"""The large bodies of requests and responses in memory. One client gets at most half."""
+
+MAX_TURNS: Final = 64
+"""The operations that one client has in progress in the cluster. Its other requests queue."""
+
+MAX_QUEUE_TIME: Final = 10.0
+"""For how many seconds a request queues behind those of its own client."""
+
+CLIENT_TIMEOUT: Final = 30.0
+"""The seconds that a client has to send a head or a body, or to read a part of a response."""
+
+IDLE_TIMEOUT: Final = 120.0
+"""The seconds between two requests of a connection. Go's clients keep one for 90 s."""
+
+MAX_ATTEMPTS: Final = 64
+"""How often a request tries again because of concurrent writes, before it fails."""
+
+LISTING_TIMEOUT: Final = 3.0
+"""For how many seconds a listing is repeated while its locks keep changing."""
+
+TOKEN_CACHE_TIME: Final = 1.0
+"""For how many seconds a revoked token may still work."""
+
+STOP_TIMEOUT: Final = 10.0
+"""The seconds that requests in progress get when the gateway stops."""
