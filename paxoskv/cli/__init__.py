@@ -8,6 +8,7 @@ Read this module first, then:
 - :mod:`._init`, :mod:`._acceptor`, :mod:`._dev`: the commands that create and run acceptors, with
   :mod:`._process`, :mod:`._epoch_log`, :mod:`._garbage` and :mod:`._systemd`
 - :mod:`._members`, :mod:`._compact`, :mod:`._backup`: the commands of an operator
+- :mod:`._gateway`, :mod:`._token`: the HTTP gateway, and the rights of its clients
 - :mod:`._demo`, :mod:`._playground`: a narrated run of Paxos, and one to try in a browser
 """
 
@@ -43,11 +44,13 @@ from ._exits import (
     EXIT_TAKEN,
     EXIT_UNAVAILABLE,
 )
+from ._gateway import gateway
 from ._init import init
 from ._lock import contenders, lock
 from ._members import join, members
 from ._output import discard_output, ignoring_stderr_errors, note
 from ._playground import playground
+from ._token import token
 from ._transfer import export, import_
 
 _EXPECTED: Final = PaxosKVError, click.ClickException, MemoryError, KeyboardInterrupt
@@ -100,6 +103,8 @@ for _command in (
     inspect,
     export,
     import_,
+    gateway,
+    token,
     demo,
     playground,
 ):
