@@ -7,6 +7,7 @@ costs bounded memory and time, and ends no connection but its own.
 from __future__ import annotations
 
 import logging
+import math
 import re
 import ssl
 from collections.abc import Awaitable, Callable, Iterator, Sequence
@@ -119,6 +120,7 @@ Handler: TypeAlias = Callable[[Request], Awaitable[Response]]
 """Answers a request. It may raise :class:`HttpError`; any other error is logged, and gives 500."""
 
 
+@lru_cache(maxsize=16)
 def is_loopback_name(host: str) -> bool:
     """Return whether :attr:`Request.host` can only mean this machine, whatever the DNS says.
 
@@ -189,7 +191,7 @@ class HttpServer:
             await trio.sleep(self._limits.accept_interval)
 
     async def _serve_connection(self, tcp: trio.SocketStream) -> None:
-        with tcp.socket, suppress(trio.BrokenResourceError, trio.TooSlowError, OSError):
+        with tcp.socket, suppress(trio.BrokenResourceError, OSError):
             if self._accepting.cancel_called or not self._make_room():
                 return
             connection = _Connection(tcp, self._tls and self._tls(), self._limits, self._waiting)
@@ -218,7 +220,7 @@ class HttpServer:
 
 
 class _Connection:
-    """One client's connection. Each request has an h11 state machine of its own."""
+    """One client's connection. Each request is parsed by an h11 state machine of its own."""
 
     def __init__(
         self,
@@ -266,18 +268,21 @@ class _Connection:
             except HttpError as error:
                 response = error.response
             is_complete = self._skip_body()
-            await self._send(response, has_body=has_body, is_last=not is_complete)
+            is_last = not self._keep_alive or self._http.their_state is not h11.DONE
+            await self._send(response, has_body=has_body, is_last=is_last)
         if not is_complete:
             await self._linger()
-        return self._keep_alive and self._http.our_state is h11.DONE
+        return self._keep_alive and not is_last
 
     @contextmanager
     def _waiting_for_client(self, seconds: float) -> Iterator[None]:
+        """End the connection if a block takes longer, or if its place is needed meanwhile."""
         self._waiting[self] = None
+        self.scope.deadline = trio.current_time() + seconds
         try:
-            with trio.fail_after(seconds):
-                yield
+            yield
         finally:
+            self.scope.deadline = math.inf
             self._waiting.pop(self, None)
 
     async def _receive_head(self, data: bytes) -> h11.Request:
@@ -306,17 +311,18 @@ class _Connection:
         return head
 
     async def receive_body(self, announced: int) -> bytes:
-        body, most = bytearray(), self._limits.body_bytes
+        body, most, http = bytearray(), self._limits.body_bytes, self._http
+        deadline = trio.current_time() + self._limits.timeout
         try:
-            with self._waiting_for_client(self._limits.timeout):
-                if self._http.they_are_waiting_for_100_continue and announced <= most:
-                    go_on = h11.InformationalResponse(status_code=100, headers=[])
-                    await self._stream.send_all(self._http.send(go_on))
-                while self._http.their_state is h11.SEND_BODY and max(announced, len(body)) <= most:
-                    if (event := self._http.next_event()) is h11.NEED_DATA:
-                        self._http.receive_data(bytes(await self._stream.receive_some()))
-                    elif isinstance(event, h11.Data):
-                        body += event.data
+            while http.their_state is h11.SEND_BODY and max(announced, len(body)) <= most:
+                if (event := http.next_event()) is h11.NEED_DATA:
+                    with self._waiting_for_client(math.inf), trio.fail_at(deadline):
+                        if http.they_are_waiting_for_100_continue:
+                            go_on = h11.InformationalResponse(status_code=100, headers=[])
+                            await self._stream.send_all(http.send(go_on))
+                        http.receive_data(bytes(await self._stream.receive_some()))
+                elif isinstance(event, h11.Data):
+                    body += event.data
         except trio.TooSlowError:
             raise HttpError(HTTPStatus.REQUEST_TIMEOUT, "the body came too slowly\n") from None
         except (h11.RemoteProtocolError, trio.BrokenResourceError):
@@ -343,32 +349,34 @@ class _Connection:
             await trio.sleep_forever()
 
     async def _send(self, response: Response, *, has_body: bool, is_last: bool) -> None:
-        status = response.status
-        headers = [
-            ("Content-Type", response.content_type),
-            ("Content-Length", str(len(response.body))),
-            ("Date", _date(int(time()))),
-            ("Cache-Control", "no-store"),
-            ("X-Content-Type-Options", "nosniff"),
-            *response.headers,
-        ]
-        if is_last or not self._keep_alive:
-            headers.append(("Connection", "close"))
-        head = h11.Response(status_code=status.value, reason=status.phrase, headers=headers)
-        data, body = self._http.send(head), response.body if has_body else b""
+        head, body = _head_of(response, is_last=is_last), response.body if has_body else b""
         for start in range(0, len(body) or 1, _SEND_BYTES):
-            if body:
-                data += self._http.send(h11.Data(body[start : start + _SEND_BYTES]))
             with self._waiting_for_client(self._limits.timeout):
-                await self._stream.send_all(data)
-            data = b""
-        self._http.send(h11.EndOfMessage())  # no bytes: the length was announced
+                await self._stream.send_all(head + body[start : start + _SEND_BYTES])
+            head = b""
 
     async def _linger(self) -> None:
         with self._waiting_for_client(_LINGER):
             await self._tcp.send_eof()
             async for _ in self._tcp:
                 pass
+
+
+def _head_of(response: Response, *, is_last: bool) -> bytes:
+    """Return the status line and headers. With h11, they take a third of the time of a request."""
+    lines = [
+        f"HTTP/1.1 {response.status:d} {response.status.phrase}",
+        f"Content-Type: {response.content_type}",
+        f"Content-Length: {len(response.body)}",
+        f"Date: {_date(int(time()))}",
+        "Cache-Control: no-store",
+        "X-Content-Type-Options: nosniff",
+        *map(": ".join, response.headers),
+    ]
+    if is_last:
+        lines.append("Connection: close")
+    assert "".join(lines).isprintable(), "a line break would let a header forge others"
+    return "\r\n".join([*lines, "", ""]).encode("ascii")
 
 
 @lru_cache(maxsize=1)
