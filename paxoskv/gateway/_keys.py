@@ -170,7 +170,7 @@ class Keys:
 
         for _ in range(MAX_ATTEMPTS):
             written = await self._write(key, decide_if_checked)
-            if is_decided:
+            if written or is_decided:
                 return written
             item = (await self.read(key)).item
             checked, is_delayed = (item.session, item.former), await self._is_delayed(item)

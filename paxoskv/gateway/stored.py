@@ -42,9 +42,18 @@ def session_key(session: str) -> str:
     return f"{SESSIONS}{session[-8:]}/{session[:4]}"
 
 
-def session_lives(record: Any, session: str) -> bool:
-    """Return whether a session lives, given the value of its key (None if that has no value)."""
-    return isinstance(record, dict) and record.get("id") == session and not record.get("ended")
+def session_lives(record: Any, session: str, base: int | None = None) -> bool:
+    """Return whether a session lives.
+
+    Args:
+        record: the value of its key; None if that has no value.
+        session: its id.
+        base: the cluster's token base. Without it, a session that has no TTL seems to have
+            survived a restore.
+    """
+    if not isinstance(record, dict) or base not in (None, record.get("base")):
+        return False
+    return record.get("id") == session and not record.get("ended")
 
 
 @dataclass(frozen=True, slots=True)
