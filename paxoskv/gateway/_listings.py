@@ -119,7 +119,7 @@ class Listings:
 
     async def _free_orphans(self, listing: Listing) -> bool:
         """Free the keys whose holder has ended, and return whether there were any."""
-        ids = [*holders_of(listing)]
+        ids = holders_of(listing)
         sessions = await _for_each(self._sessions.get, ids)
         ended = {id_ for id_, session in zip(ids, sessions, strict=True) if session is None}
         if ended:
@@ -157,9 +157,9 @@ class Listings:
                 has_more = await delete_batch()
 
 
-def holders_of(listing: Listing) -> set[str]:
+def holders_of(listing: Listing) -> list[str]:
     """Return the sessions that hold keys of a listing."""
-    return {each.item.session for each in listing.values()} - {""}
+    return sorted({each.item.session for each in listing.values()} - {""})
 
 
 def _locks(listing: Listing) -> object:

@@ -73,7 +73,7 @@ class _Watch:
     """The task that watches one snapshot, and the queries that wait for it."""
 
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
-    waiters: set[trio.CancelScope] = field(default_factory=set)
+    waiters: dict[trio.CancelScope, None] = field(default_factory=dict)  # in order of arrival
     error: Exception | None = None
 
 
@@ -111,13 +111,13 @@ class _Topic:
                 self.watch = _Watch()
                 self._nursery.start_soon(self._run_watch, self.watch, seen, share)
             watch, waiter = self.watch, trio.CancelScope(deadline=deadline)
-            watch.waiters.add(waiter)
+            watch.waiters[waiter] = None
             try:
                 with waiter:
                     await hang_up()
                     return None
             finally:
-                watch.waiters.discard(waiter)
+                del watch.waiters[waiter]
             if watch.error is not None:
                 raise watch.error
         return await self.read(share) if seen is self._latest else self._latest

@@ -65,8 +65,8 @@ async def renew(sessions: Sessions, call: Call, id_: str) -> Response:
 async def destroy(sessions: Sessions, call: Call, id_: str) -> Response:
     """Answer ``destroy``."""
     async with call.share.turn:
-        if session := await own_session(sessions, call.token, id_):
-            await sessions.destroy(session)
+        await own_session(sessions, call.token, id_)
+        await sessions.destroy(id_)
     return as_json(True)
 
 

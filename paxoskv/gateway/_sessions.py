@@ -127,12 +127,23 @@ class Sessions:
         renewed = Put(vars(session), session.life)
         return await self._replace(session_key(session.id), session, renewed)
 
-    async def destroy(self, session: Session) -> None:
-        """End a session with one write."""
-        ended = Put(vars(replace(session, ended=True)), session.delay)
-        new = ended if session.delay else Delete()
-        if await self._replace(session_key(session.id), session, new) and session.has_shadow:
-            await self._replace(_shadow_key(session.id), session, Delete())
+    async def destroy(self, id_: str) -> None:
+        """End a session with one write, and then drop its shadow, which would prolong the delay.
+
+        If a call fails between the two, repeating it does the rest.
+        """
+        found: Session | None = None
+
+        def end(old: Entry | None) -> Put | Delete | None:
+            nonlocal found
+            found = self._record(old)
+            if found is None or found.id != id_ or found.ended:
+                return None
+            return Put(vars(replace(found, ended=True)), found.delay) if found.delay else Delete()
+
+        await write(self._kv, session_key(id_), end)
+        if found and found.id == id_ and found.has_shadow:
+            await self._replace(_shadow_key(id_), found, Delete())
 
     async def _replace(self, key: str, session: Session, new: Put | Delete) -> bool:
         """Write over a session's own record, unless that has ended."""

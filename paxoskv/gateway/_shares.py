@@ -59,7 +59,7 @@ class Room:
             del self._held[client]
 
 
-class _Turns:
+class Turns:
     """A semaphore that costs no pass of the event loop while it is free, and limits the wait."""
 
     def __init__(self, turns: int) -> None:
@@ -72,7 +72,7 @@ class _Turns:
         with trio.move_on_after(MAX_QUEUE_TIME):
             await self._semaphore.acquire()
             return
-        raise failed("the request has waited too long behind others of this client; try again")
+        raise failed("the request has waited too long behind others; try again")
 
     async def __aexit__(self, *_: object) -> None:
         self._semaphore.release()
@@ -87,8 +87,8 @@ class Share:
     """
 
     def __init__(self, client: str, buffers: Room) -> None:
-        self.turn = _Turns(MAX_TURNS)
-        self.bulk_turn = _Turns(1)
+        self.turn = Turns(MAX_TURNS)
+        self.bulk_turn = Turns(1)
         self._client = client
         self._buffers = buffers
         self._users: Counter[int] = Counter()

@@ -15,12 +15,11 @@ from hashlib import sha256
 from typing import Final, NamedTuple
 from uuid import uuid4
 
-import trio
-
 from .. import leases
 from ..entry import Entry
 from ..kv import KV
 from ._shared_read import SharedRead
+from ._shares import Turns
 from .limits import MAX_TURNS, TOKEN_CACHE_TIME
 from .stored import TOKENS, is_reserved
 
@@ -92,7 +91,7 @@ class TokenCache:
         self._kv = kv
         self._valid: dict[str, tuple[Token, float, SharedRead[Token | None]]] = {}
         # Whoever sends wrong secrets has no share to use up, so all of them get one.
-        self._strangers = trio.Semaphore(MAX_TURNS)
+        self._strangers = Turns(MAX_TURNS)
 
     async def find(self, secret: str) -> Token | None:
         """Return the token with a secret; None: there is none."""

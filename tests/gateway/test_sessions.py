@@ -6,6 +6,7 @@ from functools import partial
 
 import pytest
 
+from paxoskv import Unavailable
 from paxoskv._base.tasks import map_concurrently
 from paxoskv.gateway import _sessions, stored
 
@@ -120,6 +121,18 @@ async def test_nothing_but_time_ends_a_lock_delay(behavior: str, end: str) -> No
         assert (await site.kv.get("a")).ttl == 60
         assert await end_delays(site) == [50 if end == "destroy" else 7250]
         assert await http.does(f"PUT kv/a?acquire={new}")
+
+
+async def test_a_repeated_destroy_finishes_one_that_has_failed_halfway() -> None:
+    async def fail() -> None:
+        raise Unavailable
+
+    async with open_site() as site:
+        session = await site.http.session(TTL="1h", LockDelay=50)
+        after(site.own, "modify", stored.SESSIONS, fail)
+        assert (await site.http(f"PUT session/destroy/{session}")).status == 500
+        assert await site.http.does(f"PUT session/destroy/{session}")
+        assert await end_delays(site) == [50]
 
 
 async def test_after_its_lock_delay_a_key_is_plain_bytes_again() -> None:
