@@ -79,6 +79,20 @@ async def test_present_entries_come_first_then_newer_ones_at_once(
         assert not await rest(watch), "a deletion is no news to who has not seen the value"
 
 
+async def test_after_known_versions_only_the_changes_come(autojump_clock: MockClock) -> None:
+    async with followed() as (_, kv, _):
+        await kv.put("a/same", 0)
+        known = {entry.key: entry.ver async for entry in kv.scan("a/")}
+        changes = [await kv.delete("a/1"), await kv.put("a/2", 1), await kv.put("a/new", 1)]
+        assert await rest(kv.watch_prefix("a/", after=known)) == changes
+        assert len(known) == 3
+        with pytest.raises(ValueError, match="does not begin with 'b'"):
+            kv.watch_prefix("b", after=known)
+        for wrong in (3, {"a/1": "0"}):
+            with pytest.raises(TypeError):
+                kv.watch_prefix("a/", after=wrong)
+
+
 async def test_who_is_slow_gets_the_newest_of_each_key(autojump_clock: MockClock) -> None:
     async with followed() as (members, kv, watch):
         await rest(watch)
