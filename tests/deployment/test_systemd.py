@@ -1,4 +1,4 @@
-"""systemd understands the unit, and rates it as hardened."""
+"""systemd understands the units, and rates them as hardened."""
 
 from __future__ import annotations
 
@@ -8,16 +8,17 @@ from pathlib import Path
 
 import pytest
 
-UNIT = Path(__file__).parents[2] / "docs/deploy/paxoskv.service"
+UNITS = sorted((Path(__file__).parents[2] / "docs/deploy").glob("*.service"))
 MAX_EXPOSURE = 20  # of 100; a unit without hardening has more than 90
 
 
+@pytest.mark.parametrize("unit", UNITS, ids=lambda each: each.name)
 @pytest.mark.parametrize(
     "check", [["verify"], ["security", "--offline=yes", f"--threshold={MAX_EXPOSURE}"]]
 )
-def test_systemd_has_no_complaint(check: list[str], tmp_path: Path) -> None:
-    installed = tmp_path / UNIT.name
-    installed.write_text(UNIT.read_text().replace("/opt/paxoskv", sys.prefix))
+def test_systemd_has_no_complaint(check: list[str], unit: Path, tmp_path: Path) -> None:
+    installed = tmp_path / unit.name
+    installed.write_text(unit.read_text().replace("/opt/paxoskv", sys.prefix))
     done = subprocess.run(
         ["systemd-analyze", *check, installed], capture_output=True, text=True, check=False
     )
