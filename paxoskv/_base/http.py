@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 import math
 import re
+import socket
 import ssl
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
@@ -27,6 +28,7 @@ MAX_HEAD_BYTES: Final = 16 * 1024
 """The longest request line with its headers."""
 
 _ACCEPT_BACKOFF: Final = 0.1  # seconds, after an error such as a shortage of file descriptors
+_ACCEPT_BATCH: Final = 64  # connections in one pass of the event loop
 _LINGER: Final = 1.0  # seconds; closing with unread input would reset, and destroy the response
 _SEND_BYTES: Final = 64 * 1024  # at a time, so that a body for many clients is not copied for each
 
@@ -188,7 +190,11 @@ class HttpServer:
             except OSError as error:
                 self._logger.debug("cannot accept an HTTP connection: %s", error)
                 await trio.sleep(_ACCEPT_BACKOFF)
-            await trio.sleep(self._limits.accept_interval)
+            if self._limits.accept_interval:
+                await trio.sleep(self._limits.accept_interval)
+            else:
+                for tcp in _accept_queued(listener):
+                    nursery.start_soon(self._serve_connection, tcp)
 
     async def _serve_connection(self, tcp: trio.SocketStream) -> None:
         with tcp.socket, suppress(trio.BrokenResourceError, OSError):
@@ -217,6 +223,22 @@ class HttpServer:
         except Exception:
             self._logger.exception("cannot answer %r, after an unexpected error", request.path)
             return Response(HTTPStatus.INTERNAL_SERVER_ERROR, b"see the server's log\n")
+
+
+def _accept_queued(listener: trio.SocketListener) -> Iterator[trio.SocketStream]:
+    """Accept some connections that are waiting already.
+
+    trio accepts one in each pass of the event loop. Passes are long on a busy server, so a client
+    would wait for seconds behind the many connections of another.
+    """
+    borrowed = socket.socket(fileno=listener.socket.fileno())
+    try:
+        borrowed.setblocking(False)
+        with suppress(OSError):  # usually, none is left
+            for _ in range(_ACCEPT_BATCH):
+                yield trio.SocketStream(trio.socket.from_stdlib_socket(borrowed.accept()[0]))
+    finally:
+        borrowed.detach()
 
 
 class _Connection:

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import logging
-from contextlib import asynccontextmanager
+import socket
+from contextlib import ExitStack, asynccontextmanager
 from http import HTTPStatus
 
 import pytest
@@ -156,6 +157,16 @@ async def test_only_a_connection_that_waits_for_its_client_makes_room() -> None:
         assert await read(await site.send(b"")) == b""  # both are busy now
         site.go_on.set()
         assert b" 200 " in await read(busy, b">")
+
+
+async def test_a_burst_of_connections_is_accepted_in_few_passes_of_the_event_loop() -> None:
+    async with open_site(LIMITS._replace(connections=30)) as site:
+        with ExitStack() as stack:
+            for _ in range(30):
+                stack.enter_context(socket.create_connection(site.address))
+            for _ in range(20):
+                await trio.lowlevel.checkpoint()
+            assert site.server.connections == 30
 
 
 async def test_a_handler_learns_that_its_client_has_left() -> None:
