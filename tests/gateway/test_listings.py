@@ -43,13 +43,13 @@ async def test_the_forms_of_a_listing() -> None:
 
 async def test_no_listing_shows_a_write_and_lacks_the_one_before() -> None:
     async def write(scan: int) -> None:
-        for key in "az" if scan < 2 else "":
+        for key in "az" if scan < 3 else "":
             await site.kv.put(key, scan)
 
     async with open_site() as site:
         await write(0)
         write_during_scans(site, write)
-        assert (await site.http("GET kv/?recurse")).values == {"a": b"1", "z": b"1"}
+        assert (await site.http("GET kv/?recurse")).values == {"a": b"2", "z": b"2"}
 
 
 async def test_a_busy_prefix_is_listed_unless_its_locks_keep_changing(

@@ -90,6 +90,7 @@ def test_the_index_of_a_listing_rises_with_each_change_and_fits_a_float() -> Non
 
 async def test_equal_queries_share_one_watch_and_one_listing() -> None:
     async with open_site() as site:
+        await site.kv.put("p/a", b"old")
         scan, scans = site.own.scan, []
         site.own.scan = lambda prefix: scans.append(prefix) or scan(prefix)
         index = (await site.http("GET kv/p/?recurse")).index
@@ -100,6 +101,8 @@ async def test_equal_queries_share_one_watch_and_one_listing() -> None:
         await eventually(lambda: site.gateway.shares.queries.used == 19)
         assert site.gateway.watches == 1
         scans.clear()
+        await trio.sleep(0.1)
+        assert not scans
         await site.kv.put("p/a", b"x")
         for reply in await map_concurrently(read_reply, streams):
             assert reply.values == {"p/a": b"x"}
