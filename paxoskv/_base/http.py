@@ -345,6 +345,8 @@ class _Connection:
                         http.receive_data(bytes(await self._stream.receive_some()))
                 elif isinstance(event, h11.Data):
                     body += event.data
+                    if event.chunk_end:  # one read may bring thousands of tiny chunks
+                        await trio.lowlevel.checkpoint()
         except trio.TooSlowError:
             raise HttpError(HTTPStatus.REQUEST_TIMEOUT, "the body came too slowly\n") from None
         except (h11.RemoteProtocolError, trio.BrokenResourceError):
@@ -358,8 +360,9 @@ class _Connection:
         """Drop what has arrived of a body that nobody has read. Return whether that was all."""
         with suppress(h11.RemoteProtocolError):
             while self._http.their_state is h11.SEND_BODY:
-                if self._http.next_event() is h11.NEED_DATA:
-                    break
+                event = self._http.next_event()
+                if event is h11.NEED_DATA or (isinstance(event, h11.Data) and event.chunk_end):
+                    break  # skipping thousands of tiny chunks would hold up other clients
         return self._http.their_state in {h11.DONE, h11.MUST_CLOSE}
 
     async def wait_closed(self) -> None:

@@ -6,6 +6,7 @@ import logging
 import socket
 from contextlib import ExitStack, asynccontextmanager
 from http import HTTPStatus
+from select import select
 
 import pytest
 import trio
@@ -167,6 +168,18 @@ async def test_a_burst_of_connections_is_accepted_in_few_passes_of_the_event_loo
             for _ in range(20):
                 await trio.lowlevel.checkpoint()
             assert site.server.connections == 30
+
+
+async def test_tiny_chunks_do_not_hold_up_the_event_loop() -> None:
+    chunks = b"1\r\nx\r\n" * 50 + b"0\r\n\r\n"
+    async with open_site(LIMITS._replace(body_bytes=50)) as site:
+        unread = await site.send(head("PUT /", "Transfer-Encoding: chunked") + chunks)
+        assert b"Connection: close" in await read(unread, b">")
+        echo = await site.send(head("PUT /echo", "Transfer-Encoding: chunked") + chunks)
+        for _ in range(40):
+            await trio.lowlevel.checkpoint()
+        assert not select([echo.socket], [], [], 0)[0]
+        await read(echo, b"<%s>" % (b"x" * 50))
 
 
 async def test_a_handler_learns_that_its_client_has_left() -> None:
