@@ -127,9 +127,9 @@ class Site:
 
 
 @asynccontextmanager
-async def open_site(**options: Any) -> AsyncIterator[Site]:
+async def open_site(members: int = 1, **options: Any) -> AsyncIterator[Site]:
     async with (
-        open_local_cluster(3) as cluster,
+        open_local_cluster(members) as cluster,
         open_kv(cluster.addresses, timeout=30) as kv,
         open_kv(cluster.addresses, timeout=30) as own,
         background_nursery() as nursery,

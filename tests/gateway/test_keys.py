@@ -43,7 +43,7 @@ async def test_no_value_runs_as_a_page() -> None:
 
 
 async def test_a_cas_needs_the_current_index_and_none_returns_after_a_delete() -> None:
-    async with open_site() as site:
+    async with open_site(3) as site:
         http = site.http
         missing = await http("GET kv/a")
         assert (missing.status, missing.index) == (404, 1)
@@ -60,7 +60,7 @@ async def test_a_cas_needs_the_current_index_and_none_returns_after_a_delete() -
 
 
 async def test_of_equal_writes_with_one_index_through_two_gateways_one_wins() -> None:
-    async with open_site() as site:
+    async with open_site(3) as site:
         _, other = await site.start(site.kv)
         for cas in (0, 2, 3):
             line = f"PUT kv/a?cas={cas}"

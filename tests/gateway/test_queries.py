@@ -18,7 +18,7 @@ from .site import after, open_site, read_reply
 
 
 async def test_each_kind_of_change_wakes_a_query() -> None:
-    async with open_site() as site:
+    async with open_site(3) as site:
         for path in ("kv/p/a", "kv/p/?recurse"):
             for change, values in [
                 (partial(site.kv.put, "p/a", b"new"), {"p/a": b"new"}),

@@ -19,7 +19,7 @@ from .site import after, open_site, read_reply
 
 
 async def test_without_a_quorum_all_answers_are_500_and_name_no_member() -> None:
-    async with open_site() as site:
+    async with open_site(3) as site:
         waiting = await site.block("kv/?recurse")
         for number in (0, 1):
             site.cluster.stop(number)

@@ -24,7 +24,7 @@ async def end_delays(site: Site) -> list[float]:
 
 
 async def test_a_key_has_one_holder() -> None:
-    async with open_site() as site:
+    async with open_site(3) as site:
         _, other = await site.start(site.kv)
         rivals = [(http, await http.session()) for http in [site.http, other] * 3]
         won = await map_concurrently(lambda r: r[0].does(f"PUT kv/a?acquire={r[1]}"), rivals)
