@@ -96,7 +96,7 @@ def test_a_slow_function_is_named_as_the_cause_of_a_timeout(paxoskv_cluster: Loc
 
 
 def test_the_documented_fixture_gives_a_module_a_fresh_cluster(pytester: pytest.Pytester) -> None:
-    page = (Path(__file__).parents[2] / "docs/library.md").read_text(encoding="utf-8")
+    page = (Path(__file__).parents[2] / "docs/testing.md").read_text(encoding="utf-8")
     (fixture,) = (
         each for each in re.findall(r"```python\n(.*?)```", page, re.DOTALL) if "def web" in each
     )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -45,7 +46,9 @@ def blocks(file: str, language: str) -> list[str]:
     """Return the blocks of code in a document that use the command or what it needs."""
     text = (ROOT / file).read_text(encoding="utf-8")
     found = re.findall(rf"^```{language}\n(.*?)^```", text, re.MULTILINE | re.DOTALL)
-    return [each for each in found if re.search("^(. )?(paxoskv|openssl) ", each, re.MULTILINE)]
+    return [
+        each for each in found if re.search("^(. )?(paxoskv|openssl|curl) ", each, re.MULTILINE)
+    ]
 
 
 def here(text: str, addresses: list[str]) -> str:
@@ -68,13 +71,11 @@ def run(script: str, folder: Path) -> str:
 
 
 @pytest.mark.processes
+@pytest.mark.skipif(not shutil.which("curl"), reason="curl is not installed")
 def test_the_readme(tmp_path: Path) -> None:
     script = "\n".join(blocks("README.md", "sh"))
-    script = re.sub(r"(?m)^export PAXOSKV_CLUSTER=.*", "", script)  # dev prints the real one
-    coded = re.compile(r"^(.*); echo \$\? +# (\d+):.*", re.MULTILINE)  # it says how this ends
-    script, count = coded.subn(r"\1 && exit 1 || [ $? = \2 ]", script)
-    assert count
-    run(script, tmp_path)
+    script = script.replace("127.0.0.1:8500", "$CONSUL_HTTP_ADDR").replace("curl", "curl -s")
+    assert run(script, tmp_path).endswith("green")
 
 
 @pytest.mark.slow
