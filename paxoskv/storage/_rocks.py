@@ -11,6 +11,7 @@ from __future__ import annotations
 import os
 import re
 import shutil
+import time
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import cache
@@ -59,6 +60,11 @@ _NEVER: Final = 2**20  # a number of tables in level 0 that is never reached
 _COMPACTION_BYTES: Final = 1024 * MIB
 """Roughly the most that one compaction writes before it deletes anything: all of level 0 and the
 one below."""
+
+_OPEN_TIMEOUT: Final = 10.0
+"""How many seconds :meth:`Database.open` waits for compaction on a disk with too little room."""
+
+_POLL: Final = 0.02  # seconds between two checks whether that compaction has ended
 
 _COMPACTION_NICENESS: Final = 10
 """At this niceness, compaction gets a tenth of the CPU time of a competing thread."""
@@ -177,7 +183,27 @@ class Database:
                     f"{path} has no store any more, and its acceptor has forgotten its promises; "
                     "leave it stopped: the others go on without it"
                 )
-            return cls(path, _options())
+            database = cls(path, _options())
+        try:
+            database._wait_for_risky_compaction()
+        except BaseException:
+            with suppress(StoreError):
+                database.close()
+            raise
+        return database
+
+    def _wait_for_risky_compaction(self) -> None:
+        """If the compaction that begins at opening may not fit on the disk, wait for its outcome.
+
+        RocksDB checks for room only after a compaction has filled the disk, and forgets that when
+        it is closed. A flush at that moment would fail too, and have the store reopened, endlessly.
+        """
+        deadline = time.monotonic() + _OPEN_TIMEOUT
+        # The output of the first attempt is deleted only just before the second one.
+        while self._is_compaction_due() and self._failures() < 2 and self._compaction_shortage():
+            if time.monotonic() >= deadline:
+                return
+            time.sleep(_POLL)
 
     def get(self, names: Sequence[bytes]) -> list[bytes | None]:
         """Return the rows with these names, in order, None for each that does not exist."""
@@ -214,28 +240,46 @@ class Database:
 
     def is_compacting(self) -> bool:
         """Return whether so many tables await compaction that optional flushes should wait."""
-        with _translate_errors(self._path):
-            return self._new_tables() >= COMPACTION_TRIGGER
-
-    def _new_tables(self) -> int:
-        return int(self._rocks.property_value("rocksdb.num-files-at-level0") or 0)
+        return self._number("num-files-at-level0") >= COMPACTION_TRIGGER
 
     def backlog(self) -> str | None:
         """Return why further writes should wait for compaction, or None if they need not."""
-        with _translate_errors(self._path):
-            tables = self._new_tables()
-            if tables < MAX_UNCOMPACTED_TABLES:
-                return None
-            self._rocks.write(WriteBatch(raw_mode=True))  # raises after a fatal compaction error
-            free = shutil.disk_usage(self._path).free
-        needed = min(self.size(), _COMPACTION_BYTES) + WRITE_BUFFER_BYTES
+        tables = self._number("num-files-at-level0")
+        if tables < MAX_UNCOMPACTED_TABLES:
+            return None
+        self.write([])  # raises after a fatal compaction error
         waiting = f"{self._path} has {tables} tables that wait for compaction"
-        if free >= needed:
-            return f"{waiting}: the machine or its disk is too busy"
+        if shortage := self._compaction_shortage():
+            return f"{waiting}, which {shortage}"
+        return f"{waiting}: the machine or its disk is too busy"
+
+    def _compaction_shortage(self) -> str | None:
+        """Return how much room compaction needs, or None if it certainly has that."""
+        free = self._free_bytes()
+        needed = min(self.size(), _COMPACTION_BYTES) + WRITE_BUFFER_BYTES
+        if free is None or free >= needed:
+            return None
         return (
-            f"{waiting}, which needs up to {needed // MIB} MiB, and {free // MIB} MiB are free: "
-            "the disk is too full"
+            f"needs up to {needed // MIB} MiB, and {free // MIB} MiB are free: the disk is too full"
         )
+
+    def _free_bytes(self) -> int | None:
+        try:
+            total, _, free = shutil.disk_usage(self._path)
+        except OSError:  # the directory was moved, say
+            return None
+        return free if total else None  # some file systems report only zeros
+
+    def _is_compaction_due(self) -> bool:
+        return bool(self._number("compaction-pending") or self._number("num-running-compactions"))
+
+    def _failures(self) -> int:
+        """Return how many compactions and flushes have failed since the store was opened."""
+        return self._number("background-errors")
+
+    def _number(self, name: str) -> int:
+        with _translate_errors(self._path):
+            return int(self._rocks.property_value(f"rocksdb.{name}") or 0)
 
     def rows(
         self, start: bytes, end: bytes | None = None, *, backwards: bool = False

@@ -5,7 +5,8 @@ from __future__ import annotations
 import mmap
 import os
 import subprocess
-from contextlib import suppress
+import time
+from contextlib import closing, suppress
 from pathlib import Path
 
 import pytest
@@ -13,11 +14,12 @@ import trio
 
 from bench.harness.cluster import PAXOSKV, free_addresses, start_acceptor
 from paxoskv import KV, Entry, Unavailable
-from paxoskv.limits import MIB
+from paxoskv.limits import COMPACTION_TRIGGER, MIB
+from paxoskv.storage._rocks import Database
 
 from ..waiting import eventually
 from .tools import Security, run
-from .volumes import member_on
+from .volumes import Volume, member_on
 
 ON_DEVICES = ["ext4", "xfs", "btrfs"]
 LARGE = bytes(MIB // 2)
@@ -126,6 +128,26 @@ async def test_r12_too_little_room_for_compaction_is_explained_and_waited_out(
         volume.make_room()
         await until_served(kv)
         await eventually(lambda: "serves again" in member.log())
+
+
+def test_a_compaction_that_cannot_fit_leaves_a_reopened_store_its_room(tmp_path: Path) -> None:
+    volume = Volume(tmp_path, "tmpfs")
+    store = volume.path / "store"
+    try:
+        Database.create(store, [(b"%d" % number, LARGE) for number in range(60)])
+        with closing(Database.open(store)) as database:
+            database._rocks.set_options({"disable_auto_compactions": "true"})
+            for _ in range(COMPACTION_TRIGGER):
+                database.write([(b"30", b"")])
+                database.flush()
+        volume.fill(leave=10 * MIB)
+        with closing(Database.open(store)) as database:
+            for _ in range(8):  # a failed compaction keeps the disk full for a second
+                database.write([(b"30", LARGE)])
+                database.flush()
+                time.sleep(0.2)
+    finally:
+        volume.unmount()
 
 
 async def test_the_reason_changes_when_a_full_disk_becomes_read_only(

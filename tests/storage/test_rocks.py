@@ -11,7 +11,6 @@ import sys
 from collections.abc import Iterator
 from contextlib import closing, suppress
 from pathlib import Path
-from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
@@ -239,7 +238,7 @@ def test_a_backlog_on_a_nearly_full_disk_says_how_much_room_it_needs(
 ) -> None:
     assert database.backlog() is None
     monkeypatch.setattr(_rocks, "MAX_UNCOMPACTED_TABLES", 1)
-    monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=3 * 2**20))
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: (2**30, 0, 3 * 2**20))
     assert "up to 32 MiB, and 3 MiB are free: the disk is too full" in str(database.backlog())
 
 
