@@ -431,6 +431,10 @@ COMPACTION_TRIGGER: Final = 8
 TABLE_SYNC_BYTES: Final = 1 * MIB
 """RocksDB starts writeback of a table each time it has written this many bytes."""
 
+MIN_FREE_BYTES: Final = 16 * MIB
+"""With less, a disk counts as full. The journal has its space reserved, so the acceptor may still
+serve for a while; but its next checkpoint will probably fail, and so would a restart."""
+
 MAX_OPEN_TABLES: Final = 256
 """The most files that RocksDB keeps open. Beyond 2 GiB of data, it reopens some repeatedly."""
 
