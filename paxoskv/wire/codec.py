@@ -24,7 +24,17 @@ from ..paxos.messages import (
 )
 from ..paxos.requests import ACCEPT, COMMIT, FIND, KIND, PREPARE, SCAN, Array
 from .fields import Record, shown
-from .messages import PROTOCOL_7, PROTOCOL_8, REPLIES, REQUESTS, TURN, AnyReply, AnyRequest
+from .messages import (
+    PROTOCOL_7,
+    PROTOCOL_8,
+    RECLAIM,
+    REPLIES,
+    REQUESTS,
+    STATUS,
+    TURN,
+    AnyReply,
+    AnyRequest,
+)
 
 _REQUESTS: Final = {kind: each.record for kind, each in REQUESTS.items()}
 _BY_CLASS: Final = {
@@ -47,8 +57,13 @@ def to_array(request: AnyRequest, sender: bytes) -> Array:
         case Commit((key, ver), (owner, serial), proposal):
             commit = COMMIT, key, ver, None if owner == sender else owner, serial
             return commit if proposal is None else (*commit, proposal.value)
-    kind, record = _BY_CLASS[type(request)]
-    items = record.write(request)
+    return _in_order(request)
+
+
+def _in_order(message: AnyRequest | AnyReply) -> Array:
+    """Return the array that lists the fields of a message."""
+    kind, record = _BY_CLASS[type(message)]
+    items = record.write(message)
     while items and record.items[len(items) - 1].is_trailing and not items[-1]:
         items.pop()  # earlier protocols do not have it
     return kind, *items
@@ -88,8 +103,7 @@ def read_request(array: Any, sender: bytes) -> AnyRequest:
 
 def reply_array(reply: AnyReply) -> Array:
     """Return the array for a reply."""
-    kind, record = _BY_CLASS[type(reply)]
-    return kind, *record.write(reply)
+    return _in_order(reply)
 
 
 def read_reply(array: Any) -> AnyReply:
@@ -113,6 +127,8 @@ def in_protocol(array: Array, protocol: int) -> Array:
         return array[:3]
     if array[KIND] == TURN and protocol < PROTOCOL_8:
         return array[:2]
+    if array[KIND] in (STATUS, RECLAIM) and protocol < PROTOCOL_8:
+        return array[:1]
     return array
 
 

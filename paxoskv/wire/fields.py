@@ -11,7 +11,7 @@ from operator import call
 from typing import Any, NamedTuple, TypeAlias
 
 from ..errors import ProtocolError
-from ..limits import ID_BYTES
+from ..limits import ID_BYTES, MAX_REASON_LENGTH
 
 # --- Fields ------------------------------------------------------------------------
 
@@ -112,7 +112,7 @@ def optional(field: Item) -> Item:
 
 
 def trailing(field: Item) -> Item:
-    """Return a field that may be absent, and is then 0 or false. Only such fields may follow it."""
+    """Return a field that is absent if it is 0, false or empty. Only such fields may follow it."""
     return field._replace(is_trailing=True)
 
 
@@ -185,6 +185,11 @@ def text(item: Any, limit: int) -> str:
     if type(item) is str and len(item) <= limit and item.isprintable():
         return item
     raise ProtocolError(f"expected a text of at most {limit} characters, not {shown(item)}")
+
+
+def printable(reason: str) -> str:
+    """Return a reason in a form that :func:`text` accepts."""
+    return "".join(each if each.isprintable() else "?" for each in reason[:MAX_REASON_LENGTH])
 
 
 def shown(item: object) -> str:

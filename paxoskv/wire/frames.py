@@ -26,7 +26,7 @@ from ..limits import (
 )
 from ..paxos.requests import Array
 from .codec import read_reply, reply_array
-from .fields import integer, shown, text
+from .fields import integer, printable, shown, text
 from .messages import AnyReply
 
 _HEADER_BYTES: Final = 4
@@ -187,5 +187,4 @@ def open_replies(payload: bytes) -> tuple[int, dict[int, AnyReply], bool]:
 
 def encode_farewell(reason: str) -> bytes:
     """Encode the final frame, in which an acceptor says why it is closing the connection."""
-    printable = "".join(each if each.isprintable() else "?" for each in reason)
-    return frame(encode_one([printable[:MAX_REASON_LENGTH]]))
+    return frame(encode_one([printable(reason)]))

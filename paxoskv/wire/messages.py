@@ -29,6 +29,7 @@ from .fields import (
     many,
     nested,
     optional,
+    printable,
     string,
     text,
     trailing,
@@ -38,8 +39,8 @@ PROTOCOL_7: Final = 7
 """The version that added token bases, live scans, the change log, Unanimous and Reclaim."""
 
 PROTOCOL_8: Final = 8
-"""The version in which a client chooses the length and the urgency of its turn, and a stalled
-queue is released."""
+"""The version in which a client chooses the length and the urgency of its turn, a stalled queue is
+released, and an acceptor explains problems of its disk."""
 
 
 # --- Write turns ----------------------------------------------------------------------
@@ -190,25 +191,43 @@ class Unanimous(NamedTuple):
 
 
 class Status(NamedTuple):
-    """Ask an acceptor for its release, its number of keys, and its size on disk."""
+    """Ask an acceptor for its release, its number of keys, and its size on disk.
+
+    ``explain``: the reply may have a ``problem``, which earlier protocols could not decode.
+    """
+
+    explain: bool = False
 
 
 class State(NamedTuple):
-    """The reply to a :class:`Status`: release, number of keys, bytes on disk."""
+    """The reply to a :class:`Status`: release, number of keys, bytes on disk.
+
+    ``problem``: what is wrong with the acceptor's disk, although it still serves.
+    """
 
     release: str
     keys: int
     size: int
+    problem: str = ""
 
 
 class Reclaim(NamedTuple):
-    """Ask an acceptor to free the disk space of dropped versions, and whether it has done so."""
+    """Ask an acceptor to free the disk space of dropped versions, and whether it has done so.
+
+    ``explain``: as in :class:`Status`.
+    """
+
+    explain: bool = False
 
 
 class Reclaimed(NamedTuple):
-    """The reply to a :class:`Reclaim`. Unless ``done``, the work continues in the background."""
+    """The reply to a :class:`Reclaim`. Unless ``done``, the work continues in the background.
+
+    ``problem``: if ``done``, why the work has failed; otherwise, what holds it up.
+    """
 
     done: bool
+    problem: str = ""
 
 
 AnyRequest: TypeAlias = (
@@ -241,6 +260,7 @@ SERIAL: Final = between(1, limits.MAX_BALLOT)
 NUMBER: Final = between(0, limits.MAX_NUMBER)
 COUNT: Final = between(0, limits.MAX_STORE_BYTES)
 RELEASE: Final = Item(lambda item: text(item, limits.MAX_REASON_LENGTH))
+PROBLEM: Final = trailing(Item(RELEASE.read, printable))  # from protocol 8 on
 INCARNATION: Final = Item(lambda item: item if item == b"" else identifier(item))
 _KNOWLEDGE: Final = tuple(paxos.Knowledge)
 KNOWLEDGE: Final = Item(lambda item: _KNOWLEDGE[integer(item, 0, len(_KNOWLEDGE) - 1)], int)
@@ -380,6 +400,7 @@ def _answers_follow(reply: AnyReply, follow: Follow) -> bool:
 
 _NOTED: Final = _any(paxos.Noted)
 _TURN_OPTIONS: Final = trailing(NUMBER), trailing(BOOL)  # from protocol 8 on
+_EXPLAIN: Final = trailing(BOOL)  # from protocol 8 on
 _OWN_ID: Final = optional(ID), SERIAL  # of a proposal; null stands for the sender
 
 # fmt: off
@@ -393,7 +414,7 @@ _request(SURVEY,  paxos.Survey,  [INSTANCE, _page(PAIR)],               SYNC | D
 _request(FETCH,   paxos.Fetch,   [_page(PAIR, least=1)],                SYNC | DEFER)
 _request(DROP,    paxos.Drop,    [INSTANCE],                            SYNC | IMPLICIT | JOURNAL)
 
-STATUS    = _request(6,  Status,    [],                          SYNC | DEFER,     _any(State))
+STATUS    = _request(6,  Status,    [_EXPLAIN],                  SYNC | DEFER,     _any(State))
 TURN      = _request(7,  Turn,      [KEY, *_TURN_OPTIONS],       DEFER,            _answers_turn)
 PASS      = _request(8,  Pass,      [KEY],                       IMPLICIT,         _NOTED)
 WATCH     = _request(9,  Watch,     [KEY, TOP],                  DEFER,            _answers_watch)
@@ -401,7 +422,7 @@ FORGET    = _request(10, Forget,    [NUMBER],                    DEFER | IMPLICI
 FOLLOW    = _request(11, Follow,    [NAME, INCARNATION, NUMBER], DEFER,            _answers_follow)
 TRACE     = _request(15, Trace,     [INCARNATION, NUMBER],       SYNC | DEFER,     _any(Traced))
 READ_LOG  = _request(16, ReadLog,   [CURSOR, optional(NUMBER)],  DEFER,            _any(LogPage))
-RECLAIM   = _request(17, Reclaim,   [],                          SYNC | DEFER,     _any(Reclaimed))
+RECLAIM   = _request(17, Reclaim,   [_EXPLAIN],                  SYNC | DEFER,     _any(Reclaimed))
 UNANIMOUS = _request(18, Unanimous, [binary(limits.MAX_BATCH_BYTES)], IMPLICIT,    _NOTED)
 # fmt: on
 
@@ -425,14 +446,14 @@ REPLIES: Final = {
     6: Record(paxos.Noted),
     7: Record(paxos.Found, TOP, optional(OBSERVATION), TOP),
     8: Record(paxos.Page, _page(_entry(KEY, OBSERVATION)), optional(KEY)),
-    9: Record(State, RELEASE, COUNT, COUNT),
+    9: Record(State, RELEASE, COUNT, COUNT, PROBLEM),
     10: Record(paxos.LatestChosen, TOP, optional(CHOSEN)),
     11: Record(Changes, INCARNATION, NUMBER, optional(_page(_entry(KEY, CHOSEN)))),
     12: Record(paxos.Inventory, _page(_entry(NAME, KNOWLEDGE)), optional(PAIR)),
     13: Record(paxos.Fetched, _page(optional(COPY), least=1)),
     14: Record(Traced, INCARNATION, NUMBER, optional(many(PAIR, limits.MAX_VOTE_LOG_PAGE))),
     15: Record(LogPage, _ENTRIES, nested(CURSOR), NUMBER, optional(NUMBER), BOOL),
-    16: Record(Reclaimed, BOOL),
+    16: Record(Reclaimed, BOOL, PROBLEM),
 }
 """The table of replies, by kind."""
 

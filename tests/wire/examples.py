@@ -40,6 +40,7 @@ REQUESTS = [
     (m.Scan(prefix="f", after="foo"), "8305616663666f6f"),
     (m.Scan(prefix="", after="foo", live=True), "84056063666f6ff5"),
     (w.Status(), "8106"),
+    (w.Status(explain=True), "8206f5"),  # from protocol 8 on
     (w.Turn(key="foo"), "820763666f6f"),
     (w.Turn(key="foo", millis=300), "830763666f6f19012c"),  # from protocol 8 on
     (w.Turn(key="foo", urgent=True), "840763666f6f00f5"),
@@ -54,6 +55,7 @@ REQUESTS = [
     (w.ReadLog(cursor=CURSOR, checkpoint=6), "8510020963666f6f06"),
     (w.ReadLog(cursor=CURSOR._replace(after=None), checkpoint=None), "85100209f6f6"),
     (w.Reclaim(), "8111"),
+    (w.Reclaim(explain=True), "8211f5"),  # from protocol 8 on
     (w.Unanimous(entries=b"foo\xff7\xff"), "821246666f6fff37ff"),
 ]
 
@@ -76,6 +78,7 @@ REPLIES = [
     ),
     (m.Page(items=(), after=None), "830880f6"),
     (w.State(release="0.3.0", keys=12, size=4096), "840965302e332e300c191000"),
+    (w.State(release="0.4.0", keys=0, size=0, problem="full"), "850965302e342e3000006466756c6c"),
     (m.LatestChosen(ver=7, proposal=MINE), f"830a0783 {_ME} 034176"),
     (m.LatestChosen(ver=m.NO_TOP, proposal=None), "830a20f6"),
     (
@@ -106,4 +109,5 @@ REPLIES = [
         "860f4083020963666f6f0af6f4",
     ),
     (w.Reclaimed(done=True), "8210f5"),
+    (w.Reclaimed(done=False, problem="full"), "8310f46466756c6c"),
 ]

@@ -122,7 +122,7 @@ requests: st.SearchStrategy[AnyRequest] = (
     | st.builds(Watch, keys, tops)
     | st.builds(Forget, versions)
     | st.builds(Follow, prefixes, ids, versions)
-    | st.just(Status())
+    | st.builds(Status)
     | st.builds(Survey, instances, st.tuples(instances))
     | st.builds(Fetch, st.tuples(instances))
     | st.builds(Drop, instances)
@@ -143,14 +143,14 @@ replies: st.SearchStrategy[AnyReply] = (
     | st.builds(Found, tops, st.none() | votes | proposals, tops)
     | st.builds(LatestChosen, tops, st.none() | proposals)
     | st.builds(Page, st.lists(items, max_size=3).map(tuple), st.none() | keys)
-    | st.builds(State, st.text("abc.-", max_size=20), sizes, sizes)
+    | st.builds(State, st.text("abc.-", max_size=20), sizes, sizes, st.text("abc "))
     | st.builds(
         Inventory,
         st.tuples(st.tuples(keys, versions, st.sampled_from(Knowledge))),
         st.none() | instances,
     )
     | st.builds(Fetched, st.tuples(st.none() | st.builds(Copy, versions, proposals, st.booleans())))
-    | st.builds(Reclaimed, st.booleans())
+    | st.builds(Reclaimed, st.booleans(), st.text("abc "))
     | st.builds(Traced, ids, versions, st.none() | st.tuples(instances))
     | st.builds(LogPage, st.binary(), cursors, st.integers(0, 9), st.just(1), st.booleans())
 )
