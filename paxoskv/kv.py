@@ -664,8 +664,8 @@ class KV:
             prefix: the prefix of the keys; "": all keys.
 
         Returns:
-            ``HOST:PORT`` of each member that was unreachable. Such a member keeps its old versions
-                until this call is repeated.
+            ``HOST:PORT`` of each member that was unreachable, or could not free its space; the log
+                says why. Such a member keeps its old versions until this call is repeated.
         """
         return [*map(str, await compact(self._client, check_prefix(prefix, "prefix")))]
 

@@ -124,11 +124,13 @@ class Handlers:
             case Drop():
                 self.upkeep.has_garbage = True
                 return acceptor.handle(request)
-            case Reclaim():
-                return Reclaimed(self.upkeep.reclaim())
-            case Status():
+            case Reclaim(explain):
+                is_done, problem = self.upkeep.reclaim()
+                return Reclaimed(is_done, problem if explain else "")
+            case Status(explain):
                 count, size = keys.statistics()
-                return State(__version__, count - (keys.get(MEMBERS).top != NO_TOP), size)
+                count -= keys.get(MEMBERS).top != NO_TOP
+                return State(__version__, count, size, self.upkeep.problem() if explain else "")
             case _:
                 assert_never(request)
 

@@ -80,9 +80,14 @@ def show_status(status: ClusterStatus, as_json: bool) -> None:
     for each in status.acceptors:
         if each.unreachable:
             warn(f"{each.address} cannot reach {', '.join(each.unreachable)}; its log says why")
+        if each.disk_problem:
+            warn(f"{each.address} may soon refuse requests: {each.disk_problem}")
+        if "cannot serve now" in each.problem:  # it runs, so starting it would not help
+            warn(f"the disk of {each.address} is full or failing: {each.problem}")
     if as_json or not sys.stdout.isatty():
         for each in status.acceptors:
             fields = asdict(each)
+            del fields["disk_problem"]
             if not each.unreachable:
                 del fields["unreachable"]
             if each.problem:  # its other fields are unknown

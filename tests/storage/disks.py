@@ -238,6 +238,10 @@ class Rows:
     def is_compacting(self) -> bool:
         return self.backlog() is not None
 
+    def shortage(self) -> str | None:
+        self._check()
+        return None
+
     def backlog(self) -> str | None:
         self._check()
         return self._disk.backlog
