@@ -32,6 +32,8 @@ class AcceptorStatus:
         size: its disk usage, in bytes; 0: it runs in memory.
         unreachable: the addresses of members that it cannot reach although they responded to this
             client. Values expire only if some member can reach a quorum.
+        disk_problem: why it may soon refuse requests, such as a full disk; "" if it knows no
+            reason, or runs a release before 0.4.0.
     """
 
     address: str
@@ -42,6 +44,7 @@ class AcceptorStatus:
     keys: int = 0
     size: int = 0
     unreachable: tuple[str, ...] = ()
+    disk_problem: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,12 +98,18 @@ async def cluster_status(
             started = trio.current_time()
             state = None
             while state is None and link.greeting is not None and link in cluster.members():
-                response = await cluster.ask(link, [Status()], link.greeting.epoch.number)
+                epoch = link.greeting.epoch.number
+                response = await cluster.ask(link, [Status(explain=True)], epoch)
                 state = response.last_reply
             if isinstance(state, State):
-                latency = trio.current_time() - started
                 found[link] = AcceptorStatus(
-                    str(link.addresses[0]), _acceptor_id(link), "", latency, *state
+                    str(link.addresses[0]),
+                    _acceptor_id(link),
+                    round_trip=trio.current_time() - started,
+                    release=state.release,
+                    keys=state.keys,
+                    size=state.size,
+                    disk_problem=state.problem,
                 )
 
         asked: set[Link] = set()

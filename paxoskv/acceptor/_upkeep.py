@@ -19,7 +19,7 @@ from ..errors import StoreDamaged, StoreError
 from ..limits import REPAIR_INTERVAL
 from ..storage.keys import Keys
 from ..storage.migration import migrate
-from .failures import Lifetime
+from .failures import Lifetime, Trouble
 
 logger: Final = logging.getLogger(__name__)
 
@@ -37,7 +37,10 @@ MIGRATION_PAUSE: Final = 9.0
 """While clients are active, the migration pauses for this multiple of the time that it worked."""
 
 RECLAIM_TIMEOUT: Final = 60.0
-"""How many seconds space reclamation waits for a checkpoint before it proceeds without one."""
+"""How many seconds space reclamation waits for a checkpoint before it fails."""
+
+FAILURE_TIME: Final = 5.0
+"""For how many seconds a failed reclamation is reported, before a request begins another."""
 
 _POLL: Final = 0.1  # seconds between checks whether a checkpoint or a compaction has ended
 
@@ -55,14 +58,25 @@ class Upkeep:
     def __init__(self, keys: Keys) -> None:
         self.has_garbage = True
         self._keys = keys
-        self._is_running = False
+        self._trouble: Trouble | None = None  # once it runs
         self._reclaiming = trio.Event()  # set while space is to be freed
+        self._failure = ""  # why that has failed the last time
 
-    def reclaim(self) -> bool:
-        """Begin to free the space of dropped versions, and return whether nothing is left to do."""
-        if self.has_garbage and self._is_running:
+    def reclaim(self) -> tuple[bool, str]:
+        """Begin to free the space of dropped versions.
+
+        Returns:
+            Whether the work has ended; and why it has failed or what holds it up, or "".
+        """
+        if self.has_garbage and self._trouble is not None:
             self._reclaiming.set()
-        return not self._reclaiming.is_set()
+        return (False, self.problem()) if self._reclaiming.is_set() else (True, self._failure)
+
+    def problem(self) -> str:
+        """Return what is wrong with the disk, or "": it lacks space, or delays a checkpoint."""
+        if self._keys.rows is None or self._trouble is None:
+            return ""
+        return self._keys.rows.shortage() or self._trouble.not_checkpointing or ""
 
     async def run(self, lifetime: Lifetime, is_busy: Callable[[], bool]) -> None:
         """Work until cancelled, or return if there is no store.
@@ -77,7 +91,7 @@ class Upkeep:
         """
         if self._keys.rows is None:
             return
-        self._is_running = True
+        self._trouble = lifetime.trouble
         while True:
             try:
                 async with trio.open_nursery() as nursery:
@@ -113,21 +127,28 @@ class Upkeep:
     async def _reclaim_on_request(self) -> None:
         while True:
             await self._reclaiming.wait()
-            self.has_garbage = False
-            await self._wait_for_checkpoint()  # the checkpoint deletes the rows
+            self.has_garbage, self._failure = False, ""
             try:
+                await self._wait_for_checkpoint()  # the checkpoint deletes the rows
                 await self._compact()
             except StoreDamaged:
                 raise
             except StoreError as error:
                 logger.warning("cannot free the space of dropped versions: %s", error)
+                self._failure = str(error)
             self._reclaiming = trio.Event()
+            if self._failure:  # not at once, or a client that polls would never see the end
+                with trio.move_on_after(FAILURE_TIME):
+                    await self._reclaiming.wait()
+                self.has_garbage = True
 
     async def _wait_for_checkpoint(self) -> None:
         number = self._keys.next_checkpoint
         with trio.move_on_after(RECLAIM_TIMEOUT):
             while not self._keys.request_checkpoint(number):  # noqa: ASYNC110 - it has no event
                 await trio.sleep(_POLL)
+            return
+        raise StoreError(self.problem() or "no checkpoint came about: the machine is too busy")
 
     async def _compact(self) -> None:
         """Compact the whole store, in steps between which the acceptor can stop."""

@@ -7,6 +7,7 @@ import logging
 import click
 
 from ..errors import Unavailable
+from ..members import compaction
 from ._client import ClientOptions, with_client
 from ._params import PREFIX
 
@@ -20,11 +21,16 @@ def compact(prefix: str, client: ClientOptions) -> None:
     Retains only the latest version of each key that begins with PREFIX, or its tombstone if it is
     deleted. Clients keep working. Progress is printed on standard error.
 
-    Exits with 4 if a member is down. The others are compacted: run it again when all are up.
+    Exits with 4 if a member is down, or cannot free its space, as on a full disk. The others are
+    compacted: run it again when that is repaired.
     """
     logging.basicConfig(format="%(message)s", level=logging.INFO)
-    if missed := client.call(lambda kv: kv.compact(prefix)):
+    missed = client.call(lambda kv: compaction.compact(kv._client, prefix))
+    reasons = [f"{at} has not freed its space ({why})" for at, why in missed.items() if why]
+    remedy = "when that is repaired" if reasons else "when `paxoskv status --all` succeeds"
+    if down := [str(at) for at, why in missed.items() if why is None]:
+        reasons.append(f"old versions may remain on {', '.join(down)}, which did not respond")
+    if reasons:
         raise Unavailable(
-            f"compaction is incomplete: old versions may remain on {', '.join(missed)}, which did "
-            "not respond; run this command again when `paxoskv status --all` succeeds"
+            f"compaction is incomplete: {'; '.join(reasons)}; run this command again {remedy}"
         )

@@ -7,6 +7,7 @@ is not known to be chosen. A tombstone stays, so versions and fencing tokens con
 from __future__ import annotations
 
 import logging
+import math
 from contextlib import suppress
 from functools import partial
 from typing import Final
@@ -19,7 +20,7 @@ from .._base.tasks import map_concurrently
 from ..client.client import Client
 from ..errors import ProtocolError
 from ..paxos.messages import AcceptorId, Copy
-from ..wire.messages import PROTOCOL_7, AnyReply, AnyRequest, Reclaim, Reclaimed, Status
+from ..wire.messages import PROTOCOL_7, PROTOCOL_8, AnyReply, AnyRequest, Reclaim, Reclaimed, Status
 from . import current_epoch
 from ._copier import commit_frames
 from ._participants import EpochOver, ask
@@ -27,13 +28,15 @@ from ._participants import EpochOver, ask
 logger: Final = logging.getLogger(__name__)
 
 _POLL_INTERVAL: Final = 0.1  # seconds between checks of whether a member has freed its space
+_TOO_OLD: Final = "its release reports no problems; if this lasts, check its free disk space"
 
 
-async def compact(client: Client, prefix: str) -> list[Address]:
+async def compact(client: Client, prefix: str) -> dict[Address, str | None]:
     """Compact the keys with a prefix, and wait until the members have freed the space.
 
     Returns:
-        The members that were unreachable, and may still have old versions.
+        The members that may still have old versions on disk, each with the reason why it cannot
+        free their space, or None if it was unreachable.
 
     Raises:
         Unavailable: no quorum responds.
@@ -52,9 +55,10 @@ class _Compaction:
         self._client = client
         self._epoch = client.cluster.epoch
         self._links = dict(client.cluster.links)  # only members that have replied so far
+        self._problems: dict[AcceptorId, str] = {}  # of those that cannot free their space
 
-    async def run(self, prefix: str) -> list[Address]:
-        """Compact the keys with a prefix, and return the members that were unreachable."""
+    async def run(self, prefix: str) -> dict[Address, str | None]:
+        """Compact the keys with a prefix. The result is that of :func:`compact`."""
         after: str | None = ""
         count, progress = 0, ProgressTimer()
         while after is not None:
@@ -71,7 +75,8 @@ class _Compaction:
                 logger.info("compacted %d keys so far, up to %r", count, after)
         logger.info("compacted %d keys; the members free their disk space", count)
         await map_concurrently(self._reclaim, [*self._links])
-        return [at for member, at in self._epoch.all_members.items() if member not in self._links]
+        members = self._epoch.all_members.items()
+        return {at: self._problems.get(id_) for id_, at in members if id_ not in self._links}
 
     async def _drop(self, floors: list[tuple[str, Copy]], member: AcceptorId) -> None:
         for requests in commit_frames(floors):
@@ -79,13 +84,28 @@ class _Compaction:
                 return
 
     async def _reclaim(self, member: AcceptorId) -> None:
-        """Wait until a member has freed its space. A member on protocol 6 frees it later."""
+        """Wait until a member has freed its space, has failed, or was held up for the timeout.
+
+        A member on protocol 6 frees the space later, and one on protocol 7 reports no problems.
+        """
         link = self._links[member]
         if link.protocol < PROTOCOL_7:
             await self._ask(member, Status())  # the handshake may not be complete yet
+        progress, deadline = ProgressTimer(), math.inf
         while member in self._links and link.protocol >= PROTOCOL_7:
-            if await self._ask(member, Reclaim()) != Reclaimed(done=False):
+            reply = await self._ask(member, Reclaim(explain=True))
+            if not isinstance(reply, Reclaimed) or reply == Reclaimed(done=True):
                 return
+            now = trio.current_time()
+            deadline = min(deadline, now + self._client.timeout) if reply.problem else math.inf
+            if reply.done or now >= deadline:
+                del self._links[member]
+                self._problems[member] = reply.problem
+                logger.warning("%s cannot free its disk space: %s", link.reached, reply.problem)
+                return
+            if progress.should_report():
+                why = reply.problem if link.protocol >= PROTOCOL_8 else _TOO_OLD
+                logger.info("waiting for %s: %s", link.reached, why or "it is still at work")
             await trio.sleep(_POLL_INTERVAL)
 
     async def _ask(self, member: AcceptorId, *requests: AnyRequest) -> AnyReply | None:

@@ -19,7 +19,7 @@ import trio
 from ..acceptor.host import Host
 from ..client.client import Client
 from ..errors import StoreError
-from ..limits import MAX_VERSION, MIB
+from ..limits import MAX_VERSION, MIN_FREE_BYTES
 from ..links.cluster import Cluster
 from ..paxos.messages import AcceptorId
 from ..paxos.requests import READ
@@ -30,10 +30,6 @@ PROBE_INTERVAL: Final = 1.0
 
 PROBE_TIMEOUT: Final = 3.0
 """How many seconds a member, or the disk, counts as working after it last answered."""
-
-MIN_FREE_BYTES: Final = 16 * MIB
-"""With less, a disk counts as full. The journal has its space reserved, so the acceptor may still
-serve for a while; but its next checkpoint will probably fail, and so would a restart."""
 
 _PROBE: Final = READ, "is anybody there?", MAX_VERSION  # nobody ever writes it
 

@@ -46,6 +46,7 @@ from ..limits import (
     MAX_OPEN_TABLES,
     MAX_WRITE_BUFFERS,
     MIB,
+    MIN_FREE_BYTES,
     TABLE_BYTES,
     TABLE_SYNC_BYTES,
     WRITE_BUFFER_BYTES,
@@ -112,6 +113,9 @@ class Rows(Protocol):
 
     def is_compacting(self) -> bool:
         """Return whether so many tables await compaction that optional flushes should wait."""
+
+    def shortage(self) -> str | None:
+        """Return how the disk lacks space: it is full, or compaction fails. None: it has room."""
 
     def rows(
         self, start: bytes, end: bytes | None = None, *, backwards: bool = False
@@ -253,6 +257,16 @@ class Database:
             return f"{waiting}, which {shortage}"
         return f"{waiting}: the machine or its disk is too busy"
 
+    def shortage(self) -> str | None:
+        """Return how the disk lacks space: it is full, or compaction fails. None: it has room."""
+        free = self._free_bytes()
+        if free is not None and free < MIN_FREE_BYTES:
+            return f"its disk is full: it needs free space, and has {free // MIB} MiB"
+        is_failing = self._failures() and self._is_compaction_due()
+        if is_failing and (shortage := self._compaction_shortage()):
+            return f"compaction {shortage}"
+        return None
+
     def _compaction_shortage(self) -> str | None:
         """Return how much room compaction needs, or None if it certainly has that."""
         free = self._free_bytes()
@@ -309,8 +323,12 @@ class Database:
         with _translate_errors(self._path):
             firsts = sorted(table["start_key"] for table in self._rocks.live_files())
             end = next(iter([name for name in firsts if name > start][_COMPACTED_TABLES:]), None)
-            self._rocks.compact_range(start, end, options)
-            self._rocks.write(WriteBatch(raw_mode=True))  # raises if the compaction has failed
+            # Measure the room first: the output of a failed compaction fills the disk for a while.
+            failures, shortage = self._failures(), self._compaction_shortage()
+            self._rocks.compact_range(start, end, options)  # which reports no error
+            self._rocks.write(WriteBatch(raw_mode=True))  # raises after a fatal one
+        if self._failures() > failures:
+            raise StoreError(f"compaction {shortage or f'has failed; {self._path}/LOG says why'}")
         return end
 
     def size(self) -> int:

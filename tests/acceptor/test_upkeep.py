@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -14,11 +15,15 @@ from paxoskv._base.identity import Address
 from paxoskv._base.tasks import map_concurrently
 from paxoskv.acceptor import _upkeep
 from paxoskv.acceptor.failures import Lifetime, Trouble
+from paxoskv.errors import StoreError
 from paxoskv.limits import KIB, MIB
+from paxoskv.status import cluster_status
 from paxoskv.storage import journal
 from paxoskv.storage.directory import init_cluster
 from paxoskv.storage.keys import Keys
+from paxoskv.wire import greeting
 
+from ..cli.shell import command
 from ..storage.format5 import unpack
 from ..storage.format5.make import SMALL_JOURNAL
 from ..storage.test_keys import new_rows
@@ -114,3 +119,56 @@ async def test_when_compact_returns_the_space_of_deleted_values_is_free(director
             await map_concurrently(kv.delete, some)
             assert await kv.compact("jobs/") == []
             assert size_of(directory) < before - 0.9 * MIB
+
+
+async def run_command(addresses: list[str], *args: str):
+    return await trio.to_thread.run_sync(partial(command, *args, cluster=addresses))
+
+
+async def test_compact_names_a_member_whose_compaction_fails_and_can_be_repeated(
+    directory: Path, opened: list[Keys], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail(_: bytes) -> None:
+        raise StoreError("no\nroom" + 500 * ".")
+
+    monkeypatch.setattr(_upkeep, "FAILURE_TIME", 60)
+    async with served([directory]) as addresses, open_kv(addresses, timeout=60) as kv:
+        with monkeypatch.context() as broken:
+            broken.setattr(opened[-1].rows, "compact", fail)
+            assert await kv.compact() == addresses
+            done = await run_command(addresses, "compact", "--timeout", "60")
+        assert done.code == 4
+        assert f"{addresses[0]} has not freed its space (no?room..." in done.error
+        await map_concurrently(partial(kv.put, "key"), [1, 2])
+        assert await kv.compact() == []
+
+
+async def test_a_failed_reclamation_is_reported_for_a_while_and_then_begun_again(
+    autojump_clock: MockClock,
+) -> None:
+    keys = Keys(new_rows())
+    keys.mark_changed("key", keys.get("key"))  # and nobody writes the checkpoint
+    upkeep = _upkeep.Upkeep(keys)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(upkeep.run, Lifetime(Trouble()), lambda: False)
+        await trio.sleep(1)
+        assert upkeep.reclaim() == (False, "")
+        await trio.sleep(_upkeep.RECLAIM_TIMEOUT + 1)
+        assert upkeep.reclaim() == (True, "no checkpoint came about: the machine is too busy")
+        await trio.sleep(_upkeep.FAILURE_TIME)
+        assert upkeep.reclaim() == (False, "")
+        nursery.cancel_scope.cancel()
+
+
+async def test_status_warns_of_a_full_disk_but_not_in_protocol_7(
+    directory: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("shutil.disk_usage", lambda _: (100 * MIB, 97 * MIB, 3 * MIB))
+    async with served([directory]) as addresses:
+        done = await run_command(addresses, "status", "--all", "--timeout", "60")
+        assert done.code == 0
+        assert f"{addresses[0]} may soon refuse requests: its disk is full" in done.error
+        assert b"disk" not in done.output
+        monkeypatch.setattr(greeting, "HIGHEST", 7)
+        (status,) = (await cluster_status(addresses, 60)).acceptors
+        assert (status.problem, status.disk_problem) == ("", "")

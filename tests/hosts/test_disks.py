@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import mmap
 import os
+import re
 import subprocess
 import time
 from contextlib import closing, suppress
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -51,6 +53,16 @@ async def until_served(kv: KV) -> None:
             with suppress(Unavailable):
                 await kv.put("served", True)
                 return
+
+
+def add_tables(store: Path, count: int) -> None:
+    """Give a store new tables, whose compaction must rewrite all its large rows."""
+    with closing(Database.open(store)) as database:
+        database._rocks.set_options({"disable_auto_compactions": "true"})
+        first, *_, last = (row for row in database.rows(b"") if len(row[1]) >= len(LARGE))
+        for _ in range(count):
+            database.write([first, last])
+            database.flush()
 
 
 @pytest.mark.parametrize("kind", ON_DEVICES)
@@ -130,16 +142,40 @@ async def test_r12_too_little_room_for_compaction_is_explained_and_waited_out(
         await eventually(lambda: "serves again" in member.log())
 
 
+@pytest.mark.parametrize("tables", [0, COMPACTION_TRIGGER], ids=["on request", "automatic"])
+async def test_compact_and_status_name_a_member_without_room_for_compaction(
+    tables: int, tmp_path: Path, security: Security
+) -> None:
+    async with member_on("tmpfs", tmp_path, security) as (member, volume), member.client() as kv:
+        options = "--cluster", member.address, "--timeout", "3", *security.options()
+        command = partial(trio.run_process, capture_stdout=True, capture_stderr=True, check=False)
+        acceptor = await member.start()
+        for number in range(60):
+            await kv.put(f"key {number}", LARGE)
+        assert await kv.compact() == []
+        assert await acceptor.end() == 0
+        add_tables(member.directory / "store", tables)
+        volume.fill(leave=12 * MIB)
+        await member.start()
+        await kv.put("key 30", 0)
+        with trio.fail_after(30):
+            done = await command([*PAXOSKV, "compact", *options])
+        assert done.returncode == 4
+        assert re.search(rf"{member.address} has not freed .*disk is .*full", done.stderr.decode())
+        done = await command([*PAXOSKV, "status", "--all", *options])
+        assert f"{member.address} may soon refuse requests: its disk is full" in str(done.stderr)
+        volume.make_room()
+        with trio.fail_after(60):
+            while await kv.compact():  # noqa: ASYNC110 - RocksDB looks for new space now and then
+                await trio.sleep(1)
+
+
 def test_a_compaction_that_cannot_fit_leaves_a_reopened_store_its_room(tmp_path: Path) -> None:
     volume = Volume(tmp_path, "tmpfs")
     store = volume.path / "store"
     try:
         Database.create(store, [(b"%d" % number, LARGE) for number in range(60)])
-        with closing(Database.open(store)) as database:
-            database._rocks.set_options({"disable_auto_compactions": "true"})
-            for _ in range(COMPACTION_TRIGGER):
-                database.write([(b"30", b"")])
-                database.flush()
+        add_tables(store, COMPACTION_TRIGGER)
         volume.fill(leave=10 * MIB)
         with closing(Database.open(store)) as database:
             for _ in range(8):  # a failed compaction keeps the disk full for a second

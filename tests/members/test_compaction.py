@@ -71,7 +71,7 @@ async def test_members_of_protocol_6_are_compacted_too(autojump_clock, monkeypat
         await write(kv, ["key"])
         assert await kv.compact() == []
         assert kept(nodes["c"], "key") == [2]
-        assert [RECLAIM] not in nodes["c"].requests
+        assert not [each for each in nodes["c"].requests if each[0] == RECLAIM]
 
 
 async def test_r13_members_that_join_meanwhile_are_compacted_too(autojump_clock, monkeypatch):
@@ -119,3 +119,30 @@ def test_the_command_fails_until_every_member_has_taken_part(paxoskv_cluster):
         assert len(kv.history("a")) == 1, "the others are compacted"
     paxoskv_cluster.start(2)
     assert command("compact", "--timeout", "60", cluster=addresses).code == 0
+
+
+@pytest.mark.parametrize(("protocol", "why"), [(8, "still at work"), (7, "check its free disk")])
+async def test_a_slow_member_is_named_and_waited_for(
+    protocol, why, autojump_clock, monkeypatch, caplog
+):
+    monkeypatch.setattr(greeting, "HIGHEST", protocol)
+    caplog.set_level("INFO")
+    async with lettered_cluster() as nodes, open_kv(at("abc")) as kv:
+        upkeep = nodes["c"].host._state.handlers.upkeep
+        monkeypatch.setattr(upkeep, "reclaim", lambda: (trio.current_time() > 30, ""))
+        assert await kv.compact() == []
+    waits = {each for each in caplog.messages if each.startswith("waiting for")}
+    assert [("c:1" in each, why in each) for each in waits] == [(True, True)]
+
+
+@pytest.mark.parametrize(("seconds", "missed"), [(9, ""), (1000, "c")])
+async def test_a_member_that_is_held_up_for_the_timeout_is_named_with_the_reason(
+    seconds, missed, autojump_clock, monkeypatch, caplog
+):
+    def reclaim():
+        return (True, "") if trio.current_time() > seconds else (False, "no room")
+
+    async with lettered_cluster() as nodes, open_kv(at("abc"), timeout=10) as kv:
+        monkeypatch.setattr(nodes["c"].host._state.handlers.upkeep, "reclaim", reclaim)
+        assert await kv.compact() == at(missed)
+    assert ("c:1 cannot free its disk space: no room" in caplog.text) == bool(missed)

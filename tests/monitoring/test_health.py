@@ -18,7 +18,8 @@ from bench.harness.certificates import DAY, certify, make_ca
 from paxoskv._base.identity import Epoch
 from paxoskv.acceptor.host import Host
 from paxoskv.jobs.background import Background
-from paxoskv.monitoring._health import MIN_FREE_BYTES, Health
+from paxoskv.limits import MIN_FREE_BYTES
+from paxoskv.monitoring._health import Health
 from paxoskv.storage import journal
 from paxoskv.wire.tls import Certificates
 
