@@ -125,6 +125,12 @@ class Rows(Protocol):
         Only names below ``end`` are read, so rows that were deleted beyond it cost no time.
         """
 
+    def scrub(self, start: bytes) -> Iterator[Row]:
+        """Yield the rows from ``start`` as the disk has them, whatever is cached.
+
+        A pass begins at ``b""``, and may be continued by further calls.
+        """
+
     def compact(self, start: bytes) -> bytes | None:
         """Free the space of overwritten and deleted rows in the next part of the store.
 
@@ -144,8 +150,13 @@ class Rows(Protocol):
 class Database:
     """A RocksDB as a store of :class:`Rows`."""
 
-    def __init__(self, path: Path, options: Options) -> None:
+    def __init__(self, path: Path, *, is_new: bool = False) -> None:
         self._path = path
+        self._cache = Cache(MAX_CACHE_BYTES)
+        self._unscrubbed: list[tuple[bytes, str]] = []  # tables: first name and file, last first
+        options = _options(self._cache)
+        options.create_if_missing(is_new)
+        options.set_error_if_exists(is_new)
         # Without explicit options, the column family keeps some of its previous ones.
         self._rocks = Rdict(str(path), options, {"default": options})
         without_log = WriteOptions()
@@ -159,11 +170,8 @@ class Database:
         Raises:
             StoreError: the store cannot be created. The caller may remove the partial store.
         """
-        options = _options()
-        options.create_if_missing(True)
-        options.set_error_if_exists(True)
         with _translate_errors(path):
-            database = cls(path, options)
+            database = cls(path, is_new=True)
             try:
                 database.write(rows)
                 database.flush()
@@ -187,7 +195,7 @@ class Database:
                     f"{path} has no store any more, and its acceptor has forgotten its promises; "
                     "leave it stopped: the others go on without it"
                 )
-            database = cls(path, _options())
+            database = cls(path)
         try:
             database._wait_for_risky_compaction()
         except BaseException:
@@ -299,9 +307,39 @@ class Database:
         self, start: bytes, end: bytes | None = None, *, backwards: bool = False
     ) -> Iterator[Row]:
         """Yield a snapshot of the rows below ``end``, forwards or backwards from ``start``."""
+        return self._iterate(ReadOptions(), start, end, backwards=backwards)
+
+    def scrub(self, start: bytes) -> Iterator[Row]:
+        """Yield the rows from ``start`` as the disk has them, whatever is cached.
+
+        RocksDB verifies only the blocks that it lacks in its cache, so a pass begins by emptying
+        that. The kernel's copy of a table is dropped only when the pass reaches it, which spares
+        clients a store that is all cold.
+        """
+        if not start:
+            self._cache.set_capacity(0)
+            self._cache.set_capacity(MAX_CACHE_BYTES)
+            with _translate_errors(self._path):
+                tables = [(each["start_key"], each["name"]) for each in self._rocks.live_files()]
+            self._unscrubbed = sorted(tables, reverse=True)
+        while True:
+            while self._unscrubbed and self._unscrubbed[-1][0] <= start:
+                _, file = self._unscrubbed.pop()
+                _drop_cached_pages(self._path / Path(file).name)
+            end = self._unscrubbed[-1][0] if self._unscrubbed else None
+            options = ReadOptions()
+            options.fill_cache(False)  # type: ignore[call-arg]  # wrong stubs
+            yield from self._iterate(options, start, end)
+            if end is None:
+                return
+            start = end
+
+    def _iterate(
+        self, options: ReadOptions, start: bytes, end: bytes | None, *, backwards: bool = False
+    ) -> Iterator[Row]:
         found: Any = None
-        options = ReadOptions()
         if end is not None:
+            # rocksdict keeps only a pointer into `end`, so this frame must outlive the iterator.
             options.set_iterate_upper_bound(end)
         try:
             with _translate_errors(self._path):
@@ -342,10 +380,9 @@ class Database:
             self._rocks.close()
 
 
-def _options() -> Options:
+def _options(blocks: Cache) -> Options:
     """Return the options with which a store is opened."""
     options = Options(raw_mode=True)
-    options.create_if_missing(False)
     _start_compaction_thread()
     options.set_level_zero_slowdown_writes_trigger(_NEVER)
     options.set_level_zero_stop_writes_trigger(_NEVER)
@@ -376,7 +413,7 @@ def _options() -> Options:
     options.set_stats_dump_period_sec(0)
     options.set_stats_persist_period_sec(0)
     tables = BlockBasedOptions()
-    tables.set_block_cache(Cache(MAX_CACHE_BYTES))
+    tables.set_block_cache(blocks)
     tables.set_cache_index_and_filter_blocks(True)
     tables.set_bloom_filter(BLOOM_BITS, False)
     tables.set_pin_l0_filter_and_index_blocks_in_cache(True)
@@ -406,6 +443,13 @@ def _start_compaction_thread() -> None:
         starter = Thread(target=start)
         starter.start()
         starter.join()
+
+
+def _drop_cached_pages(table: Path) -> None:
+    """Make the kernel read a table from the disk again, where that is possible."""
+    if platform == "linux":
+        with suppress(OSError), table.open("rb") as file:  # compaction may have deleted it
+            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
 
 def _size(path: Path) -> int:

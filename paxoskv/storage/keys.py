@@ -187,7 +187,7 @@ class Keys:
 
     def read_rows(self, start: bytes, most: int, most_bytes: int) -> bytes:
         """Read some rows, which verifies their checksums. Return the next name, or b"" if none."""
-        for name, data in () if self.rows is None else self.rows.rows(start):
+        for name, data in () if self.rows is None else self.rows.scrub(start):
             if most <= 0 or most_bytes <= 0:
                 return name
             most, most_bytes = most - 1, most_bytes - len(data)

@@ -16,6 +16,7 @@ import trio
 
 from bench.harness.cluster import PAXOSKV, free_addresses, start_acceptor
 from paxoskv import KV, Entry, Unavailable
+from paxoskv.errors import StoreDamaged
 from paxoskv.limits import COMPACTION_TRIGGER, MIB
 from paxoskv.storage._rocks import Database
 
@@ -240,6 +241,20 @@ async def test_a_block_that_stays_unreadable_ends_the_acceptor(
         with trio.fail_after(30):
             assert await acceptor.process.wait() == 6
         assert f"{table.name} cannot be read: Input/output error; its disk" in member.log()
+
+
+def test_scrubbing_finds_damage_behind_the_page_cache(tmp_path: Path) -> None:
+    marker, volume = os.urandom(32), Volume(tmp_path, "ext4")
+    try:
+        Database.create(volume.path / "store", [(b"a", LARGE), (b"b", LARGE + marker + LARGE)])
+        with closing(Database.open(volume.path / "store")) as database:
+            assert len([*database.scrub(b"")]) == 2
+            with volume.image.open("r+b") as file, mmap.mmap(file.fileno(), 0) as image:
+                image[image.find(marker)] ^= 1
+            with pytest.raises(StoreDamaged):
+                [*database.scrub(b"")]
+    finally:
+        volume.unmount()
 
 
 async def test_join_and_serve_take_a_volume_of_another_owner(

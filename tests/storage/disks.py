@@ -254,6 +254,9 @@ class Rows:
         names = [*self._rows.irange(first, last, reverse=backwards)]
         yield from [(name, self._rows[name]) for name in names if end is None or name < end]
 
+    def scrub(self, start: bytes) -> Iterator[tuple[bytes, bytes]]:
+        return self.rows(start)
+
     def compact(self, start: bytes) -> bytes | None:
         self._check()
         return None if start else b"s"  # two steps

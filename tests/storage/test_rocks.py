@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import itertools
 import os
 import re
 import shutil
@@ -148,6 +149,23 @@ def test_damage_is_noticed_when_it_is_read(path: Path) -> None:
     with pytest.raises(StoreDamaged):
         [*database.rows(b"")]
     database.close()
+
+
+def test_scrubbing_yields_each_row_once_and_finds_damage_behind_the_cache(
+    database: Database, path: Path
+) -> None:
+    for first in 50, 0, 75:  # tables that overlap
+        database.write((b"row %03d" % n, bytes(5000)) for n in range(first, first + 100))
+        database.flush()
+    rows = [*database.rows(b"")]  # which caches every block
+    assert [*itertools.islice(database.scrub(b""), 60), *database.scrub(rows[60][0])] == rows
+    assert [*database.rows(b"")] == rows
+    with max(path.glob("*.sst")).open("r+b") as table:
+        table.seek(250_000)
+        table.write(b"damage")
+    assert [*database.rows(b"")] == rows
+    with pytest.raises(StoreDamaged):
+        [*database.scrub(b"")]
 
 
 def _is_refused_on_a_full_disk(database: Database, path: Path) -> bool:
