@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import socket
 from collections import deque
+from collections.abc import Iterable
+from itertools import zip_longest
 from typing import Final
 
 import trio
@@ -51,7 +53,7 @@ class Dialer:
         ranks = {each: rank for rank, each in enumerate(self._history, start=1)}
         if self._confirmed is not None:
             ranks[self._confirmed] = -1
-        ordered = sorted(endpoints, key=lambda each: ranks.get((address.port, each), 0))
+        ordered = sorted(_alternate(endpoints), key=lambda each: ranks.get((address.port, each), 0))
         stream, endpoint = await _connect(ordered, address.port)
         self._confirmed = None
         self._history.append((address.port, endpoint))
@@ -60,6 +62,14 @@ class Dialer:
     def confirm(self) -> None:
         """Record that the latest connection has led to the right acceptor."""
         self._confirmed = self._history[-1] if self._history else None
+
+
+def _alternate(endpoints: Iterable[Endpoint]) -> list[Endpoint]:
+    """Interleave the address families, so that a silent one cannot use up the time (RFC 8305)."""
+    families: dict[int, list[Endpoint]] = {}
+    for each in endpoints:
+        families.setdefault(each[0], []).append(each)
+    return [each for row in zip_longest(*families.values()) for each in row if each is not None]
 
 
 # `trio.open_tcp_stream` races addresses in the same way, but cannot be used here. It resolves the

@@ -144,6 +144,18 @@ async def test_a_silent_address_hardly_delays_the_next_one(
     assert reached == [f"127.0.0.2:{silent.port}"]
 
 
+async def test_many_silent_addresses_of_one_family_do_not_hide_the_other(
+    names: Names, silent: Address
+) -> None:
+    try:
+        server = socket.create_server(("::1", silent.port), family=socket.AF_INET6)
+    except OSError:
+        pytest.skip("this machine has no IPv6")
+    names.known["both"] = [LOCAL] * 9 + ["::1"]
+    with server, await dial(Address("both", silent.port)) as stream:
+        assert "::1" in stream.peer
+
+
 async def test_a_look_up_is_never_cancelled_and_serves_the_next_attempt(
     names: Names, port: int, mock_clock: MockClock
 ) -> None:
