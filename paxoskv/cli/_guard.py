@@ -4,6 +4,9 @@ The guard starts the command, and kills it and all its descendants before any ot
 acquire the lock: when no lease renewal is reported in time, or when the process that holds the lock
 is gone. So the command ends in time even if that process is killed or stopped. If the guard itself
 is killed, the holder kills the command.
+
+Only on Linux can the guard adopt orphans. Elsewhere they cease to be its descendants when their
+parent exits, so it notes all descendants before it sends a signal.
 """
 
 from __future__ import annotations
@@ -17,7 +20,7 @@ import struct
 import subprocess
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, Final, NamedTuple, NoReturn
@@ -38,6 +41,7 @@ _COMMAND_SIGNALS: Final = (
 _PR_SET_PDEATHSIG: Final = 1
 _PR_SET_CHILD_SUBREAPER: Final = 36
 _THREADS_FIELD: Final = 15  # num_threads in /proc/PID/stat, counted from the field after ppid
+_START_FIELD: Final = 17  # starttime, likewise
 
 
 class Instruction(NamedTuple):
@@ -57,6 +61,13 @@ class Instruction(NamedTuple):
 
 
 _INSTRUCTION: Final = struct.Struct(">QddB")
+
+
+class _Process(NamedTuple):
+    """A process. Its time of start tells it from a later one with the same id."""
+
+    id: int
+    started: str
 
 
 class Guard:
@@ -131,6 +142,7 @@ def _supervise(holder: socket.socket, command: tuple[str, ...]) -> None:
     terminating = False  # whether SIGTERM was sent, and the lease was not renewed since
     expired = False  # whether that ever happened
     signalled = False  # whether a signal was forwarded
+    family: set[_Process] = set()  # the descendants at the latest signal
     while True:
         due = (instruction.kill_at if terminating else instruction.terminate_at) - leases.now()
         sources: list[Any] = [holder, wakeup_reader]
@@ -139,7 +151,7 @@ def _supervise(holder: socket.socket, command: tuple[str, ...]) -> None:
             os.read(wakeup_reader, 4096)
             if (code := _reap(child)) is not None:
                 if expired or signalled or code < 0:  # a shell may exit before its children
-                    _kill_all()
+                    _kill_all(family)
                 holder.send(bytes([code if code >= 0 else 128 - code, expired]))  # as in a shell
                 return
         if holder in ready:
@@ -151,15 +163,16 @@ def _supervise(holder: socket.socket, command: tuple[str, ...]) -> None:
                 child = child or _start(command, instruction.token, ignored)
                 terminating = terminating and leases.now() >= instruction.terminate_at
                 if instruction.signal:
-                    signalled = True
+                    signalled, family = True, _descendants(family)
                     if instruction.signal != signal.SIGINT or not interrupts.came_from_terminal():
                         _send_signal(child, instruction.signal)
         if not terminating and leases.now() >= instruction.terminate_at:
             terminating = expired = True
+            family = _descendants(family)
             _send_signal(child, signal.SIGTERM)
         if leases.now() >= instruction.kill_at:
             break
-    _kill_all()
+    _kill_all(family)
     holder.send(bytes([128 + signal.SIGKILL, True]))
 
 
@@ -229,42 +242,46 @@ def _reap(child: int) -> int | None:
     return found
 
 
-def _kill_all() -> None:
-    """Kill all descendants of this process, and wait until they are dead."""
-    while descendants := _descendants(os.getpid()):
-        for process in descendants:
-            _send_signal(process, signal.SIGKILL)
+def _kill_all(family: Collection[_Process] = ()) -> None:
+    """Kill all that :func:`_descendants` finds, and wait until they are dead."""
+    while family := _descendants(family):
+        for process in family:
+            _send_signal(process.id, signal.SIGKILL)
         time.sleep(_KILL_POLL_INTERVAL)
         _reap(0)
 
 
-def _descendants(process: int) -> set[int]:
-    """Return the live descendants of a process."""
+def _descendants(known: Collection[_Process]) -> set[_Process]:
+    """Return the live descendants of this process, with those known from before and theirs."""
     parents = {each: parent for each, alive, parent in _processes() if alive}
-    found = {process}
-    while more := {each for each, parent in parents.items() if parent in found} - found:
+    found = parents.keys() & known
+    while True:
+        ids = {os.getpid(), *(each.id for each in found)}
+        more = {each for each, parent in parents.items() if parent in ids} - found
+        if not more:
+            return found
         found |= more
-    return found - {process}
 
 
-def _processes() -> Iterator[tuple[int, bool, int]]:
-    """Yield the id of every process, whether it is alive, and the id of its parent."""
+def _processes() -> Iterator[tuple[_Process, bool, int]]:
+    """Yield every process, whether it is alive, and the id of its parent."""
     if sys.platform != "linux":
-        command = ["/bin/ps", "-A", "-o", "pid=,state=,ppid="]
+        command = ["/bin/ps", "-A", "-o", "pid=,state=,ppid=,lstart="]
         ps = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)  # noqa: S603
         output, _ = ps.communicate()
         for line in output.splitlines():
-            process, state, parent = line.split()
+            process, state, parent, started = line.split(maxsplit=3)
             if int(process) != ps.pid:  # or there would always be one more to kill
-                yield int(process), not state.startswith(("Z", "X")), int(parent)
+                yield _Process(int(process), started), not state.startswith(("Z", "X")), int(parent)
         return
     for file in Path("/proc").glob("[0-9]*/stat"):
         with suppress(OSError):  # the process has just exited
             _, _, after_name = file.read_text(errors="replace").rpartition(")")
             state, parent, *rest = after_name.split()
+            found = _Process(int(file.parent.name), rest[_START_FIELD])
             threads = int(rest[_THREADS_FIELD])
             # The state is that of the main thread, which may have exited before the others.
-            yield int(file.parent.name), state not in "ZX" or threads > 1, int(parent)
+            yield found, state not in "ZX" or threads > 1, int(parent)
 
 
 def _send_signal(process: int, number: int) -> None:
