@@ -71,6 +71,7 @@ class Host:
         on_enter: callbacks to run after the acceptor has entered a new epoch.
         unreachable: returns the ids of the unreachable members, for the acceptor's greeting.
         own_client: the id of the client that the acceptor uses for catch-up.
+        is_caught_up: returns whether catch-up has learned all that the acceptor may have missed.
         is_busy: whether other clients have been active recently.
 
     Raises:
@@ -85,6 +86,7 @@ class Host:
         self.on_enter: dict[Callable[[], object], None] = {}
         self.unreachable: Callable[[], list[bytes]] = list
         self.own_client = b""
+        self.is_caught_up: Callable[[], bool] = lambda: False
         self.is_busy = False
         self._recent_requests = 0  # since `is_busy` was last updated
         self._storage = storage

@@ -57,6 +57,7 @@ async def catch_up(host: Host, client: Client, rng: Random) -> None:
     """
     host.own_client = client.cluster.me
     job = CatchUp(host, client)
+    host.is_caught_up = job.is_done
     async with trio.open_nursery() as nursery:
         for step, what in (job.detect_absence, "probe the members"), (job.learn, "catch up"):
             nursery.start_soon(repeat, step, CATCH_UP_CHECK_INTERVAL, what, logger, rng)
@@ -99,6 +100,11 @@ class CatchUp:
         """Whether the acceptor is a member of a stable epoch. A reconfiguration copies the keys."""
         membership = self._host.membership
         return membership.is_member and not membership.epoch.coming
+
+    def is_done(self) -> bool:
+        """Return whether a pass has ended since the acceptor last had a reason to begin one."""
+        is_pending = self.due < math.inf or self._host.acceptor.missed_unknown
+        return not is_pending and (self._is_routine or not self._in_pass)
 
     async def detect_absence(self) -> None:
         """Make a pass due whenever the acceptor was suspended or cut off, until cancelled.

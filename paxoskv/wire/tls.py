@@ -95,6 +95,10 @@ class Certificates:
         """Return when the certificates in use expire: see :meth:`.Credentials.expiry`."""
         return self._credentials.expiry()
 
+    def expires_soon(self) -> dict[str, bool]:
+        """Return which files are due for renewal: see :meth:`.Credentials.expires_soon`."""
+        return self._credentials.expires_soon()
+
     def warn_of_expiry(self, *, repeat_after: float = 0.0) -> None:
         """Log a warning for each certificate that has expired or expires soon.
 
