@@ -7,6 +7,7 @@ Read this module first, then:
 
 - :mod:`._health`: whether the acceptor is ready
 - :mod:`._metrics`: its metrics
+- :mod:`.exposition`: the page of metrics, which other servers share
 - :mod:`._http`: how the pages are served
 """
 
@@ -25,6 +26,7 @@ from ..wire.tls import Certificates
 from ._health import Health
 from ._http import serve_pages as serve_pages
 from ._metrics import Metrics
+from .exposition import Exposition
 
 
 class Monitor:
@@ -43,7 +45,7 @@ class Monitor:
         self, server: Server, directory: Path | None, certificates: Certificates | None
     ) -> None:
         self._health = Health(server.host, directory, certificates)
-        self._metrics = Metrics(server, self._health, certificates)
+        self._metrics = Exposition(Metrics(server, self._health, certificates))
         self.probe = self._health.probe
 
     async def serve(self, listeners: Sequence[trio.SocketListener]) -> NoReturn:

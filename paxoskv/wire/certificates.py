@@ -74,8 +74,16 @@ class Credentials:
 
     def expiry(self) -> dict[str, float]:
         """Return the earliest expiry in the files "ca" and "cert", as Unix times."""
+        return {name: min(each.end for each in found) for name, found in self._by_option()}
+
+    def expires_soon(self) -> dict[str, bool]:
+        """Return whether the files "ca" and "cert" have a certificate that is due for renewal."""
+        now, files = time.time(), self._by_option()
+        return {name: any(each.expires_soon(now) for each in found) for name, found in files}
+
+    def _by_option(self) -> list[tuple[str, list[Validity]]]:
         files = {"ca": self._validities[self._ca], "cert": self._validities[self._cert]}
-        return {name: min(each.end for each in found) for name, found in files.items() if found}
+        return [(name, found) for name, found in files.items() if found]
 
     def warnings(self) -> list[str]:
         """Return a warning for each file with a certificate that has expired or soon will."""

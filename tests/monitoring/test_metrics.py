@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import sys
 from pathlib import Path
 from random import Random
 
@@ -11,9 +12,12 @@ import trio
 from trio.testing import MockClock
 
 from bench.harness.certificates import certify, make_ca
+from paxoskv.jobs._learner import Learner
 from paxoskv.jobs.background import Background
+from paxoskv.limits import CATCH_UP_INTERVAL
 from paxoskv.monitoring._health import Health
 from paxoskv.monitoring._metrics import Metrics
+from paxoskv.monitoring.exposition import Exposition
 from paxoskv.paxos.messages import FAST, Accept
 from paxoskv.server.server import Server
 from paxoskv.storage import journal
@@ -31,7 +35,8 @@ DOCS = Path(__file__).parents[2] / "docs"
 
 
 def scrape(server: Server, directory: Path | None = None, tls: Certificates | None = None) -> Page:
-    return Page(200, Metrics(server, Health(server.host, directory), tls).page().body.decode())
+    metrics = Metrics(server, Health(server.host, directory), tls)
+    return Page(200, Exposition(metrics).page().body.decode())
 
 
 async def test_requests_and_syncs_are_counted(
@@ -101,13 +106,59 @@ async def test_background_failures_are_counted_by_task(autojump_clock: MockClock
         nursery.cancel_scope.cancel()
 
 
+async def test_a_member_is_caught_up_only_once_it_has_learned_what_it_missed(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def learn_slowly(self: Learner, page: object) -> int:
+        await trio.sleep(20)
+        return await learn_page(self, page)
+
+    async def caught_up_after(seconds: float) -> float:
+        await trio.sleep(seconds)
+        return scrape(Server(me.host)).samples["caught_up"]
+
+    learn_page = Learner.learn_page
+    monkeypatch.setattr(Learner, "learn_page", learn_slowly)
+    async with network() as (me, *others), trio.open_nursery() as nursery:
+        assert await caught_up_after(0) == 0
+        nursery.start_soon(Background(me.host, rng=Random(1)).run)
+        assert [await caught_up_after(15) for _ in range(2)] == [0, 1]
+        for each in others:
+            each.stop()
+        assert await caught_up_after(15) == 0
+        for each in others:
+            each.start()
+        assert [await caught_up_after(seconds) for seconds in (15, 60)] == [0, 1]
+        routine = [await caught_up_after(15) for _ in range(int(CATCH_UP_INTERVAL) // 15 + 2)]
+        assert all(routine)
+        nursery.cancel_scope.cancel()
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="they are read from /proc")
+async def test_the_process_has_its_metrics_under_both_names() -> None:
+    lines = Exposition().page().body.decode().splitlines()
+    names = {line.split()[0] for line in lines}
+    assert {"process_start_time_seconds", "paxoskv_process_start_time_seconds"} <= names
+
+
+@needs_openssl
+@pytest.mark.parametrize(("days", "soon"), [((-0.5, 0.5), 0), ((-0.95, 0.05), 1), ((-350, 15), 1)])
+async def test_a_certificate_expires_soon_relative_to_its_lifetime(
+    days: tuple[float, float], soon: int, tmp_path: Path
+) -> None:
+    tls = Certificates(*certify(make_ca(tmp_path, "ca"), "one", days=days), host="127.0.0.1")
+    async with serving() as server:
+        samples = scrape(server.server, None, tls).samples
+    assert [samples[f"certificate_expires_soon:{file}"] for file in ("cert", "ca")] == [soon, 0]
+
+
 @needs_openssl
 async def test_the_manual_lists_all_metrics_and_the_rules_use_no_other(tmp_path: Path) -> None:
     tls = Certificates(*certify(make_ca(tmp_path, "ca"), "one"), host="127.0.0.1")
     async with serving() as server:
         text = scrape(server.server, tmp_path, tls).text
-    names = {*re.findall(r"^# TYPE (?!paxoskv_process_)(\w+)", text, re.MULTILINE)}
+    names = {*re.findall(r"^# TYPE (?!(?:paxoskv_)?process_)(\w+)", text, re.MULTILINE)}
     manual = (DOCS / "monitoring.md").read_text()
     assert {*re.findall(r"^\| `(paxoskv_\w+)`", manual, re.MULTILINE)} == names
-    used = re.findall(r"paxoskv_\w+", (DOCS / "deploy/alerts.yml").read_text())
+    used = re.findall(r"paxoskv_(?!process_)\w+", (DOCS / "deploy/alerts.yml").read_text())
     assert {each.removesuffix("_bucket") for each in used} <= names
