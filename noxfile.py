@@ -197,7 +197,7 @@ def applications(session: nox.Session) -> None:
 
 @nox.session
 def deployment(session: nox.Session) -> None:
-    """Check docs/deploy/ with systemd-analyze, promtool and prometheus, which must be installed."""
+    """Check docs/deploy/ with systemd-analyze, prometheus and haproxy, which must be installed."""
     session.install(".[test]")
     session.run("pytest", "tests/deployment", *session.posargs)
 
