@@ -1,13 +1,41 @@
-# Prometheus alert rules for paxoskv. They expect a scrape job named "paxoskv".
+# Prometheus alert rules for paxoskv. They expect one cluster, in a scrape job named "paxoskv".
 groups:
   - name: paxoskv
     rules:
+      - alert: PaxoskvClusterDown
+        expr: max by (job) (up{job="paxoskv"}) == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "No member answers. Start them; their logs say why they have stopped."
+
+      - alert: PaxoskvNoTargets
+        expr: absent(up{job="paxoskv"})
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Prometheus finds no member to scrape. They are gone, or its service discovery fails."
+
+      - alert: PaxoskvTargetMissing
+        expr: count by (job) (up{job="paxoskv"}) < max by (job) (paxoskv_members)
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Prometheus scrapes only {{ $value }} of the members. Compare its targets with `paxoskv members`."
+
       - alert: PaxoskvMemberDown
         expr: up{job="paxoskv"} == 0
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} does not answer. Start it, or replace it."
+
+      - alert: PaxoskvRestartLoop
+        # A member that serves for a while after each start is never down for a whole minute.
+        expr: changes(paxoskv_process_start_time_seconds{job="paxoskv"}[30m]) >= 3
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has restarted {{ $value }} times in 30 minutes. Its log says why."
 
       - alert: PaxoskvNotReady
         expr: paxoskv_ready == 0
@@ -22,6 +50,20 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} does not reach every member. Run `paxoskv status`."
+
+      - alert: PaxoskvMemberBehind
+        expr: paxoskv_caught_up == 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has not caught up for 15 minutes. Stop no other member until it has."
+
+      - alert: PaxoskvReconfigurationUnfinished
+        expr: paxoskv_reconfiguring == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is still changing members. If `paxoskv members` was interrupted, run it again."
 
       - alert: PaxoskvDiskLow
         # Compaction needs the size of the store plus 128 MiB, and never more than 2 GiB.
@@ -53,7 +95,10 @@ groups:
           summary: "{{ $labels.instance }} has {{ $value }} connections. Share clients within a process."
 
       - alert: PaxoskvCertificateExpiring
-        expr: paxoskv_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        # A short-lived certificate is due only in the last tenth of its lifetime.
+        expr: >-
+          paxoskv_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+          unless paxoskv_certificate_expires_soon == 0
         labels: {severity: warning}
         annotations:
-          summary: "A certificate in --{{ $labels.file }} of {{ $labels.instance }} expires within 14 days."
+          summary: "A certificate in --{{ $labels.file }} of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}."

@@ -1,7 +1,8 @@
-# For `promtool test rules`: every rule fires for the instance "bad", and none for "good".
+# For `promtool test rules`. Each check lists all alerts that fire, so all others must be quiet.
 rule_files: [../../docs/deploy/alerts.yml]
 tests:
-  - interval: 1m
+  - name: each of these fires for one instance, and not for the other
+    interval: 1m
     input_series:
       - {series: 'up{job="paxoskv", instance="good"}', values: 1x20}
       - {series: 'up{job="paxoskv", instance="bad"}', values: 0x20}
@@ -29,7 +30,107 @@ tests:
       - {series: 'paxoskv_certificate_expiry_timestamp_seconds{instance="good"}', values: 2000000x20}
       - {series: 'paxoskv_certificate_expiry_timestamp_seconds{instance="bad"}', values: 1000000x20}
     promql_expr_test:
-      - expr: count by (instance) (ALERTS{alertstate="firing"})
+      - expr: &firing count by (alertname, severity, instance) (ALERTS{alertstate="firing"})
         eval_time: 15m
         exp_samples:
-          - {labels: '{instance="bad"}', value: 8}
+          - {labels: '{alertname="PaxoskvMemberDown", severity="warning", instance="bad"}', value: 1}
+          - {labels: '{alertname="PaxoskvNotReady", severity="critical", instance="bad"}', value: 1}
+          - {labels: '{alertname="PaxoskvMemberUnreachable", severity="warning", instance="bad"}', value: 1}
+          - {labels: '{alertname="PaxoskvDiskLow", severity="warning", instance="bad"}', value: 1}
+          - {labels: '{alertname="PaxoskvSlowDisk", severity="warning", instance="bad"}', value: 1}
+          - {labels: '{alertname="PaxoskvBackgroundWorkFails", severity="warning", instance="bad"}', value: 1}
+          - {labels: '{alertname="PaxoskvConnectionsNearLimit", severity="warning", instance="bad"}', value: 1}
+          - {labels: '{alertname="PaxoskvCertificateExpiring", severity="warning", instance="bad"}', value: 1}
+
+  - name: one member after the other goes down
+    interval: 1m
+    input_series:
+      - {series: 'up{job="paxoskv", instance="a"}', values: 1x4 0x20}
+      - {series: 'up{job="paxoskv", instance="b"}', values: 1x4 0x20}
+      - {series: 'up{job="paxoskv", instance="c"}', values: 1x9 0x15}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 4m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 9m
+        exp_samples:
+          - {labels: '{alertname="PaxoskvMemberDown", severity="warning", instance="a"}', value: 1}
+          - {labels: '{alertname="PaxoskvMemberDown", severity="warning", instance="b"}', value: 1}
+      - expr: *firing
+        eval_time: 12m
+        exp_samples:
+          - {labels: '{alertname="PaxoskvClusterDown", severity="critical"}', value: 1}
+          - {labels: '{alertname="PaxoskvMemberDown", severity="warning", instance="a"}', value: 1}
+          - {labels: '{alertname="PaxoskvMemberDown", severity="warning", instance="b"}', value: 1}
+          - {labels: '{alertname="PaxoskvMemberDown", severity="warning", instance="c"}', value: 1}
+
+  - name: one target vanishes, and then all
+    interval: 1m
+    input_series:
+      - {series: 'up{job="paxoskv", instance="a"}', values: 1x4 stale}
+      - {series: 'up{job="paxoskv", instance="b"}', values: 1x14 stale}
+      - {series: 'up{job="paxoskv", instance="c"}', values: 1x14 stale}
+      - {series: 'paxoskv_members{job="paxoskv", instance="c"}', values: 3x14 stale}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 8m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 12m
+        exp_samples:
+          - {labels: '{alertname="PaxoskvTargetMissing", severity="warning"}', value: 1}
+      - expr: *firing
+        eval_time: 17m
+        exp_samples:
+          - {labels: '{alertname="PaxoskvNoTargets", severity="critical"}', value: 1}
+
+  - name: a restarts again and again, and b for an upgrade and a rollback
+    interval: 1m
+    input_series:
+      - {series: 'up{job="paxoskv", instance="a"}', values: 1x60}
+      - {series: 'up{job="paxoskv", instance="b"}', values: 1x60}
+      - {series: 'paxoskv_process_start_time_seconds{job="paxoskv", instance="a"}', values: 0+60x10 600x50}
+      - {series: 'paxoskv_process_start_time_seconds{job="paxoskv", instance="b"}', values: 0x3 240x3 480x52}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{alertname="PaxoskvRestartLoop", severity="warning", instance="a"}', value: 1}
+      - expr: *firing
+        eval_time: 45m
+        exp_samples: []
+
+  - name: a never finishes a reconfiguration or catches up, and b does both
+    interval: 1m
+    input_series:
+      - {series: 'up{job="paxoskv", instance="a"}', values: 1x30}
+      - {series: 'up{job="paxoskv", instance="b"}', values: 1x30}
+      - {series: 'paxoskv_reconfiguring{job="paxoskv", instance="a"}', values: 1x30}
+      - {series: 'paxoskv_reconfiguring{job="paxoskv", instance="b"}', values: 1x10 0x20}
+      - {series: 'paxoskv_caught_up{job="paxoskv", instance="a"}', values: 0x30}
+      - {series: 'paxoskv_caught_up{job="paxoskv", instance="b"}', values: 0x10 1x20}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 10m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="PaxoskvReconfigurationUnfinished", severity="warning", instance="a"}', value: 1}
+          - {labels: '{alertname="PaxoskvMemberBehind", severity="warning", instance="a"}', value: 1}
+
+  - name: certificates of one day, of which only that of a is due
+    interval: 1m
+    input_series:
+      - {series: 'up{job="paxoskv", instance="a"}', values: 1x5}
+      - {series: 'up{job="paxoskv", instance="b"}', values: 1x5}
+      - {series: 'paxoskv_certificate_expiry_timestamp_seconds{job="paxoskv", instance="a"}', values: 3600x5}
+      - {series: 'paxoskv_certificate_expires_soon{job="paxoskv", instance="a"}', values: 1x5}
+      - {series: 'paxoskv_certificate_expiry_timestamp_seconds{job="paxoskv", instance="b"}', values: 43200x5}
+      - {series: 'paxoskv_certificate_expires_soon{job="paxoskv", instance="b"}', values: 0x5}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 5m
+        exp_samples:
+          - {labels: '{alertname="PaxoskvCertificateExpiring", severity="warning", instance="a"}', value: 1}

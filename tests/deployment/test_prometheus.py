@@ -26,11 +26,13 @@ RULES = Path(__file__).parents[2] / "docs/deploy/alerts.yml"
 def test_each_rule_fires_when_it_should() -> None:
     subprocess.run(["promtool", "check", "rules", RULES], check=True)
     cases = Path(__file__).with_name("alerts_test.yml")
+    for name in re.findall(r"alert: (\w+)", RULES.read_text()):
+        assert name in cases.read_text()
     subprocess.run(["promtool", "test", "rules", cases], check=True)
 
 
-async def until_firing(prometheus: Address, name: str, *instances: Address) -> None:
-    """Wait until an alert fires for exactly these instances."""
+async def until_firing(prometheus: Address, name: str, *instances: Address | str) -> None:
+    """Wait until an alert fires for exactly these instances, or for a whole job."""
     with trio.fail_after(120):
         while True:
             with suppress(OSError, ValueError):  # it is starting
@@ -38,16 +40,17 @@ async def until_firing(prometheus: Address, name: str, *instances: Address) -> N
                 _, body = response.split(b"\r\n\r\n", 1)
                 alerts = json.loads(body)["data"]["alerts"]
                 firing = [each["labels"] for each in alerts if each["state"] == "firing"]
-                found = {each["instance"] for each in firing if each["alertname"] == name}
+                named = [each for each in firing if each["alertname"] == name]
+                found = {each.get("instance", each["job"]) for each in named}
                 if found == {*map(str, instances)}:
                     return
             await trio.sleep(0.5)
 
 
 async def test_alerts_follow_a_cluster(tmp_path: Path, nursery: trio.Nursery) -> None:
-    tls = certify(make_ca(tmp_path, "ca"), "acceptor", days=(-1, 7))
+    tls = certify(make_ca(tmp_path, "ca"), "acceptor", days=(-99, 7))
     async with acceptor_processes(3, "--metrics", "127.0.0.1:0", *tls.options) as acceptors:
-        _, second, third = acceptors
+        first, second, third = acceptors
         one, two, three = targets = [*map(endpoint, acceptors)]
         page = await get(one, "/metrics")
         await trio.run_process(["promtool", "check", "metrics"], stdin=page.text.encode())
@@ -80,6 +83,11 @@ async def test_alerts_follow_a_cluster(tmp_path: Path, nursery: trio.Nursery) ->
         second.signal(signal.SIGCONT)
         await firing("PaxoskvMemberDown", three)
         await firing("PaxoskvNotReady")
+        await firing("PaxoskvMemberBehind")
+        await firing("PaxoskvClusterDown")
+        await first.kill()
+        await second.kill()
+        await firing("PaxoskvClusterDown", "paxoskv")
 
 
 async def test_not_ready_while_writes_to_the_disk_fail() -> None:
@@ -95,3 +103,23 @@ async def test_not_ready_while_writes_to_the_disk_fail() -> None:
         await until(address, "/metrics", lambda page: page.samples["serving"] == 0)
         resource.prlimit(pid, resource.RLIMIT_FSIZE, limits)
         await until(address, "/readyz", lambda page: page.status == 200)
+
+
+async def test_haproxy_finds_a_member_ready_with_the_option_in_the_manual(
+    tmp_path: Path, nursery: trio.Nursery
+) -> None:
+    manual = (RULES.parents[1] / "monitoring.md").read_text()
+    (option,) = re.findall("`(option httpchk .*)`", manual)
+    async with acceptor_processes(1, "--metrics", "127.0.0.1:0") as (acceptor,):
+        (front,) = free_addresses(1)
+        (tmp_path / "haproxy.cfg").write_text(
+            f"listen paxoskv\n bind {front}\n mode http\n stats uri /stats\n {option}\n"
+            f" server one {endpoint(acceptor)} check inter 100\n"
+        )
+        await nursery.start(trio.run_process, ["haproxy", "-q", "-f", tmp_path / "haproxy.cfg"])
+        stats = b""
+        with trio.fail_after(60):
+            while b",L7OK,200," not in stats:
+                await trio.sleep(0.2)
+                with suppress(OSError):  # it is starting
+                    stats = await exchange(Address(*front), b"GET /stats;csv HTTP/1.0\r\n\r\n")
