@@ -26,8 +26,9 @@ def test_systemd_has_no_complaint(check: list[str], unit: Path, tmp_path: Path) 
     assert (done.returncode, done.stderr) == (0, ""), done.stdout
 
 
-def test_no_failure_is_final() -> None:
+@pytest.mark.parametrize("unit", UNITS, ids=lambda each: each.name)
+def test_no_failure_is_final(unit: Path) -> None:
     """Exit codes 2 and 6 also have causes that pass, such as a late clock or a full disk."""
-    settings = {*UNIT.read_text().splitlines()}
+    settings = {*unit.read_text().splitlines()}
     assert {"Restart=on-failure", "StartLimitIntervalSec=0"} <= settings
     assert not [each for each in settings if each.startswith("RestartPreventExitStatus")]
