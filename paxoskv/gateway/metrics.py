@@ -8,32 +8,21 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from http import HTTPStatus
 from itertools import accumulate
-from typing import Final, NoReturn
+from typing import NoReturn
 
 import trio
-from prometheus_client import CollectorRegistry, ProcessCollector, generate_latest
-from prometheus_client.metrics_core import (
-    CounterMetricFamily,
-    GaugeMetricFamily,
-    HistogramMetricFamily,
-    Metric,
-)
+from prometheus_client.metrics_core import CounterMetricFamily, HistogramMetricFamily, Metric
 from prometheus_client.registry import Collector
 
 from .._base.http import Response
 from .._version import __version__
 from ..monitoring import serve_pages
+from ..monitoring.exposition import Exposition, gauge, labelled_gauge
 from .server import DURATION_BUCKETS, Gateway
-
-_PREFIX: Final = "paxoskv_gateway"
-_CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 
 
 async def serve_metrics(gateway: Gateway, listeners: Sequence[trio.SocketListener]) -> NoReturn:
     """Answer scrapers and probes until cancelled. The caller closes the listeners."""
-    registry = CollectorRegistry()
-    registry.register(_Metrics(gateway))
-    ProcessCollector(registry=registry)
 
     def readyz() -> Response:
         if gateway.is_ready:
@@ -42,7 +31,7 @@ async def serve_metrics(gateway: Gateway, listeners: Sequence[trio.SocketListene
         return Response(HTTPStatus.SERVICE_UNAVAILABLE, why)
 
     pages = {
-        "/metrics": lambda: Response(HTTPStatus.OK, generate_latest(registry), _CONTENT_TYPE),
+        "/metrics": Exposition(_Metrics(gateway)).page,
         "/livez": lambda: Response(HTTPStatus.OK, b"alive\n"),
         "/readyz": readyz,
     }
@@ -56,18 +45,16 @@ class _Metrics(Collector):
     def collect(self) -> Iterator[Metric]:
         gateway = self._gateway
         counters, shares = gateway.counters, gateway.shares
-        info = GaugeMetricFamily(f"{_PREFIX}_info", "The release.", labels=["version"])
-        info.add_metric([__version__], 1)
-        yield info
+        yield labelled_gauge("gateway_info", "The release.", "version", {__version__: 1})
         requests = CounterMetricFamily(
-            f"{_PREFIX}_requests", "Requests that were answered.", labels=["method", "code"]
+            "paxoskv_gateway_requests", "Requests that were answered.", labels=["method", "code"]
         )
         for (method, status), count in sorted(counters.responses.items()):
             requests.add_metric([method, f"{status:d}"], count)
         yield requests
         bounds = [*map(str, DURATION_BUCKETS), "+Inf"]
         yield HistogramMetricFamily(
-            f"{_PREFIX}_request_duration_seconds",
+            "paxoskv_gateway_request_duration_seconds",
             "Time until the response was ready, without blocking queries.",
             buckets=[*zip(bounds, accumulate(counters.durations), strict=True)],
             sum_value=counters.seconds,
@@ -81,4 +68,4 @@ class _Metrics(Collector):
             ("watches", "Watches in the cluster, which equal queries share.", gateway.watches),
             ("buffered_bytes", "Large bodies of requests and responses.", shares.buffers.used),
         ):
-            yield GaugeMetricFamily(f"{_PREFIX}_{name}", meaning, value)
+            yield gauge(f"gateway_{name}", meaning, value)

@@ -42,20 +42,6 @@ def session_key(session: str) -> str:
     return f"{SESSIONS}{session[-8:]}/{session[:4]}"
 
 
-def session_lives(record: Any, session: str, base: int | None = None) -> bool:
-    """Return whether a session lives.
-
-    Args:
-        record: the value of its key; None if that has no value.
-        session: its id.
-        base: the cluster's token base. Without it, a session that has no TTL seems to have
-            survived a restore.
-    """
-    if not isinstance(record, dict) or base not in (None, record.get("base")):
-        return False
-    return record.get("id") == session and not record.get("ended")
-
-
 @dataclass(frozen=True, slots=True)
 class Item:
     """The value of a key, with what Consul keeps beside it.
@@ -115,8 +101,7 @@ def with_flags(value: bytes, flags: int) -> Any:
 def holder(val: Any) -> str | None:
     """Return the id of the session that a stored value names as its holder, or None.
 
-    That session holds the key only while it lives: see :func:`session_key` and
-    :func:`session_lives`.
+    That session holds the key only while it lives.
     """
     item = to_item(val)
     return item.session if item and item.session else None

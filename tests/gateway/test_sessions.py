@@ -73,7 +73,7 @@ async def test_a_session_lives_for_twice_its_ttl_from_each_renewal() -> None:
         assert await site.http.does("GET session/list") == [shown]
         [entry] = [each async for each in site.kv.scan(stored.RESERVED)]  # 1 ms is no delay
         assert (entry.ver, entry.ttl) == (1, 180)
-        assert stored.session_lives(entry.val, session)
+        assert entry.val["id"] == session
 
 
 async def test_the_acceptors_end_a_session() -> None:
@@ -192,5 +192,3 @@ async def test_a_new_token_base_ends_all_sessions_and_outdates_all_indexes() -> 
         assert await http.does(f"PUT kv/a?acquire={await http.session()}")
         assert not await http.does("PUT kv/b?cas=2")
         assert (await http("GET kv/b?index=2")).index == 1002
-        record = (await site.kv.get(stored.session_key(session))).val
-        assert [stored.session_lives(record, session, base) for base in (0, 1000)] == [True, False]
