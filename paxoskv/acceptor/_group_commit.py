@@ -13,6 +13,7 @@ import trio
 from .._base.tasks import process_ready_io, run_in_thread
 from ..errors import StoreError
 from ..limits import QUICK_FLUSH
+from ..storage.history import History
 from ..storage.journal import Journal
 from ._checkpointer import Checkpointer
 from ._records import RecordBuffer
@@ -32,6 +33,7 @@ class GroupCommit:
         checkpointer: rotates the journal when it is full.
         lifetime: is ended if a write fails.
         counters: count the syncs.
+        history: is told how far the journal is on disk.
     """
 
     def __init__(
@@ -42,6 +44,7 @@ class GroupCommit:
         checkpointer: Checkpointer,
         lifetime: Lifetime,
         counters: Counters,
+        history: History,
     ) -> None:
         self._journal = journal
         self._record = record
@@ -49,6 +52,7 @@ class GroupCommit:
         self._checkpointer = checkpointer
         self._lifetime = lifetime
         self._counters = counters
+        self._history = history
         self._durable = journal.number  # the number of the last record on disk
         self._is_writing = False
         self._written = lifetime.parking_lot()  # tasks that wait for the end of a write
@@ -89,6 +93,7 @@ class GroupCommit:
         try:
             if not self._is_alone:
                 await process_ready_io()  # frames that wait in sockets join this group commit
+            has_requests = self._record.requests > 0
             journal.add(self._record.take(self._keep))
             number = journal.number
             self._checkpointer.rotate()
@@ -103,6 +108,8 @@ class GroupCommit:
             # one fast sync proves that the disk is fast: slower ones may have waited for a CPU.
             self._latency = min(took, self._latency + _SMOOTHING * (took - self._latency))
             self._durable = number
+            if has_requests:  # or idle members would store each other's attestations for ever
+                self._history.synced = number
         except StoreError as error:
             self._lifetime.fail(error)
         except Exception as error:  # noqa: BLE001 - re-raised as a FATAL error

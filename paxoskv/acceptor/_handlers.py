@@ -28,6 +28,7 @@ from ..wire.changelog import decode_entries
 from ..wire.messages import (
     AnyReply,
     AnyRequest,
+    Attest,
     Follow,
     Forget,
     Pass,
@@ -46,6 +47,7 @@ from ._log_server import LogServer
 from ._upkeep import Upkeep
 from ._vote_log import VoteLog
 from .watches import AcceptorWatches
+from .witness import Witness
 from .writer_queues import WriterQueues
 
 
@@ -63,6 +65,7 @@ class Handlers:
         log_server: serves the change log.
         upkeep: the background work on the store.
         vote_log: the recent Accepts; None while nobody reads them.
+        witness: has the attestations. It is set after the replay of the journal.
     """
 
     def __init__(
@@ -76,6 +79,7 @@ class Handlers:
         self.log_server = LogServer(keys)
         self.upkeep = Upkeep(keys)
         self.vote_log: VoteLog | None = None
+        self.witness: Witness | None = None
         self._acceptor = acceptor
         self._keys = keys
         self._queues = queues
@@ -115,6 +119,9 @@ class Handlers:
                 return Noted()
             case ReadLog():
                 return self.log_server.read(request, sender, acceptor.epoch)
+            case Attest():
+                assert self.witness is not None, "a replay skips deferred requests"
+                return self.witness.reply(request)
             case Trace():
                 self.vote_log = self.vote_log or VoteLog()
                 return self.vote_log.since(request)

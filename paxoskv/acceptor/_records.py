@@ -22,16 +22,18 @@ class RecordBuffer:
     Attributes:
         frames: the sender and payload of each frame.
         size: an upper bound on their encoded size, in bytes.
+        requests: how many requests they have.
         rotations: how often the journal has rotated.
         requests_since_rotation: how many requests were added since the last rotation. Each of them
             has made at most one key dirty.
     """
 
-    __slots__ = ("frames", "requests_since_rotation", "rotations", "size")
+    __slots__ = ("frames", "requests", "requests_since_rotation", "rotations", "size")
 
     def __init__(self) -> None:
         self.frames: list[tuple[bytes, bytes]] = []
         self.size = 0
+        self.requests = 0
         self.rotations = 0
         self.requests_since_rotation = 0
 
@@ -39,6 +41,7 @@ class RecordBuffer:
         """Add a frame to the record."""
         self.frames.append((sender, payload))
         self.size += _FRAME_OVERHEAD + len(payload)
+        self.requests += request_count
         self.requests_since_rotation += request_count
 
     def take(self, keep: int) -> bytes:
@@ -54,7 +57,7 @@ class RecordBuffer:
     def clear(self) -> None:
         """Discard the frames, because they are already on disk, or there is no disk."""
         self.frames = []
-        self.size = 0
+        self.size = self.requests = 0
 
     def on_rotation(self) -> None:
         """Count a rotation of the journal."""

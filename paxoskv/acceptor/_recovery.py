@@ -10,12 +10,14 @@ from collections.abc import Callable
 
 import trio
 
-from .._base.identity import Identity
+from .._base.identity import Identity, new_id
 from .._base.tasks import run_in_thread
 from ..errors import StoreDamaged, StoreError
 from ..limits import REPAIR_INTERVAL
 from ..paxos.keyspace import Acceptor
+from ..storage.changelog import NOWHERE
 from ..storage.checkpoint import Checkpoint
+from ..storage.history import History
 from ..storage.journal import Journal
 from ..storage.keys import Keys
 from ..storage.membership import MembershipState
@@ -26,18 +28,20 @@ from .answers import Answers
 from .counters import Counters
 from .failures import Lifetime, Trouble
 from .watches import AcceptorWatches
+from .witness import Gate, Witness
 from .writer_queues import WriterQueues
 
 
 class LoadedState:
     """All that lives from one opening of an acceptor's storage until it fails or the host stops.
 
-    Creating it replays the journal and checkpoints the result. That may run in a thread.
+    Creating it replays the journal and checkpoints the result. That may run in a thread. Each
+    such state counts as a start in the acceptor's :class:`.History`.
 
     Args:
         keys: the keys of the storage that was just opened.
         journal: its journal, or None for an acceptor in memory.
-        identity, keep, queues, watches, counters, trouble: those of the host, which outlast this.
+        identity, keep, queues, watches, counters, trouble, gate: the host's, which outlast this.
 
     Attributes:
         lifetime: says whether the other attributes may still be used.
@@ -47,6 +51,7 @@ class LoadedState:
         membership: the epoch.
         answers: answers frames.
         handlers: answer single requests.
+        witness: has the acceptor's history, and the attestations of the other members.
         record: the frames that were answered, and are not in the journal yet.
         group_commit: writes them to the journal, or None if there is no journal.
         checkpointer: writes the keys to the store, or None if there is no journal.
@@ -67,6 +72,7 @@ class LoadedState:
         watches: AcceptorWatches,
         counters: Counters,
         trouble: Trouble,
+        gate: Gate,
     ) -> None:
         self.lifetime = lifetime = Lifetime(trouble)
         self.keys = keys
@@ -78,17 +84,38 @@ class LoadedState:
         self.record = record = self.answers.record
         self.checkpointer: Checkpointer | None = None
         self.group_commit: GroupCommit | None = None
+        position = keys.checkpointed_record if journal is None else self._replay(journal)
+        history = History(identity, keys.history, new_id(), position)
+        keys.history = history.row
+        self.witness = self.handlers.witness = Witness(history, keys, record, gate)
         if journal is not None:
-            self._replay(journal)
+            self._compare_all_keys_if_empty(identity)
+            self._checkpoint(journal)
             self.checkpointer = Checkpointer(journal, record, keys, self.acceptor, lifetime)
             self.group_commit = GroupCommit(
-                journal, record, keep, self.checkpointer, lifetime, counters
+                journal, record, keep, self.checkpointer, lifetime, counters, history
             )
 
-    def _replay(self, journal: Journal) -> None:
-        """Apply the records that the store lacks, checkpoint them, and begin a new journal file."""
+    def _replay(self, journal: Journal) -> int:
+        """Apply the records that the store lacks, and return the number of the last one."""
         for body in journal.replay(self.keys.checkpointed_record):
             self.answers.replay(body)
+        return journal.number
+
+    def _compare_all_keys_if_empty(self, identity: Identity) -> None:
+        """Make catch-up ask for listings if there is no key, even if it is interrupted by a crash.
+
+        The logs omit what every member has voted for. But an empty store may have replaced the one
+        that has voted, and members of earlier releases cannot prove that.
+        """
+        assert self.keys.log is not None
+        count, _ = self.keys.statistics()
+        if not count:
+            others = self.membership.epoch.all_members.keys() - {identity.acceptor}
+            self.keys.log.write_cursors(dict.fromkeys(sorted(others), NOWHERE))
+
+    def _checkpoint(self, journal: Journal) -> None:
+        """Make the replayed changes and the new start durable, and begin a new journal file."""
         Checkpoint(self.keys, journal.number).complete()
         journal.rotate()
         self.record.on_rotation()

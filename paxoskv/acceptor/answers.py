@@ -58,6 +58,7 @@ from ._expiring import Expiring
 from ._handlers import Handlers
 from ._records import RecordBuffer, decode_record
 from .watches import AcceptorWatches
+from .witness import WITNESS
 from .writer_queues import WriterQueues
 
 _KEY: Final = 1  # the index of the key in the array of a request
@@ -295,7 +296,9 @@ class Answers:
         acceptor.keep, frames = decode_record(body)
         for sender, payload in frames:
             with suppress(ProtocolError):  # the original run rejected it too
-                if payload.startswith(NOTICE):
+                if sender == WITNESS:
+                    self._keys.attestations = payload
+                elif payload.startswith(NOTICE):
                     epoch, _ = open_notice(payload)
                     self.enter(epoch)
                 else:

@@ -35,6 +35,7 @@ from .answers import Answer
 from .counters import Counters
 from .failures import Trouble
 from .watches import AcceptorWatches
+from .witness import Gate, Witness
 from .writer_queues import WriterQueues
 
 _IDLE_REQUESTS: Final = 16  # per HINT_FLUSH_INTERVAL; the members' probes stay below this
@@ -68,6 +69,7 @@ class Host:
         writer_queues: the clients that wait for their turn to write a key.
         watches: the clients that wait for newer versions.
         counters: event counters for monitoring.
+        gate: holds back the clients' frames while the acceptor may have forgotten its votes.
         on_enter: callbacks to run after the acceptor has entered a new epoch.
         unreachable: returns the ids of the unreachable members, for the acceptor's greeting.
         own_client: the id of the client that the acceptor uses for catch-up.
@@ -83,6 +85,7 @@ class Host:
         self.writer_queues = WriterQueues()
         self.watches = AcceptorWatches()
         self.counters = Counters()
+        self.gate = Gate()
         self.on_enter: dict[Callable[[], object], None] = {}
         self.unreachable: Callable[[], list[bytes]] = list
         self.own_client = b""
@@ -103,6 +106,7 @@ class Host:
             watches=self.watches,
             counters=self.counters,
             trouble=self._trouble,
+            gate=self.gate,
         )
 
     # --- The state. Each of these objects is replaced after a disk failure. ------------
@@ -126,6 +130,11 @@ class Host:
     def log(self) -> ChangeLog | None:
         """The change log, or None without a disk."""
         return self._state.keys.log
+
+    @property
+    def witness(self) -> Witness:
+        """The acceptor's history, and the attestations of the other members."""
+        return self._state.witness
 
     # --- For connections ---------------------------------------------------------------
 
@@ -307,6 +316,17 @@ class Host:
         cursors = {id_: each for id_, each in self.log.cursors.items() if id_ in members}
         self._state.lifetime.check()
         self.log.write_cursors(cursors | {member: cursor})
+
+    async def keep_attestation(self, member: AcceptorId, attestation: bytes) -> None:
+        """Store a member's attestation if it is new. It is on disk after the next group commit.
+
+        Raises:
+            StoreError: the disk has failed.
+        """
+        if attestation != self.witness.kept(member):
+            await self.room()
+            self._state.lifetime.check()
+            self.witness.keep(member, attestation, self.membership.epoch.all_members)
 
     def request_checkpoint(self) -> None:
         """Begin a checkpoint soon, even if the journal has room."""

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Final, NoReturn
 
 import click
 import trio
@@ -20,6 +20,7 @@ from .._base.tasks import unwrapped
 from .._version import __version__
 from ..acceptor.host import Host
 from ..errors import DirectoryError, StoreDamaged, StoreError
+from ..jobs.attestation import Attestation
 from ..jobs.background import JOBS, Background, Job
 from ..limits import DEFAULT_KEEP, MAX_KEEP
 from ..server.listening import closed_at_the_end, listen
@@ -86,7 +87,8 @@ def serve(
 
     DIRECTORY is a data directory created by `init`, `join` or `restore`. Promises and votes are
     synced to disk before any reply. When the acceptor is ready, it prints `listening on HOST:PORT`
-    on standard error, and notifies systemd through NOTIFY_SOCKET.
+    on standard error, and notifies systemd through NOTIFY_SOCKET. If another member proves that
+    DIRECTORY is an old copy, the acceptor exits with 6, and is refused from then on.
 
     With --ca, --cert and --key (mutual TLS), it serves only clients with a certificate from that
     CA, each of which has full access. It refuses to start with a certificate that the other
@@ -97,6 +99,7 @@ def serve(
     connections = raise_open_file_limit()
     check_rocksdb()
     with hold_directory(directory) as held, unwrapped():
+        held.check_not_refused()
         own = held.identity.address
         tls = certificates(partial(Certificates, host=own.host), ca_file, cert_file, key_file)
         if tls is None and (ignored := certificate_variables()):
@@ -129,14 +132,17 @@ async def _serve(
             with os_errors_are_bugs():
                 async with trio.open_nursery() as nursery:
                     server = Server(host, connections, tls.accept if tls else None)
+                    encrypt = tls.connect if tls else None
+                    attestation = Attestation(host, encrypt=encrypt)
                     bound = await nursery.start(server.serve, listeners)
                     jobs = [*JOBS]
                     if http_listeners:
                         path = None if memory else directory.path
                         jobs.append(_start_monitor(server, path, tls, http_listeners, nursery))
-                    background = Background(host, jobs, encrypt=tls.connect if tls else None)
-                    nursery.start_soon(background.run)
+                    background = Background(host, jobs, encrypt=encrypt)
                     nursery.start_soon(report_epochs, host, background)
+                    await nursery.start(refuse_if_old, directory, attestation)
+                    nursery.start_soon(background.run)
                     nursery.start_soon(collect_old_objects)
                     if tls:
                         nursery.start_soon(tls.watch_expiry)
@@ -152,6 +158,19 @@ async def _serve(
                         await host.durable()
                     nursery.cancel_scope.cancel()
             stop_host(host, directory)
+
+
+async def refuse_if_old(
+    directory: Directory,
+    attestation: Attestation,
+    task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
+) -> NoReturn:
+    """Exchange attestations until cancelled. This counts as started once clients are answered.
+
+    Raises:
+        DirectoryError: a member has proved that the directory is an old copy.
+    """
+    raise directory.refuse(await attestation.run(task_status))
 
 
 async def listen_until_closed(

@@ -33,6 +33,9 @@ def init(directory: Path, addresses: tuple[Address, ...]) -> None:
     the acceptor advertises to clients. Copy each directory to its machine and run `paxoskv serve`
     on it there. Three acceptors tolerate one failure, five tolerate two. `paxoskv join` creates
     additional ones later.
+
+    Run this once for the whole cluster, never at each start. A member whose directory is replaced
+    with this output again has forgotten its votes, and is refused.
     """
     check_directory_comes_first(directory)
     check_rocksdb()

@@ -2,6 +2,7 @@
 
 Read the modules in this order:
 
+- :mod:`.attestation`: asks the members whether the acceptor has forgotten its votes (R10)
 - :mod:`.background`: starts the jobs; :mod:`._retry` repeats them
 - :mod:`.catchup`: learns what the acceptor has missed, with :mod:`._log_reader` and
   :mod:`._learner`

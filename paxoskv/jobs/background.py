@@ -1,6 +1,6 @@
 """The jobs that an acceptor runs as a client of its own cluster: catch-up, settling and expiry.
 
-All jobs share one long-lived client, which is pinned to the acceptor's cluster. So even if a
+These jobs share one long-lived client, which is pinned to the acceptor's cluster. So even if a
 different server answers at a member's address, the acceptor never reads from, learns from or writes
 to another cluster (rule R10). And while the connections stay open, the jobs need no DNS.
 

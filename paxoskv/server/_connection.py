@@ -225,11 +225,14 @@ class Connection:
                 self._buffer.limit = MAX_FRAME_BYTES
                 self._send_epoch(nursery)
                 continue
-            if host.full:
+            is_held = host.gate.holds(payload)
+            if is_held or host.full:
                 self._hold_buffer()
                 if answers:  # send them first, or a disk failure during the wait would go unnoticed
                     await self._send(answers, needs_sync)
                 answers, needs_sync = bytearray(), False
+                if is_held:
+                    await host.gate.wait()
                 await host.room()
             if payload.startswith(NOTICE):
                 epoch, _ = open_notice(payload)

@@ -11,6 +11,7 @@ Read the modules in this order:
 - :mod:`.changelog`: the keys that another member may have missed
 - :mod:`.expiry`: the keys whose latest value expires
 - :mod:`.membership`: the acceptor's epoch (R13)
+- :mod:`.history`: the rule that exposes an old copy of the directory (R10)
 - :mod:`._upgrade`, :mod:`.migration`: open and convert the formats of earlier releases
 - :mod:`.files`: file system operations
 """

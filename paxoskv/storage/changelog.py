@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Final
 import cbor2
 
 from ..errors import StoreDamaged
-from ..limits import KIB, MIB
+from ..limits import KIB, MAX_EPOCH, MIB
 from ..paxos.keyspace import Key
 from ..paxos.messages import NO_TOP, AcceptorId
 from ..wire.changelog import encode_entries
@@ -48,6 +48,9 @@ _CURSORS: Final = b"log cursors"
 
 NEW_LOG: Final = (_BOUNDS, cbor2.dumps([0, 0]))
 """The row of a log that lacks nothing: all members of a new cluster begin with the same keys."""
+
+NOWHERE: Final = Cursor(MAX_EPOCH, 0, None)
+"""A cursor that is valid in no log, so that its reader gets a listing of all keys."""
 
 _TRIMMED: Final = 1, 1
 """The bounds in a store of an earlier format, whose changes so far were not logged."""

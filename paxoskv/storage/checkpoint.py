@@ -13,7 +13,7 @@ from ..paxos.keyspace import Key
 from ..paxos.messages import NO_TOP
 from ._stored import dump_key, is_counted, stored_top
 from .keys import Keys
-from .records import COUNT, JOURNAL, MEMBERSHIP, MIGRATED
+from .records import ATTESTATIONS, COUNT, HISTORY, JOURNAL, MEMBERSHIP, MIGRATED
 
 
 class Checkpoint:
@@ -75,6 +75,7 @@ class Checkpoint:
         keys = self._keys
         keys.expiry.write_changes()
         last = [(JOURNAL, self._record.to_bytes(8, "big")), (MEMBERSHIP, keys.membership)]
+        last += [(HISTORY, keys.history), (ATTESTATIONS, keys.attestations)]
         self._rows.write([*last, (MIGRATED, b"")] if keys.summaries.migrated is None else last)
         self._rows.flush()
 

@@ -2,7 +2,8 @@
 
 Rule R10: the directory is the acceptor's identity. It names the acceptor and its cluster, and holds
 the store. ``serve --memory`` marks the directory so that it can never be served again, because the
-acceptor will have lost the promises that it made in memory.
+acceptor will have lost the promises that it made in memory. A directory that turns out to be an old
+copy gets a similar mark.
 """
 
 from __future__ import annotations
@@ -32,6 +33,7 @@ FORMAT: Final = 1
 
 IDENTITY_FILE: Final = "acceptor.toml"
 MEMORY_MARK: Final = "served-from-memory"
+REFUSED_MARK: Final = "refused"
 
 _PRIVATE: Final = 0o700  # stored values may be secret, so other users get no access
 
@@ -43,6 +45,13 @@ _MEMORY_TEXT: Final = """\
 This acceptor was started with `paxoskv serve --memory`. What it promised then was kept
 in memory only, so it can never be started again: it would break its promises.
 """
+
+_REMEDY: Final = (
+    "Its data is unchanged. If this is the wrong directory or volume, serve the right one. "
+    "Otherwise replace the member: `paxoskv join` in an empty directory, `paxoskv serve`, then "
+    "`paxoskv members --add NEW --remove {address}`. If a majority is refused, stop all members, "
+    "run `paxoskv backup FILE` with a --from for each directory, and `paxoskv restore`"
+)
 
 
 class Directory:
@@ -107,7 +116,41 @@ class Directory:
         except BaseException:
             mark.unlink(missing_ok=True)  # the acceptor has promised nothing yet
             raise
-        return Memory(keys.membership)
+        return Memory.continuing(keys)
+
+    def refuse(self, witness: Address) -> DirectoryError:
+        """Mark the directory as an old copy, and return the error with which its acceptor stops.
+
+        Args:
+            witness: the member that has the evidence.
+        """
+        reason = (
+            f"the member at {witness} knows a later state of this acceptor than its directory has. "
+            "The directory is an old copy, or the output of `init`, `join` or `restore` that was "
+            "put there again."
+        )
+        with suppress(OSError):  # the witness keeps its evidence, and shows it at the next start
+            _write_file(self.path / REFUSED_MARK, f"{reason}\n")
+            sync_directory(self.path)
+        return self._refusal(reason)
+
+    def check_not_refused(self) -> None:
+        """Check that the directory may be served. One that may not can still be read.
+
+        Raises:
+            DirectoryError: :meth:`refuse` has marked it.
+            OSError: the mark cannot be read.
+        """
+        mark = self.path / REFUSED_MARK
+        if exists(mark):
+            reason = mark.read_text(encoding="utf-8", errors="replace").strip()
+            raise self._refusal(reason or "another member has shown that at an earlier start.")
+
+    def _refusal(self, reason: str) -> DirectoryError:
+        return DirectoryError(
+            f"{self.path} is refused, because its acceptor has forgotten its votes: {reason} "
+            + _REMEDY.format(address=self.identity.address)
+        )
 
 
 @contextmanager

@@ -27,7 +27,7 @@ from ._stored import StoredRegisters, damaged, is_counted, is_dead, load_key, si
 from ._summaries import Summaries, Summary
 from .changelog import ChangeLog
 from .expiry import ExpiryIndex
-from .records import DEAD, JOURNAL, MEMBERSHIP, SUMMARY
+from .records import ATTESTATIONS, DEAD, HISTORY, JOURNAL, MEMBERSHIP, SUMMARY
 
 if TYPE_CHECKING:  # an acceptor in memory works without RocksDB
     from ._rocks import Rows
@@ -54,6 +54,7 @@ class Keys:
             opened.
         membership: the row with the epoch, or None. It is written with every batch of keys, so that
             no stored key has a vote from a later epoch than the stored one.
+        history, attestations: these rows, or None. They are written with each checkpoint.
         summaries: the keys on disk.
         expiry: the keys whose latest value may expire.
         log: the change log, or None if there are no rows.
@@ -78,8 +79,11 @@ class Keys:
         self.expiry = ExpiryIndex(rows)
         self.checkpointed_record = 0
         self.membership: bytes | None = None
+        self.history: bytes | None = None
+        self.attestations: bytes | None = None
         if rows is not None:
             record, self.membership = rows.get([JOURNAL, MEMBERSHIP])
+            self.history, self.attestations = rows.get([HISTORY, ATTESTATIONS])
             if record is None:
                 raise damaged(JOURNAL)
             self.checkpointed_record = int.from_bytes(record, "big")
@@ -249,6 +253,14 @@ class Memory:
     def __init__(self, membership: bytes | None = None) -> None:
         self._keys = Keys()
         self._keys.membership = membership
+
+    @classmethod
+    def continuing(cls, stored: Keys) -> Memory:
+        """Return the storage that takes the place of a store without keys."""
+        memory = cls(stored.membership)
+        memory._keys.history = stored.history
+        memory._keys.checkpointed_record = stored.checkpointed_record
+        return memory
 
     def open(self) -> tuple[Keys, None]:
         """Return the keys. There is no journal."""

@@ -33,6 +33,12 @@ JOURNAL: Final = b"journal"
 MEMBERSHIP: Final = b"members"
 """Name of the row with the epoch. A cluster's initial members have no such row in epoch 0."""
 
+HISTORY: Final = b"history"
+"""Name of the row with the latest starts: see :class:`.History`."""
+
+ATTESTATIONS: Final = b"member attestations"
+"""Name of the row with the latest attestation of each other member."""
+
 MIGRATED: Final = b"migrated"
 """Name of the row with the last key that :func:`.migrate` examined; empty when finished."""
 

@@ -40,7 +40,7 @@ PROTOCOL_7: Final = 7
 
 PROTOCOL_8: Final = 8
 """The version in which a client chooses the length and the urgency of its turn, a stalled queue is
-released, and an acceptor explains problems of its disk."""
+released, and an acceptor explains problems of its disk. It also added Attest."""
 
 
 # --- Write turns ----------------------------------------------------------------------
@@ -187,6 +187,37 @@ class Unanimous(NamedTuple):
     entries: bytes
 
 
+# --- Attestations ---------------------------------------------------------------------
+
+
+class Attest(NamedTuple):
+    """Ask a member for a new attestation, and for the one that it keeps of the sender.
+
+    :mod:`paxoskv.storage.history` says what they are. Here and in the reply, b"" stands for none.
+
+    Attributes:
+        member: the id of the acceptor that asks.
+        yours: the latest attestation that it has of the receiver.
+    """
+
+    member: bytes
+    yours: bytes
+
+
+class Attested(NamedTuple):
+    """The reply to an :class:`Attest`. It attests only what is on disk, so it needs no fsync.
+
+    Attributes:
+        mine: the new attestation. There is none while the acceptor starts, or if it has forgotten.
+        yours: the latest attestation that it has of the member that has asked.
+        has_forgotten: whether its directory lacks what the request says it has attested.
+    """
+
+    mine: bytes
+    yours: bytes
+    has_forgotten: bool
+
+
 # --- Operations -----------------------------------------------------------------------
 
 
@@ -233,10 +264,10 @@ class Reclaimed(NamedTuple):
 AnyRequest: TypeAlias = (
     paxos.Request
     | (Turn | Pass | Watch | Follow | Forget)
-    | (Trace | ReadLog | Unanimous | Status | Reclaim)
+    | (Trace | ReadLog | Unanimous | Attest | Status | Reclaim)
 )
 AnyReply: TypeAlias = (
-    paxos.Reply | paxos.LatestChosen | Changes | Traced | LogPage | State | Reclaimed
+    paxos.Reply | paxos.LatestChosen | Changes | Traced | LogPage | Attested | State | Reclaimed
 )
 
 # --- Fields ---------------------------------------------------------------------------
@@ -262,6 +293,7 @@ COUNT: Final = between(0, limits.MAX_STORE_BYTES)
 RELEASE: Final = Item(lambda item: text(item, limits.MAX_REASON_LENGTH))
 PROBLEM: Final = trailing(Item(RELEASE.read, printable))  # from protocol 8 on
 INCARNATION: Final = Item(lambda item: item if item == b"" else identifier(item))
+ATTESTATION: Final = binary(128)  # opaque; those of this release have 48 bytes
 _KNOWLEDGE: Final = tuple(paxos.Knowledge)
 KNOWLEDGE: Final = Item(lambda item: _KNOWLEDGE[integer(item, 0, len(_KNOWLEDGE) - 1)], int)
 
@@ -424,6 +456,7 @@ TRACE     = _request(15, Trace,     [INCARNATION, NUMBER],       SYNC | DEFER,  
 READ_LOG  = _request(16, ReadLog,   [CURSOR, optional(NUMBER)],  DEFER,            _any(LogPage))
 RECLAIM   = _request(17, Reclaim,   [_EXPLAIN],                  SYNC | DEFER,     _any(Reclaimed))
 UNANIMOUS = _request(18, Unanimous, [binary(limits.MAX_BATCH_BYTES)], IMPLICIT,    _NOTED)
+ATTEST    = _request(19, Attest,    [ID, ATTESTATION],           DEFER,            _any(Attested))
 # fmt: on
 
 
@@ -454,6 +487,7 @@ REPLIES: Final = {
     14: Record(Traced, INCARNATION, NUMBER, optional(many(PAIR, limits.MAX_VOTE_LOG_PAGE))),
     15: Record(LogPage, _ENTRIES, nested(CURSOR), NUMBER, optional(NUMBER), BOOL),
     16: Record(Reclaimed, BOOL, PROBLEM),
+    17: Record(Attested, ATTESTATION, ATTESTATION, BOOL),
 }
 """The table of replies, by kind."""
 

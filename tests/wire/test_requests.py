@@ -35,6 +35,7 @@ from paxoskv.wire.messages import (
     JOURNAL,
     SYNC,
     AnyRequest,
+    Attest,
     Cursor,
     Follow,
     Forget,
@@ -75,6 +76,7 @@ REQUESTS: list[AnyRequest] = [
     Reclaim(),
     Unanimous(b"foo\xff7\xff"),
     ReadLog(Cursor(2, 7, "foo"), None),
+    Attest(b"a" * 16, b"point"),
 ]
 
 
@@ -94,7 +96,8 @@ def test_a_request_comes_back_equal(request_: AnyRequest) -> None:
 def test_a_usual_answer_is_an_answer(request_: AnyRequest) -> None:
     array = to_array(request_, ME)
     has_none = isinstance(
-        request_, Scan | Status | Turn | Watch | Follow | Survey | Fetch | Trace | ReadLog | Reclaim
+        request_,
+        Scan | Status | Turn | Watch | Follow | Survey | Fetch | Trace | ReadLog | Reclaim | Attest,
     )
     assert (array[0] in kinds_with(IMPLICIT)) != has_none
     assert is_answer(implicit_reply(array), array, ME) != has_none
@@ -102,7 +105,7 @@ def test_a_usual_answer_is_an_answer(request_: AnyRequest) -> None:
 
 def test_r1_only_hints_and_chosen_values_are_sent_without_a_sync() -> None:
     unsynced = {type(each) for each in REQUESTS if to_array(each, ME)[0] not in kinds_with(SYNC)}
-    assert unsynced == {Commit, Pass, Turn, Watch, Forget, Follow, ReadLog, Unanimous}
+    assert unsynced == {Commit, Pass, Turn, Watch, Forget, Follow, ReadLog, Unanimous, Attest}
 
 
 def test_r1_no_request_that_changes_a_key_is_deferred() -> None:

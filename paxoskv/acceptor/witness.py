@@ -1,0 +1,120 @@
+"""What an acceptor attests of itself, and what it keeps of the other members' attestations.
+
+:mod:`paxoskv.storage.history` has the rule, and :mod:`paxoskv.jobs.attestation` asks the members.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container
+from typing import Final
+
+import cbor2
+import trio
+
+from .._base.strictcbor import NO_TAGS, decode_one
+from ..errors import ProtocolError
+from ..limits import MAX_ENVELOPE_DEPTH
+from ..paxos.messages import AcceptorId
+from ..storage.history import History
+from ..storage.keys import Keys
+from ..wire.frames import open_requests
+from ..wire.messages import ATTEST, ATTESTATION, ID, Attest, Attested
+from ._records import RecordBuffer
+
+WITNESS: Final = b"witness"
+"""The sender of the entries of the journal that hold attestations. No client has such an id.
+Release 0.3.0 skips these entries as invalid frames."""
+
+
+class Gate:
+    """Holds back all frames but the members' :class:`.Attest` while it is closed. It begins open.
+
+    Attributes:
+        is_open: whether the acceptor answers clients.
+    """
+
+    def __init__(self) -> None:
+        self.is_open = True
+        self._waiting = trio.lowlevel.ParkingLot()
+
+    def close(self) -> None:
+        """Let frames wait from now on."""
+        self.is_open = False
+
+    def open(self) -> None:
+        """Let all frames pass."""
+        self.is_open = True
+        self._waiting.unpark_all()
+
+    def holds(self, payload: bytes) -> bool:
+        """Return whether a frame must :meth:`wait`."""
+        return not self.is_open and not _is_attest(payload)
+
+    async def wait(self) -> None:
+        """Wait until the gate is open."""
+        while not self.is_open:
+            await self._waiting.park()
+
+
+def _is_attest(payload: bytes) -> bool:
+    try:
+        _, _, requests, chosen = open_requests(payload)
+    except ProtocolError:  # a notice; or nonsense, which is reported later
+        return False
+    match requests:
+        case [[kind, *_]]:
+            return bool(kind == ATTEST and not chosen)
+    return False
+
+
+class Witness:
+    """Answers :class:`.Attest`, and keeps the latest attestation of each other member.
+
+    Args:
+        history: the acceptor's own history, which must be on disk.
+        keys: holds the row with the attestations, which each checkpoint writes.
+        record: the next record of the journal, which has them until then.
+        gate: says whether the acceptor answers clients.
+
+    Attributes:
+        history: the argument.
+    """
+
+    def __init__(self, history: History, keys: Keys, record: RecordBuffer, gate: Gate) -> None:
+        self.history = history
+        self._keys = keys
+        self._record = record
+        self._gate = gate
+        self._kept = _read_row(keys.attestations)
+
+    def reply(self, request: Attest) -> Attested:
+        """Show a member its own attestation, and replace the one that it has of this acceptor.
+
+        An acceptor that lacks the old one issues no new one, which would destroy the evidence. Nor
+        does one that answers no client yet: if it is an old copy that was started by mistake, the
+        right directory must still be able to serve.
+        """
+        has_forgotten = self.history.lacks(request.yours)
+        mine = self.history.attest() if self._gate.is_open and not has_forgotten else b""
+        return Attested(mine, self.kept(request.member), has_forgotten)
+
+    def kept(self, member: AcceptorId) -> bytes:
+        """Return the latest attestation of a member, or b"" if there is none."""
+        return self._kept.get(member, b"")
+
+    def keep(self, member: AcceptorId, attestation: bytes, members: Container[AcceptorId]) -> None:
+        """Add a member's attestation to the next record, and drop those of former members."""
+        self._kept = {id_: each for id_, each in self._kept.items() if id_ in members}
+        self._kept[member] = attestation
+        self._keys.attestations = cbor2.dumps(self._kept)
+        self._record.add(WITNESS, self._keys.attestations, 0)
+
+
+def _read_row(row: bytes | None) -> dict[AcceptorId, bytes]:
+    """Decode the attestations. If that fails, there are none: the members soon send new ones."""
+    try:
+        kept = decode_one(row or b"", NO_TAGS, MAX_ENVELOPE_DEPTH)
+        items = kept.items() if type(kept) is dict else ()
+        return {ID.read(member): ATTESTATION.read(each) for member, each in items}
+    except ProtocolError:
+        return {}
