@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import shutil
 from collections.abc import AsyncIterator, Iterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from itertools import cycle
 from pathlib import Path
 from random import Random
 from statistics import median
+from tempfile import TemporaryDirectory
 
 import trio
 
@@ -98,6 +100,18 @@ class Cluster:
         self.acceptors.remove(old)
         self.addresses.remove(old.address)
 
+    async def serve_initial_copy(self, member: Acceptor) -> bool:
+        """Serve what ``init`` or ``join`` had made for a member. Return whether that is refused.
+
+        The member keeps running. No client is led to the copy, which could vote before any member
+        has answered it.
+        """
+        with TemporaryDirectory(dir=self._scratch) as scratch:
+            copy = shutil.copytree(_initial(member), Path(scratch, "copy"))
+            async with ending([self.command]):
+                await self.command.run("serve", str(copy), *member.options)
+        return b"has forgotten its votes" in self.command.said
+
     async def _insist(self, *args: str) -> None:
         options = ["--cluster", ",".join(self.addresses), *self.tls.options("client")]
         while not await self.command.run(*args, *options):
@@ -120,9 +134,15 @@ class Cluster:
         return acceptor
 
     async def _start(self, *acceptors: Acceptor) -> None:
+        for acceptor in acceptors:
+            shutil.copytree(acceptor.directory, _initial(acceptor))
         await start_all(acceptors)
         self.acceptors += acceptors
         self.addresses += [acceptor.address for acceptor in acceptors]
+
+
+def _initial(acceptor: Acceptor) -> Path:
+    return acceptor.directory.with_suffix(".initial")
 
 
 @asynccontextmanager

@@ -315,7 +315,7 @@ class _Members(_Trouble):
         self.add(Feature.RECONFIGURATION, self.replace)
         self.add(Feature.STRAYS, self.stray)
         if len(nemesis.acceptors) > 2:
-            self.add(Feature.RECONFIGURATION, self.lost_disk)
+            self.add(Feature.RECONFIGURATION, self.lost_disk, self.old_copy)
             self.add(Feature.STRAYS, self.stray_majority)
 
     async def stray(self) -> None:
@@ -350,6 +350,18 @@ class _Members(_Trouble):
     async def lost_disk(self) -> None:
         await self._replace(is_lost=True)
 
+    async def old_copy(self) -> None:
+        nemesis = self.nemesis
+        if self._is_stuck:
+            return
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._give_up, nursery.cancel_scope, "an old copy is never refused")
+            if not await nemesis.cluster.serve_initial_copy(self.rng.choice(nemesis.acceptors)):
+                nemesis.problems.append(
+                    f"an old copy ended: {nemesis.cluster.command.said.decode()}"
+                )
+            nursery.cancel_scope.cancel()
+
     async def _replace(self, *, is_lost: bool) -> None:
         cluster = self.nemesis.cluster
         if self._is_stuck:
@@ -358,7 +370,7 @@ class _Members(_Trouble):
             if words := self.rng.choice([b"", b"", b"preparing", b"has begun"]):
                 nursery.start_soon(self._kill_at, words)
             nursery.start_soon(self._make_way)
-            nursery.start_soon(self._give_up, nursery.cancel_scope)
+            nursery.start_soon(self._give_up, nursery.cancel_scope, "a member is never replaced")
             try:
                 await cluster.replace(self.rng.choice(cluster.acceptors), is_lost=is_lost)
             except RuntimeError as error:
@@ -374,10 +386,10 @@ class _Members(_Trouble):
                     stack.enter_context(client.stopped())
                 await trio.sleep_forever()
 
-    async def _give_up(self, scope: trio.CancelScope) -> None:
+    async def _give_up(self, scope: trio.CancelScope, problem: str) -> None:
         await self.nemesis.overdue(2 * PATIENCE)
         command = self.nemesis.cluster.command
-        self.nemesis.problems.append(f"a member is never replaced: {command.said.decode()[-500:]}")
+        self.nemesis.problems.append(f"{problem}: {command.said.decode()[-500:]}")
         command.signal(signal.SIGKILL)
         scope.cancel()
 

@@ -50,7 +50,7 @@ async def test_all_features_together_survive_every_fault(tmp_path: Path) -> None
     assert not result.problems, report
     assert said[-1] == "all is healed"
     faults = {"kill", "drop", "close client", "replace", "lost disk", "stray", "stray majority"}
-    assert faults <= result.faults.keys(), report
+    assert faults | {"old copy"} <= result.faults.keys(), report
     assert len(result.history) > 100, report
     assert any(operation.call == "watch" for operation in result.history), report
     assert any(operation.call == "create" for operation in result.history), report

@@ -3,8 +3,8 @@
 The same seed gives the same run, byte for byte. Read the modules in this order: :mod:`.clock`,
 :mod:`.trace`, :mod:`.network`, :mod:`.disk`, :mod:`.processes`, :mod:`.machines`, :mod:`.cluster`
 (the world); :mod:`.seams` (how the real code gets into it); :mod:`.nemesis`, :mod:`.clients`,
-:mod:`.watchers`, :mod:`.holders`, :mod:`.operators` (what happens there); :mod:`.epochs`,
-:mod:`.observer`, :mod:`.checks` (what must never happen); :mod:`.run` (one seed).
+:mod:`.watchers`, :mod:`.holders`, :mod:`.operators`, :mod:`.copies` (what happens there);
+:mod:`.epochs`, :mod:`.observer`, :mod:`.checks` (what must never happen); :mod:`.run` (one seed).
 
 ``python -m tests.checkers.simulation --seeds 1000`` runs many, ``--seed N --trace`` replays one.
 """

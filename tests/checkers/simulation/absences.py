@@ -60,7 +60,8 @@ class Absences:
         def counted_read(server: LogServer, request: ReadLog, reader: bytes, epoch: int) -> LogPage:
             page = read(server, request, reader, epoch)
             self.reads += bool(page.entries)
-            if page.cursor.after == "" and page.cursor.offset != request.cursor.offset:
+            has_jumped = page.cursor.after == "" and page.cursor.offset != request.cursor.offset
+            if has_jumped and request.cursor != changelog.NOWHERE:
                 self.seen["trimmed log" if request.cursor.epoch == epoch else "new epoch"] += 1
             return page
 

@@ -28,6 +28,7 @@ class Cluster:
         seed: decides how many there are at first, and how they behave.
         network: the network that connects them.
         check: is called when an acceptor has opened its disk.
+        violated: reports what must not have happened.
 
     Attributes:
         machines: those that are not scrapped, by their names.
@@ -35,12 +36,18 @@ class Cluster:
         keep: how many versions of a key they may keep.
     """
 
-    def __init__(self, seed: str, network: Network, check: Callable[[Machine], None]) -> None:
+    def __init__(
+        self,
+        seed: str,
+        network: Network,
+        check: Callable[[Machine], None],
+        violated: Callable[[str], None],
+    ) -> None:
         self.machines: dict[str, Machine] = {}
         self.members: list[Machine] = []
         self._seed = seed
         self._network = network
-        self._check = check
+        self._checks = check, violated
         rng = Random(f"{seed} cluster")
         self._named = rng.choice((1, 2, 3, 3, 3, 4, 5))
         self.keep = rng.choice(KEEP)
@@ -68,7 +75,7 @@ class Cluster:
         name = identity.address.host
         disk = Disk(Random(f"{self._seed} disk of {name}"), self._sync_time, joins)
         jitter = Random(f"{self._seed} jitter of {name}")
-        machine = Machine(identity, self.keep, self._network, disk, jitter, self._check)
+        machine = Machine(identity, self.keep, self._network, disk, jitter, *self._checks)
         self.machines[name] = machine
         return machine
 

@@ -5,9 +5,11 @@ from __future__ import annotations
 import errno
 from collections.abc import Callable
 from random import Random
+from typing import NamedTuple
 
 import cbor2
 import trio
+from sortedcontainers import SortedDict
 
 from paxoskv._base.identity import Epoch
 from paxoskv.storage.changelog import NEW_LOG
@@ -30,6 +32,13 @@ class Killed(BaseException):
     """The process was killed in the middle of an access to its disk."""
 
 
+class Image(NamedTuple):
+    """A copy of a data directory: the files of the journal, and the rows."""
+
+    files: list[bytes]
+    rows: dict[bytes, bytes]
+
+
 class Disk(disks.Disk):
     """The disk of one acceptor, which outlives the acceptor's process.
 
@@ -43,6 +52,7 @@ class Disk(disks.Disk):
         full: whether nothing can be saved to the rows. The files of the journal have their size.
         failing: how many of the writes to the journal fail.
         opened: how often it was opened.
+        initial: what ``paxoskv init`` or ``paxoskv join`` has made.
     """
 
     def __init__(self, rng: Random, sync_time: float, joins: Epoch | None) -> None:
@@ -58,6 +68,18 @@ class Disk(disks.Disk):
         if joins is not None:
             rows.write([(MEMBERSHIP, membership_row(joins, has_served=False))])
         rows.flush()
+        self.initial = self.image()
+
+    def image(self) -> Image:
+        """Copy the directory as it is at this moment."""
+        return Image([bytes(each.shown) for each in self._contents], dict(self._flushed))
+
+    def restore(self, image: Image) -> None:
+        """Replace the directory with a copy, and sync that. No process may use it."""
+        for content, data in zip(self._contents, image.files, strict=True):
+            content.disk[:] = content.shown[:] = data
+            content.unsynced.clear()
+        self._flushed, self._batches = SortedDict(image.rows), []
 
     def open(self) -> tuple[Keys, Journal]:
         """Open what an acceptor has on disk."""

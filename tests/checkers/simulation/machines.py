@@ -11,6 +11,7 @@ from paxoskv._base.identity import Identity
 from paxoskv.acceptor import _commits
 from paxoskv.acceptor.host import Host
 from paxoskv.errors import StoreDamaged, StoreError
+from paxoskv.jobs.attestation import Attestation
 from paxoskv.jobs.background import Background
 from paxoskv.server.server import Server
 
@@ -33,11 +34,15 @@ class Machine:
         disk: the disk of the machine.
         rng: draws that, and the jitter with which the acceptor catches up.
         check: is called when the acceptor has opened its disk, and has heard nothing yet.
+        violated: reports what must not have happened.
 
     Attributes:
         address, name: the address of the acceptor, and the name of the machine in the network.
         identity, disk: the arguments.
         host: the acceptor, once it was started.
+        is_old_copy: whether its disk was replaced with an old copy, so that it may be refused.
+        refusals: how often it was refused. Unlike ``paxoskv serve``, it may be started again.
+        began_at: its ``position`` at its last start.
     """
 
     host: Host
@@ -50,10 +55,14 @@ class Machine:
         disk: Disk,
         rng: Random,
         check: Callable[[Machine], None],
+        violated: Callable[[str], None],
     ) -> None:
         self.address = identity.address
         self.name = identity.address.host
         self.disk = disk
+        self.is_old_copy = False
+        self.refusals = self.began_at = 0
+        self._violated = violated
         self._rng = rng
         self.identity = identity
         self._keep = keep
@@ -107,7 +116,9 @@ class Machine:
                     return
                 listener = self._network.listen(self.address)
                 async with trio.open_nursery() as nursery:
+                    attestation = Attestation(self.host, self._rng)
                     await nursery.start(Server(self.host).serve, [listener])
+                    await nursery.start(self._refuse_if_old, attestation)
                     background = Background(self.host, rng=self._rng)
                     nursery.start_soon(background.run)
                     if self.host.membership.is_removed:
@@ -117,6 +128,32 @@ class Machine:
             pass
         finally:
             self._ended.set()
+
+    async def _refuse_if_old(
+        self, attestation: Attestation, task_status: trio.TaskStatus[None]
+    ) -> None:
+        witness = await attestation.run(task_status)
+        self._network.trace.note(self.name, "is refused by", witness)
+        self.refusals += 1
+        if not self.is_old_copy:
+            self._violated(f"{self} is refused, but has forgotten nothing; {witness} says so")
+        self.crash(power=False)
+        await trio.sleep_forever()
+
+    @property
+    def position(self) -> int:
+        """The number of the last record with requests that the acceptor has synced."""
+        return self.host.witness.history.synced
+
+    def damage_attestations(self, rng: Random) -> None:
+        """Flip a bit in each attestation that the running acceptor keeps."""
+        if self._scope is None or not hasattr(self, "host"):
+            return
+        kept = self.host.witness._kept
+        for member, attestation in kept.items():
+            data = bytearray(attestation)
+            data[rng.randrange(len(data))] ^= 1 << rng.randrange(8)
+            kept[member] = bytes(data)
 
     def check_limits(self, keys: Iterable[str]) -> Iterator[str]:
         """Yield what the acceptor has too much of (rule R12)."""
@@ -137,5 +174,6 @@ class Machine:
         except StoreError as error:
             self._network.trace.note(self.name, "cannot start", error)
             return False
+        self.began_at = self.position
         self._check(self)
         return True

@@ -32,7 +32,8 @@ STRANGER = "another client.."
 FAULTS = (
     "kill", "kill", "power cut", "power cut", "partition", "one way", "freeze", "lost connections",
     "stall", "slow disk", "full disk", "failing disk", "bad weather", "clock jump", "nonsense",
-    "stop", "silent drop", "stray", "slow compaction", "failing resolver",
+    "stop", "silent drop", "stray", "slow compaction", "failing resolver", "move",
+    "damaged attestations",
 )  # fmt: skip
 """What may happen. What is named twice is twice as likely."""
 
@@ -155,6 +156,16 @@ class Nemesis:
 
     def _power_cut(self) -> Mend:
         return self._crash(power=True)
+
+    def _move(self) -> Mend:
+        """Kill an acceptor, and serve a copy of its directory instead."""
+        machine = self._rng.choice(self._machines)
+        machine.crash(power=False)
+        machine.disk.restore(machine.disk.image())
+        return partial(self._nursery.start_soon, machine.start, self._nursery)
+
+    def _damaged_attestations(self) -> None:
+        self._rng.choice(self._machines).damage_attestations(self._rng)
 
     def _block(self, paths: Iterable[tuple[str, str]]) -> Mend:
         paths = list(paths)

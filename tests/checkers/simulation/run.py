@@ -6,7 +6,7 @@ import gc
 import logging
 import traceback
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from random import Random
@@ -27,6 +27,7 @@ from .checks import check_calls
 from .clients import PATIENCE, Clients
 from .clock import Clock
 from .cluster import Cluster
+from .copies import Copies
 from .holders import Holders
 from .machines import Machine
 from .mirrors import MirrorWatcher
@@ -60,11 +61,14 @@ WORKS = (
     "calls+changes+transfers",
     "absences",
     "absences+changes",
+    "copies",
+    "copies+changes",
 )
 """What the clients of a run do: they call; or they hold locks and keep values; or they write keys
-that members miss. And whether the members change, or backups or imports are made, meanwhile.
-With calls and locks, others watch a key, and all keys. With applications, they also create keys, or
-take permits and change kept values; and one keeps a mirror."""
+that members miss; or while old copies of directories come back. And whether the members change, or
+backups or imports are made, meanwhile. With calls and locks, others watch a key, and all keys. With
+applications, they also create keys, or take permits and change kept values; and one keeps a
+mirror."""
 
 
 @dataclass
@@ -152,7 +156,7 @@ class _Simulation:
         self._work = work.split("+")
         self._changes: Counter[str] = Counter()
         self._events: list[Event] = []
-        self.cluster = Cluster(seed, self.network, self._check_memory)
+        self.cluster = Cluster(seed, self.network, self._check_memory, self._violated)
         self._machines = self.cluster.machines
         self._observer = Observer(self._machines, self.trace.note)
         self._strays = Strays(
@@ -164,7 +168,11 @@ class _Simulation:
         return Skew(rng.uniform(1000, 2000), rng.choice((SLOW, 1.0, FAST)))
 
     def _check_memory(self, machine: Machine) -> None:
-        self._observer.check_memory(machine)
+        if not machine.is_old_copy:
+            self._observer.check_memory(machine)
+
+    def _violated(self, what: str) -> None:
+        self._observer.violated(what)
 
     def _observe(self, end: Stream, data: bytes) -> None:
         if not self._strays.intercept(end):
@@ -209,9 +217,14 @@ class _Simulation:
                 nursery.cancel_scope.deadline = self._seconds
             nursery.start_soon(self._end_early, nursery.cancel_scope)
             nursery.start_soon(self.processes.run)
-            for machine in self._machines.values():
+            for machine in self._first_to_start():
                 await machine.start(nursery)
-            works = {"calls": self._call, "locks": self._lock, "absences": self._miss}
+            works = {
+                "calls": self._call,
+                "locks": self._lock,
+                "absences": self._miss,
+                "copies": self._copy,
+            }
             await works[self._work[0]](nursery)
             nursery.cancel_scope.cancel()
         if self._observer.violations:
@@ -219,6 +232,27 @@ class _Simulation:
         for machine in self._machines.values():
             machine.disk.crash(power=True)
             machine.open()
+
+    def _first_to_start(self) -> list[Machine]:
+        """Return the members that start at once. The nemesis starts any other one, at its end."""
+        first, *others = self._machines.values()
+        if "copies" in self._work and others and Random(f"{self.seed} late").random() < 0.3:
+            self._counts["late first start"] += 1
+            return others
+        return [first, *others]
+
+    def _nemesis(self, name: str, hosts: Callable[[], list[str]], nursery: trio.Nursery) -> Nemesis:
+        return Nemesis(
+            self.clock,
+            Random(f"{self.seed} {name}"),
+            self.network,
+            self._machines,
+            hosts,
+            self.processes,
+            self._strays,
+            nursery,
+            self._faults,
+        )
 
     async def _fail(self, clients: list[str], nursery: trio.Nursery) -> None:
         """Let things fail for a while, and mend them. Then the last change of members must end."""
@@ -231,17 +265,7 @@ class _Simulation:
             clients = [*clients, transfers.HOST]
             args = Random(f"{self.seed} transfers"), self.cluster, self._observer, self._counts
             nursery.start_soon(transfers.transfer, *args, self._seconds)
-        nemesis = Nemesis(
-            self.clock,
-            Random(f"{self.seed} nemesis"),
-            self.network,
-            self._machines,
-            lambda: [*clients, *hosts],
-            self.processes,
-            self._strays,
-            nursery,
-            self._faults,
-        )
+        nemesis = self._nemesis("nemesis", lambda: [*clients, *hosts], nursery)
         rng = Random(f"{self.seed} operators")
         operators = Operators(rng, self.cluster, self.network, self._observer.epochs, nursery)
         self._changes = operators.done
@@ -335,6 +359,25 @@ class _Simulation:
         for machine in self.cluster.members:
             self._observer.check_spread(machine)
         self._counts += absences.seen
+
+    async def _copy(self, nursery: trio.Nursery) -> None:
+        """Let things fail while keys are written. Then put old copies of directories back."""
+        rng = Random(f"{self.seed} copies")
+        copies = Copies(rng, self.cluster, self.network, self._observer, nursery)
+        async with copies.writing():
+            await self._fail([WRITER], nursery)
+
+        async def fail_again() -> None:
+            nemesis = self._nemesis("second nemesis", lambda: [WRITER], nursery)
+            await nemesis.run(trio.current_time() + self._seconds, trio.lowlevel.ParkingLot())
+
+        # From here on, votes are undone on purpose. What is chosen so far must stay.
+        self.network.watch = lambda end, _: self._strays.intercept(end)
+        await copies.roll_back_all(fail_again)
+        if len(self.cluster.members) > 1:
+            await copies.roll_back_one()
+            await copies.wipe_unnoticed()
+        self._counts += copies.seen
 
     async def _end_early(self, run: trio.CancelScope) -> None:
         """End the run at the first violation: the next ones would only be its effects."""

@@ -38,7 +38,7 @@ from paxoskv.links import _dial, _names, subscriptions
 from paxoskv.links._names import Endpoint
 from paxoskv.members import _copier, vote_logs
 from paxoskv.paxos import keyspace
-from paxoskv.storage import checkpoint, journal, keys
+from paxoskv.storage import checkpoint, history, journal, keys
 from paxoskv.wire import fields, stream
 
 from .disk import MAX_RECORD_BYTES, Disk
@@ -114,6 +114,7 @@ def simulated(network: Network, processes: Processes, seed: str, keep: int) -> I
             (_copier, "_SHORT_PASS", rng.choice((0.01, _copier._SHORT_PASS))),
             (_unanimity, "REPORT_BYTES", 1 if few > 1 else 40),
             (subscriptions, "WINDOW", rng.choice((1, 2, subscriptions.WINDOW))),
+            (history, "MAX_STARTS", history.MAX_STARTS if few == 1 else 3),
             (_watching, "MAX_READS", rng.choice((1, 2, _watching.MAX_READS))),
         ):
             stack.enter_context(replaced(owner, name, double))
