@@ -23,13 +23,14 @@ from .._base.tasks import unwrapped
 from ..acceptor.host import Host
 from ..errors import DirectoryError, StoreError
 from ..gateway import DEFAULT_PORT
+from ..jobs.attestation import Attestation
 from ..jobs.background import Background
 from ..kv import open_kv
 from ..limits import MAX_CONNECTIONS, MIN_CONNECTIONS
 from ..server.listening import closed_at_the_end, listen
 from ..server.server import Server
 from ..storage.directory import IDENTITY_FILE, Directory, hold_directory, init_cluster
-from ._acceptor import os_errors_are_bugs, stop_host
+from ._acceptor import os_errors_are_bugs, refuse_if_old, stop_host
 from ._garbage import collect_old_objects, defer_full_collections
 from ._output import count, warn
 from ._params import certificate_variables
@@ -100,11 +101,15 @@ async def _run(base: Path, port: int | None, connections: int, gateway: bool) ->
             Host(_relocated(each.identity, endpoints), stack.enter_context(closing(each.disk())))
             for each in directories
         ]
+        attestations = [Attestation(host) for host in hosts]
         with os_errors_are_bugs():
             async with trio.open_nursery() as nursery:
                 for host, endpoint in zip(hosts, endpoints, strict=True):
                     server = Server(host, max(connections // len(hosts), MIN_CONNECTIONS))
                     await nursery.start(server.serve, endpoint.listeners)
+                for directory, attestation in zip(directories, attestations, strict=True):
+                    await nursery.start(refuse_if_old, directory, attestation)
+                for host in hosts:
                     nursery.start_soon(Background(host).run)
                 nursery.start_soon(collect_old_objects)
                 async with _running_gateway(http, endpoints, connections):
@@ -196,6 +201,7 @@ def _hold_all(base: Path, stack: ExitStack) -> list[Directory]:
                 f"{path} is not the directory of acceptor {number} of this cluster; put that "
                 "back, or run the remaining ones with `paxoskv serve`"
             )
+        directory.check_not_refused()
         directories.append(directory)
     return directories
 
