@@ -177,9 +177,10 @@ class KV:
                 Repeating the call does not extend the ttl.
             exclusive: succeed only if this call's own proposal is chosen. On a key whose versions
                 are written without gaps, ``set(key, seen.ver + 1, new, exclusive=True)`` is then a
-                compare-and-set. It takes two round trips. ``VersionTaken`` and ``Compacted`` mean
-                that nothing was written. After ``Unavailable``, call :meth:`settle`, because a
-                repeated call would be a different proposal.
+                compare-and-set. It takes one round trip for the version after the latest that this
+                client has read or written, and two for any other. ``VersionTaken`` and
+                ``Compacted`` mean that nothing was written. After ``Unavailable``, call
+                :meth:`settle`, because a repeated call would be a different proposal.
 
         Returns:
             The entry, as every reader will see it.
