@@ -13,7 +13,7 @@ from ..limits import LATE, MAX_ROUND_CALLS
 from ..links.cluster import Cluster
 from ..paxos.appender import Appender
 from ..paxos.ballots import Ballots
-from ..paxos.messages import MEMBERS, NO_TOP
+from ..paxos.messages import MEMBERS, NO_TOP, Proposal
 from ..paxos.operation import Known, Operation
 from ..paxos.proposer import Proposer
 from ..paxos.quorums import Quorums
@@ -52,6 +52,7 @@ class Call(BatchedCall):
         known: for a write, its own proposal; for a read, the version that the client knows.
         deadline: when it times out, on trio's clock.
         writes: whether it may write. A read may not, unless it holds the client's lock on the key.
+        exclusive: whether it is an exclusive set.
         begin: creates its state machine, if it needs one from the start.
 
     Attributes:
@@ -69,9 +70,10 @@ class Call(BatchedCall):
         deadline: float,
         *,
         writes: bool = True,
+        exclusive: bool = False,
         begin: Callable[[Quorums, Ballots], Operation[Any]] | None = None,
     ) -> None:
-        super().__init__(request, known)
+        super().__init__(request, known, exclusive)
         self.begin = begin
         self.name = name
         self.first = request
@@ -94,9 +96,16 @@ class Call(BatchedCall):
                 return "members"
             case (kind, key, ver) if kind == READ:
                 return f"{self.name} {key!r} version {ver}"
-            case (kind, key, ver, *_, is_append) if kind == ACCEPT and not is_append:
+            case (kind, key, ver, *_, is_append) if kind == ACCEPT and (
+                self.exclusive or not is_append
+            ):
                 return f"{self.name} {key!r} version {ver}"
         return f"{self.name} {self.key!r}"
+
+    @property
+    def maybe(self) -> Proposal | None:
+        """Its own proposal, if its state machine cannot rule out that this is chosen."""
+        return self.operation.maybe if isinstance(self.operation, Proposer | Appender) else None
 
     def abort(self, _: object) -> trio.lowlevel.Abort:
         """Send no further request, because the task was cancelled."""
@@ -134,8 +143,8 @@ class Call(BatchedCall):
 
     def unavailable(self, text: str) -> Unavailable:
         """Return an error that says whether the call's proposal may be chosen."""
-        operation = self.operation
-        if not isinstance(operation, Proposer | Appender) or operation.maybe is None:
+        maybe = self.maybe
+        if maybe is None:
             return Unavailable(text)
-        maybe = operation.maybe
-        return Unavailable(text, to_entry(*operation.instance, maybe.value), maybe)
+        _, key, ver, *_ = self.first
+        return Unavailable(text, to_entry(key, ver, maybe.value), maybe)

@@ -316,7 +316,7 @@ class Rounds:
                 if call.begin is not None:
                     call.operation = call.begin(quorums, self._ballots)
                 elif not self.fast_path and request[KIND] == ACCEPT:
-                    call.operation = operation_of(request, me, quorums, self._ballots, fast=False)
+                    call.operation = operation_of(call, me, quorums, self._ballots, fast=False)
             elif begins := call.operation.quorums is not quorums:
                 call.operation.enter(quorums)
             if begins and call.operation is not None:

@@ -324,10 +324,11 @@ class Client:
     async def decide_exclusively(
         self, key: str, ver: int, proposal: Proposal
     ) -> Proposal | Compacted:
-        """Run both phases for a new proposal, and return what is chosen for the version.
+        """Make a new proposal for a version, and return what is chosen there.
 
-        This avoids the fast path: after an Accept at ballot 0, a ``Compacted`` reply would leave
-        the outcome unknown, however long ago the version was dropped.
+        Only the version after the latest known one takes the fast path: see
+        :class:`.ExclusiveProposer`. Any other is likely to be taken or dropped, and phase 1 finds
+        that out before anything is proposed.
 
         Returns:
             The chosen proposal; or :class:`Compacted`, in which case ``proposal`` was never chosen.
@@ -335,16 +336,24 @@ class Client:
         Raises:
             Unavailable: also if the version was dropped after the proposal may have been chosen.
         """
-        call, decision = await self._propose("set", key, ver, proposal)
-        assert isinstance(call.operation, Proposer)
+        deadline = self.begin()
+        if not self._key_locks.try_acquire(key):
+            await self._wait_for_key_lock("set", key, deadline)
+        try:
+            if ver == _next_version(self._version_cache.known(key)):
+                accept = ACCEPT, key, ver, 0, None, proposal.id.serial, proposal.value, True
+                call = Call("set", accept, to_known(ver, proposal), deadline, exclusive=True)
+            else:
+                call = _both_phases("set", key, ver, proposal, deadline)
+            decision = await self._decision(call)
+        finally:
+            self._key_locks.release(key)
         assert decision is not None, "there was something to propose"
         if isinstance(decision, Proposal):
             self._version_cache.keep(key, to_known(ver, decision))
-        elif call.operation.maybe is not None:
-            raise Unavailable(
-                f"{call.what}: the version was dropped while it was being written",
-                to_entry(key, ver, proposal.value),
-                proposal,
+        elif call.maybe is not None:
+            raise call.unavailable(
+                f"{call.what}: the version was dropped while it was being written"
             )
         return decision
 
@@ -356,25 +365,15 @@ class Client:
         Without a proposal, the result may be None: nothing is chosen yet, and no Accept that was
         sent so far can change that.
         """
+        deadline = self.begin()
         known = self._version_cache.known(key)
         if known is not None and known[VERSION] == ver:  # the acceptors may have dropped it
-            self.begin()
             await trio.lowlevel.checkpoint()
             return to_latest(known).proposal
-        _, decision = await self._propose("settle", key, ver, proposal)
-        return decision
-
-    async def _propose(
-        self, name: str, key: str, ver: int, proposal: Proposal | None
-    ) -> tuple[Call, Proposal | Compacted | None]:
-        """Run both phases for a version, and return the call and its decision."""
-        deadline = self.begin()
-        begin = partial(Proposer, Instance(key, ver), proposal)
         if not self._key_locks.try_acquire(key):
-            await self._wait_for_key_lock(name, key, deadline)
+            await self._wait_for_key_lock("settle", key, deadline)
         try:
-            call = Call(name, (READ, key, ver), None, deadline, begin=begin)
-            return call, await self._decision(call)
+            return await self._decision(_both_phases("settle", key, ver, proposal, deadline))
         finally:
             self._key_locks.release(key)
 
@@ -389,20 +388,19 @@ class Client:
             The chosen proposal, None if nothing is chosen yet, or :class:`Compacted` if the version
             was dropped.
         """
-        call = Call("get", (READ, key, ver), None, self.begin(), writes=False)
-        decision: Proposal | Compacted | None = await self._decision(call)
-        return decision
+        return await self._decision(Call("get", (READ, key, ver), None, self.begin(), writes=False))
 
-    async def _decision(self, call: Call) -> Any:
+    async def _decision(self, call: Call) -> Proposal | Compacted | None:
         """Run a call on one version, and return its decision; None: nothing is chosen yet."""
         done = await self.rounds.perform(call)
         if done is UNFINISHED:
             done = await self._finish(call)
-        if not isinstance(done, Done):  # CONFIRMED: no acceptor in a quorum has voted
-            return None
-        if isinstance(done.result, Compacted):
-            return await self._with_latest(call, done.result)
-        return done.result
+        if not isinstance(done, Done):  # CONFIRMED: a write is chosen; a read has found no vote
+            return None if call.known is None else to_latest(call.known).proposal
+        decision: Proposal | Compacted | None = done.result
+        if isinstance(decision, Compacted):
+            return await self._with_latest(call, decision)
+        return decision
 
     async def _finish(self, call: Call) -> Done[Any] | CallStatus:
         """Repeat a read that has ended ``UNFINISHED``, now with permission to write.
@@ -584,7 +582,7 @@ class Client:
                     return None
                 known, verified = await self._lookup(name, key, deadline, writes=True), True
                 continue
-            ver = 0 if known is None else known[VERSION] + 1
+            ver = _next_version(known)
             if ver > MAX_VERSION:
                 raise TooLarge(f"no version of {key!r} is left after {MAX_VERSION}")
             own, accept = self._fast_accept(key, ver, value, append=True)
@@ -660,3 +658,13 @@ class Client:
         await map_concurrently(find, merged.open)
         page = {key: latest for key, latest in sorted(found.items()) if latest is not None}
         return page, merged.after
+
+
+def _next_version(latest: Known | None) -> int:
+    return 0 if latest is None else latest[VERSION] + 1
+
+
+def _both_phases(name: str, key: str, ver: int, own: Proposal | None, deadline: float) -> Call:
+    """Return a call that decides a version without the fast path."""
+    begin = partial(Proposer, Instance(key, ver), own)
+    return Call(name, (READ, key, ver), None, deadline, begin=begin)

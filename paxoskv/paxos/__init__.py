@@ -11,6 +11,7 @@ Read the modules in this order:
 - :mod:`.reader`: reads one version, or finds the latest (R6)
 - :mod:`.appender`: writes the version after the latest (R7), with :mod:`.append_proposer` and
   :mod:`.tops`
+- :mod:`.exclusive_proposer`: decides one version, and knows whether it has won (R11)
 - :mod:`.scanner`: reads a page of keys
 - :mod:`.requests`: requests in their wire form, and their implicit replies
 - :mod:`.round`: batches the requests of many calls; only calls on the slow path need an operation

@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import math
-from typing import Final
-
 from .ballots import Ballots
 from .messages import (
     FAST,
@@ -17,13 +14,10 @@ from .messages import (
     Voted,
     WithTop,
 )
-from .operation import Backoff, Outcome
+from .operation import WAIT_FOR_ALL, Backoff, Outcome
 from .proposer import Decision, Proposer
 from .quorums import Quorums
 from .tops import Tops
-
-_WAIT_FOR_ALL: Final = Backoff(math.inf, math.inf)
-"""Wait as long as the driver allows, since any further reply may rule the own proposal out."""
 
 
 class AppendProposer(Proposer):
@@ -117,7 +111,7 @@ class AppendProposer(Proposer):
         if self.maybe is None:
             return Backoff(1.0, 1.0)
         self.lost += 1
-        return _WAIT_FOR_ALL
+        return WAIT_FOR_ALL
 
     def _on_collision(self) -> Backoff:
         if self.maybe is None and not self._tops.allow(self.instance.ver):
@@ -145,4 +139,4 @@ class AppendProposer(Proposer):
             return Backoff(0.0, 0.0)
         if not first:
             return None
-        return Backoff(1.0, 2.0) if self._prospects.irrevocable else _WAIT_FOR_ALL
+        return Backoff(1.0, 2.0) if self._prospects.irrevocable else WAIT_FOR_ALL

@@ -8,6 +8,7 @@ or the model checker.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Set as AbstractSet
 from typing import Final, Generic, NamedTuple, Protocol, TypeAlias, TypeVar
 
@@ -33,6 +34,9 @@ class Backoff(NamedTuple):
     low: float
     high: float
 
+
+WAIT_FOR_ALL: Final = Backoff(math.inf, math.inf)
+"""Wait as long as the driver allows, since any further reply may rule the own proposal out."""
 
 Outcome: TypeAlias = Request | Backoff | Done[ResultT]
 """What the driver does next: send this request to all acceptors, back off, or end."""

@@ -16,6 +16,7 @@ from typing import Any, Final, TypeAlias
 from ..errors import ProtocolError
 from .appender import Appender
 from .ballots import Ballots
+from .exclusive_proposer import ExclusiveProposer
 from .messages import AcceptorId, Instance, Proposal, ProposalId, Reply
 from .operation import Backoff, Known, Operation, Outcome
 from .proposer import Proposer
@@ -31,19 +32,21 @@ class BatchedCall:
         request: the call's first request.
         known: for a write, its own proposal; for a lookup, the latest version that the client
             knows to be chosen, or None. If all replies are implicit, this is the call's result.
+        exclusive: whether it is an exclusive set, whose first request is the same as a put's.
 
     Attributes:
         request: the current request; None once the call has ended. A call waits in a round for as
             long as its request is the same object that the round has sent.
-        known: the argument.
+        known, exclusive: the arguments.
         operation: the call's state machine, or None while the call is on the fast path.
     """
 
-    __slots__ = ("known", "operation", "request")
+    __slots__ = ("exclusive", "known", "operation", "request")
 
-    def __init__(self, request: Array, known: Known | None = None) -> None:
+    def __init__(self, request: Array, known: Known | None = None, exclusive: bool = False) -> None:
         self.request: Array | None = request
         self.known = known
+        self.exclusive = exclusive
         self.operation: Operation[Any] | None = None
 
 
@@ -56,18 +59,19 @@ Steps: TypeAlias = dict[BatchedCall, Step]
 
 
 def operation_of(
-    array: Array, me: bytes, quorums: Quorums, ballots: Ballots, *, fast: bool = True
+    call: BatchedCall, me: bytes, quorums: Quorums, ballots: Ballots, *, fast: bool = True
 ) -> Operation[Any]:
     """Return the state machine whose first request is the same as a call's first request.
 
     Args:
-        array: the request.
+        call: the call, which has no state machine yet.
         me: the id of the client.
         quorums: the quorums of the cluster.
         ballots: generates the ballots of the client.
         fast: whether a write begins at ballot 0; if not, it begins with phase 1.
     """
-    kind, key, ver, *rest = array
+    assert call.request is not None
+    kind, key, ver, *rest = call.request
     if kind == FIND:
         return Finder(key, quorums, ballots, below=ver)
     if kind == READ:
@@ -75,6 +79,8 @@ def operation_of(
     assert kind == ACCEPT, "all other calls have an operation from the start"
     _, _, serial, value, append = rest
     own = Proposal(ProposalId(me, serial), value)
+    if call.exclusive:
+        return ExclusiveProposer(Instance(key, ver), own, quorums, ballots, fast=fast)
     if append:
         return Appender(Instance(key, ver), own, quorums, ballots, fast=fast)
     return Proposer(Instance(key, ver), own, quorums, ballots, fast=fast)
@@ -189,7 +195,7 @@ class Round:
         self.slow_path.add(index)  # even if the call has ended: its proposal may not be chosen
         call, request = self.calls[index], self.requests[index]
         if call.request is request:
-            call.operation = operation_of(request, self._me, self.quorums, self._ballots)
+            call.operation = operation_of(call, self._me, self.quorums, self._ballots)
             call.operation.ask()  # the round has already sent this request
             for acceptor, again in self.responded.items():
                 self._deliver(index, acceptor, None, again, steps)

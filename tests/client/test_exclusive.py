@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+from functools import partial
 from random import Random
 
 import pytest
 import trio
 from trio.testing import MockClock
 
-from paxoskv import Compacted, Entry, Unavailable, VersionTaken, open_kv
+from paxoskv import KV, Compacted, Entry, Unavailable, VersionTaken, open_kv
 
-from .network import network
+from .network import ROUND_TRIP, Member, network
+from .test_rounds import addresses, trips, warm
+from .together import together
 
 
 async def test_an_equal_value_of_another_call_is_taken(autojump_clock: MockClock) -> None:
@@ -25,6 +29,126 @@ async def test_an_equal_value_of_another_call_is_taken(autojump_clock: MockClock
             with pytest.raises(VersionTaken) as caught:
                 await kv.set("foo", 0, 1, exclusive=True)
             assert caught.value.entry == await kv.set("foo", 0, 1) == Entry("foo", 0, 1)
+
+
+async def test_the_next_version_takes_one_round_trip_and_any_other_two(
+    autojump_clock: MockClock,
+) -> None:
+    async with network() as members, open_kv(addresses(members)) as kv:
+        await warm(kv)
+        for ver, expected in [(0, 1), (1, 1), (5, 2), (3, 2), (6, 1)]:
+            assert await trips(partial(kv.set, "foo", ver, "mine", exclusive=True)) == expected
+
+
+@pytest.mark.parametrize("seed", range(3))
+async def test_of_simultaneous_calls_with_equal_values_one_succeeds(
+    autojump_clock: MockClock, seed: int
+) -> None:
+    async def wins(kv: KV) -> bool:
+        with suppress(VersionTaken):
+            return bool(await kv.set("foo", 0, "same", exclusive=True))
+        return False
+
+    rng = Random(seed)
+    async with (
+        network() as members,
+        open_kv(addresses(members), rng=Random(seed + 10)) as one,
+        open_kv(addresses(members), rng=Random(seed + 20)) as two,
+    ):
+        for kv in (one, two):
+            await warm(kv)
+            for member in members:  # so that the votes are split
+                member.distances[member.frames[-1].client] = rng.uniform(0, ROUND_TRIP / 4)
+        assert sum(await together(*[partial(wins, kv) for kv in (one, two, two)])) == 1
+
+
+async def test_an_unused_version_below_the_latest_is_written(autojump_clock: MockClock) -> None:
+    async with (
+        network() as members,
+        open_kv(addresses(members)) as kv,
+        open_kv(addresses(members)) as other,
+    ):
+        await other.set("foo", 7, "later")
+        assert await kv.set("foo", 0, "mine", exclusive=True) == await other.get("foo", 0)
+
+
+@asynccontextmanager
+async def outdated(n: int = 3) -> AsyncIterator[tuple[list[Member], KV]]:
+    """Yield a client that has seen version 0 of "foo". Version 1 is dropped, and 3 the latest."""
+    async with network(n, keep=1) as members, open_kv(addresses(members)) as kv:
+        await warm(kv)
+        await kv.put("foo", 0)
+        async with open_kv(addresses(members)) as other:
+            for value in (1, 2, 3):
+                await other.put("foo", value)
+        await trio.sleep(1)
+        yield members, kv
+
+
+async def cut_soon(members: list[Member]) -> None:
+    """Break the connections after a request has arrived, and before its reply does."""
+    await trio.sleep(ROUND_TRIP / 2)
+    for member in members:
+        member.cut()
+
+
+@pytest.mark.parametrize("n", [3, 5])
+@pytest.mark.parametrize("fault", ["none", "freeze", "stop", "cut"])
+async def test_r11_an_outdated_client_is_told_that_the_version_was_dropped(
+    autojump_clock: MockClock, n: int, fault: str
+) -> None:
+    async with outdated(n) as (members, kv), trio.open_nursery() as nursery:
+        if fault == "cut":
+            members[0].delay /= 1.5  # so that its second reply may be the first to arrive
+            nursery.start_soon(cut_soon, members[:1])
+        elif fault != "none":
+            getattr(members[0], fault)()
+        began = trio.current_time()
+        with pytest.raises(Compacted) as caught:
+            await kv.set("foo", 1, "late", exclusive=True)
+        assert caught.value.latest == Entry("foo", 3, 3)
+        assert trio.current_time() - began < 3 * ROUND_TRIP
+
+
+async def test_r11_replies_to_a_resent_append_do_not_show_that_it_came_too_late(
+    autojump_clock: MockClock,
+) -> None:
+    """They are the same as if it had won, and been dropped before it was sent again."""
+    async with outdated() as (members, kv), trio.open_nursery() as nursery:
+        nursery.start_soon(cut_soon, members)
+        with pytest.raises(Unavailable, match=r"set 'foo' version 1: .* dropped") as caught:
+            await kv.set("foo", 1, "late", exclusive=True)
+        assert caught.value.maybe == Entry("foo", 1, "late")
+        with pytest.raises(Compacted):  # now the client knows the latest version
+            await kv.set("foo", 1, "late", exclusive=True)
+
+
+@pytest.mark.parametrize("is_taken", [False, True])
+async def test_r11_settle_tells_the_outcome_after_a_timeout(
+    autojump_clock: MockClock, is_taken: bool
+) -> None:
+    async with network() as members, open_kv(addresses(members), timeout=1) as kv:
+        if is_taken:
+            async with open_kv(addresses(members)) as other:
+                await other.set("foo", 0, "same")
+        await warm(kv)
+        for member in members:
+            member.freeze()
+        with pytest.raises(Unavailable, match="set 'foo' version 0: not done") as caught:
+            await kv.set("foo", 0, "same", exclusive=True)
+        assert caught.value.maybe == Entry("foo", 0, "same")
+        for member in members:
+            member.thaw()
+        assert await kv.settle(caught.value) is not is_taken
+
+
+async def test_a_cancelled_call_leaves_the_key_to_the_next_one(autojump_clock: MockClock) -> None:
+    async with network() as members, open_kv(addresses(members)) as kv:
+        await warm(kv)
+        with trio.move_on_after(ROUND_TRIP / 2):
+            await kv.set("foo", 0, "same", exclusive=True)
+        with pytest.raises(VersionTaken):
+            await kv.set("foo", 0, "same", exclusive=True)
 
 
 @pytest.mark.parametrize("away", [False, True])

@@ -40,6 +40,10 @@ class Expire(Set):
     """Decide a version, with a tombstone if the choice is free: the one before it has expired."""
 
 
+class Exclusive(Set):
+    """Decide a version. If it was dropped, say that nothing was written only if that is so."""
+
+
 class Get(NamedTuple):
     """Read a version."""
 
@@ -156,6 +160,12 @@ class Client:
         wish, known = user.wish, self.known
         if isinstance(wish, Get):
             call = BatchedCall((READ, KEY, wish.ver))
+        elif isinstance(wish, Exclusive) and wish.ver == (0 if known is None else known[0] + 1):
+            call = self._write(wish.ver, user.tag, append=True, exclusive=True)
+        elif isinstance(wish, Exclusive):
+            own = Proposal(ProposalId(self.me, self._ballots.serial()), user.tag)
+            proposer = Proposer(Instance(KEY, wish.ver), own, self.quorums, self._ballots)
+            self._operate(call := BatchedCall(()), proposer)
         elif isinstance(wish, Set):
             call = self._write(
                 wish.ver, None if isinstance(wish, Expire) else user.tag, append=False
@@ -175,10 +185,12 @@ class Client:
         user.call = call
         self.next.append(call)
 
-    def _write(self, ver: int, value: bytes | None, *, append: bool) -> BatchedCall:
+    def _write(
+        self, ver: int, value: bytes | None, *, append: bool, exclusive: bool = False
+    ) -> BatchedCall:
         serial = self._ballots.serial()
         request = ACCEPT, KEY, ver, 0, None, serial, value, append
-        call = BatchedCall(request, (ver, self.me, serial, value))
+        call = BatchedCall(request, (ver, self.me, serial, value), exclusive)
         if self._fast:
             self._fast -= 1
         else:
@@ -187,8 +199,7 @@ class Client:
 
     def _prepare(self, call: BatchedCall) -> None:
         """Let a write begin with phase 1."""
-        assert call.request is not None
-        operation = operation_of(call.request, self.me, self.quorums, self._ballots, fast=False)
+        operation = operation_of(call, self.me, self.quorums, self._ballots, fast=False)
         self._operate(call, operation)
 
     def _operate(self, call: BatchedCall, operation: Any) -> None:
@@ -287,6 +298,9 @@ class Client:
         if isinstance(found, Proposal):
             assert isinstance(wish, Set | Get | Choose)
             found = Latest(wish.ver, found)
+        if isinstance(found, Compacted) and isinstance(wish, Exclusive):
+            assert isinstance(call.operation, Proposer)
+            found = found if call.operation.maybe is None else Indeterminate(None)
         is_own = False
         if isinstance(found, Latest) and not isinstance(wish, Choose):
             known = to_known(*found)

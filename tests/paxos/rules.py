@@ -11,7 +11,7 @@ from paxoskv.paxos.keyspace import Key
 from paxoskv.paxos.messages import FAST, Ballot, Compacted, Proposal
 from paxoskv.paxos.operation import Indeterminate, Latest, to_latest
 
-from .calls import Denied, Expire, Find, Get, Move, Put, Set, Update, User, Wish
+from .calls import Denied, Exclusive, Expire, Find, Get, Move, Put, Set, Update, User, Wish
 from .frames import Cast
 
 Chosen: TypeAlias = Mapping[int, Proposal]
@@ -84,13 +84,13 @@ def check_result(user: User, found: Chosen) -> None:
         case Move(), None:
             pass
         case _, Denied():
-            tags = [(proposal.value or b"")[:1] for proposal in found.values()]
-            own = isinstance(user.wish, Expire) and user.call and user.call.known  # it has no tag
-            if user.tag in tags or (own and to_latest(own) in found.items()):
+            if _has_written(user, found):
                 raise Violation("R7: a call said that nothing was written, and it was")
         case (Set() | Get()) as wish, Compacted(latest, proposal):
             if found.get(latest) != proposal or latest <= wish.ver:
                 raise Violation("R9: a call was told a latest version that is none")
+            if isinstance(wish, Exclusive) and _has_written(user, found):
+                raise Violation("R11: an exclusive set was told that it came too late, and it won")
         case ((Get() | Find()), None):
             if user.before:
                 raise Violation("R6: a read found nothing, though something was chosen before")
@@ -102,6 +102,12 @@ def check_result(user: User, found: Chosen) -> None:
             pass  # it cannot tell
         case _:
             raise Violation(f"{user.wish} returned {user.result}")
+
+
+def _has_written(user: User, found: Chosen) -> bool:
+    tags = [(proposal.value or b"")[:1] for proposal in found.values()]
+    own = isinstance(user.wish, Expire) and user.call and user.call.known  # it has no tag
+    return user.tag in tags or bool(own and to_latest(own) in found.items())
 
 
 def _check_latest(user: User, ver: int, proposal: Proposal, found: Chosen) -> None:

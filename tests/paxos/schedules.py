@@ -23,12 +23,27 @@ from paxoskv.paxos.messages import AcceptorId
 from paxoskv.paxos.operation import Latest
 from paxoskv.paxos.requests import COMMIT, Array
 
-from .calls import Choose, Client, Denied, Expire, Find, Get, Move, Put, Set, Update, User, Wish
+from .calls import (
+    Choose,
+    Client,
+    Denied,
+    Exclusive,
+    Expire,
+    Find,
+    Get,
+    Move,
+    Put,
+    Set,
+    Update,
+    User,
+    Wish,
+)
 from .frames import Marks, Member
 from .moving import Epoch, Handover, id_of
 from .rules import Chosen, Violation, check_beliefs, check_result, chosen, known_before
 
-ALL: Final = [Set(0), Set(1), Get(0), Find(), Find(), Put(), Put(bets=True), Update()]
+SETS: Final = [Set(0), Set(1), Exclusive(0), Exclusive(1)]
+ALL: Final = [*SETS, Get(0), Find(), Find(), Put(), Put(bets=True), Update()]
 CHANGES: Final = 3  # how many there are in a schedule with changes
 
 
@@ -234,7 +249,9 @@ class Changing(Schedule):
         if is_idle and self._movers[0].users and (tag := next(self._tags, 0)):
             ver = max(self._found, default=-1) + 1
             any_ = rng.randrange(ver + 2)
-            wish = rng.choice([Set(any_), Get(any_), Expire(ver), Find(), Put(), Update()])
+            wish = rng.choice(
+                [Set(any_), Get(any_), Expire(ver), Exclusive(ver), Find(), Put(), Update()]
+            )
             client.new.append(User(wish, bytes([tag])))
 
     def _plan(self, number: int) -> Wish:

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from paxoskv.paxos.requests import ACCEPT
-from tests.paxos.calls import Expire, Find, Get, Put, Set, Update
+from tests.paxos.calls import Exclusive, Expire, Find, Get, Put, Set, Update
 from tests.paxos.frames import KEY
 
 from .config import Config, Frame
@@ -61,6 +61,13 @@ SMALL: Final[Mapping[str, Config]] = {
     "a fast put whose version is dropped, two acceptors": Config(
         [[Put(bets=True)], [Set(0), Set(1)]], acceptors=2, keep=1, commits=True
     ),
+    "an exclusive set beside another": Config(
+        [[Exclusive(0)]], commits=True, leaves=True, sent=[_fast(100, append=True)]
+    ),
+    "an exclusive set below a later version": Config([[Exclusive(0)]], sent=[_fast(100, 1)]),
+    "an exclusive set whose version is dropped, two acceptors": Config(
+        [[Exclusive(0)], [Set(0), Set(1)]], acceptors=2, keep=1, commits=True
+    ),
     "a set of what is dropped": Config(
         [[Set(0)], [Set(1)]], fast=0, keep=1, commits=True, cast=[(0, "AB")], known=[(0, "AB")]
     ),
@@ -80,6 +87,9 @@ SMALL: Final[Mapping[str, Config]] = {
     ),
     "A to B: an update and an expiry": Config(
         [[Update()], [Expire(1)]], acceptors=1, then=["B"], knows=0, cast=_A, known=_A
+    ),
+    "A to B: an exclusive set and a get": Config(
+        [[Exclusive(0)], [Get(0)]], acceptors=1, then=["B"]
     ),
     "A to B to C: a fast put": Config(_PUT, acceptors=1, then=["B", "C"], settles=2),
     "A to ABC: a fast put": Config(_PUT, acceptors=1, then=["ABC"]),
@@ -160,6 +170,12 @@ LARGE: Final[Mapping[str, Config]] = {
     "a fast put whose version is dropped": Config(
         [[Put(bets=True)], [Set(0), Set(1)]], keep=1, ballots=2, commits=True
     ),
+    "two exclusive sets": Config([[Exclusive(0)], [Exclusive(0)]]),
+    "an exclusive set and a get": Config([[Exclusive(0)], [Get(0)]]),
+    "an exclusive set and a put": Config([[Exclusive(1)], [Put()]], knows=0, cast=_ABC),
+    "an exclusive set whose version is dropped": Config(
+        [[Exclusive(0)], [Set(0), Set(1)]], keep=1, commits=True
+    ),
     "a fast put, and what is dropped": Config(
         [[Put()], [Set(2)]],
         keep=1,
@@ -189,6 +205,9 @@ LARGE: Final[Mapping[str, Config]] = {
         [[Get(0)]], then=["ABD"], party="BCD", cast=[(0, "AC")]
     ),
     "ABC to ABD: a fast put that the mover settles": Config(_PUT, then=["ABD"], party="ACD"),
+    "ABC to ABD: an exclusive set that the mover settles": Config(
+        [[Exclusive(0)]], then=["ABD"], party="ACD"
+    ),
     "ABC to ABD: a set beside a fast one": Config(
         [[Set(0)]], then=["ABD"], party="AB", fast=0, sent=_RACE[:1]
     ),

@@ -11,7 +11,7 @@ from tests.paxos.rules import Violation
 from tests.paxos.schedules import run
 from tests.tiers import sample
 
-from .configs import SMALL, TINY
+from .configs import LARGE, SMALL, TINY
 from .explore import explore
 from .plain import plain, quick
 from .system import System
@@ -42,6 +42,7 @@ def test_the_shortcuts_of_the_model_miss_nothing(name: str) -> None:
 RACE: Final = "a set after a race at ballot 0"
 DROPPED: Final = "a set of what is dropped"
 DROPPED_PUT: Final = "a fast put whose version is dropped, two acceptors"
+DROPPED_EXCLUSIVE: Final = "an exclusive set whose version is dropped, two acceptors"
 GAP: Final = "a fast put and a fast set with a gap, two acceptors"
 KNOWN: Final = "a get of the latest among what is known"
 
@@ -72,6 +73,9 @@ WHERE: Final = {
     "r9 what was dropped looks as if nobody had voted": "a get of what is dropped",
     "r9 the floor is forgotten": DROPPED,
     "r9 a proposer goes on though the version was dropped": DROPPED,
+    "r11 a resent append is ruled out by who dropped the version": DROPPED_EXCLUSIVE,
+    "r11 one acceptor rules an append out": "an exclusive set and a get",
+    "r11 an exclusive set appends at every ballot": "an exclusive set below a later version",
     "who was refused waits for ever": "two sets",
     "calls that left are woken": "a fast set beside another",
     "operations do not get the answers so far": "a fast put among what was left behind",
@@ -123,7 +127,7 @@ def test_every_break_is_tried() -> None:
 @pytest.mark.parametrize("name", WHERE)
 def test_what_is_broken_is_found(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     BREAKS[name].apply(monkeypatch)
-    assert explore(SMALL[WHERE[name]]).violation is not None
+    assert explore({**SMALL, **LARGE}[WHERE[name]]).violation is not None
 
 
 @pytest.mark.slow

@@ -1,0 +1,54 @@
+"""The proposer of an exclusive set: it must know whether its own proposal was chosen (rule R11).
+
+If the version turns out to be dropped, the acceptors no longer say what was chosen there. A plain
+proposal at ballot 0 could then be ruled out only by all acceptors, because one vote is enough for
+another proposer to adopt it. An append is adopted only if rule R4 requires that, so two of three
+acceptors can rule it out (rule R7). The first Accept is therefore marked as an append.
+
+The mark only adds a reason to refuse. After a refusal the two phases follow, without the mark, so
+an unused version below the latest one can still be written.
+"""
+
+from __future__ import annotations
+
+from .messages import FAST, Accept, AcceptorId, Compacted, Proposal
+from .operation import WAIT_FOR_ALL, Done, Outcome
+from .proposer import Decision, Proposer
+
+
+class ExclusiveProposer(Proposer):
+    """A :class:`~.proposer.Proposer` that appends on the fast path.
+
+    It may take the fast path only for version 0, or if the previous version is chosen: a put does
+    not finish a vote for an append, so such a vote above a gap would block it.
+    """
+
+    _dropped: Compacted | None  # a reply to the append, while that may have been chosen
+
+    @property
+    def _votes_to_be_adopted(self) -> int:
+        return self.quorums.obliging
+
+    def _accept(self, proposal: Proposal) -> Accept:
+        return super()._accept(proposal)._replace(append=self._ballot == FAST)
+
+    def _begin_phase(self, *, is_preparing: bool) -> None:
+        super()._begin_phase(is_preparing=is_preparing)
+        self._dropped = None
+
+    def _on_compacted(
+        self, acceptor: AcceptorId, reply: Compacted, again: bool
+    ) -> Outcome[Decision] | None:
+        done = super()._on_compacted(acceptor, reply, again)
+        if self._ballot != FAST:
+            return done
+        self._dropped = reply
+        return self._on_undecided()
+
+    def _on_undecided(self) -> Outcome[Decision] | None:
+        """Once the version is dropped, wait for the replies that may rule the append out."""
+        if self._dropped is None:
+            return super()._on_undecided()
+        if self.maybe is None or self._all_replied:
+            return Done(self._dropped)
+        return WAIT_FOR_ALL if self.quorums.reached(self.replied) else None
