@@ -629,11 +629,12 @@ class Client:
     # --- many keys -----------------------------------------------------------------------
 
     async def page(
-        self, prefix: str, after: str, *, live: bool = False
+        self, prefix: str, after: str, *, live: bool = False, limit: int = 0
     ) -> tuple[dict[str, Latest | ProtocolError], str | None]:
         """Read one page of the keys that begin with ``prefix`` and come after ``after``.
 
-        With ``live``, the acceptors may skip deleted keys, which then cost no time.
+        With ``live``, the acceptors may skip deleted keys, which then cost no time. With a
+        ``limit`` above 0, they may end the page after that many keys.
 
         Returns:
             The page, and the key after which the next one begins (None: this is the last). The page
@@ -641,7 +642,7 @@ class Client:
                 raised, so that one bad key does not hide the others.
         """
         deadline = self.begin()
-        begin = partial(Scanner, prefix, after, live=live)
+        begin = partial(Scanner, prefix, after, live=live, limit=limit)
         call = Call("scan of", (SCAN, prefix, after), None, deadline, begin=begin)
         done = await self.rounds.perform(call)
         assert isinstance(done, Done), "a scan has no implicit reply"

@@ -10,6 +10,7 @@ import trio
 
 from ..entry import Entry
 from ..errors import ProtocolError
+from ..limits import MAX_PAGE_KEYS
 from ..paxos.messages import NO_TOP
 from ..paxos.operation import VALUE, VERSION, Known, Latest
 from ..values import to_entry
@@ -90,6 +91,7 @@ class Scan:
         self._prefix = prefix
         self._after: str | None = after  # None: there is no further page
         self._remaining = limit
+        self._has_read_short_page = False
         # The rest of the current page, in reverse order.
         self._page: list[tuple[str, Latest | ProtocolError]] = []
         self._reading = trio.Lock()  # several tasks may share the iterator
@@ -107,14 +109,7 @@ class Scan:
         if not self._page:
             async with self._reading:
                 while not self._page and self._after is not None and self._remaining != 0:
-                    page, self._after = await self._client.page(
-                        self._prefix, self._after, live=True
-                    )
-                    self._page = [
-                        (key, latest)
-                        for key, latest in reversed(page.items())
-                        if not _is_deleted(latest)
-                    ]
+                    await self._read_page(self._after)
         # Other tasks ran while the page was read, so checking for cancellation is enough.
         await trio.lowlevel.checkpoint_if_cancelled()
         if not self._page or self._remaining == 0:
@@ -125,6 +120,20 @@ class Scan:
         if isinstance(latest, ProtocolError):
             raise latest
         return to_entry(key, latest.ver, latest.proposal.value)
+
+    async def _read_page(self, after: str) -> None:
+        """Read the next page: a short one, if few entries are still wanted.
+
+        If a short page has not sufficed, some keys in it were deleted, and many more may be.
+        """
+        limit = self._remaining or 0
+        if limit >= MAX_PAGE_KEYS or self._has_read_short_page:
+            limit = 0
+        page, self._after = await self._client.page(self._prefix, after, live=True, limit=limit)
+        self._has_read_short_page |= limit > 0
+        self._page = [
+            (key, latest) for key, latest in reversed(page.items()) if not _is_deleted(latest)
+        ]
 
 
 def _is_deleted(latest: Latest | ProtocolError) -> bool:

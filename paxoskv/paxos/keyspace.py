@@ -369,10 +369,11 @@ class Acceptor:
     def _scan(self, scan: Scan, zero: int) -> Page:
         """Return one page of keys: as many as the page limits allow."""
         items: list[tuple[str, int, Observation]] = []
-        prefix, after, live = scan
+        prefix, after, live, limit = scan
+        most = min(limit or MAX_PAGE_KEYS, MAX_PAGE_KEYS)
         looked = skipped = size = 0
         for name, key in self.keys.live(prefix, after) if live else self.keys.after(prefix, after):
-            if looked == MAX_PAGE_KEYS or skipped == MAX_SKIPPED_KEYS or size >= MAX_PAGE_BYTES:
+            if looked == most or skipped == MAX_SKIPPED_KEYS or size >= MAX_PAGE_BYTES:
                 return Page(tuple(items), after)
             after = name
             if key is None:

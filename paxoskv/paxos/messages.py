@@ -118,11 +118,13 @@ class Scan(NamedTuple):
     """Ask for a page of the keys that begin with ``prefix`` and come after ``after``.
 
     ``live``: the acceptor may omit keys whose top is a tombstone that it knows to be chosen.
+    ``limit``: the page may end after this many keys; 0: after ``MAX_PAGE_KEYS``.
     """
 
     prefix: str
     after: str
     live: bool = False
+    limit: int = 0
 
 
 class Survey(NamedTuple):

@@ -40,15 +40,22 @@ class Merged(NamedTuple):
 class Scanner:
     """Reads one page of the keys that begin with ``prefix`` and come after ``after``.
 
-    If ``live``, the page may omit deleted keys.
+    If ``live``, the page may omit deleted keys. It may end after ``limit`` keys, unless that is 0.
     """
 
     commit: Commit | None = None
 
     def __init__(
-        self, prefix: str, after: str, quorums: Quorums, ballots: Ballots, *, live: bool = False
+        self,
+        prefix: str,
+        after: str,
+        quorums: Quorums,
+        ballots: Ballots,
+        *,
+        live: bool = False,
+        limit: int = 0,
     ) -> None:
-        self._scan = Scan(prefix, after, live)
+        self._scan = Scan(prefix, after, live, limit)
         self.quorums = quorums
         self._ballots = ballots
         self._pages: dict[AcceptorId, Page] = {}

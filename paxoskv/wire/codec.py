@@ -123,8 +123,8 @@ def is_answer(reply: AnyReply, array: Array, sender: bytes) -> bool:
 
 def in_protocol(array: Array, protocol: int) -> Array:
     """Return a request as an earlier protocol has it. Its reply is valid for the original."""
-    if array[KIND] == SCAN and protocol < PROTOCOL_7:
-        return array[:3]
+    if array[KIND] == SCAN and protocol < PROTOCOL_8:
+        return array[: 3 if protocol < PROTOCOL_7 else 4]
     if array[KIND] == TURN and protocol < PROTOCOL_8:
         return array[:2]
     if array[KIND] in (STATUS, RECLAIM) and protocol < PROTOCOL_8:

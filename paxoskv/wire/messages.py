@@ -431,6 +431,7 @@ def _answers_follow(reply: AnyReply, follow: Follow) -> bool:
 
 
 _NOTED: Final = _any(paxos.Noted)
+_SCAN_OPTIONS: Final = trailing(BOOL), trailing(NUMBER)  # from protocols 7 and 8 on
 _TURN_OPTIONS: Final = trailing(NUMBER), trailing(BOOL)  # from protocol 8 on
 _EXPLAIN: Final = trailing(BOOL)  # from protocol 8 on
 _OWN_ID: Final = optional(ID), SERIAL  # of a proposal; null stands for the sender
@@ -441,7 +442,7 @@ _request(PREPARE, paxos.Prepare, [INSTANCE, SERIAL],                    SYNC | I
 _request(ACCEPT,  paxos.Accept,  [INSTANCE, N, *_OWN_ID, VALUE, BOOL],  SYNC | IMPLICIT | JOURNAL)
 _request(COMMIT,  paxos.Commit,  [INSTANCE, *_OWN_ID, trailing(VALUE)],        IMPLICIT | JOURNAL)
 _request(FIND,    paxos.Find,    [NAME, between(1, paxos.END), TOP],    SYNC | IMPLICIT)
-_request(SCAN,    paxos.Scan,    [NAME, NAME, trailing(BOOL)],          SYNC | DEFER)
+_request(SCAN,    paxos.Scan,    [NAME, NAME, *_SCAN_OPTIONS],          SYNC | DEFER)
 _request(SURVEY,  paxos.Survey,  [INSTANCE, _page(PAIR)],               SYNC | DEFER)
 _request(FETCH,   paxos.Fetch,   [_page(PAIR, least=1)],                SYNC | DEFER)
 _request(DROP,    paxos.Drop,    [INSTANCE],                            SYNC | IMPLICIT | JOURNAL)

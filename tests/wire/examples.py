@@ -39,6 +39,7 @@ REQUESTS = [
     (m.Find(key="foo", below=m.END), "840463666f6f1b002000000000000020"),
     (m.Scan(prefix="f", after="foo"), "8305616663666f6f"),
     (m.Scan(prefix="", after="foo", live=True), "84056063666f6ff5"),
+    (m.Scan(prefix="", after="foo", live=True, limit=10), "85056063666f6ff50a"),
     (w.Status(), "8106"),
     (w.Status(explain=True), "8206f5"),  # from protocol 8 on
     (w.Turn(key="foo"), "820763666f6f"),
