@@ -3,6 +3,9 @@
 A notice is a hint (rule R8), so no call waits for it. It normally travels in the frame of the next
 round. It gets a frame of its own only if no round begins within ``COMMIT_DELAY``. That frame
 is one-way: the acceptors do not respond, so the client is not woken again.
+
+The notice of an *isolated* write, the first after a pause, is not held back: a next round is
+unlikely, and watchers see the write only with its notice.
 """
 
 from __future__ import annotations
@@ -27,6 +30,10 @@ from ..paxos.requests import Array
 LAST_CHANCE: Final = 0.04
 """How many seconds a slow acceptor gets to respond when an epoch ends or the client closes."""
 
+ISOLATED_AFTER: Final = 10 * COMMIT_DELAY
+"""A write is isolated if the client has written nothing for this many seconds before it. So the
+notices that are not held back cost at most ten frames a second."""
+
 
 class CommitNotices:
     """The commit notices that a client has not sent yet.
@@ -37,10 +44,13 @@ class CommitNotices:
 
     Attributes:
         due: when :meth:`flush` must be called, on trio's clock.
+        is_isolated: whether the notices are those of an isolated write.
     """
 
     def __init__(self, cluster: Cluster, due_changed: Callable[[], None]) -> None:
         self.due = math.inf
+        self.is_isolated = False
+        self._last_write = -math.inf
         self._cluster = cluster
         self._due_changed = due_changed
         self._frames: list[tuple[int, ...]] = []  # from the fast path; see `add_frame`
@@ -66,7 +76,15 @@ class CommitNotices:
 
     def _schedule(self, key: str | None) -> None:
         self._only_key = key if self.due == math.inf or key == self._only_key else None
-        self.due = min(self.due, trio.current_time() + COMMIT_DELAY)
+        now = trio.current_time()
+        self.due = min(self.due, now + COMMIT_DELAY)
+        if now > self._last_write + ISOLATED_AFTER:
+            self.is_isolated = True
+        self._last_write = now
+
+    def expect_queued_write(self) -> None:
+        """Do not count the next write as isolated: it has a turn, whose Pass commits it."""
+        self._last_write = math.inf
 
     def postpone(self, key: str) -> None:
         """Let the notices wait longer for the next round, if they concern this key alone."""
@@ -84,7 +102,7 @@ class CommitNotices:
         frame = self._cluster.frame(requests, self._frames, one_way=one_way)
         del self._commits[:room]
         self._frames = []
-        self.due, self._only_key = math.inf, None
+        self.due, self._only_key, self.is_isolated = math.inf, None, False
         if self._commits:
             self._schedule(None)
         return frame
@@ -98,6 +116,15 @@ class CommitNotices:
             for link in links:
                 link.send_once(frame)
             self._due_changed()
+
+    def flush_isolated(self) -> None:
+        """Send the notices of an isolated write now, unless an acceptor is slow.
+
+        That one needs a later frame, to prove that it has recovered.
+        """
+        links = self._cluster.links.values()
+        if self.is_isolated and all(link.responsive for link in links if link.up):
+            self.flush()
 
     async def drain(self) -> None:
         """Send all notices, and wait up to ``COMMIT_TIMEOUT`` for the acknowledgements."""

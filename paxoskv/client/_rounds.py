@@ -296,6 +296,10 @@ class Rounds:
                 del self._open[round_]
             if round_.writes and round_.quorums.fast_quorum < round_.quorums.n:
                 self._unanimity.track(round_, round_.fan_out)
+            if self.notices.is_isolated:
+                await trio.lowlevel.checkpoint()  # the caller may make its next call at once
+                if not self._ready:
+                    self.notices.flush_isolated()
             if round_.overdue or not self._ready:  # otherwise the next round sets it
                 self._set_timer()
             if round_.overdue:

@@ -240,7 +240,10 @@ class Client:
             Unavailable: the deadline has passed. This attempt has written nothing.
         """
         turn = await self._turns.take(key, deadline, patience)
-        if turn is not _NO_TURN and turn.began >= deadline:
+        if turn is _NO_TURN:
+            return turn
+        self.rounds.notices.expect_queued_write()
+        if turn.began >= deadline:
             what = "its turn among the clients that write the key"
             raise self.rounds.too_late(f"{name} {key!r}", what)
         return turn
