@@ -21,10 +21,10 @@ from ..wire.codec import is_answer
 from ..wire.epochs import NOTICE, open_notice
 from ..wire.frames import FrameBuffer, open_replies
 from ..wire.greeting import encode_hello
-from ..wire.messages import FORGET, AnyReply
+from ..wire.messages import FORGET
 from ._handshake import Greeted
 from ._sending import InFlight, WriteBuffer
-from .pending import Frame, Pending
+from .pending import Frame, LastResponse, Pending
 from .subscriptions import Subscription, SubscriptionPacer
 
 BROKEN: Final = "the connection broke"
@@ -39,6 +39,7 @@ class ClientConnection:
         client: the client's id.
         awaited: the link's frames that need a response, by number. Answered ones are removed.
         subscribed: likewise, its subscriptions.
+        last_response: shared by all connections of the client.
         own_frame: creates a frame for this acceptor from the requests that it is called with.
         on_epoch: called with each epoch that the acceptor reports.
         on_response: called after each response or rejection, with its frame, when it arrived, and
@@ -58,6 +59,7 @@ class ClientConnection:
         client: bytes,
         awaited: dict[int, Pending],
         subscribed: dict[int, Subscription],
+        last_response: LastResponse,
         own_frame: Callable[..., Frame],
         on_epoch: Callable[[Epoch], None],
         on_response: Callable[[Pending, float, bool], None],
@@ -70,6 +72,7 @@ class ClientConnection:
         self._acceptor = greeted.greeting.acceptor
         self._client = client
         self._awaited = awaited
+        self._last_response = last_response
         self._on_epoch = on_epoch
         self._on_response = on_response
         self._last_received = trio.current_time()
@@ -122,7 +125,7 @@ class ClientConnection:
                     if payload.startswith(NOTICE):
                         self._on_notice(*open_notice(payload))
                     else:
-                        self._on_replies(*open_replies(payload))
+                        self._on_replies(payload)
             except StoreError as error:
                 return f"cannot serve now: {error}"
             except ProtocolError as error:
@@ -150,21 +153,27 @@ class ClientConnection:
                 self.pacer.forget_again(forgotten)
         self._on_answered(pending)
 
-    def _on_replies(self, number: int, replies: dict[int, AnyReply], more: bool) -> None:
+    def _on_replies(self, payload: bytes) -> None:
         """Process one part of a response.
 
         Raises:
-            ProtocolError: it does not match an outstanding request.
+            StoreError: the acceptor cannot serve now.
+            ProtocolError: it is malformed, or does not match an outstanding request.
         """
+        last = self._last_response
+        is_new = payload != last.payload
+        decoded = number, replies, more = open_replies(payload) if is_new else last.decoded
         pending = self.in_flight.frames.get(number)
         if pending is None:
             if number >= FIRST_ONE_WAY:
                 return  # older acceptors respond to every frame
             raise ProtocolError("a response to a frame that is not outstanding")
-        requests = pending.frame.requests
-        for index, reply in replies.items():
-            if index >= len(requests) or not is_answer(reply, requests[index], self._client):
-                raise ProtocolError("a reply that does not fit its request")
+        if is_new:  # otherwise it was validated for the frame with the same number
+            requests = pending.frame.requests
+            for index, reply in replies.items():
+                if index >= len(requests) or not is_answer(reply, requests[index], self._client):
+                    raise ProtocolError("a reply that does not fit its request")
+            last.payload, last.decoded = payload, decoded
         pending.replies.update(replies)
         if more:
             return

@@ -27,7 +27,7 @@ from ..wire.messages import AnyRequest
 from ..wire.tls import ClientHandshake
 from ._discovery import Candidate, Discovery, other_acceptor, other_cluster
 from .link import GreetingHandler, Link
-from .pending import Frame, Pending
+from .pending import Frame, LastResponse, Pending
 
 GIVE_UP_DELAY: Final = 0.05
 """The seconds from a change until :meth:`Cluster.ask` checks whether to give up. A nearby member is
@@ -63,6 +63,7 @@ class Cluster:
         self.me = new_id()
         self.connect_delay = 0.0
         self._frame_numbers = count()
+        self._last_response = LastResponse()
         self._one_way_numbers = count(FIRST_ONE_WAY)
         self._nursery = nursery
         self._rng = rng
@@ -235,6 +236,7 @@ class Cluster:
         link = Link(
             self.me,
             self._frame_numbers,
+            self._last_response,
             address,
             on_greeting or self._on_greeting,
             self.enter,

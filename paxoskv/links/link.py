@@ -42,7 +42,7 @@ from ._connection import BROKEN, ClientConnection
 from ._dial import Dialer
 from ._handshake import Greeted, receive_greeting
 from ._names import why
-from .pending import Frame, Pending
+from .pending import Frame, LastResponse, Pending
 from .subscriptions import Subscription
 
 logger: Final = logging.getLogger("paxoskv.client.link")
@@ -61,6 +61,7 @@ class Link:
     Args:
         client: the client's id.
         numbers: yields the client's frame numbers. The link uses some for its own frames.
+        last_response: shared by all links of the client.
         address: where to look for the acceptor.
         on_greeting: checks the acceptor on each new connection.
         on_epoch: called with the cluster id and the epoch when the acceptor reports an epoch.
@@ -83,6 +84,7 @@ class Link:
         self,
         client: bytes,
         numbers: Iterator[int],
+        last_response: LastResponse,
         address: Address,
         on_greeting: GreetingHandler,
         on_epoch: Callable[[bytes, Epoch], None],
@@ -99,6 +101,7 @@ class Link:
         self.all_down: Callable[[], bool] = lambda: False
         self._client = client
         self._numbers = numbers
+        self._last_response = last_response
         self._on_epoch = on_epoch
         self._announced: tuple[bytes, Epoch] | None = None  # the client's cluster id and epoch
         self._refusals: dict[Address, PaxosKVError | None] = {}  # why its acceptor was refused
@@ -413,6 +416,7 @@ class Link:
             self._client,
             self._awaited,
             self._subscribed,
+            self._last_response,
             self._own_frame,
             self._on_notice,
             self._on_response,

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 
 import trio
@@ -64,6 +64,24 @@ class Frame:
         if requests == self.requests:
             return self.data
         return encode_requests(self.number, requests, self._chosen, self.epoch)
+
+
+class LastResponse:
+    """The valid response, or part of one, that a client has last received from any acceptor.
+
+    Acceptors that agree send the same bytes, which need not be decoded and validated again. The
+    replies are immutable, and their values are still encoded, so callers share nothing mutable.
+
+    Attributes:
+        payload: the payload of its frame, or None before the first response.
+        decoded: what :func:`.open_replies` has returned for that.
+    """
+
+    __slots__ = ("decoded", "payload")
+
+    def __init__(self) -> None:
+        self.payload: bytes | None = None
+        self.decoded: tuple[int, Mapping[int, AnyReply], bool] = 0, {}, False
 
 
 class Pending:
