@@ -83,6 +83,19 @@ class Scanner:
         return Done(self._merge()) if self.quorums.reached(self._pages) else None
 
     def _merge(self) -> Merged:
+        first, *others = self._pages.values()
+        if all(page == first for page in others):
+            # Usually the acceptors agree, and know what is chosen. Then there is nothing to judge.
+            chosen = {
+                key: Latest(ver, seen)
+                for key, ver, seen in first.items
+                if type(seen) is Proposal and (seen.value is not None or not self._scan.live)
+            }
+            if len(chosen) == len(first.items):
+                return Merged(chosen, [], first.after)
+        return self._merge_by_key()
+
+    def _merge_by_key(self) -> Merged:
         ends = [page.after for page in self._pages.values() if page.after is not None]
         after = min(ends, default=None)
         shown: dict[str, dict[AcceptorId, Found]] = {}
