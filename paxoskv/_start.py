@@ -4,6 +4,7 @@ Importing the command takes about a third of a second. Ctrl-C and SIGTERM end it
 during that time, too.
 """
 
+import gc
 import os
 import signal
 
@@ -17,8 +18,11 @@ def main() -> None:
     handler = signal.getsignal(signal.SIGINT)
     if handler is not signal.SIG_IGN:
         signal.signal(signal.SIGINT, terminate)
+    gc.disable()  # modules live as long as the process, so no collection need ever look at them
     from .cli import main as run
 
+    gc.freeze()
+    gc.enable()
     signal.signal(signal.SIGINT, handler)
     run()
 

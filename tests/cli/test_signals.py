@@ -81,6 +81,13 @@ def test_the_start_passes_everything_on() -> None:
     assert done.stdout.startswith(b"paxoskv ")
 
 
+def test_the_garbage_collector_runs_but_never_looks_at_the_modules() -> None:
+    report = "print(gc.isenabled(), gc.get_freeze_count() > len(gc.get_objects()))"
+    program = f"import atexit, gc; atexit.register(lambda: {report}); {START[-1]}"
+    output = subprocess.check_output([*START[:-1], program, "--version"], timeout=30)
+    assert output.splitlines()[-1] == b"True True"
+
+
 @pytest.mark.parametrize("ignored", [False, True])
 def test_an_acceptor_ignores_ctrl_c_if_it_was_started_so(tmp_path: Path, ignored: bool) -> None:
     """As scripts start their background jobs."""
