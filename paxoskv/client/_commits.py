@@ -50,7 +50,8 @@ class CommitNotices:
     def __init__(self, cluster: Cluster, due_changed: Callable[[], None]) -> None:
         self.due = math.inf
         self.is_isolated = False
-        self._last_write = -math.inf
+        self._last_write = math.inf  # the first write is often followed by more, or by the close
+        self._sent_early = -math.inf  # when `flush_isolated` last sent notices
         self._cluster = cluster
         self._due_changed = due_changed
         self._frames: list[tuple[int, ...]] = []  # from the fast path; see `add_frame`
@@ -124,12 +125,16 @@ class CommitNotices:
         """
         links = self._cluster.links.values()
         if self.is_isolated and all(link.responsive for link in links if link.up):
+            self._sent_early = trio.current_time()
             self.flush()
 
     async def drain(self) -> None:
         """Send all notices, and wait up to ``COMMIT_TIMEOUT`` for the acknowledgements."""
+        # A notice that has just been sent one-way is acknowledged with the frame that follows it.
+        is_in_transit = trio.current_time() < self._sent_early + COMMIT_DELAY
         with trio.move_on_after(COMMIT_TIMEOUT):
-            while self._frames or self._commits:
+            while self._frames or self._commits or is_in_transit:
+                is_in_transit = False
                 frame = self.frame_with([])
                 sent = [(link, link.ask(frame)) for link in self._cluster.links.values()]
                 soon = trio.current_time() + LAST_CHANCE
