@@ -650,6 +650,8 @@ class Client:
         done = await self.rounds.perform(call)
         assert isinstance(done, Done), "a scan has no implicit reply"
         merged: Merged = done.result
+        if not merged.open:
+            return {**merged.settled}, merged.after
         found: dict[str, Latest | ProtocolError | None] = {**merged.settled}
 
         async def find(key: str) -> None:

@@ -27,7 +27,7 @@ class Merged(NamedTuple):
     """A merged page.
 
     Attributes:
-        settled: the latest version of each key for which the pages of a quorum show it.
+        settled: the latest version of each key for which the pages of a quorum show it, in order.
         open: the other keys, which must be looked up one by one.
         after: the key after which the next page begins, or None: this was the last page.
     """
