@@ -19,6 +19,7 @@ from .messages import (
     Proposal,
     Reply,
     Request,
+    Superseded,
 )
 from .operation import Done, Indeterminate, Latest, Outcome
 from .proposer import Decision
@@ -33,6 +34,7 @@ class Appender:
     The result is one of these:
 
     - the version, with the proposal that is chosen for it;
+    - if another proposal has won the version, a later one that is chosen;
     - if later versions may have been chosen before the call, the latest version of the key (None:
       it has none);
     - :class:`Indeterminate`, if in that case its own proposal may also be chosen, now or later.
@@ -128,6 +130,8 @@ class Appender:
         """Take a reply, and return what to do next; see :meth:`.Operation.receive`."""
         if self._finder is None:
             outcome = self._proposer.receive(acceptor, reply, again)
+            if isinstance(reply, Superseded) and reply.proposal.id != self._own.id:
+                return Done(Latest(reply.latest, reply.latest_proposal))
             return self._decided(outcome.result) if isinstance(outcome, Done) else outcome
         found = self._finder.receive(acceptor, reply, again)
         return self._found(found.result) if isinstance(found, Done) else found

@@ -19,6 +19,7 @@ from .messages import (
     NO_TOP,
     Accept,
     Ballot,
+    Chosen,
     Commit,
     Compacted,
     Copy,
@@ -41,6 +42,7 @@ from .messages import (
     Reply,
     Request,
     Scan,
+    Superseded,
     Survey,
     Vote,
 )
@@ -128,6 +130,14 @@ class Key:
         if ver in self.chosen:
             return Register(chosen=proposal)
         return Register(FAST, Vote(FAST, proposal, append)).numbered(n)
+
+    def observation(self, ver: int, zero: int) -> Observation | None:
+        """Return the observation in the register of a version; quickly, if that is chosen."""
+        kept = self.registers.get(ver)
+        if kept is None or isinstance(kept, Register) or ver not in self.chosen:
+            return self.register(ver, zero).observation
+        proposer, serial, value, _, _ = kept
+        return Proposal(ProposalId(proposer, serial), value)
 
     def vote(self, ver: int, first: FlatVote) -> bool:
         """Fast path: vote at ballot 0 for the first proposal for a version above all others.
@@ -233,7 +243,7 @@ class Key:
             if below <= self.floor:
                 return self._compacted(zero)
             ver = self._highest(below, zero)
-        return Found(ver, None if ver == NO_TOP else self.register(ver, zero).observation, top)
+        return Found(ver, None if ver == NO_TOP else self.observation(ver, zero), top)
 
     def inventory(self, start: int, zero: int) -> Iterator[tuple[int, Knowledge | None]]:
         """Yield the versions from ``start`` on that have a register, each with its knowledge."""
@@ -258,6 +268,14 @@ class Key:
         """Return the latest version that is known to be chosen, and its proposal."""
         latest = self.latest
         return LatestChosen(latest, None if latest == NO_TOP else self.register(latest).chosen)
+
+    def with_latest(self, accept: Accept, reply: Chosen) -> Chosen | Superseded:
+        """Add the latest version to the reply to an append, if that is a later one."""
+        if not accept.append or self.latest <= accept.instance.ver:
+            return reply
+        latest, proposal = self.latest_chosen()
+        assert proposal is not None
+        return Superseded(reply.proposal, latest, proposal, reply.top)
 
     def _compacted(self, zero: int) -> Compacted:
         latest, proposal = self.latest_chosen()
@@ -383,7 +401,7 @@ class Acceptor:
             top = key.top_from(zero)
             if top == NO_TOP:
                 continue  # the key has only promises
-            observation = key.register(top, zero).observation
+            observation = key.observation(top, zero)
             assert observation is not None, "the top has a vote, or is known as chosen"
             items.append((name, top, observation))
             proposal = observation if isinstance(observation, Proposal) else observation.proposal

@@ -197,6 +197,18 @@ class Chosen(NamedTuple):
     top: int
 
 
+class Superseded(NamedTuple):
+    """A :class:`Chosen` for an append, from an acceptor that knows a later version to be chosen.
+
+    ``latest`` is the latest such version. The put continues after it, and needs no lookup.
+    """
+
+    proposal: Proposal
+    latest: int
+    latest_proposal: Proposal
+    top: int
+
+
 class Compacted(NamedTuple):
     """The acceptor has dropped the version that it was asked about (R9).
 
@@ -286,7 +298,7 @@ class Fetched(NamedTuple):
     items: tuple[Copy | None, ...]
 
 
-WithTop: TypeAlias = Report | Promise | Voted | Refusal | Chosen | Compacted | Found
+WithTop: TypeAlias = Report | Promise | Voted | Refusal | Chosen | Superseded | Compacted | Found
 
 Reply: TypeAlias = WithTop | Noted | Page | Inventory | Fetched
 
@@ -296,6 +308,8 @@ def answers(reply: object, request: Request) -> bool:
     match request:
         case Accept() if isinstance(reply, Voted):
             return True
+        case Accept(instance, _, _, append) if isinstance(reply, Superseded):
+            return append and reply.latest > instance.ver
         case Find(_, below):
             match reply:
                 case Found(ver, observation):

@@ -41,6 +41,7 @@ from .messages import (
     Refusal,
     Reply,
     Request,
+    Superseded,
     Vote,
     Voted,
 )
@@ -148,7 +149,7 @@ class Proposer:
                 self._refused = True
                 self._highest_promised = max(self._highest_promised, promised)
                 self._record_earlier_vote(acceptor, voted)
-            case Chosen(proposal):
+            case Chosen(proposal) | Superseded(proposal):
                 return Done(proposal)
             case Compacted():
                 return self._on_compacted(acceptor, reply, again)

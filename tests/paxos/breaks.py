@@ -14,6 +14,7 @@ import pytest
 
 from paxoskv.paxos import acceptor, handover, keyspace
 from paxoskv.paxos.acceptor import Register
+from paxoskv.paxos.appender import Appender
 from paxoskv.paxos.ballots import Ballots
 from paxoskv.paxos.exclusive_proposer import ExclusiveProposer
 from paxoskv.paxos.keyspace import Key
@@ -29,9 +30,11 @@ from paxoskv.paxos.messages import (
     Proposal,
     Reply,
     Report,
+    Superseded,
     Vote,
     Voted,
 )
+from paxoskv.paxos.operation import Done, Latest
 from paxoskv.paxos.proposer import Proposer
 from paxoskv.paxos.quorums import Joint, Quorums
 from paxoskv.paxos.reader import Finder, Reader
@@ -228,6 +231,16 @@ def _r7_who_dropped_a_version_is_believed_never_to_have_voted(right: Any) -> Any
 @_replaces(Proposer, "_record_earlier_vote")
 def _r7_who_refuses_is_believed_never_to_have_voted(right: Any) -> Any:
     return lambda self, who, vote: right(self, who, vote) or self._prospects.rule_out([who])
+
+
+@_replaces(Appender, "receive")
+def _r7_a_superseded_put_is_believed_to_have_lost(right: Any) -> Any:
+    def broken(self: Appender, who: AcceptorId, reply: Reply, again: bool = False) -> Any:
+        if isinstance(reply, Superseded):
+            return Done(Latest(reply.latest, reply.latest_proposal))
+        return right(self, who, reply, again)
+
+    return broken
 
 
 @_replaces(Round, "part")

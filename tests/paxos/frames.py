@@ -7,7 +7,7 @@ from typing import Final, NamedTuple, TypeAlias
 
 from paxoskv.paxos.eras import is_change, zero_of
 from paxoskv.paxos.keyspace import Acceptor, Key
-from paxoskv.paxos.messages import END, MEMBERS, Accept, Ballot, Proposal, Reply, Voted
+from paxoskv.paxos.messages import END, MEMBERS, Accept, Ballot, Chosen, Proposal, Reply, Voted
 from paxoskv.paxos.requests import ACCEPT, COMMIT, FIND, Array, implicit_reply
 from paxoskv.wire.codec import to_request
 
@@ -102,6 +102,8 @@ class Member:
             reply = implicit_reply(request)
         else:
             reply = self._acceptor.handle(message)
+        if isinstance(message, Accept) and isinstance(reply, Chosen):
+            reply = self.get(request[1]).with_latest(message, reply)
         if isinstance(message, Accept) and isinstance(reply, Voted) and request[1] == KEY:
             self.cast.add(Cast(request[2], (epoch + 1) // 2, message.ballot, message.proposal))
         return None if reply == implicit_reply(request) else reply

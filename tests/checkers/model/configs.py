@@ -61,6 +61,9 @@ SMALL: Final[Mapping[str, Config]] = {
     "a fast put whose version is dropped, two acceptors": Config(
         [[Put(bets=True)], [Set(0), Set(1)]], acceptors=2, keep=1, commits=True
     ),
+    "a fast put that is superseded, two acceptors": Config(
+        [[Put(bets=True)], [Set(0), Set(1)]], acceptors=2, commits=True
+    ),
     "an exclusive set beside another": Config(
         [[Exclusive(0)]], commits=True, leaves=True, sent=[_fast(100, append=True)]
     ),

@@ -67,6 +67,7 @@ WHERE: Final = {
     "r7 an append gets a vote below the top": GAP,
     "r7 who dropped a version is believed never to have voted": DROPPED_PUT,
     "r7 who refuses is believed never to have voted": GAP,
+    "r7 a superseded put is believed to have lost": "a fast put that is superseded, two acceptors",
     "r7 a call whose time is up forgets what it has sent": "a fast set beside another",
     "r8 a commit goes by the version alone": "a fast set beside another",
     "r8 unusual answers to calls that left make no exception": "a fast set beside another",
