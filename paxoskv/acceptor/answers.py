@@ -32,6 +32,8 @@ from ..paxos.eras import is_change, zero_of
 from ..paxos.keyspace import Acceptor
 from ..paxos.messages import (
     END,
+    Accept,
+    Chosen,
     Commit,
     Find,
     Read,
@@ -234,9 +236,11 @@ class Answers:
                     continue
                 if size >= MAX_BATCH_BYTES:  # requests are idempotent, so it can be answered again
                     deferred.append((index, message))
-                else:
-                    replies.append((index, reply))
-                    size += size_of(reply)
+                    continue
+                if type(reply) is Chosen and type(message) is Accept:
+                    reply = keys.get(message.instance.key).with_latest(message, reply)
+                replies.append((index, reply))
+                size += size_of(reply)
         except PaxosKVError:
             del requests[index:]
             raise

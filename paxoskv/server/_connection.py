@@ -38,10 +38,11 @@ from ..limits import (
     PROGRESS_INTERVAL,
     STALLED_FRAME_TIMEOUT,
 )
+from ..wire.codec import before_protocol_8
 from ..wire.epochs import NOTICE, encode_notice, open_notice
 from ..wire.frames import FrameBuffer, encode_farewell, encode_replies
 from ..wire.greeting import LOWEST, decode_hello, encode_greeting
-from ..wire.messages import Follow, Forget, Turn, Watch
+from ..wire.messages import PROTOCOL_8, Follow, Forget, Turn, Watch
 from ..wire.stream import Stream
 from ..wire.tls import ServerHandshake, begins_tls
 from ._sender import Sender
@@ -241,6 +242,8 @@ class Connection:
             if host.acceptor.epoch < self._epoch.number:  # a disk failure has lost that epoch
                 host.enter(self._epoch)
             answer = host.answer(self._client, payload)
+            if self.protocol < PROTOCOL_8:
+                answer.replies[:] = [(at, before_protocol_8(each)) for at, each in answer.replies]
             host.counters.add_answer(answer)
             needs_sync = needs_sync or answer.needs_sync
             work += 1 + answer.request_count

@@ -15,12 +15,14 @@ from ..paxos.messages import (
     NO_TOP,
     Accept,
     Ballot,
+    Chosen,
     Commit,
     Find,
     Instance,
     Prepare,
     Proposal,
     ProposalId,
+    Superseded,
 )
 from ..paxos.requests import ACCEPT, COMMIT, FIND, KIND, PREPARE, SCAN, Array
 from .fields import Record, shown
@@ -130,6 +132,11 @@ def in_protocol(array: Array, protocol: int) -> Array:
     if array[KIND] in (STATUS, RECLAIM) and protocol < PROTOCOL_8:
         return array[:1]
     return array
+
+
+def before_protocol_8(reply: AnyReply) -> AnyReply:
+    """Return a reply as the clients of earlier protocols understand it."""
+    return Chosen(reply.proposal, reply.top) if type(reply) is Superseded else reply
 
 
 def _record_of(array: Any, table: Mapping[int, Record]) -> Record:

@@ -489,6 +489,7 @@ REPLIES: Final = {
     15: Record(LogPage, _ENTRIES, nested(CURSOR), NUMBER, optional(NUMBER), BOOL),
     16: Record(Reclaimed, BOOL, PROBLEM),
     17: Record(Attested, ATTESTATION, ATTESTATION, BOOL),
+    18: Record(paxos.Superseded, PROPOSAL, VERSION, PROPOSAL, TOP),  # from protocol 8 on
 }
 """The table of replies, by kind."""
 
@@ -509,6 +510,8 @@ def size_of(reply: AnyReply) -> int:
             | paxos.LatestChosen(_, observation)
         ):
             return _size_of_observation(observation)
+        case paxos.Superseded(proposal, _, latest):
+            return _size_of_observation(proposal) + _size_of_observation(latest)
         case paxos.Page(items) | Changes(_, _, tuple(items)):
             return sum(
                 [4 * len(key) + _size_of_observation(observation) for key, _, observation in items]

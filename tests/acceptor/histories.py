@@ -50,6 +50,7 @@ from paxoskv.paxos.messages import (
     Refusal,
     Reply,
     Report,
+    Superseded,
     Vote,
     Voted,
 )
@@ -214,6 +215,11 @@ def statements(array: Array, reply: Reply, sender: bytes) -> list[Statement]:
             return [Statement(key, top, ver, Said(None, voted))]
         case Chosen(proposal, top):
             return [Statement(key, top, ver, Said(chosen=proposal))]
+        case Superseded(proposal, latest, latest_proposal, top):
+            return [
+                Statement(key, top, ver, Said(chosen=proposal)),
+                Statement(key, top, latest, Said(chosen=latest_proposal)),
+            ]
         case Compacted(latest, proposal, top):
             dropped = ver - 1 if array[0] == FIND else ver
             return [

@@ -70,6 +70,10 @@ REPLIES = [
     (m.Refusal(promised=m.FAST, voted=None, top=8), "85030040f608"),
     (m.Chosen(proposal=MINE, top=8), f"8504 {_ME} 03417608"),
     (m.Compacted(latest=7, proposal=MINE, top=8), f"860507 {_ME} 03417608"),
+    (
+        m.Superseded(proposal=MINE, latest=7, latest_proposal=THEIRS, top=8),
+        f"8912 {_ME} 03417607 {_OTHER} 04f608",
+    ),
     (m.Noted(), "8106"),
     (m.Found(ver=7, observation=MINE, top=8), f"84070783 {_ME} 03417608"),
     (m.Found(ver=7, observation=VOTE, top=8), f"8407078605 {_ME} {_OTHER} 04f6f408"),

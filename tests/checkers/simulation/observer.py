@@ -49,6 +49,7 @@ from paxoskv.paxos.messages import (
     Reply,
     Report,
     Request,
+    Superseded,
     Survey,
     Vote,
     Voted,
@@ -387,6 +388,10 @@ def _observations(request: Request, reply: Reply) -> Iterator[tuple[Instance, Ob
         case Chosen(proposal):
             assert isinstance(request, ONE_VERSION)
             yield request.instance, proposal
+        case Superseded(proposal, latest, latest_proposal):
+            assert isinstance(request, Accept)
+            yield request.instance, proposal
+            yield Instance(request.instance.key, latest), latest_proposal
         case (
             Compacted(ver, observation) | Found(ver, observation) | LatestChosen(ver, observation)
         ) if observation is not None:
