@@ -5,20 +5,26 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
 from itertools import pairwise
+from unittest.mock import Mock
 
 import pytest
 import trio
 from trio.testing import MockClock
 
 from paxoskv import KV, open_kv
-from paxoskv.limits import COMMIT_DELAY, FIRST_ONE_WAY, MAX_NUMBER, TURN_TIME
+from paxoskv.client._commits import ISOLATED_AFTER
+from paxoskv.limits import COMMIT_DELAY, DEFAULT_KEEP, FIRST_ONE_WAY, MAX_NUMBER, TURN_TIME
+from paxoskv.paxos.messages import FAST, Accept, Chosen, Instance, Proposal, ProposalId, Superseded
 from paxoskv.paxos.requests import ACCEPT, COMMIT
+from paxoskv.wire.frames import open_replies
 from paxoskv.wire.messages import PASS, TURN, Turn
 
-from .network import ROUND_TRIP, Member, network
+from .network import ROUND_TRIP, STRANGER, Member, network
 from .test_rounds import addresses, trips, warm
 from .test_turns import coordinator_of, meet_a_stranger
+from .together import together
 
 
 class Steps(trio.abc.Instrument):
@@ -69,6 +75,120 @@ async def test_r8_a_commit_without_a_round_is_one_way(
             assert (member.answered > answered) == acceptors_respond
             assert len(member.tried) == 1, "the connection must last"
             assert await member.knows("foo", 0)
+
+
+@pytest.mark.parametrize("is_one_down", [False, True])
+async def test_r8_a_watcher_sees_an_isolated_write_at_once(
+    autojump_clock: MockClock, is_one_down: bool
+) -> None:
+    async def write() -> None:
+        for value in range(3):
+            await trio.sleep(2 * ISOLATED_AFTER)
+            await kv.put("foo", value)
+            written.append(trio.current_time())
+
+    written: list[float] = []
+    async with (
+        network() as members,
+        open_kv(addresses(members)) as kv,
+        open_kv(addresses(members)) as other,
+        trio.open_nursery() as nursery,
+    ):
+        if is_one_down:
+            members[2].stop()
+        await kv.put("first", 0)
+        nursery.start_soon(write)
+        watch = other.watch("foo")
+        for value in range(3):
+            assert (await anext(watch)).val == value
+            assert trio.current_time() - written[value] < 1.5 * ROUND_TRIP
+
+
+async def test_r8_a_client_that_closes_waits_for_the_commit_of_an_isolated_write(
+    autojump_clock: MockClock,
+) -> None:
+    async with network(1) as (member,):
+        async with open_kv([member.address]) as kv:
+            await kv.put("foo", 0)
+            member.distances[member.frames[-1].client] = ROUND_TRIP
+            await trio.sleep(1)
+            await kv.put("foo", 1)
+            await trio.sleep(ROUND_TRIP / 2)
+        assert await member.knows("foo", 1)
+
+
+async def test_r8_of_writes_with_short_pauses_only_the_first_has_a_frame_for_its_commit(
+    autojump_clock: MockClock,
+) -> None:
+    async with network() as members, open_kv(addresses(members)) as kv:
+        await kv.put("first", 0)
+        await trio.sleep(1)
+        members[0].frames.clear()
+        for ver in range(40):
+            await kv.set("foo", ver, ver)
+            await trio.sleep(COMMIT_DELAY / 2)
+        assert len(members[0].frames) == 41
+
+
+@pytest.mark.parametrize("behind", [1, 2, 5, DEFAULT_KEEP + 5])
+async def test_r7_an_outdated_cache_costs_one_more_round(
+    autojump_clock: MockClock, behind: int
+) -> None:
+    async with (
+        network() as members,
+        open_kv(addresses(members)) as kv,
+        open_kv(addresses(members)) as other,
+    ):
+        await kv.put("foo", 0)
+        for write in (partial(kv.put, "foo", 0), partial(kv.update, "foo", abs)):
+            for number in range(behind):
+                latest = await other.put("foo", -number)
+            await trio.sleep(5)
+            rounds = kv.rounds
+            written = await write()
+            assert (kv.rounds - rounds, written.ver) == (2, latest.ver + 1)
+        assert written.val == behind - 1
+
+
+async def test_r7_a_client_of_protocol_7_gets_a_reply_that_it_knows(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    late = Accept(Instance("foo", 0), FAST, Proposal(ProposalId(STRANGER, 1), b""), append=True)
+    async with network(1) as (member,), open_kv([member.address]) as kv:
+        for value in range(2):
+            await kv.put("foo", value)
+        await trio.sleep(1)
+        assert [*map(type, await member.ask(late))] == [Superseded]
+        monkeypatch.setattr("paxoskv.wire.greeting.HIGHEST", 7)
+        assert [*map(type, await member.ask(late))] == [Chosen]
+
+
+async def test_equal_responses_are_decoded_once_and_their_values_are_not_shared(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with network() as members, open_kv(addresses(members)) as kv:
+        async with open_kv(addresses(members)) as other:
+            await other.put("foo", [1])
+        await warm(kv)
+        await trio.sleep(1)
+        monkeypatch.setattr(
+            "paxoskv.links._connection.open_replies", spy := Mock(wraps=open_replies)
+        )
+        one, two = await together(*[partial(kv.get, "foo")] * 2)
+        await trio.sleep(1)
+        assert spy.call_count == 1
+        one.val.append(2)
+        assert two.val == (await kv.get("foo")).val == [1]
+
+
+async def test_a_page_on_which_the_acceptors_agree_needs_no_state_machines(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with network() as members, open_kv(addresses(members)) as kv:
+        written = [await kv.put(key, key) for key in "abc"]
+        await trio.sleep(1)
+        monkeypatch.delattr("paxoskv.paxos.scanner.Finder")
+        assert [entry async for entry in kv.scan("")] == written
 
 
 async def test_a_slow_acceptor_proves_its_recovery_by_acknowledging_a_commit(

@@ -13,6 +13,7 @@ from trio.testing import MockClock
 
 from paxoskv import KV, Entry, open_kv
 from paxoskv._base.tasks import map_concurrently
+from paxoskv.limits import MAX_PAGE_KEYS
 from paxoskv.paxos.eras import ballots_of
 from paxoskv.paxos.keyspace import Acceptor
 from paxoskv.paxos.messages import (
@@ -38,7 +39,7 @@ from paxoskv.storage.keys import Keys
 from paxoskv.wire import greeting
 
 from ..members.lettered import at, lettered_cluster
-from .network import STRANGER, Member
+from .network import STRANGER, Member, network
 from .test_watch_prefix import FAR, SOON, commit, followed, rest
 
 # --- The rule, for every state of one key ---------------------------------------------------
@@ -165,6 +166,46 @@ async def test_a_member_that_lags_neither_revives_nor_hides_a_key(
 
 def scans_at(member: Member) -> list[list[object]]:
     return [request for request in member.requests if request[0] == SCAN]
+
+
+@pytest.mark.parametrize(("protocol", "options"), [(8, [True, 1]), (7, [True]), (6, [])])
+async def test_a_limit_is_sent_to_the_acceptors_that_understand_it(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, protocol: int, options: list[object]
+) -> None:
+    monkeypatch.setattr(greeting, "HIGHEST", protocol)
+    async with followed() as (members, kv, _):
+        assert [entry.key async for entry in kv.scan("a/", limit=1)] == ["a/1"]
+        assert scans_at(members[0]) == [[SCAN, "a/", "", *options]]
+
+
+@pytest.mark.parametrize(("limit", "pages"), [(10, 1), (MAX_PAGE_KEYS + 10, 2)])
+async def test_no_more_keys_are_sent_than_a_scan_wants(
+    autojump_clock: MockClock, limit: int, pages: int
+) -> None:
+    keys = [f"{number:03}" for number in range(MAX_PAGE_KEYS + 60)]
+    async with network(1) as (member,), open_kv([member.address]) as kv:
+        await map_concurrently(lambda key: kv.set(key, 0, bytes(500)), keys)
+        await trio.sleep(1)
+        rounds, answered = kv.rounds, member.answered
+        assert [entry.key async for entry in kv.scan("", limit=limit)] == keys[:limit]
+        assert kv.rounds == rounds + pages
+        assert member.answered - answered < 550 * limit
+
+
+async def test_a_limit_does_not_make_the_pages_of_a_lagging_member_short(
+    autojump_clock: MockClock,
+) -> None:
+    """It lists keys that are deleted, so a scan may need to look at many for one entry."""
+    keys = [f"deleted {number}" for number in range(20)]
+    async with network() as members, open_kv([members[0].address]) as kv:
+        await map_concurrently(lambda key: kv.put(key, 0), [*keys, "kept"])
+        await trio.sleep(1)
+        members[2].stop()
+        await map_concurrently(kv.delete, keys)
+        members[2].start()
+        members[1].stop()
+        assert [entry.key async for entry in kv.scan("", limit=1)] == ["kept"]
+        assert len(scans_at(members[0])) == 2
 
 
 async def test_a_scan_is_sent_again_in_the_protocol_of_the_new_connection(

@@ -81,9 +81,9 @@ async def test_how_many_round_trips_calls_take(autojump_clock: MockClock) -> Non
             (partial(kv.set, "set", 7, 1), 0),  # what is chosen never changes
             (partial(other.put, "its", 1), 2),
             *[(partial(other.put, "its", 2), 1)] * 5,
-            (partial(kv.put, "its", 3), 3),  # a lost bet, and a look-up: it may be far behind
+            (partial(kv.put, "its", 3), 3),  # a lost bet, and a look-up: the top is only a vote
             (partial(kv.put, "unknown", 1), 2),  # no bet after a lost one
-            (partial(other.put, "foo", 1), 3),
+            (partial(other.put, "foo", 1), 2),  # a lost bet, but the acceptors know the latest
             (partial(trio.sleep, 1), 1000),  # until all know that it is chosen
             (partial(kv.put, "foo", 1), 2),  # they show it, and it is the only one
         ]:
