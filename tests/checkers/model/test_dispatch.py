@@ -143,5 +143,5 @@ def test_both_acceptors_give_the_same_replies_and_reach_the_same_state() -> None
             seen.update(type(reply).__name__ for reply in expected or [None])
     assert seen.keys() == {
         *("Report", "Promise", "Voted", "Refusal", "Chosen", "Compacted", "Noted", "Found"),
-        *("Page", "Inventory", "Fetched", "NoneType"),
+        *("Superseded", "Page", "Inventory", "Fetched", "NoneType"),
     }
