@@ -94,11 +94,9 @@ class Call(BatchedCall):
         match self.first:
             case (kind, key, _) if kind == READ and key == MEMBERS:
                 return "members"
-            case (kind, key, ver) if kind == READ:
+            case (kind, key, ver, *_) if kind == READ or self.exclusive:
                 return f"{self.name} {key!r} version {ver}"
-            case (kind, key, ver, *_, is_append) if kind == ACCEPT and (
-                self.exclusive or not is_append
-            ):
+            case (kind, key, ver, *_, is_append) if kind == ACCEPT and not is_append:
                 return f"{self.name} {key!r} version {ver}"
         return f"{self.name} {self.key!r}"
 
