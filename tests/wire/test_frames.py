@@ -52,6 +52,7 @@ from paxoskv.paxos.messages import (
     Refusal,
     Report,
     Scan,
+    Superseded,
     Survey,
     Vote,
     Voted,
@@ -116,8 +117,8 @@ requests: st.SearchStrategy[AnyRequest] = (
     | st.builds(Accept, instances, st.just(FAST) | own_ballots, proposals, st.booleans())
     | commits
     | st.builds(Find, keys, st.integers(1, END))
-    | st.builds(Scan, prefixes, prefixes, st.booleans())
-    | st.builds(Turn, keys)
+    | st.builds(Scan, prefixes, prefixes, st.booleans(), versions)
+    | st.builds(Turn, keys, versions, st.booleans())
     | st.builds(Pass, keys)
     | st.builds(Watch, keys, tops)
     | st.builds(Forget, versions)
@@ -138,6 +139,7 @@ replies: st.SearchStrategy[AnyReply] = (
     | st.builds(Voted, tops, st.booleans())
     | st.builds(Refusal, ballots, st.none() | votes, tops)
     | st.builds(Chosen, proposals, tops)
+    | st.builds(Superseded, proposals, versions, proposals, tops)
     | st.builds(Compacted, versions, proposals, tops)
     | st.just(Noted())
     | st.builds(Found, tops, st.none() | votes | proposals, tops)
