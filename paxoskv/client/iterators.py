@@ -106,7 +106,8 @@ class Scan:
     @trio.lowlevel.enable_ki_protection
     async def __anext__(self) -> Entry:
         self._client.begin()
-        if not self._page:
+        # The lock lets other tasks run. That is not needed again to end a short scan.
+        if not self._page and not (self._remaining == 0 and self._has_read_short_page):
             async with self._reading:
                 while not self._page and self._after is not None and self._remaining != 0:
                     await self._read_page(self._after)
