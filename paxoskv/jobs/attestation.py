@@ -20,7 +20,7 @@ from .._base.identity import Address, new_id
 from ..acceptor.host import Host
 from ..errors import StoreError, WrongCluster
 from ..links.link import Link
-from ..links.pending import Frame
+from ..links.pending import Frame, LastResponse
 from ..paxos.messages import AcceptorId
 from ..wire.codec import to_array
 from ..wire.greeting import Greeting
@@ -134,6 +134,7 @@ class _Peer:
         self.link = Link(
             self._client,
             self._numbers,
+            LastResponse(),
             address,
             on_greeting=self._on_greeting,
             on_epoch=lambda _cluster, _epoch: None,  # the other jobs follow the epochs
