@@ -15,6 +15,7 @@ arrived, and the watch starts from the versions of that read, so no change falls
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Awaitable, Callable, Hashable, Sequence
 from dataclasses import dataclass, field
 from hashlib import blake2b
@@ -25,7 +26,7 @@ import trio
 from .._base.http import Response
 from .._base.tasks import map_concurrently
 from ._shared_read import SharedRead
-from ._shares import Share
+from ._shares import Room, Share
 
 _DIGEST_BITS: Final = 32
 _MAX_COUNT: Final = (1 << (53 - _DIGEST_BITS)) - 1  # JavaScript's numbers have 53 bits
@@ -78,19 +79,41 @@ class _Watch:
 
 
 class _Topic:
-    """The state that the queries for one view share."""
+    """The state that the queries for one view share.
 
-    def __init__(self, view: View, nursery: trio.Nursery) -> None:
-        self.users = 0
+    A read for one client takes that client's turn. A read for several takes a turn of the share
+    ``common``, or all of them would wait in the queue of a busy one.
+    """
+
+    def __init__(self, view: View, nursery: trio.Nursery, common: Share) -> None:
+        self.users: Counter[Share] = Counter()
         self.watch: _Watch | None = None
         self._view = view
         self._nursery = nursery
+        self._common = common
         self._reads = SharedRead[Snapshot]()
+        self._private_read = trio.CancelScope()
         self._latest: Snapshot | None = None
 
-    async def read(self, share: Share) -> Snapshot:
+    def join(self, share: Share) -> None:
+        self.users[share] += 1
+        if len(self.users) > 1:
+            self._private_read.cancel()
+
+    def leave(self, share: Share) -> None:
+        self.users[share] -= 1
+        if not self.users[share]:
+            del self.users[share]
+
+    async def _read_view(self) -> Snapshot:
+        if len(self.users) == 1:
+            with trio.CancelScope() as self._private_read:
+                return await self._view.read(next(iter(self.users)), self._latest)
+        return await self._view.read(self._common, self._latest)
+
+    async def read(self) -> Snapshot:
         async def read() -> Snapshot:
-            snapshot = await self._view.read(share, self._latest)
+            snapshot = await self._read_view()
             if self._latest is None or snapshot.state != self._latest.state:
                 self._latest = snapshot
                 self.end_watch()
@@ -99,7 +122,7 @@ class _Topic:
         return await self._reads.run(read)
 
     async def wait(
-        self, seen: Snapshot, share: Share, deadline: float, hang_up: Callable[[], Awaitable[None]]
+        self, seen: Snapshot, deadline: float, hang_up: Callable[[], Awaitable[None]]
     ) -> Snapshot | None:
         """Return a later snapshot than ``seen``, at the latest by reading at the deadline.
 
@@ -109,7 +132,7 @@ class _Topic:
         if seen is self._latest:
             if self.watch is None:
                 self.watch = _Watch()
-                self._nursery.start_soon(self._run_watch, self.watch, seen, share)
+                self._nursery.start_soon(self._run_watch, self.watch, seen)
             watch, waiter = self.watch, trio.CancelScope(deadline=deadline)
             watch.waiters[waiter] = None
             try:
@@ -120,7 +143,7 @@ class _Topic:
                 del watch.waiters[waiter]
             if watch.error is not None:
                 raise watch.error
-        return await self.read(share) if seen is self._latest else self._latest
+        return await self.read() if seen is self._latest else self._latest
 
     def end_watch(self) -> None:
         """Stop watching, and wake all queries."""
@@ -129,12 +152,12 @@ class _Topic:
             for scope in (watch.scope, *watch.waiters):
                 scope.cancel()
 
-    async def _run_watch(self, watch: _Watch, seen: Snapshot, share: Share) -> None:
+    async def _run_watch(self, watch: _Watch, seen: Snapshot) -> None:
         with watch.scope:
             try:
                 while self.watch is watch:  # a read that finds a change ends the watch
                     await _race(seen.watches)
-                    await self.read(share)
+                    await self.read()
             except Exception as error:  # noqa: BLE001 - the queries raise it
                 if self.watch is watch:
                     watch.error = error
@@ -147,6 +170,7 @@ class Queries:
     def __init__(self, nursery: trio.Nursery) -> None:
         self._nursery = nursery
         self._topics: dict[View, _Topic] = {}
+        self._common = Share("", Room(0, "buffers"))  # only its turns are used
         self._is_stopping = False
 
     @property
@@ -175,21 +199,21 @@ class Queries:
         deadline = trio.current_time() + wait
         topic = self._topics.get(view)
         if topic is None:
-            topic = self._topics[view] = _Topic(view, self._nursery)
-        topic.users += 1
+            topic = self._topics[view] = _Topic(view, self._nursery, self._common)
+        topic.join(share)
         try:
-            snapshot = await topic.read(share)
+            snapshot = await topic.read()
             while snapshot.index(known) == known:
                 if self._is_stopping or trio.current_time() >= deadline:
                     break
                 with share.buffering(snapshot.response.body, len(snapshot.response.body)):
-                    later = await topic.wait(snapshot, share, deadline, hang_up)
+                    later = await topic.wait(snapshot, deadline, hang_up)
                 if later is None:
                     break
                 snapshot = later
             return snapshot
         finally:
-            topic.users -= 1
+            topic.leave(share)
             if not topic.users:
                 topic.end_watch()
                 del self._topics[view]

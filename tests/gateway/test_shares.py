@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from typing import Any
 
 import pytest
@@ -92,3 +93,24 @@ async def test_requests_queue_only_behind_those_of_their_client(
         assert (await busy("PUT kv/a")).status == 500
         go_on.set()
         assert {(await read_reply(each)).body for each in streams} == {b"true"}
+
+
+async def test_a_shared_read_does_not_queue_behind_a_busy_client(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(_shares, "MAX_TURNS", 1)
+    monkeypatch.setattr(_shares, "MAX_QUEUE_TIME", math.inf)
+    async with open_site(anonymous=False) as site:
+        busy, other = await site.token("busy", ""), await site.token("other", "")
+        await site.kv.put("p/a", b"old")
+        busy_reply = await site.block("kv/p/a", busy)
+        async with site.gateway.shares.of("busy").turn:
+            queued = await busy.send("GET kv/p/?recurse")
+            await eventually(lambda: site.gateway.shares.requests.used)
+            assert (await other("GET kv/p/?recurse")).values == {"p/a": b"old"}
+            other_reply = await site.block("kv/p/a", other)
+            await eventually(lambda: site.gateway.shares.queries.used == 2)
+            await site.kv.put("p/a", b"new")
+            assert (await other_reply()).values == {"p/a": b"new"}
+        assert (await busy_reply()).values == {"p/a": b"new"}
+        assert (await read_reply(queued)).status == 200
