@@ -35,6 +35,8 @@ _NOT_FOUND: Final = Response(HTTPStatus.NOT_FOUND)
 _TRUE: Final = as_json(True)
 _FALSE: Final = as_json(False)
 
+_BYTES_PER_KEY: Final = 100  # besides its name, in the versions that a waiting query keeps
+
 _NO_PAGE: Final = (("Content-Security-Policy", "sandbox"),)
 """With a plain type and the server's ``nosniff``, this keeps a browser from running a value."""
 
@@ -114,9 +116,9 @@ class _PrefixView:
             encode([self.prefix, [*visible], [*map(keys.index, visible.values())]])
         )
         changes = listings.watches(self.selection, versions)
-        return Snapshot(
-            versions, response, index, changes + self.store.ends_of(holders_of(listing))
-        )
+        ends = self.store.ends_of(holders_of(listing))
+        size = sum(map(len, versions)) + _BYTES_PER_KEY * len(versions)
+        return Snapshot(versions, response, index, changes + ends, size)
 
     async def _pairs(self, listing: Listing) -> Response:
         parts, rest = [], iter(listing.items())

@@ -41,12 +41,14 @@ class Snapshot:
         response: the answer, without its index.
         index: maps the client's index, or 0, to the one to answer with.
         watches: calls, of which one returns when the result may have changed.
+        state_bytes: roughly the size of the state, if that can be far larger than the response.
     """
 
     state: object
     response: Response
     index: Callable[[int], int]
     watches: Sequence[Callable[[], Awaitable[None]]]
+    state_bytes: int = 0
 
 
 class View(Hashable, Protocol):
@@ -206,7 +208,8 @@ class Queries:
             while snapshot.index(known) == known:
                 if self._is_stopping or trio.current_time() >= deadline:
                     break
-                with share.buffering(snapshot.response.body, len(snapshot.response.body)):
+                size = max(len(snapshot.response.body), snapshot.state_bytes)
+                with share.buffering(snapshot, size):
                     later = await topic.wait(snapshot, deadline, hang_up)
                 if later is None:
                     break

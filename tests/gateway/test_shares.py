@@ -114,3 +114,17 @@ async def test_a_shared_read_does_not_queue_behind_a_busy_client(
             assert (await other_reply()).values == {"p/a": b"new"}
         assert (await busy_reply()).values == {"p/a": b"new"}
         assert (await read_reply(queued)).status == 200
+
+
+async def test_a_waiting_query_counts_with_all_keys_that_it_watches(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(_shares, "_SMALL_BYTES", 1000)
+    async with open_site() as site:
+        for number in range(3):
+            await site.kv.put(f"p/{number:01000}", b"")
+        reply = await site.block("kv/?keys&separator=/")
+        assert site.gateway.shares.buffers.used >= 3000
+        await site.kv.put("q", b"")
+        assert (await reply()).json == ["p/", "q"]
+        assert site.gateway.shares.buffers.used == 0
