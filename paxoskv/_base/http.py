@@ -330,6 +330,9 @@ class _Connection:
         except h11.RemoteProtocolError as error:  # its text may quote a secret
             raise HttpError(HTTPStatus(error.error_status_hint), not_http) from None
         assert isinstance(head, h11.Request)
+        if {b"content-length", b"transfer-encoding"} <= {name for name, _ in head.headers}:
+            self._keep_alive = False  # a proxy may disagree on where the next request begins
+            raise HttpError(HTTPStatus.BAD_REQUEST, "the body has both a length and chunks\n")
         return head
 
     async def receive_body(self, announced: int) -> bytes:

@@ -116,8 +116,9 @@ async def test_a_path_is_decoded_once_and_never_normalized(target: str, seen: st
         (head("PUT /echo", "Transfer-Encoding: chunked") + b"b\r\n01234567890\r\n", 413),
         (head("PUT /echo", "Transfer-Encoding: chunked") + b"x\r\n", 400),
         (head("PUT /echo", "Content-Length: 1", "Content-Length: 2"), 400),
+        (head("PUT /echo", "Content-Length: 9", "Transfer-Encoding: chunked") + b"0\r\n\r\n", 400),
     ],
-    ids=range(6),
+    ids=range(7),
 )
 async def test_a_bad_body_is_refused_at_once_and_ends_the_connection(
     data: bytes, status: int
