@@ -25,6 +25,8 @@ _PART: Final = re.compile(rf"([0-9]+(?:\.[0-9]*)?|\.[0-9]+)({'|'.join(_UNITS)})"
 _MAX_DURATION_CHARACTERS: Final = 64
 _NUMBER: Final = re.compile(r"[0-9]{1,20}")
 
+_UNSUPPORTED_FIELDS: Final = "namespace", "partition"  # ignoring one would write to another key
+
 _ENCODER: Final = json.JSONEncoder(separators=(",", ":"))
 
 
@@ -78,7 +80,11 @@ def to_fields(given: object) -> Mapping[str, Any]:
     """Return the fields of a JSON object in lower case. Go reads any case, and clients use that."""
     if not isinstance(given, dict):
         raise bad_request("Request decode failed: expected a JSON object")
-    return {name.lower(): each for name, each in given.items() if each is not None}
+    fields = {name.lower(): each for name, each in given.items() if each is not None}
+    for name in _UNSUPPORTED_FIELDS:
+        if fields.get(name):
+            raise bad_request(f"paxoskv does not support the field {name}")
+    return fields
 
 
 def encode(content: object) -> bytes:

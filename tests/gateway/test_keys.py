@@ -136,6 +136,8 @@ REFUSED = [
     (400, "PUT txn", {}),
     (400, "PUT txn", [{"KV": {"Verb": "set", "Key": "\ud800"}}]),
     (400, "PUT txn", [{"KV": {"Verb": "set", "Key": "a", "Value": "?"}}]),
+    (400, "PUT txn", [{"KV": {"Verb": "set", "Key": "a", "Namespace": "other"}}]),
+    (400, "PUT session/create", {"Partition": "other"}),
     (400, "PUT session/create", b"[" * 99_999),
     (400, "PUT session/create", {"TTL": 10}),
     (400, "PUT session/create", {"LockDelay": -1}),
