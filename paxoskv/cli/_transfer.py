@@ -51,15 +51,13 @@ def export(prefix: str, backup: Path | None, client: ClientOptions) -> None:
         async for entry in kv.scan(prefix):
             exporter.add(entry)
 
-    with exporting(sys.stdout.buffer, note) as exporter:
+    # In this order, a signal ends the process only after the export is marked as incomplete.
+    signals = [] if backup is None else [signal.SIGINT]  # trio handles SIGINT
+    with as_long_job(*signals), exporting(sys.stdout.buffer, note) as exporter:
         if backup is None:
             client.call(export_cluster)
         else:
-            with (
-                as_long_job(signal.SIGINT),
-                reading(backup) as reader,
-                live_entries(reader, prefix) as entries,
-            ):
+            with reading(backup) as reader, live_entries(reader, prefix) as entries:
                 for entry in entries:
                     exporter.add(entry)
     if exporter.reserved:

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import signal
+import sys
+
 import pytest
 
 from paxoskv import Entry, Unavailable
 from paxoskv.client.client import Client
 from paxoskv.gateway.stored import TOKENS, Item, with_flags
 from paxoskv.sync import open_kv
+from paxoskv.transfer.exporting import Exporter
 
 from ..backup.files import make
 from ..transfer.files import lines
@@ -153,3 +157,27 @@ def test_a_backup_is_exported_by_its_highest_versions_or_not_at_all(tmp_path):
     file.write_bytes(data[:-1])
     assert command("export", "--from", str(file))[:2] == (6, b"")
     assert command("export").code == 2
+
+
+@pytest.mark.parametrize("from_backup", [False, True])
+def test_an_export_that_is_terminated_does_not_look_complete(
+    paxoskv_cluster, kv, run, tmp_path, monkeypatch, from_backup
+):
+    def add_and_terminate(exporter, entry):
+        add(exporter, entry)
+        signal.raise_signal(signal.SIGTERM)
+
+    def die(*_):
+        left.append(sys.stdout.buffer.getvalue())
+        sys.exit(1)
+
+    kv.put("a", 1)
+    (file := tmp_path / "file").write_bytes(make([("a", 0, b"\x01")]))
+    add, left = Exporter.add, []
+    monkeypatch.setattr(Exporter, "add", add_and_terminate)
+    before = signal.signal(signal.SIGTERM, die)
+    try:
+        command("export", *["--from", str(file)] * from_backup, cluster=paxoskv_cluster.addresses)
+    finally:
+        signal.signal(signal.SIGTERM, before)
+    assert "incomplete" in run("import", "-", given=left[0], code=6).error
