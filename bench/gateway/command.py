@@ -1,0 +1,71 @@
+"""The options of ``python -m bench gateway``."""
+
+from __future__ import annotations
+
+import signal
+import subprocess
+from shutil import which
+from typing import Final
+
+import click
+import trio
+
+from paxoskv._base.tasks import unwrapped
+
+from ..harness.progress import say
+from ..report import pages
+from ..report.machine import describe
+from .documents import PLACE, table, with_table
+from .measure import Plan, Samples, measure
+from .servers import consul_version
+
+SMOKE: Final = Plan(runs=1, seconds=1, keys=10, queries=10)
+
+
+@click.command()
+@click.option("--smoke", is_flag=True, help="Run at a tiny size, to check that it works.")
+@click.option("--docs", is_flag=True, help="Also write the table into docs/figures.md.")
+def gateway(smoke: bool, docs: bool) -> None:
+    """Measure a gateway beside three Consul servers, in under three minutes.
+
+    It takes the rates of PUT and of consistent GET, and the cost of 1,000 blocking queries. It
+    needs wrk, and leaves Consul out if that is not installed.
+    """
+    if not which("wrk"):
+        raise click.ClickException("the load comes from wrk: apt-get install wrk")
+    has_consul = which("consul") is not None
+    if docs and (smoke or not has_consul):
+        raise click.UsageError("--docs needs the full size, and `consul` on the PATH")
+    page = pages.ROOT / pages.PAGE
+    if docs and PLACE.read(page.read_text(encoding="utf-8")) is None:
+        raise click.ClickException(PLACE.missing(pages.PAGE))
+    if not has_consul:
+        say("Consul is skipped: `consul` is not on the PATH")
+    plan = SMOKE if smoke else Plan()
+    try:
+        with unwrapped():
+            samples = trio.run(_until_signal, plan, has_consul)
+    except trio.TooSlowError:
+        raise click.ClickException("a server took too long; is the machine busy?") from None
+    except (RuntimeError, OSError, subprocess.CalledProcessError) as error:
+        raise click.ClickException(str(error)) from None
+    click.echo(table(plan, samples))
+    if docs:
+        old = page.read_text(encoding="utf-8")
+        new = with_table(old, plan, samples, describe(), consul_version())
+        page.write_text(new, encoding="utf-8")
+        say(f"wrote {page}")
+
+
+async def _until_signal(plan: Plan, with_consul: bool) -> Samples:
+    """Measure, unless a signal ends the servers and then the program."""
+
+    async def stop() -> None:
+        raise SystemExit(128 + await anext(signals))
+
+    with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM, signal.SIGHUP) as signals:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(stop)
+            samples = await measure(plan, with_consul=with_consul)
+            nursery.cancel_scope.cancel()
+    return samples
