@@ -15,6 +15,7 @@ import paxoskv
 
 from . import report
 from .duel.command import duel, number
+from .gateway.command import gateway
 from .harness.load import ORDINARY
 from .harness.progress import say
 from .report import Record, blocks, pages, pictures, provenance
@@ -159,6 +160,7 @@ def main() -> None:
 
 
 main.add_command(duel)
+main.add_command(gateway)
 main.add_command(metrics)
 
 
