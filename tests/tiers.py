@@ -41,8 +41,8 @@ TIERS = {
 MARGIN = 3
 """A test fails only at this multiple of the aim, because CPU times vary with a machine's load."""
 
-OWN_SESSIONS = "applications", "browser", "deployment", "hosts"
-"""Folders that need more than the test extra. Only the nox sessions of these names collect them."""
+OWN_SESSIONS = "applications", "browser", "deployment", "gateway/compatibility", "hosts"
+"""Folders that need more than the test extra. Only the nox session of the first name runs each."""
 
 REFERENCE_SECONDS = 0.15
 """The CPU time of the loop in :func:`slowdown` where the aims hold: an optimized CPython 3.11."""
@@ -64,7 +64,7 @@ def tier_of(item: pytest.Item) -> str:
 
 @pytest.hookimpl(tryfirst=True)  # before `-m` selects
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    apart = [Path(__file__).with_name(name) for name in OWN_SESSIONS]
+    apart = [Path(__file__).parent / name for name in OWN_SESSIONS]
     for item in items:
         if item.path.parent in apart:
             item.add_marker("slow")
