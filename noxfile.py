@@ -28,7 +28,7 @@ RELEASES = {"0.3.0": "c0c4153", "0.2.0": "8b7f8bb"}
 LINTERS = "ruff", "import-linter >= 2.7"
 
 NOT_IN_FULL = {
-    *("hosts", "deployment", "browser"),  # they need root, or other programs
+    *("hosts", "deployment", "browser", "gateway"),  # they need root, or other programs
     *("full", "check"),  # it requires `check`
     *("lint", "types", "tests", "duel"),  # `check` and `bench` include these
 }
@@ -207,6 +207,18 @@ def browser(session: nox.Session) -> None:
     """Play the playground in Chromium, which must be installed; options go to pytest."""
     session.install(".[test]", "playwright")
     session.run("pytest", "tests/browser", *session.posargs)
+
+
+@nox.session
+def gateway(session: nox.Session) -> None:
+    """Compare gateways with Consul, and try Consul's clients; options after ``--`` go to pytest."""
+    session.install(".[test]", "patroni[consul]", "psycopg2-binary", "py-consul")
+    scratch = Path(session.create_tmp()).resolve()
+    if shutil.which("npm"):
+        quiet = "--no-audit", "--no-fund", "--no-update-notifier", "--ignore-scripts"
+        session.run_install("npm", "install", "--prefix", scratch, *quiet, "consul", external=True)
+    modules = {"NODE_PATH": str(scratch / "node_modules")}
+    session.run("pytest", "tests/gateway/compatibility", *session.posargs, env=modules)
 
 
 @nox.session

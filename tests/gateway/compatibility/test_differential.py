@@ -1,0 +1,318 @@
+"""Consul and the gateways get the same requests, and must give the same answers.
+
+Indexes and session ids differ, so each side uses its own. The documented differences are left out:
+CreateIndex, a write of an equal value, and the texts of errors that no client reads.
+"""
+
+from __future__ import annotations
+
+import base64
+from collections import Counter
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
+from itertools import product
+from random import Random
+from typing import Any, NamedTuple
+from urllib.parse import quote
+
+import pytest
+import trio
+
+from bench.gateway.client import Connection, Endpoint, Reply
+from bench.gateway.servers import add_token, consul_processes
+
+from .deployment import PATIENCE, Deployment, needs
+
+pytestmark = needs("consul")
+
+ROOT = "walk/"
+KEYS = ["a", "a/", "a/b", "a/b/c", "a/c", "ab", "b", "é x?%"]
+PREFIXES = ["", "a", "a/", "a/b", "c"]
+NOBODY = "00000000-0000-0000-0000-000000000000"
+
+SEED, STEPS = 1, 1500
+
+KINDS = {
+    "put": 5, "cas": 6, "acquire": 10, "release": 6, "delete": 2, "delete cas": 3,
+    "delete tree": 0.5, "get": 10, "raw": 2, "list": 6, "keys": 2, "folders": 2,
+    "create": 2, "renew": 1, "info": 1, "destroy": 3,
+    "txn set": 1, "txn cas": 1, "txn get": 1, "txn delete": 1, "txn delete-cas": 1,
+}  # fmt: skip
+"""How often there is each kind of step, in proportion."""
+
+
+class Side:
+    """One of the two systems. Each request goes to one of its servers, at random."""
+
+    def __init__(self, servers: list[Endpoint] | list[Connection]) -> None:
+        self._servers = servers
+        self._rng = Random(0)
+
+    @asynccontextmanager
+    async def connected(self) -> AsyncIterator[Side]:
+        """Return the same side for one request at a time, without a TLS handshake for each."""
+        async with AsyncExitStack() as stack:
+            yield Side([await stack.enter_async_context(each.connect()) for each in self._servers])
+
+    async def call(self, method: str, path: str, body: object = b"") -> Reply:
+        return await self._rng.choice(self._servers).call(method, path, body)
+
+    async def session(self, **settings: object) -> str:
+        return (await self.call("PUT", "session/create", settings)).json["ID"]
+
+
+@pytest.fixture
+async def sides(deployment: Deployment) -> AsyncIterator[tuple[Side, Side]]:
+    """Consul, which checks no rights, and the gateways, with a token for all keys."""
+    token = await add_token("all", "--write", "", *deployment.options)
+    gateways = [each.endpoint._replace(token=token) for each in deployment.gateways]
+    async with consul_processes(1) as (consul,):
+        yield Side([consul.endpoint]), Side(gateways)
+
+
+# --- random steps --------------------------------------------------------------------------------
+
+
+class Step(NamedTuple):
+    """A request. ``age`` and ``who`` count back from the latest index and session; 0 is none."""
+
+    kind: str
+    key: str
+    prefix: str
+    value: bytes
+    flags: int
+    age: int
+    who: int
+    behavior: str
+
+    @classmethod
+    def draw(cls, rng: Random, number: int) -> Step:
+        (kind,) = rng.choices([*KINDS], [*KINDS.values()])
+        value = rng.choice([b"", b"\xff\x00%d" % number, b"text %d" % number])
+        flags = rng.choice([0, 2**64 - 1]) if value else number + 1  # never an equal write
+        age, who = rng.choice([0, 1, 1, 1, 2]), rng.randint(1, 3)
+        behavior = rng.choice(["release", "delete"])
+        return cls(kind, rng.choice(KEYS), rng.choice(PREFIXES), value, flags, age, who, behavior)
+
+
+class Walk:
+    """Takes steps on one side, and remembers the indexes and sessions that it was given."""
+
+    def __init__(self, side: Side) -> None:
+        self._side = side
+        self._sessions = [NOBODY]
+        self._indexes = {ROOT + key: [0] for key in KEYS}
+
+    async def take(self, step: Step) -> object:
+        """Return the result of a step, in a form that can be compared."""
+        call, key = self._side.call, ROOT + step.key
+        index = self._indexes[key][-step.age :][0]
+        session = self._sessions[-step.who :][0]
+        if step.kind == "create":
+            self._sessions.append(await self._side.session(lockdelay="0s", behavior=step.behavior))
+            return None
+        if step.kind.startswith("txn "):
+            return await self._transaction(step, key, index)
+        path, tree = f"kv/{quote(key)}", f"kv/{ROOT}{step.prefix}"
+        if step.kind == "release" and step.who == 1:  # or few releases would come from the holder
+            for pair in (await call("GET", path)).pairs:
+                session = pair.get("Session", session)
+        write = f"{path}?flags={step.flags}"
+        requests = {
+            "put": ("PUT", write, step.value),
+            "cas": ("PUT", f"{write}&cas={index}", step.value),
+            "acquire": ("PUT", f"{write}&acquire={session}", step.value),
+            "release": ("PUT", f"{write}&release={session}", step.value),
+            "delete": ("DELETE", path),
+            "delete cas": ("DELETE", f"{path}?cas={index}"),
+            "delete tree": ("DELETE", f"{tree}?recurse"),
+            "get": ("GET", path),
+            "raw": ("GET", f"{path}?raw"),
+            "list": ("GET", f"{tree}?recurse"),
+            "keys": ("GET", f"{tree}?keys"),
+            "folders": ("GET", f"{tree}?keys&separator=/"),
+            "renew": ("PUT", f"session/renew/{session}"),
+            "info": ("GET", f"session/info/{session}"),
+            "destroy": ("PUT", f"session/destroy/{session}"),
+        }
+        return self._comparable(step.kind, await call(*requests[step.kind]))
+
+    async def _transaction(self, step: Step, key: str, index: int) -> object:
+        operation = {"Verb": step.kind.removeprefix("txn "), "Key": key, "Index": index}
+        operation |= {"Flags": step.flags, "Value": base64.b64encode(step.value).decode()}
+        reply = await self._side.call("PUT", "txn", [{"KV": operation}])
+        results = [self._pair(each["KV"]) for each in reply.json["Results"] or []]
+        return reply.status, results, len(reply.json["Errors"] or [])
+
+    def _comparable(self, kind: str, reply: Reply) -> object:
+        if reply.status != 200:
+            return reply.status, reply.body.startswith(b"invalid session"), bool(reply.consul_index)
+        if kind == "get":
+            assert reply.consul_index == reply.json[0]["ModifyIndex"], "Patroni relies on this"
+        if kind in {"get", "list"}:
+            return [*map(self._pair, reply.json)]
+        if kind in {"renew", "info"}:
+            return [
+                (self._sessions.index(each["ID"]), each["Behavior"], each["TTL"], each["LockDelay"])
+                for each in reply.json
+            ]
+        return reply.body if kind == "raw" else reply.json
+
+    def _pair(self, pair: dict[str, Any]) -> dict[str, Any]:
+        indexes = self._indexes[pair["Key"]]
+        assert pair["ModifyIndex"] >= indexes[-1]
+        if pair["ModifyIndex"] > indexes[-1]:
+            indexes.append(pair["ModifyIndex"])
+        holder = self._sessions.index(pair["Session"]) if "Session" in pair else None
+        return pair | {"Session": holder, "CreateIndex": None, "ModifyIndex": len(indexes)}
+
+
+async def test_random_steps(sides: tuple[Side, Side]) -> None:
+    outcomes: Counter[tuple[str, bool]] = Counter()
+    rng = Random(SEED)
+    async with sides[0].connected() as theirs, sides[1].connected() as ours:
+        consul, gateways = Walk(theirs), Walk(ours)
+        for number in range(STEPS):
+            step = Step.draw(rng, number)
+            wanted = await consul.take(step)
+            assert await gateways.take(step) == wanted, f"step {number}: {step}"
+            outcomes[step.kind, wanted is True] += 1
+    for each in product(["cas", "acquire", "release", "delete cas"], [True, False]):
+        assert outcomes[each], f"never seen: {each}"
+
+
+async def test_bad_requests(sides: tuple[Side, Side]) -> None:
+    requests = [
+        ("GET", "kv/"),
+        ("PUT", "kv/"),
+        ("DELETE", "kv/"),
+        ("POST", "kv/a"),
+        ("GET", "kv/a?index=x"),
+        ("GET", "kv/a?wait=5"),
+        ("GET", "kv/a?dc=elsewhere"),
+        ("PUT", f"kv/a?cas=0&acquire={NOBODY}"),
+        ("DELETE", "kv/a?cas=1&recurse"),
+        ("PUT", "kv/a", bytes(512 * 1024)),
+        ("PUT", "kv/a", bytes(512 * 1024 + 1)),
+        ("PUT", "session/create", b"{"),
+        ("PUT", "session/create", {"TTL": "25h"}),
+        ("PUT", "session/create", {"Behavior": "other"}),
+    ]
+    wanted, got = [[(await side.call(*each)).status for each in requests] for side in sides]
+    assert got == wanted
+
+
+# --- scenarios in time: each returns what it saw -------------------------------------------------
+
+LATE = 4.9
+"""Seconds by which a busy machine may delay an event. The scenarios tell 5 s from none."""
+
+
+def is_after(seconds: float, began: float) -> bool:
+    """Return whether so many seconds have passed, and not many more."""
+    return seconds <= trio.current_time() - began < seconds + LATE
+
+
+async def acquire(side: Side, key: str) -> None:
+    """Wait until a new session has acquired a key."""
+    path = f"kv/{key}?acquire={await side.session()}"
+    while not (await side.call("PUT", path)).json:  # noqa: ASYNC110
+        await trio.sleep(0.5)
+
+
+async def expiry(behavior: str, query: str, side: Side, root: str) -> object:
+    """A session lives for twice its TTL. Its end wakes a query, and begins the lock-delay."""
+    session = await side.session(TTL="5s", LockDelay="5s", Behavior=behavior)
+    for name in "ab":
+        await side.call("PUT", f"kv/{root}/{name}?acquire={session}", b"x")
+    index = (await side.call("GET", f"kv/{root}/a?{query}")).consul_index
+    await trio.sleep(1)
+    began = trio.current_time()
+    await side.call("PUT", f"session/renew/{session}")
+    reply = await side.call("GET", f"kv/{root}/a?{query}&index={index}&wait=60s")
+    seen = [reply.status, b"Session" in reply.body, reply.consul_index > index, is_after(10, began)]
+    await acquire(side, f"{root}/b")
+    return seen, is_after(15, began), (await side.call("PUT", f"session/renew/{session}")).status
+
+
+async def delay_after_destroy(behavior: str, side: Side, key: str) -> object:
+    """Neither a write nor a delete ends the lock-delay."""
+    session = await side.session(TTL="60s", LockDelay=5, Behavior=behavior)
+    await side.call("PUT", f"kv/{key}?acquire={session}")
+    began = trio.current_time()
+    await side.call("PUT", f"session/destroy/{session}")
+    await side.call("PUT", f"kv/{key}", b"x")
+    await side.call("DELETE", f"kv/{key}")
+    status = (await side.call("GET", f"kv/{key}?recurse")).status
+    await acquire(side, key)
+    return status, is_after(5, began)
+
+
+async def delay_runs_unobserved(side: Side, key: str) -> object:
+    session = await side.session(TTL="3s", LockDelay="5s")
+    await side.call("PUT", f"kv/{key}?acquire={session}")
+    await trio.sleep(11 + LATE)
+    return (await side.call("PUT", f"kv/{key}?acquire={await side.session()}")).json
+
+
+async def blocking(query: str, method: str, name: str, pause: int, side: Side, root: str) -> object:
+    """A change wakes just the queries that it concerns, whether it comes before them or during."""
+    for each in "az":
+        await side.call("PUT", f"kv/{root}/{each}", b"old")
+    path = f"kv/{root}/{query}"
+    reply = before = await side.call("GET", path)
+
+    async def change() -> None:
+        await trio.sleep(pause)
+        await side.call(method, f"kv/{root}/{name}", b"new" if method == "PUT" else b"")
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(change)
+        await trio.sleep(0.5)
+        with trio.move_on_after(3 * LATE) as waiting:
+            while reply.body == before.body:  # Consul may wake early
+                reply = await side.call("GET", f"{path}&index={reply.consul_index}&wait=60s")
+    if waiting.cancelled_caught:
+        return "still blocked"
+    return reply.status, reply.values, reply.consul_index > before.consul_index
+
+
+CHANGES = [
+    ("a?", "PUT", "a"),
+    ("a?", "DELETE", "a"),
+    ("a?", "PUT", "z"),
+    ("b?", "PUT", "b"),
+    ("?recurse", "PUT", "a"),
+    ("?recurse", "PUT", "b"),
+    ("?recurse", "DELETE", "a"),
+    ("b?recurse", "PUT", "b"),
+    ("a?recurse", "PUT", "z"),
+]
+BEHAVIORS = "release", "delete"
+
+Scenario = Callable[[Side, str], Awaitable[object]]
+
+SCENARIOS: dict[str, list[Scenario]] = {
+    "sessions": [
+        *(partial(expiry, *each) for each in product(BEHAVIORS, ["", "recurse"])),
+        *(partial(delay_after_destroy, each) for each in BEHAVIORS),
+        delay_runs_unobserved,
+    ],
+    "queries": [partial(blocking, *each, pause) for each in CHANGES for pause in (0, 1)],
+}
+
+
+@pytest.mark.parametrize("topic", SCENARIOS)
+async def test_scenarios(sides: tuple[Side, Side], topic: str) -> None:
+    wanted, got = {}, {}
+
+    async def play(scenario: Scenario, side: Side, root: str, seen: dict[Any, object]) -> None:
+        seen[scenario] = await scenario(side, root)
+
+    with trio.fail_after(PATIENCE):
+        async with trio.open_nursery() as nursery:
+            for number, scenario in enumerate(SCENARIOS[topic]):
+                for side, seen in zip(sides, (wanted, got), strict=True):
+                    nursery.start_soon(play, scenario, side, f"{number:02}", seen)
+    assert got == wanted
