@@ -4,6 +4,7 @@
 processes: an :mod:`.acceptor` or a :mod:`.client`. :mod:`.workload` is what a client calls,
 :mod:`.holder` what it holds, :mod:`.watcher` what it watches; :mod:`.adapters` gives it the sync or
 the asyncio API. :mod:`.cluster` replaces members, and :mod:`.strays` is another cluster.
+:mod:`.gateways` serve the :mod:`.http_clients`, who must notice a :mod:`.broken_gateway`.
 :mod:`.nemesis` causes the faults, :mod:`.checks` is what must hold afterwards, :mod:`.summary`
 prints the result, and :mod:`.run` is all of it.
 

@@ -29,7 +29,7 @@ from tests.checkers.linearizability.history import Recorder, append_to
 from .adapters import opener
 from .features import Feature
 from .holder import Holder, Skew
-from .keys import EXPIRING, MARKER, PERMANENT
+from .keys import EXPIRING, MARKER, PERMANENT, RESERVED_END
 from .mirror import MirrorWatcher
 from .tls import Tls
 from .watcher import RETRY_PAUSE, Watcher
@@ -119,6 +119,8 @@ class Application:
             self._recorder, spec.name, self._rng, self._key, CALLS_WITH_CREATE
         )
         self._workload.tolerated = self._tolerated
+        if Feature.GATEWAYS in self._features:
+            self._workload.after = RESERVED_END
 
     async def run(self) -> None:
         """Work until ``finishing`` is set, say goodbye, and stay connected until cancelled."""

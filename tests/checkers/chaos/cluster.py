@@ -71,6 +71,10 @@ class Cluster:
         """Open a patient client. No stray may run meanwhile."""
         return open_kv(self.addresses, timeout=PATIENCE, ssl_context=self.tls.context())
 
+    def client_options(self) -> list[str]:
+        """Return the options with which a command reaches the present members."""
+        return ["--cluster", ",".join(self.addresses), *self.tls.options("client")]
+
     async def init(self, count: int) -> None:
         """Make the first members, and start them."""
         proxies = [await self._proxy() for _ in range(count)]
@@ -113,7 +117,7 @@ class Cluster:
         return b"has forgotten its votes" in self.command.said
 
     async def _insist(self, *args: str) -> None:
-        options = ["--cluster", ",".join(self.addresses), *self.tls.options("client")]
+        options = self.client_options()
         while not await self.command.run(*args, *options):
             pass
 

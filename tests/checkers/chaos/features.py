@@ -28,6 +28,7 @@ class Feature(StrEnum):
     BACKUPS = "backups"
     MIRRORS = "mirrors"
     TRANSFERS = "transfers"  # import and export
+    GATEWAYS = "gateways"  # HTTP clients use two gateways, which are killed and stopped
 
 
 Features = frozenset[Feature]

@@ -16,6 +16,12 @@ EXPIRING = "~ttl."
 PERMANENT = "~permanent."
 """The prefix of values that have no TTL, and that no client deletes or overwrites."""
 
+HTTP = "~http/"
+"""The prefix of the keys that clients of the gateways use."""
+
+RESERVED_END = ".gateway0"
+"""The keys of sessions and tokens sort before this, and all that are in a history after it."""
+
 MARKER = "~permanent.marker"
 """Only the cluster under test has this key, so a new client can tell which one it has reached."""
 

@@ -15,6 +15,7 @@ import trio
 
 from .cluster import Cluster
 from .features import Feature, Features
+from .gateways import Gateway
 from .machines import PATIENCE, Acceptor, Client, start_all
 from .proxy import Traffic, Way
 
@@ -26,10 +27,10 @@ to the newcomer may take minutes to catch up with them."""
 
 
 class Nemesis:
-    """Several troublemakers at a time: for acceptors, the network, clients, and the members.
+    """Several troublemakers at a time: for acceptors, the network, clients, gateways, members.
 
     Args:
-        cluster, clients: its victims.
+        cluster, clients, gateways: its victims.
         features: those of the run.
         done: counts how often it caused each fault.
         log: a file that receives when each fault began and ended, on the clock of the histories.
@@ -39,13 +40,14 @@ class Nemesis:
     Attributes:
         problems: why acceptors did not start again, or were not replaced.
         processes: is held by the fault that kills and starts members.
-        callers: is held by the fault that ends and starts clients.
+        callers: is held by the fault that ends and starts clients or gateways.
     """
 
     def __init__(
         self,
         cluster: Cluster,
         clients: list[Client],
+        gateways: list[Gateway],
         features: Features,
         done: Counter[str],
         log: Path,
@@ -55,6 +57,7 @@ class Nemesis:
         self.cluster = cluster
         self.acceptors = cluster.acceptors
         self.clients = clients
+        self.gateways = gateways
         self.features = features
         self.processes, self.callers = trio.Lock(), trio.Lock()
         self._done = done
@@ -76,6 +79,7 @@ class Nemesis:
             _Glitches(self): 0.3,
             _Network(self): 0.8,
             _Clients(self): 2.0,
+            _Gateways(self): 1.0,
             _Members(self): min(2.0, seconds / 8),
         }
         async with trio.open_nursery() as nursery:
@@ -302,6 +306,23 @@ class _Clients(_Trouble):
             await self.last()
 
 
+class _Gateways(_Trouble):
+    """Kills gateways, which start again by themselves, and stops them for a while."""
+
+    def __init__(self, nemesis: Nemesis) -> None:
+        super().__init__(nemesis)
+        self.lock = nemesis.callers
+        self.add(Feature.GATEWAYS, self.kill_gateway, self.stop_gateway, self.stop_gateway)
+
+    async def kill_gateway(self) -> None:
+        await self.rng.choice(self.nemesis.gateways).kill()
+        await self.nemesis.sleep(self.nemesis.cluster.slowness)  # or both may be starting forever
+
+    async def stop_gateway(self) -> None:
+        with self.rng.choice(self.nemesis.gateways).stopped():
+            await self.last()
+
+
 class _Members(_Trouble):
     """Replaces members, and lets acceptors of another cluster take their addresses for a while.
 
@@ -382,7 +403,7 @@ class _Members(_Trouble):
         await self.nemesis.sleep(REPLACING)
         async with self.nemesis.callers:
             with ExitStack() as stack:
-                for client in self.nemesis.clients:
+                for client in [*self.nemesis.clients, *self.nemesis.gateways]:
                     stack.enter_context(client.stopped())
                 await trio.sleep_forever()
 

@@ -29,6 +29,7 @@ from .backups import Backups
 from .client import Spec
 from .cluster import Cluster, open_cluster
 from .features import APIS, Feature, Features
+from .gateways import Gateways
 from .keys import MARKER, PERMITS, SEMAPHORE
 from .machines import Client, ending
 from .nemesis import Nemesis
@@ -49,6 +50,7 @@ class Result:
         problems: what is wrong; empty if nothing is.
         history: the calls of the clients and of the last reader.
         holds: the blocks that held a lock, or kept a value.
+        http: how many steps of each kind the clients of the gateways have completed.
         faults: how often there was each fault.
         recovery: seconds from the healing to the last client's goodbye.
         interrupted: whether a signal ended it early.
@@ -57,6 +59,7 @@ class Result:
     problems: list[str]
     history: list[Operation]
     holds: list[Hold]
+    http: Mapping[str, int]
     faults: Mapping[str, int]
     recovery: float
     interrupted: bool
@@ -90,6 +93,7 @@ async def run(
     """
     problems: list[str] = []
     faults: Counter[str] = Counter()
+    http: Counter[str] = Counter()
     recovery = 0.0
     async with (
         _until_signal() as interrupted,
@@ -100,14 +104,28 @@ async def run(
         await _write_permanent(scratch, cluster)
         callers = _clients(scratch, cluster, clients, features, seed)
         backups = Backups(scratch, cluster)
+        gateways = Gateways(scratch, cluster, features, seed)
         async with ending([*callers, backups.command]):
             await _all(
                 partial(each.start, seed * 1000 + n, cluster.slowness)
                 for n, each in enumerate(callers)
             )
             log = scratch / "faults.log"
-            nemesis = Nemesis(cluster, callers, features, faults, log, seed, longest=seconds / 4)
-            async with backups.running(Feature.BACKUPS in features), trio.open_nursery() as talk:
+            nemesis = Nemesis(
+                cluster,
+                callers,
+                gateways.machines,
+                features,
+                faults,
+                log,
+                seed,
+                longest=seconds / 4,
+            )
+            async with (
+                gateways.running(),
+                backups.running(Feature.BACKUPS in features),
+                trio.open_nursery() as talk,
+            ):
                 talk.start_soon(_progress, faults, seconds, say)
                 if Feature.METRICS in features:
                     talk.start_soon(scrape, cluster.made, problems)
@@ -115,7 +133,8 @@ async def run(
                     talk.start_soon(transfer, cluster, seed, problems)
                 await nemesis.run(seconds, exhaustive=exhaustive)
                 talk.cancel_scope.cancel()
-            problems += nemesis.problems
+            problems += nemesis.problems + gateways.check()
+            http = gateways.clients.done
             say("all is healed")
             healed = trio.current_time()
             await _all(caller.finish for caller in callers)
@@ -126,7 +145,7 @@ async def run(
                 problems += await checks.unready(cluster.acceptors)
             await _all(caller.close for caller in callers)
         problems += await _last_reader(scratch, cluster)
-        machines = [*cluster.made, *cluster.strays.made, *callers]
+        machines = [*cluster.made, *cluster.strays.made, *callers, *gateways.machines]
         problems[:0] = [problem for machine in machines for problem in machine.problems]
     history = operations(read_events(sorted(scratch.glob("*.jsonl"))))
     held = holds(read_events(sorted(scratch.glob("*.holds"))))
@@ -136,7 +155,7 @@ async def run(
         problems += check_holds(held)
         problems += check_permits(held, SEMAPHORE, PERMITS)
         problems += backups.check(history)
-    return Result(problems, history, held, faults, recovery, interrupted.is_set())
+    return Result(problems, history, held, http, faults, recovery, interrupted.is_set())
 
 
 @asynccontextmanager

@@ -24,6 +24,8 @@ def summary(result: Result) -> Iterator[str]:
         yield f"{call:10}" + "".join(f"{kinds[call, each] or '':>10}" for each in outcomes)
     yield f"{len(history)} calls on {len({each.key for each in history})} keys"
     yield f"{len(result.holds)} blocks held a lock or a permit, or kept a value"
+    if result.http:
+        yield "over HTTP: " + ", ".join(f"{n} {step}" for step, n in sorted(result.http.items()))
     yield "faults: " + ", ".join(f"{count} {name}" for name, count in sorted(faults.items()))
     yield f"longest time between two writes done: {longest_gap(history):.2f} s"
     yield f"from the healing to the last goodbye: {result.recovery:.2f} s"

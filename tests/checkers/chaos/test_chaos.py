@@ -9,6 +9,7 @@ import pytest
 
 from tests.conftest import needs_openssl
 
+from . import broken_gateway, gateways
 from .features import APIS, Feature, draw
 from .keys import SEMAPHORE
 from .run import run
@@ -21,7 +22,7 @@ from .summary import summary
 @pytest.mark.timeout(300)  # a busy machine slows the run down severalfold
 async def test_a_short_run(tmp_path: Path) -> None:
     """It leaves out the features that start many more processes."""
-    costly = {Feature.RECONFIGURATION, Feature.STRAYS, Feature.BACKUPS}
+    costly = {Feature.RECONFIGURATION, Feature.STRAYS, Feature.BACKUPS, Feature.GATEWAYS}
     features = frozenset(Feature) - costly
     result = await run(
         tmp_path, acceptors=3, clients=3, seconds=4, seed=1, features=features, say=print
@@ -50,12 +51,28 @@ async def test_all_features_together_survive_every_fault(tmp_path: Path) -> None
     assert not result.problems, report
     assert said[-1] == "all is healed"
     faults = {"kill", "drop", "close client", "replace", "lost disk", "stray", "stray majority"}
-    assert faults | {"old copy"} <= result.faults.keys(), report
+    faults |= {"old copy", "kill gateway", "stop gateway"}
+    assert faults <= result.faults.keys(), report
     assert len(result.history) > 100, report
     assert any(operation.call == "watch" for operation in result.history), report
     assert any(operation.call == "create" for operation in result.history), report
     assert any(hold.key.startswith(SEMAPHORE) for hold in result.holds), report
     assert len({hold.who for hold in result.holds}) > 1, report
+    assert result.http.keys() >= {"hold", "add", "list", "change"}, report
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["cas is not atomic", "an index is a digest"])
+async def test_a_broken_gateway_is_found(
+    name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """These bugs need no lucky moment. The simulation finds all the others."""
+    monkeypatch.setattr(gateways, "COMMAND", [broken_gateway.__name__, name])
+    features = frozenset({Feature.TRIO, Feature.GATEWAYS})
+    result = await run(
+        tmp_path, acceptors=3, clients=1, seconds=15, seed=1, features=features, say=print
+    )
+    assert any(broken_gateway.BREAKS[name].wrong in each for each in result.problems)
 
 
 def test_seeds_draw_each_feature_on_and_off() -> None:

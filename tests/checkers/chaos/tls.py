@@ -1,4 +1,4 @@
-"""The certificates of a run: one CA, one certificate for all acceptors and one for all clients."""
+"""The certificates of a run: one CA, and one each for all acceptors, all clients, and HTTPS."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ class Tls:
         """Issue the certificates."""
         directory.mkdir()
         ca = make_ca(directory, "ca")
-        for name in ("acceptor", "client"):
+        for name in ("acceptor", "client", "https"):
             certify(ca, name)
         return cls(directory)
 

@@ -63,10 +63,12 @@ class Workload:
         open: the writes of unknown outcome, each with its id and its error, until it is found out.
         tolerated: the errors that faults may cause, besides ``Unavailable``. They leave the
             outcome of a call unknown.
+        after: where scans begin, if there are keys before it that are in no history.
     """
 
     kv: KV
     tolerated: tuple[type[Exception], ...] = ()
+    after = ""
 
     def __init__(
         self,
@@ -159,10 +161,10 @@ class Workload:
 
         async def scan() -> list[Entry]:
             # Unrecorded keys come last, so they take no place of another.
-            entries = self.kv.scan(prefix, limit=limit)
+            entries = self.kv.scan(prefix, limit=limit, after=self.after or None)
             return [entry async for entry in entries if not entry.key.startswith(UNRECORDED)]
 
-        await self._call("scan", prefix, scan, limit=limit)
+        await self._call("scan", prefix, scan, limit=limit, after=self.after)
 
     async def _compact(self, key: str) -> None:
         """Compact a key or all keys. This writes no version, so it is in no history."""

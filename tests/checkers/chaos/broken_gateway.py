@@ -1,0 +1,74 @@
+"""``python -m tests.checkers.chaos.broken_gateway BREAK gateway ...``: the command, with a bug.
+
+Each of the ``BREAKS`` undoes one decision on which the safety of the gateway rests.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+from dataclasses import replace
+from hashlib import blake2b
+from typing import Any, NamedTuple
+
+from paxoskv._start import main
+from paxoskv.gateway import _kv_endpoints, _writes
+from paxoskv.gateway._keys import Keys
+from paxoskv.gateway._kv_endpoints import Store
+from paxoskv.gateway._listings import Listings
+from paxoskv.gateway._sessions import Sessions
+
+_put, _create = Keys.put, Sessions.create
+
+
+async def _compare_and_then_put(self: Keys, key: str, value: bytes, flags: int, cas: Any) -> Any:
+    old = await self.read(key)
+    is_current = cas in {None, self.index(old) if old.exists else 0}
+    return await _put(self, key, value, flags, None) if is_current else None
+
+
+async def _swap_whatever_is_there(self: Keys, key: str, _seen: Any, new: Any) -> Any:
+    return await self._write(key, lambda _: new)
+
+
+async def _create_with_half_the_life(self: Sessions, settings: Any) -> str:
+    return await _create(self, replace(settings, life=settings.life / 2))
+
+
+async def _never(*_: object) -> bool:
+    return False
+
+
+async def _scan_once(self: Listings, selection: Any, *, is_bulk: bool) -> Any:
+    while await self._free_orphans(listing := await self._scan(selection, is_bulk)):
+        pass
+    return listing
+
+
+def _digest_alone(content: bytes) -> Callable[[int], int]:
+    return lambda _: int.from_bytes(blake2b(content, digest_size=4).digest())
+
+
+class Break(NamedTuple):
+    """What to replace by what, and the words of the problem that follows."""
+
+    owner: Any
+    attribute: str
+    broken: Any
+    wrong: str
+
+
+BREAKS = {
+    "cas is not atomic": Break(Keys, "put", _compare_and_then_put, "a lost cas"),
+    "acquire is not atomic": Break(Keys, "_swap", _swap_whatever_is_there, "two holders"),
+    "an unknown outcome is a failure": Break(_writes, "_has_taken_effect", _never, "was refused"),
+    "a session lives for one TTL": Break(Sessions, "create", _create_with_half_the_life, "holders"),
+    "there is no lock-delay": Break(Sessions, "is_delaying", _never, "two holders"),
+    "queries ignore sessions": Break(Store, "ends_of", lambda *_: [], "a missed change"),
+    "an index is a digest": Break(_kv_endpoints, "digest_index", _digest_alone, "a missed change"),
+    "one scan is enough": Break(Listings, "_read", _scan_once, "a torn listing"),
+}
+
+if __name__ == "__main__":
+    setattr(*BREAKS[sys.argv.pop(1)][:3])
+    main()
