@@ -1,0 +1,187 @@
+"""Two gateways that are killed and replaced, and the HTTP clients of the chaos run.
+
+A request goes straight to a gateway's ``Api``, in a task of that gateway's host. Only HTTP itself
+is left out. The clients are on no host, so the nemesis does not reach them.
+"""
+
+from __future__ import annotations
+
+import json
+from collections import Counter
+from collections.abc import Awaitable, Callable
+from contextlib import ExitStack, suppress
+from itertools import count
+from random import Random
+from types import SimpleNamespace
+from urllib.parse import parse_qsl
+from uuid import UUID
+
+import trio
+
+from bench.gateway.client import Reply
+from paxoskv import Unavailable, WrongCluster
+from paxoskv._base.http import HttpError
+from paxoskv.gateway import _sessions
+from paxoskv.gateway._api import Api
+from paxoskv.gateway._queries import Queries
+from paxoskv.gateway._shares import Shares
+from paxoskv.gateway.limits import MAX_CONNECTIONS
+from tests.checkers.chaos.http_clients import HttpClients
+
+from .clients import PATIENCE
+from .cluster import Cluster
+from .network import Network
+from .processes import HERE, Processes
+from .seams import replaced
+
+FILLERS = [bytes(20)] * 8
+"""Each is a page in the runs with small pages."""
+
+SLOTS = 64
+"""How many sessions there may be: so few that they reuse their keys."""
+
+
+class _Request:
+    """What ``Api`` uses of a request, and the reply. ``ended``: the client waits no longer."""
+
+    def __init__(self, method: str, target: str, body: object) -> None:
+        path, _, query = target.partition("?")
+        self.method, self.path, self.peer = method, f"/v1/{path}", "a client"
+        self.query = dict(parse_qsl(query, keep_blank_values=True))
+        self.headers: dict[str, str] = {}
+        self._body = body if isinstance(body, bytes) else json.dumps(body).encode()
+        self.length = len(self._body)
+        self.until_sent = ExitStack()
+        self.reply: Reply | None = None
+        self.ended = trio.Event()
+        self.wait_closed = self.ended.wait
+
+    async def body(self) -> bytes:
+        return self._body
+
+
+class _Gateway:
+    """One process. ``serving`` has its API and its nursery, while it takes requests."""
+
+    def __init__(self) -> None:
+        self.serving: tuple[Api, trio.Nursery] | None = None
+        self.requests: list[_Request] = []
+
+    def drop_clients(self) -> None:
+        self.serving = None
+        for request in self.requests:
+            request.ended.set()
+
+
+class Gateways:
+    """The gateways of a run, and their clients.
+
+    Attributes:
+        hosts: those of the gateways that are alive. Each process has one of its own.
+    """
+
+    def __init__(
+        self, rng: Random, cluster: Cluster, network: Network, processes: Processes
+    ) -> None:
+        self.hosts: list[str] = []
+        self._gateways: dict[str, _Gateway] = {}
+        self._rng = rng
+        self._cluster = cluster
+        self._network = network
+        self._processes = processes
+        self._names = (f"g{number}" for number in count(1))
+        self._timeout = rng.choice((0.5, 1.0, 5.0))
+        self._clients = HttpClients(self._send, rng, 1.0, FILLERS)
+
+    @property
+    def done(self) -> Counter[str]:
+        """How many steps of each kind the clients have completed."""
+        return self._clients.done
+
+    async def run(self, nursery: trio.Nursery, faults: Callable[[], Awaitable[None]]) -> list[str]:
+        """Work during some faults and a little longer, and return what is wrong."""
+        rng = self._rng
+        with (
+            replaced(
+                _sessions, "secrets", SimpleNamespace(randbelow=lambda _: rng.randrange(SLOTS))
+            ),
+            replaced(_sessions, "uuid4", lambda: UUID(bytes=rng.randbytes(16))),
+        ):
+            for _ in range(2):
+                self._start(nursery)
+            async with trio.open_nursery() as working:
+                working.start_soon(self._clients.run)
+                async with trio.open_nursery() as killing:
+                    killing.start_soon(self._kill_regularly, nursery)
+                    await faults()
+                    killing.cancel_scope.cancel()
+                self._clients.finish()
+                working.cancel_scope.deadline = trio.current_time() + 10 * PATIENCE
+            for host in [*self.hosts]:
+                self._kill(host)
+        return self._clients.check()
+
+    async def _kill_regularly(self, nursery: trio.Nursery) -> None:
+        pause = self._rng.choice((1.0, 3.0, 100.0))
+        while True:
+            await trio.sleep(self._rng.expovariate(1.0) * pause)
+            self._kill(self._rng.choice(self.hosts))
+            self._start(nursery)
+
+    def _start(self, nursery: trio.Nursery) -> None:
+        self.hosts.append(host := next(self._names))
+        self._gateways[host] = _Gateway()
+        nursery.start_soon(self._live, host, self._gateways[host])
+
+    def _kill(self, host: str) -> None:
+        self._network.trace.note(host, "is killed")
+        self.hosts.remove(host)
+        self._gateways.pop(host).drop_clients()
+        self._processes.kill(host)
+        self._network.kill(host, power=self._rng.random() < 0.5)
+
+    async def _live(self, host: str, gateway: _Gateway) -> None:
+        HERE.set(host)
+        while True:
+            with suppress(Unavailable, WrongCluster):
+                await self._serve(gateway)
+            gateway.drop_clients()
+            await trio.sleep(0.1)
+
+    async def _serve(self, gateway: _Gateway) -> None:
+        async with self._cluster.client(self._cluster.addresses, self._timeout, self._rng) as kv:
+            base = await kv.token_base()
+            async with trio.open_nursery() as nursery:
+                shared = Queries(nursery), Shares(MAX_CONNECTIONS)
+                gateway.serving = Api(kv, base, *shared, anonymous=True, datacenter=""), nursery
+                await trio.sleep_forever()
+
+    async def _send(self, method: str, path: str, body: object) -> Reply | None:
+        await trio.sleep(self._network.latency())
+        host = self._rng.choice(self.hosts)
+        gateway, request = self._gateways[host], _Request(method, path, body)
+        if gateway.serving is None:
+            return None
+        api, nursery = gateway.serving
+        gateway.requests.append(request)
+        here = HERE.set(host)  # the task inherits it
+        nursery.start_soon(self._answer, api, request)
+        HERE.reset(here)
+        try:
+            await request.ended.wait()
+        finally:
+            request.ended.set()
+            gateway.requests.remove(request)
+        self._network.trace.note(host, f"answers {method} {path} with", request.reply)
+        return request.reply
+
+    async def _answer(self, api: Api, request: _Request) -> None:
+        with request.until_sent, suppress(Unavailable, WrongCluster):
+            try:
+                status, body, _, headers = await api.respond(request)
+            except HttpError as error:
+                status, body, _, headers = error.response
+            if status != 500:
+                assert status in {200, 404}, body
+                request.reply = Reply(status, body, int(dict(headers).get("X-Consul-Index", 0)))
+        request.ended.set()
