@@ -28,6 +28,7 @@ from .clients import PATIENCE, Clients
 from .clock import Clock
 from .cluster import Cluster
 from .copies import Copies
+from .gateways import Gateways
 from .holders import Holders
 from .machines import Machine
 from .mirrors import MirrorWatcher
@@ -63,12 +64,14 @@ WORKS = (
     "absences+changes",
     "copies",
     "copies+changes",
+    "gateways",
+    "gateways+changes",
 )
 """What the clients of a run do: they call; or they hold locks and keep values; or they write keys
 that members miss; or while old copies of directories come back. And whether the members change, or
 backups or imports are made, meanwhile. With calls and locks, others watch a key, and all keys. With
 applications, they also create keys, or take permits and change kept values; and one keeps a
-mirror."""
+mirror. With gateways, the clients speak HTTP."""
 
 
 @dataclass
@@ -224,6 +227,7 @@ class _Simulation:
                 "locks": self._lock,
                 "absences": self._miss,
                 "copies": self._copy,
+                "gateways": self._serve,
             }
             await works[self._work[0]](nursery)
             nursery.cancel_scope.cancel()
@@ -378,6 +382,13 @@ class _Simulation:
             await copies.roll_back_one()
             await copies.wipe_unnoticed()
         self._counts += copies.seen
+
+    async def _serve(self, nursery: trio.Nursery) -> None:
+        """Let HTTP clients use gateways, while things fail and afterwards."""
+        rng = Random(f"{self.seed} gateways")
+        gateways = Gateways(rng, self.cluster, self.network, self.processes)
+        self.violations += await gateways.run(nursery, lambda: self._fail(gateways.hosts, nursery))
+        self._counts += gateways.done
 
     async def _end_early(self, run: trio.CancelScope) -> None:
         """End the run at the first violation: the next ones would only be its effects."""
