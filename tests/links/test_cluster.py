@@ -18,6 +18,7 @@ from paxoskv.limits import MAX_LINK_ADDRESSES, RECONNECT_MAX
 from paxoskv.status import cluster_status
 from paxoskv.wire.frames import frame
 from paxoskv.wire.greeting import PROTOCOL, encode_greeting
+from paxoskv.wire.messages import STATUS
 from tests.client import network
 from tests.client.network import Network, in_memory
 
@@ -60,7 +61,7 @@ async def test_r10_addresses_of_two_clusters_are_an_error_and_nothing_is_written
                 with pytest.raises(paxoskv.WrongCluster, match="different clusters"):
                     await cluster_status(addresses, 5)
         assert not any(
-            request for member in members for request in member.requests if len(request) > 1
+            request for member in members for request in member.requests if request[0] != STATUS
         )
 
 
