@@ -23,7 +23,7 @@ from .. import leases
 from ..client.client import NOTHING, Client, Computed
 from ..errors import LockTimeout, Unavailable
 from ..leases import Lease, lease_of, leased
-from ..limits import LOCK_ATTEMPT_TIMEOUT
+from ..limits import LOCK_ATTEMPT_TIMEOUT, TURN_TIMEOUT
 from ..paxos.messages import NO_TOP
 from ..paxos.operation import Known
 from ..values import encode_value
@@ -124,10 +124,15 @@ class Contender(Acquisition):
     def _cause(self) -> str:
         """Describe why an attempt has timed out."""
         client = self._manager.client
-        absent = client.cluster.absent(()) if client.cluster.links else client.cluster.explain(())
-        if not absent and client.is_contended(self._name):
+        cluster, lately = client.cluster, trio.current_time() - TURN_TIMEOUT
+        if absent := cluster.absent(()) if cluster.links else cluster.explain(()):
+            return absent
+        if client.is_contended(self._name):
             return "too many other clients join and leave its queue"
-        return absent or "the acceptors have not answered"
+        answering = {member for member, link in cluster.links.items() if link.served > lately}
+        if answering and cluster.quorums.reached(answering):
+            return "too many other clients overtake it, or the acceptors are too far away"
+        return "the acceptors have not answered"
 
 
 class LockAgent(Agent[Contender]):
