@@ -8,5 +8,4 @@ Read the modules in this order:
 - :mod:`.jsonvalues`: values as JSON
 - :mod:`.tasks`: helpers for nurseries and exception groups
 - :mod:`.progress`: when to report on long work
-- :mod:`.http`: the HTTP server
 """

@@ -19,7 +19,7 @@ import trio
 from .._base.identity import Address
 from .._base.tasks import background_nursery, unwrapped
 from ..gateway import DEFAULT_DATACENTER, DEFAULT_PORT
-from ..wire.tls import client_context
+from ..wire.certificates import client_context, https_context
 from ._acceptor import listen_until_closed
 from ._client import ClientOptions, with_client
 from ._garbage import collect_old_objects, defer_full_collections
@@ -103,9 +103,9 @@ def gateway(
     NOTIFY_SOCKET. SIGHUP reloads all certificates. After SIGTERM or SIGINT, it finishes the
     requests in progress and exits. After a restore of the cluster, it exits with code 6.
     """
-    from .._base.http import is_loopback_name
-    from ..gateway.certificates import ReloadableContext, https_context
+    from ..gateway.certificates import ReloadableContext
     from ..gateway.limits import MAX_CONNECTIONS
+    from ..wire.http import is_loopback_name
 
     if bool(https_cert) != bool(https_key):
         raise click.UsageError("for HTTPS, give both --https-cert and --https-key")

@@ -5,8 +5,8 @@ from __future__ import annotations
 from http import HTTPStatus
 from typing import Final
 
-from .._base.http import HttpError, Request, Response
 from ..kv import KV
+from ..wire.http import HttpError, Request, Response
 from . import _kv_endpoints, _session_endpoints
 from ._formats import NODE, Call, as_json, to_number, to_seconds, with_index
 from ._keys import Keys

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from http import HTTPStatus
 from typing import Any, Final, NamedTuple
 
-from .._base.http import Request, Response
+from ..wire.http import Request, Response
 from ._queries import Snapshot
 from ._refusals import bad_request
 from ._shares import Share
@@ -27,7 +27,7 @@ _NUMBER: Final = re.compile(r"[0-9]{1,20}")
 
 _UNSUPPORTED_FIELDS: Final = "namespace", "partition"  # ignoring one would write to another key
 
-_ENCODER: Final = json.JSONEncoder(separators=(",", ":"))
+_ENCODER: Final = json.JSONEncoder(separators=(",", ":"), check_circular=False)
 
 
 class Call(NamedTuple):

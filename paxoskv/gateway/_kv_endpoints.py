@@ -17,8 +17,8 @@ from typing import Any, Final, NamedTuple
 import trio
 
 from .._base.arguments import check_key, check_prefix
-from .._base.http import Response
 from ..limits import MAX_PAGE_KEYS
+from ..wire.http import Response
 from ._formats import JSON, Call, as_json, encode, to_fields, to_number
 from ._keys import Keys, Version
 from ._listings import Listing, Listings, Selection, holders_of

@@ -23,8 +23,8 @@ from typing import Final, Protocol
 
 import trio
 
-from .._base.http import Response
 from .._base.tasks import map_concurrently
+from ..wire.http import Response
 from ._shared_read import SharedRead
 from ._shares import Room, Share
 

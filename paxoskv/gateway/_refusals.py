@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from http import HTTPStatus
 
-from .._base.http import HttpError
+from ..wire.http import HttpError
 
 
 def bad_request(why: str) -> HttpError:

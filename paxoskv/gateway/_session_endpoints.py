@@ -11,7 +11,7 @@ from typing import Any, Final
 
 import trio
 
-from .._base.http import HttpError, Response
+from ..wire.http import HttpError, Response
 from ._formats import NODE, Call, as_json, to_fields, to_seconds
 from ._queries import Snapshot, digest_index
 from ._refusals import bad_request, denied, failed, unsupported

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from typing import Final
 from weakref import WeakValueDictionary
 
@@ -24,6 +24,7 @@ from ._refusals import failed, too_many
 from .limits import BLOCKING_FRACTION, MAX_BUFFERED_BYTES, MAX_QUEUE_TIME, MAX_TURNS
 
 _SMALL_BYTES: Final = 16 * KIB  # the limit on connections is enough for bodies up to this size
+_UNCOUNTED: Final = nullcontext()
 
 
 class Room:
@@ -93,16 +94,16 @@ class Share:
         self._buffers = buffers
         self._users: Counter[int] = Counter()
 
-    @contextmanager
-    def buffering(self, buffer: object, size: int) -> Iterator[None]:
+    def buffering(self, buffer: object, size: int) -> AbstractContextManager[None]:
         """Account for a buffer during a block. One that several requests share counts once.
 
         Raises:
             HttpError: the client has too much buffered.
         """
-        if size <= _SMALL_BYTES:
-            yield
-            return
+        return _UNCOUNTED if size <= _SMALL_BYTES else self._counting(buffer, size)
+
+    @contextmanager
+    def _counting(self, buffer: object, size: int) -> Iterator[None]:
         if id(buffer) not in self._users:
             self._buffers.take(self._client, size)
         self._users[id(buffer)] += 1

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import ssl
 from collections.abc import Callable
-from pathlib import Path
 from typing import Any, Self
 
 
@@ -31,25 +30,3 @@ class ReloadableContext(ssl.SSLContext):
     def wrap_bio(self, *args: Any, **kwargs: Any) -> ssl.SSLObject:
         """Begin a connection with the current context."""
         return self._current.wrap_bio(*args, **kwargs)
-
-
-def https_context(cert: Path, key: Path) -> ssl.SSLContext:
-    """Return a server's context that asks its clients for no certificate.
-
-    Raises:
-        ValueError: a file is unusable. The message names it.
-    """
-    for file in (cert, key):
-        try:
-            file.open("rb").close()  # OpenSSL's errors do not name the file
-        except OSError as error:
-            raise ValueError(f"cannot read {file}: {error.strerror}") from None
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.set_alpn_protocols(["http/1.1"])
-    try:
-        context.load_cert_chain(cert, key, password="")  # so that OpenSSL does not prompt
-    except OSError:
-        raise ValueError(
-            f"{cert} and {key} contain no certificate and its key, or the key has a password"
-        ) from None
-    return context

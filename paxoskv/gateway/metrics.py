@@ -14,10 +14,10 @@ import trio
 from prometheus_client.metrics_core import CounterMetricFamily, HistogramMetricFamily, Metric
 from prometheus_client.registry import Collector
 
-from .._base.http import Response
 from .._version import __version__
 from ..monitoring import serve_pages
 from ..monitoring.exposition import Exposition, gauge, labelled_gauge
+from ..wire.http import Response
 from .server import DURATION_BUCKETS, Gateway
 
 

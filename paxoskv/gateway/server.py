@@ -20,9 +20,9 @@ from typing import Final, NoReturn
 
 import trio
 
-from .._base.http import HttpError, HttpServer, Limits, Request, Response, is_loopback_name
 from ..errors import PaxosKVError, ProtocolError, TooLarge, Unavailable, WrongCluster
 from ..kv import KV
+from ..wire.http import HttpError, HttpServer, Limits, Request, Response, is_loopback_name
 from . import DEFAULT_DATACENTER
 from ._api import Api, may_block
 from ._formats import NODE, as_json
@@ -102,7 +102,7 @@ class Gateway:
         self._queries: Queries | None = None  # while it serves
         self._probes = SharedRead[Api]()
         limits = Limits(connections, MAX_BODY_BYTES, CLIENT_TIMEOUT, IDLE_TIMEOUT)
-        self._http = HttpServer(self._respond, limits, logger, (lambda: tls) if tls else None)
+        self._http = HttpServer(self._respond, limits, logger, tls)
         self._stopping = trio.Event()
         self._wrong_cluster: WrongCluster | None = None
         self._warned = -math.inf

@@ -20,8 +20,8 @@ from typing import NoReturn
 
 import trio
 
-from .._base.http import Response
 from ..server.server import Server
+from ..wire.http import Response
 from ..wire.tls import Certificates
 from ._health import Health
 from ._http import serve_pages as serve_pages

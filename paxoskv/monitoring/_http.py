@@ -13,7 +13,7 @@ from typing import Final, NoReturn, TypeAlias
 
 import trio
 
-from .._base.http import HttpError, HttpServer, Limits, Request, Response
+from ..wire.http import HttpError, HttpServer, Limits, Request, Response
 
 logger: Final = logging.getLogger(__name__)
 

@@ -12,7 +12,7 @@ from prometheus_client import CollectorRegistry, ProcessCollector, generate_late
 from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
-from .._base.http import Response
+from ..wire.http import Response
 
 MAX_PAGE_AGE: Final = 0.5
 """For so many seconds, scrapes get the same page: making one holds up clients for milliseconds."""

@@ -9,4 +9,5 @@ All input is untrusted. Read the modules in this order:
 - :mod:`.changelog`: the entries of a change log
 - :mod:`.stream`: byte streams
 - :mod:`.tls`, :mod:`.certificates`: mutual TLS
+- :mod:`.http`: the HTTP server for other clients, on the same streams
 """

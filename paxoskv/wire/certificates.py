@@ -163,11 +163,23 @@ def client_context(ca: Path, cert: Path, key: Path) -> ssl.SSLContext:
     return _load(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), ca, cert, key)
 
 
-def _load(context: ssl.SSLContext, ca: Path, cert: Path, key: Path) -> ssl.SSLContext:
-    for file in (ca, cert, key):
+def https_context(cert: Path, key: Path) -> ssl.SSLContext:
+    """Return an HTTPS server's context, which asks its clients for no certificate.
+
+    Raises:
+        ValueError: a file is unusable. The message names it.
+    """
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.set_alpn_protocols(["http/1.1"])
+    return _load(context, None, cert, key)
+
+
+def _load(context: ssl.SSLContext, ca: Path | None, cert: Path, key: Path) -> ssl.SSLContext:
+    for file in filter(None, (ca, cert, key)):
         _open(file).close()  # OpenSSL's errors do not name the file
     try:
-        context.load_verify_locations(ca)
+        if ca is not None:
+            context.load_verify_locations(ca)
     except OSError:
         raise ValueError(f"{ca} holds no certificate") from None
     try:

@@ -71,6 +71,9 @@ class Stream(ABC):
         """Close the connection, and discard unsent data in the socket buffer."""
         self.close()
 
+    def send_eof(self) -> None:  # noqa: B027 - only TCP needs it
+        """Tell the peer that nothing more will be sent, if the transport can. This never raises."""
+
     @abstractmethod
     def send_now(self, data: bytes | bytearray | memoryview) -> int:
         """Send as much as possible without blocking, and return the number of bytes sent.
@@ -127,6 +130,10 @@ class _TCPStream(Stream):
         with suppress(OSError):  # already closed or broken
             self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
         self.close()
+
+    def send_eof(self) -> None:
+        with suppress(OSError):  # already closed or broken
+            self._socket.shutdown(socket.SHUT_WR)
 
     def send_now(self, data: bytes | bytearray | memoryview) -> int:
         try:

@@ -28,6 +28,7 @@ __all__ = [
     "ClientHandshake",
     "ServerHandshake",
     "accept",
+    "accept_any",
     "begins_tls",
     "client_context",
     "connect",
@@ -202,6 +203,14 @@ async def accept(context: ssl.SSLContext, stream: Stream) -> _TLSStream:
         first = await stream.receive()
     if waiting.cancelled_caught or (first and not begins_tls(first)):
         raise ProtocolError(_TLS_ONLY)
+    return await accept_any(context, stream, first)
+
+
+async def accept_any(context: ssl.SSLContext, stream: Stream, first: bytes = b"") -> _TLSStream:
+    """Perform the server side of a TLS handshake, of which ``first`` was received already.
+
+    This has no timeout, and no advice for a client without TLS. It raises what :func:`accept` does.
+    """
     encrypted = _TLSStream(stream, context)
     await encrypted.handshake(first)
     return encrypted

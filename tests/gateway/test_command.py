@@ -20,7 +20,8 @@ import trio
 
 from bench.harness.certificates import certify, install, make_ca
 from paxoskv import sync
-from paxoskv.gateway.certificates import ReloadableContext, https_context
+from paxoskv.gateway.certificates import ReloadableContext
+from paxoskv.wire.certificates import https_context
 from paxoskv.wire.tls import client_context, connecting
 
 from ..cli.shell import command

@@ -20,12 +20,12 @@ import trio
 
 from bench.gateway.client import Reply
 from paxoskv import Unavailable, WrongCluster
-from paxoskv._base.http import HttpError
 from paxoskv.gateway import _sessions
 from paxoskv.gateway._api import Api
 from paxoskv.gateway._queries import Queries
 from paxoskv.gateway._shares import Shares
 from paxoskv.gateway.limits import MAX_CONNECTIONS
+from paxoskv.wire.http import HttpError
 from tests.checkers.chaos.http_clients import HttpClients
 
 from .clients import PATIENCE

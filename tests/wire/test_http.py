@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import socket
+import ssl
 from contextlib import ExitStack, asynccontextmanager
 from http import HTTPStatus
 from select import select
@@ -12,20 +13,27 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from paxoskv._base.http import HttpServer, Limits, Request, Response, is_loopback_name
+from bench.harness.certificates import certify, make_ca
 from paxoskv._base.identity import Address
 from paxoskv.server.listening import closed_at_the_end, listen
+from paxoskv.wire.certificates import https_context
+from paxoskv.wire.http import HttpServer, Limits, Request, Response, is_loopback_name
 
 LIMITS = Limits(connections=2, body_bytes=10, timeout=1000, idle_timeout=1000)
+LARGE = bytes(range(256)) * 40_000 + b"the end"
 
 
 class Site:
-    def __init__(self, limits: Limits) -> None:
-        self.server = HttpServer(self.respond, limits, logging.getLogger(__name__))
+    def __init__(self, limits: Limits, tls: ssl.SSLContext | None) -> None:
+        self.server = HttpServer(self.respond, limits, logging.getLogger(__name__), tls)
+        self.answered = 0
         self.blocked, self.go_on, self.left = trio.Event(), trio.Event(), trio.Event()
         self.stopped = trio.Event()
 
     async def respond(self, request: Request) -> Response:
+        self.answered += 1
+        if request.path == "/large":
+            return Response(HTTPStatus.OK, LARGE[-int(request.query.get("bytes", 0)) :])
         if request.path == "/echo":
             return Response(HTTPStatus.OK, b"<%s>" % await request.body())
         if request.path == "/block":
@@ -45,12 +53,12 @@ class Site:
 
 
 @asynccontextmanager
-async def open_site(limits: Limits = LIMITS):
+async def open_site(limits: Limits = LIMITS, tls: ssl.SSLContext | None = None):
     async def serve() -> None:
         await site.server.serve(listeners)
         site.stopped.set()
 
-    site = Site(limits)
+    site = Site(limits, tls)
     listeners = await listen(Address("127.0.0.1", 0))
     site.address, site.streams = listeners[0].socket.getsockname(), []
     with closed_at_the_end(listeners), trio.fail_after(60):
@@ -68,12 +76,12 @@ def head(line: str, *headers: str) -> bytes:
 
 async def read(stream: trio.SocketStream, until: bytes | None = None) -> bytes:
     """Read up to an ending, or else until the server closes."""
-    data = b""
+    data = bytearray()
     async for more in stream:
         data += more
         if until and data.endswith(until):
             break
-    return data
+    return bytes(data)
 
 
 async def test_a_connection_carries_several_requests_even_if_they_come_at_once() -> None:
@@ -90,6 +98,40 @@ async def test_a_connection_carries_several_requests_even_if_they_come_at_once()
         responses = (await read(stream)).split(b"HTTP/1.1 200 OK")[1:]
     bodies = [each.partition(b"\r\n\r\n")[2] for each in responses]
     assert bodies == [b"<one>", b"<h /unread {}>", b"", b"<four>"]
+
+
+async def test_a_get_with_the_headers_of_the_last_one_is_still_a_request_of_its_own() -> None:
+    other_host = b"GET /d HTTP/1.1\r\nHost: i\r\n\r\n"
+    with_body = head("GET /echo", "Content-Length: 2", "Expect: 100-continue")
+    exchanges = [
+        (head("GET /a"), b"<h /a {}>"),
+        (head("GET /b?c"), b"<h /b {'c': ''}>"),
+        (head("GET /%ff"), b"the URL is not UTF-8\n"),
+        (head("GET /echo"), b"<>"),
+        (other_host, b"<i /d {}>"),
+        *[(with_body, b"\r\n\r\n"), (b"ab", b"<ab>")] * 2,
+        (head("GET /e") + head("GET /f"), b"<h /f {}>"),
+        (head("GET /e") + head("GET /f"), b"<h /f {}>"),
+        (head("GET /\x7f"), b"plain HTTP/1\n"),
+    ]
+    async with open_site() as site:
+        stream = await site.send(b"")
+        for request, ending in exchanges:
+            await stream.send_all(request)
+            assert (await read(stream, ending)).endswith(ending)
+        assert await read(stream) == b""
+        assert site.answered == 10
+
+
+async def test_a_get_that_came_while_the_last_one_waited_is_answered_once() -> None:
+    async with open_site() as site:
+        stream = await site.send(head("GET /poll"))
+        await site.blocked.wait()
+        await stream.send_all(head("GET /next"))
+        await stream.send_eof()
+        responses = await read(stream)
+    assert responses.count(b"HTTP/1.1 200") == 2
+    assert responses.endswith(b"<h /next {}>")
 
 
 @pytest.mark.parametrize(
@@ -181,6 +223,69 @@ async def test_tiny_chunks_do_not_hold_up_the_event_loop() -> None:
             await trio.lowlevel.checkpoint()
         assert not select([echo.socket], [], [], 0)[0]
         await read(echo, b"<%s>" % (b"x" * 50))
+
+
+async def most_answers_in_a_pass(site: Site, expected: int) -> int:
+    most = 0
+    while (before := site.answered) < expected:
+        await trio.lowlevel.checkpoint()
+        most = max(most, site.answered - before)
+    return most
+
+
+async def test_requests_that_come_at_once_do_not_hold_up_the_event_loop() -> None:
+    async with open_site() as site:
+        await site.send(head("GET /") * 50)
+        assert await most_answers_in_a_pass(site, 50) in {1, 2}
+
+
+async def test_responses_arrive_whole_at_a_client_that_reads_late() -> None:
+    async with open_site() as site:
+        last = head("GET /", "Connection: close")
+        stream = await site.send(head("GET /large?bytes=50000") * 200 + last)
+        await wait_all_tasks_blocked(0.02)
+        assert site.answered < 200
+        _, *responses, _ = (await read(stream)).split(b"HTTP/1.1 200 OK")
+    assert [each.partition(b"\r\n\r\n")[2] for each in responses] == [LARGE[-50_000:]] * 200
+
+
+@pytest.fixture(scope="module")
+def contexts(tmp_path_factory: pytest.TempPathFactory) -> tuple[ssl.SSLContext, ssl.SSLContext]:
+    files = certify(make_ca(tmp_path_factory.mktemp("https"), "ca"), "site")
+    return https_context(files.cert, files.key), ssl.create_default_context(cafile=files.ca)
+
+
+async def test_https_carries_more_than_the_socket_holds_and_survives_a_plain_client(
+    contexts,
+) -> None:
+    server, client = contexts
+    async with open_site(tls=server) as site:
+        assert b"HTTP" not in await read(await site.send(head("GET /")))
+        stream = trio.SSLStream(await site.send(b""), client, server_hostname="127.0.0.1")
+        await stream.send_all(head("GET /large"))
+        await wait_all_tasks_blocked(0.02)
+        assert (await read(stream, b"the end")).partition(b"\r\n\r\n")[2] == LARGE
+        await stream.send_all(head("GET /next"))
+        assert (await read(stream, b">")).endswith(b"<h /next {}>")
+
+
+async def test_many_tls_records_do_not_hold_up_the_event_loop(contexts) -> None:
+    server, client = contexts
+    async with open_site(tls=server) as site:
+        tcp, records = await site.send(b""), trio.testing.MemorySendStream()
+        stream = trio.SSLStream(tcp, client, server_hostname="127.0.0.1")
+        await stream.do_handshake()
+        stream.transport_stream = records
+        for _ in range(50):
+            await stream.send_all(head("GET /"))
+        await tcp.send_all(records.get_data_nowait())
+        assert await most_answers_in_a_pass(site, 50) in {1, 2}
+
+
+async def test_a_client_that_never_shakes_hands_is_dropped(contexts) -> None:
+    server, _ = contexts
+    async with open_site(LIMITS._replace(timeout=0.05), server) as site:
+        assert await read(await site.send(b"")) == b""
 
 
 async def test_a_handler_learns_that_its_client_has_left() -> None:

@@ -11,7 +11,7 @@ import math
 import re
 import socket
 import ssl
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from email.utils import formatdate
 from functools import lru_cache
@@ -24,6 +24,10 @@ from urllib.parse import parse_qsl, unquote, urlsplit
 import h11
 import trio
 
+from ..errors import ProtocolError
+from .stream import Stream
+from .tls import accept_any
+
 MAX_HEAD_BYTES: Final = 16 * 1024
 """The longest request line with its headers."""
 
@@ -33,6 +37,7 @@ _LINGER: Final = 1.0  # seconds; closing with unread input would reset, and dest
 _SEND_BYTES: Final = 64 * 1024  # at a time, so that a body for many clients is not copied for each
 
 _END_OF_HEAD: Final = re.compile(rb"\n\r?\n")
+_SHORT_GET: Final = re.compile(rb"GET (/[!-~]{0,1024}) (HTTP/1\.1\r\n.{,1024})", re.DOTALL)
 _ABSOLUTE_FORM: Final = re.compile(r"https?://([^/?]*)", re.IGNORECASE)
 
 
@@ -73,6 +78,12 @@ class HttpError(Exception):
         self.response = Response(status, message.encode(errors="replace"), headers=headers)
 
 
+class _Head(NamedTuple):
+    method: str
+    target: bytes
+    headers: Mapping[str, str]
+
+
 class Request:
     """A request whose head has arrived.
 
@@ -87,12 +98,12 @@ class Request:
         until_sent: is closed when the response is sent or abandoned.
     """
 
-    def __init__(self, head: h11.Request, connection: _Connection, until_sent: ExitStack) -> None:
+    def __init__(self, head: _Head, connection: _Connection, until_sent: ExitStack) -> None:
         self._connection = connection
         self.until_sent = until_sent
         self.peer = connection.peer
-        self.method = head.method.decode()
-        self.headers = {name.decode(): value.decode("latin-1") for name, value in head.headers}
+        self.method = head.method
+        self.headers = head.headers
         try:
             target = head.target.decode()
             absolute = _ABSOLUTE_FORM.match(target)
@@ -143,7 +154,7 @@ class HttpServer:
         handler: answers them.
         limits: what clients are granted.
         logger: takes the errors.
-        tls: returns the context for a new connection; None: plain HTTP.
+        tls: the context for HTTPS; None: plain HTTP.
     """
 
     def __init__(
@@ -151,7 +162,7 @@ class HttpServer:
         handler: Handler,
         limits: Limits,
         logger: logging.Logger,
-        tls: Callable[[], ssl.SSLContext] | None = None,
+        tls: ssl.SSLContext | None = None,
     ) -> None:
         self._handler = handler
         self._limits = limits
@@ -197,13 +208,13 @@ class HttpServer:
                     nursery.start_soon(self._serve_connection, tcp)
 
     async def _serve_connection(self, tcp: trio.SocketStream) -> None:
-        with tcp.socket, suppress(trio.BrokenResourceError, OSError):
+        with tcp.socket, suppress(trio.BrokenResourceError, OSError, ProtocolError):
             if self._accepting.cancel_called or not self._make_room():
                 return
-            connection = _Connection(tcp, self._tls and self._tls(), self._limits, self._waiting)
+            connection = _Connection(tcp, self._limits, self._waiting)
             self._open.add(connection)
             try:
-                await connection.serve(self._respond)
+                await connection.serve(self._respond, self._tls)
             finally:
                 self._open.discard(connection)
 
@@ -242,34 +253,36 @@ def _accept_queued(listener: trio.SocketListener) -> Iterator[trio.SocketStream]
 
 
 class _Connection:
-    """One client's connection. Each request is parsed by an h11 state machine of its own."""
+    """One client's connection. Each request is parsed by an h11 state machine of its own.
+
+    That takes a fifth of the time of a GET, and a client usually sends the same headers every time.
+    So a GET that differs from the one before it only in its URL keeps that one's headers, and its
+    finished state machine.
+    """
 
     def __init__(
-        self,
-        tcp: trio.SocketStream,
-        tls: ssl.SSLContext | None,
-        limits: Limits,
-        waiting: dict[_Connection, None],
+        self, tcp: trio.SocketStream, limits: Limits, waiting: dict[_Connection, None]
     ) -> None:
         self.peer: str = tcp.socket.getpeername()[0]
         self.scope = trio.CancelScope()
-        self._tcp = tcp
-        self._stream: trio.abc.Stream = tcp
-        if tls is not None:
-            self._stream = trio.SSLStream(tcp, tls, server_side=True, https_compatible=True)
+        self._stream = self._tcp = Stream.over(tcp)
         self._limits = limits
         self._waiting = waiting
         self._http = h11.Connection(h11.SERVER)
         self._keep_alive = limits.idle_timeout > 0
         self._is_idle = True
+        self._last_get: tuple[bytes, Mapping[str, str]] | None = None  # headers: raw, and parsed
 
     def stop(self) -> None:
         self._keep_alive = False
         if self._is_idle:
             self.scope.cancel()
 
-    async def serve(self, respond: Handler) -> None:
-        with self.scope:
+    async def serve(self, respond: Handler, tls: ssl.SSLContext | None) -> None:
+        with self._tcp, self.scope:
+            if tls is not None:
+                with self._waiting_for_client(self._limits.timeout):
+                    self._stream = await accept_any(tls, self._tcp)
             idle_timeout = self._limits.timeout
             while await self._serve_request(respond, idle_timeout):
                 idle_timeout = self._limits.idle_timeout
@@ -277,15 +290,18 @@ class _Connection:
     async def _serve_request(self, respond: Handler, idle_timeout: float) -> bool:
         """Return whether the connection can carry another request."""
         data, _ = self._http.trailing_data
-        self._http, self._is_idle = h11.Connection(h11.SERVER), True
+        self._is_idle = True
         with self._waiting_for_client(idle_timeout):
-            if not (data := data or bytes(await self._stream.receive_some())):
+            if data:  # the client has sent this request early: let other connections run first
+                self._last_get = None  # the old state machine would yield it again
+                await trio.lowlevel.checkpoint()
+            elif not (data := await self._receive()):
                 return False
         self._is_idle, has_body = False, True
         with ExitStack() as until_sent:
             try:
-                head = await self._receive_head(data)
-                has_body = head.method != b"HEAD"
+                head = self._repeated_get(data) or await self._receive_head(data)
+                has_body = head.method != "HEAD"
                 response = await respond(Request(head, self, until_sent))
             except HttpError as error:
                 response = error.response
@@ -307,33 +323,57 @@ class _Connection:
             self.scope.deadline = math.inf
             self._waiting.pop(self, None)
 
-    async def _receive_head(self, data: bytes) -> h11.Request:
-        not_http = "this is not HTTP/1\n"
+    async def _receive(self) -> bytes:
+        if self._stream is not self._tcp:  # TLS returns at once while it has records, however tiny
+            await trio.lowlevel.checkpoint()
+        return await self._stream.receive()
+
+    def _not_http(self, status: HTTPStatus = HTTPStatus.BAD_REQUEST) -> HttpError:
         if self._stream is self._tcp:
-            not_http = "this port speaks plain HTTP/1\n"
-        data = data.lstrip(b"\r\n")  # RFC 9112, 2.2
+            return HttpError(status, "this port speaks plain HTTP/1\n")
+        return HttpError(status, "this is not HTTP/1\n")
+
+    async def _complete_head(self, data: bytes) -> tuple[bytes, re.Match[bytes]]:
+        """Receive the rest of a head that comes in pieces. Return the data, and the head's end."""
         with self._waiting_for_client(self._limits.timeout):
             while not (end := _END_OF_HEAD.search(data, 0, MAX_HEAD_BYTES)):
                 if data and not data[:1].isalpha():  # a TLS client would wait for an answer
-                    raise HttpError(HTTPStatus.BAD_REQUEST, not_http)
+                    raise self._not_http()
                 if len(data) >= MAX_HEAD_BYTES:
                     too_long = f"the URL and headers are longer than {MAX_HEAD_BYTES} bytes\n"
                     raise HttpError(HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE, too_long)
-                if not (more := await self._stream.receive_some()):
-                    raise HttpError(HTTPStatus.BAD_REQUEST, not_http)
+                if not (more := await self._receive()):
+                    raise self._not_http()
                 data = (data + more).lstrip(b"\r\n")
+        return data, end
+
+    def _repeated_get(self, data: bytes) -> _Head | None:
+        """Return the head of a GET that repeats the last request, but for its URL; else None."""
+        if self._last_get and (get := _SHORT_GET.fullmatch(data)) and get[2] == self._last_get[0]:
+            return _Head("GET", get[1], self._last_get[1])
+        return None
+
+    async def _receive_head(self, data: bytes) -> _Head:
+        self._http, self._last_get = h11.Connection(h11.SERVER), None
+        data = data.lstrip(b"\r\n")  # RFC 9112, 2.2
+        if not (end := _END_OF_HEAD.search(data, 0, MAX_HEAD_BYTES)):
+            data, end = await self._complete_head(data)
         if b"\nhost:" not in data[: end.start()].lower():  # h11 refuses such hand-written probes
             data = data.replace(b"\n", b"\nHost:\r\n", 1)
         self._http.receive_data(data)
         try:
             head = self._http.next_event()
         except h11.RemoteProtocolError as error:  # its text may quote a secret
-            raise HttpError(HTTPStatus(error.error_status_hint), not_http) from None
+            raise self._not_http(HTTPStatus(error.error_status_hint)) from None
         assert isinstance(head, h11.Request)
-        if {b"content-length", b"transfer-encoding"} <= {name for name, _ in head.headers}:
+        headers = {name.decode(): value.decode("latin-1") for name, value in head.headers}
+        framing = headers.keys() & {"content-length", "transfer-encoding"}
+        if len(framing) > 1:
             self._keep_alive = False  # a proxy may disagree on where the next request begins
             raise HttpError(HTTPStatus.BAD_REQUEST, "the body has both a length and chunks\n")
-        return head
+        if not framing and (get := _SHORT_GET.fullmatch(data)):
+            self._last_get = get[2], headers
+        return _Head(head.method.decode(), head.target, headers)
 
     async def receive_body(self, announced: int) -> bytes:
         body, most, http = bytearray(), self._limits.body_bytes, self._http
@@ -345,7 +385,7 @@ class _Connection:
                         if http.they_are_waiting_for_100_continue:
                             go_on = h11.InformationalResponse(status_code=100, headers=[])
                             await self._stream.send_all(http.send(go_on))
-                        http.receive_data(bytes(await self._stream.receive_some()))
+                        http.receive_data(await self._receive())
                 elif isinstance(event, h11.Data):
                     body += event.data
                     if event.chunk_end:  # one read may bring thousands of tiny chunks
@@ -371,42 +411,43 @@ class _Connection:
     async def wait_closed(self) -> None:
         with suppress(trio.BrokenResourceError):
             while len(self._http.trailing_data[0]) < MAX_HEAD_BYTES:
-                if not (data := await self._stream.receive_some()):
+                if not (data := await self._receive()):
                     return
-                self._http.receive_data(bytes(data))  # its next request, which it has sent early
+                self._http.receive_data(data)  # its next request, which it has sent early
             await trio.sleep_forever()
 
     async def _send(self, response: Response, *, has_body: bool, is_last: bool) -> None:
         head, body = _head_of(response, is_last=is_last), response.body if has_body else b""
         for start in range(0, len(body) or 1, _SEND_BYTES):
-            with self._waiting_for_client(self._limits.timeout):
-                await self._stream.send_all(head + body[start : start + _SEND_BYTES])
-            head = b""
+            piece, head = head + body[start : start + _SEND_BYTES], b""
+            sent = 0 if start else self._stream.send_now(piece)  # others run between the pieces
+            if sent < len(piece):
+                with self._waiting_for_client(self._limits.timeout):
+                    await self._stream.send_all(piece[sent:])
 
     async def _linger(self) -> None:
         with self._waiting_for_client(_LINGER):
-            await self._tcp.send_eof()
-            async for _ in self._tcp:
+            self._tcp.send_eof()
+            while await self._tcp.receive():
                 pass
 
 
 def _head_of(response: Response, *, is_last: bool) -> bytes:
     """Return the status line and headers. With h11, they take a third of the time of a request."""
-    lines = [
-        f"HTTP/1.1 {response.status:d} {response.status.phrase}",
-        f"Content-Type: {response.content_type}",
-        f"Content-Length: {len(response.body)}",
-        f"Date: {_date(int(time()))}",
-        "Cache-Control: no-store",
-        "X-Content-Type-Options: nosniff",
-        *map(": ".join, response.headers),
-    ]
+    status, body, content_type, headers = response
+    lines = [f"Content-Type: {content_type}", f"Content-Length: {len(body)}"]
+    lines += map(": ".join, headers)
     if is_last:
         lines.append("Connection: close")
     assert "".join(lines).isprintable(), "a line break would let a header forge others"
-    return "\r\n".join([*lines, "", ""]).encode("ascii")
+    return "\r\n".join([_first_lines(status, int(time())), *lines, "", ""]).encode("ascii")
 
 
-@lru_cache(maxsize=1)
-def _date(second: int) -> str:
-    return formatdate(second, usegmt=True)
+@lru_cache(maxsize=16)
+def _first_lines(status: HTTPStatus, second: int) -> str:
+    return (
+        f"HTTP/1.1 {status:d} {status.phrase}\r\n"
+        f"Date: {formatdate(second, usegmt=True)}\r\n"
+        "Cache-Control: no-store\r\n"
+        "X-Content-Type-Options: nosniff"
+    )
