@@ -298,10 +298,11 @@ class KeyStore(Protocol):
         """Iterate, in order, over the keys that begin with ``prefix`` and sort after ``after``."""
         ...
 
-    def live(self, prefix: str, after: str) -> Iterator[tuple[str, Key | None]]:
+    def live(self, prefix: str, after: str) -> Iterator[tuple[str, Key | LatestChosen | None]]:
         """Iterate as :meth:`after` does, but dead keys may be omitted, or yielded as None.
 
-        A key is dead if its top is a tombstone that is known to be chosen, or ``NO_TOP``.
+        A key is dead if its top is a tombstone that is known to be chosen, or ``NO_TOP``. If its
+        top is a value that is known to be chosen, that version may be yielded in place of the key.
         """
         ...
 
@@ -398,10 +399,13 @@ class Acceptor:
                 skipped += 1
                 continue
             looked += 1
-            top = key.top_from(zero)
-            if top == NO_TOP:
+            observation: Observation | None
+            if isinstance(key, LatestChosen):
+                top, observation = key
+            elif (top := key.top_from(zero)) == NO_TOP:
                 continue  # the key has only promises
-            observation = key.observation(top, zero)
+            else:
+                observation = key.observation(top, zero)
             assert observation is not None, "the top has a vote, or is known as chosen"
             items.append((name, top, observation))
             proposal = observation if isinstance(observation, Proposal) else observation.proposal

@@ -17,23 +17,25 @@ from collections.abc import Iterable, Iterator, Mapping
 from heapq import merge
 from operator import itemgetter
 from sys import getsizeof
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, TypeAlias
 
 from ..limits import MAX_HOT_BYTES
 from ..paxos.keyspace import Key
-from ..paxos.messages import NO_TOP
+from ..paxos.messages import NO_TOP, LatestChosen
 from ._changed import ChangedKeys
 from ._stored import StoredRegisters, damaged, is_counted, is_dead, load_key, size_of_versions
 from ._summaries import Summaries, Summary
 from .changelog import ChangeLog
 from .expiry import ExpiryIndex
-from .records import ATTESTATIONS, DEAD, HISTORY, JOURNAL, MEMBERSHIP, SUMMARY
+from .records import ATTESTATIONS, DEAD, HISTORY, JOURNAL, MEMBERSHIP, SUMMARY, load_only_value
 
 if TYPE_CHECKING:  # an acceptor in memory works without RocksDB
     from ._rocks import Rows
 
 _KEY_BYTES: Final = 512  # approximate memory per key, excluding its name and values
 _EVICT_STEP: Final = 512  # keys evicted per step: freeing all at once would take too long
+
+_Stream: TypeAlias = Iterator[tuple[str, Key | Summary]]
 
 
 class Keys:
@@ -158,24 +160,35 @@ class Keys:
         """Iterate, in order, over the keys that begin with ``prefix`` and sort after ``after``."""
         dirty = self.changed, self.changed.dead, self.checkpointing, self.checkpointing.dead
         stored = [self.summaries.after(prefix, after, dead=dead) for dead in (False, True)]
-        return self._merged(*(keys.after(prefix, after) for keys in dirty), *stored)
+        merged = self._merged(*(keys.after(prefix, after) for keys in dirty), *stored)
+        return ((name, self._as_key(name, found)) for name, found in merged)
 
-    def live(self, prefix: str, after: str) -> Iterator[tuple[str, Key | None]]:
-        """Iterate like :meth:`after`, skipping most dead keys and yielding None for the rest."""
-        dirty = [keys.after(prefix, after) for keys in (self.changed, self.checkpointing)]
-        for name, key in self._merged(*dirty, self.summaries.after(prefix, after, dead=False)):
-            yield name, None if is_dead(key) else key
+    def live(self, prefix: str, after: str) -> Iterator[tuple[str, Key | LatestChosen | None]]:
+        """Iterate like :meth:`after`, skipping most dead keys and yielding None for the rest.
 
-    def _merged(self, *sources: Iterator[tuple[str, Key | Summary]]) -> Iterator[tuple[str, Key]]:
+        A stored key that was written only once is not built: that takes longer than reading it.
+        """
+        dirty = [keys.after(prefix, after) for keys in (self.changed, self.checkpointing) if keys]
+        for name, found in self._merged(*dirty, self.summaries.after(prefix, after, dead=False)):
+            if isinstance(found, Summary) and (only := load_only_value(found.data)):
+                yield name, only
+            else:
+                key = self._as_key(name, found)
+                yield name, None if is_dead(key) else key
+
+    def _merged(self, *sources: _Stream) -> _Stream:
         """Merge sorted streams of keys and rows. A changed key takes precedence over its row."""
         last = None
-        for name, key in merge(*sources, key=itemgetter(0)):
+        for name, found in merge(*sources, key=itemgetter(0)):
             if name != last:
-                if isinstance(key, Summary):
-                    assert self.rows is not None
-                    key = self._dirty(name) or load_key(self.rows, name, key.data, dead=key.dead)
-                yield name, key
+                yield name, found if isinstance(found, Key) else self._dirty(name) or found
             last = name
+
+    def _as_key(self, name: str, found: Key | Summary) -> Key:
+        if isinstance(found, Key):
+            return found
+        assert self.rows is not None
+        return load_key(self.rows, name, found.data, dead=found.dead)
 
     def _dirty(self, name: str) -> Key | None:
         """Return a key if its rows may be out of date."""

@@ -16,7 +16,7 @@ from .._base.identity import ID_BYTES, Identity
 from ..limits import MAX_KEEP
 from ..paxos.acceptor import Register
 from ..paxos.keyspace import FlatVote
-from ..paxos.messages import FAST, Ballot, Proposal, ProposalId, Vote
+from ..paxos.messages import FAST, Ballot, LatestChosen, Proposal, ProposalId, Vote
 
 # The first byte of a row's name gives its type.
 REGISTER: Final = b"r"
@@ -51,6 +51,7 @@ _PROMISE: Final = struct.Struct(f">c{_BALLOT}")
 _VOTE: Final = struct.Struct(f">c{_BALLOT}{_BALLOT}?{_PROPOSAL}")  # the promise comes first
 _FIRST: Final = struct.Struct(f">c{_PROPOSAL}")  # only a vote for an append at ballot 0
 _CHOSEN: Final = struct.Struct(f">c{_PROPOSAL}")
+_ONLY_CHOSEN: Final = struct.Struct(f"{_ONLY.format}c{_PROPOSAL}")
 
 
 def summary_name(key: str, *, dead: bool = False) -> bytes:
@@ -198,6 +199,16 @@ def load_chosen(data: bytes) -> FlatVote | None:
         return None
     _, proposer, serial, has_value = _CHOSEN.unpack_from(data)
     return proposer, serial, data[_CHOSEN.size :] if has_value else None, False, 0
+
+
+def load_only_value(data: bytes) -> LatestChosen | None:
+    """Decode a summary whose only version is a value that is known to be chosen; else None."""
+    if len(data) < _ONLY_CHOSEN.size:
+        return None
+    summary, ver, is_chosen, register, proposer, serial, has_value = _ONLY_CHOSEN.unpack_from(data)
+    if summary == b"o" and register == b"c" and is_chosen and has_value:
+        return LatestChosen(ver, Proposal(ProposalId(proposer, serial), data[_ONLY_CHOSEN.size :]))
+    return None
 
 
 def _ballot(n: int, proposer: bytes) -> Ballot:

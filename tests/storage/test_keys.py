@@ -132,6 +132,33 @@ def test_keys_on_disk_are_as_good_as_keys_in_memory(
             assert keys.checkpointed_record == number
 
 
+@pytest.mark.parametrize("value", [b"", b"x", bytes(2000), None], ids=range(4))
+def test_a_live_scan_reads_a_key_of_one_version_from_disk_as_from_memory(
+    value: bytes | None,
+) -> None:
+    rows = new_rows()
+    keys = Keys(rows)
+    on_disk, in_memory = Acceptor(keys, 2), Acceptor(Keys(), 2)
+    proposal = Proposal(ProposalId(ME, 7), value)
+
+    def tell(*requests: Request) -> None:
+        for request in *requests, Scan("", "", live=True):
+            assert on_disk.handle(request) == in_memory.handle(request)
+
+    def write(name: str, ver: int, proposal: Proposal) -> tuple[Request, Request]:
+        instance = Instance(name, ver)
+        return Accept(instance, FAST, proposal, True), Commit(instance, proposal.id, None)
+
+    for name in "chosen", "deleted later", "replaced later":
+        tell(*write(name, 3, proposal))
+    tell(write("voted", 3, proposal)[0], Prepare(Instance("promised", 3), Ballot(1, ME)))
+    checkpoint_all(keys, 1)
+    on_disk.keys = Keys(rows)
+    tell()
+    tell(*write("deleted later", 4, Proposal(ProposalId(ME, 8), None)))
+    tell(write("replaced later", 4, Proposal(ProposalId(ME, 9), b"new"))[0])
+
+
 def test_r12_what_is_in_memory_has_a_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     """Keys that are used again and again count each time that they come back."""
     monkeypatch.setattr(module, "MAX_HOT_BYTES", 300_000)
