@@ -23,6 +23,7 @@ _ROWS: Final = {
     "wake": "ms until one change has woken {queries:,} queries",
     "idle": "% of a core in all servers while they wait",
     "idle first": "of that, in the gateway or the leader",
+    "idle without": "% of a core in all servers without any query",
 }
 
 

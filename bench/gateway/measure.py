@@ -153,9 +153,7 @@ async def _block(system: System, plan: Plan) -> dict[str, float]:
             for _ in range(plan.queries):
                 connections.append(await stack.enter_async_context(endpoint.connect()))
                 await connections[-1].send("GET", f"{path}&index={index}&wait=10m")
-            with trio.move_on_after(TIMEOUT / 10):
-                while await _share(system, 0.5) > QUIET:
-                    pass
+            await _calm_down(system)
             first_before = cpu_time(system.pids[0])
             idle = await _share(system, plan.seconds)
             first = (cpu_time(system.pids[0]) - first_before) / plan.seconds
@@ -169,7 +167,15 @@ async def _block(system: System, plan: Plan) -> dict[str, float]:
                 if reply.status != 200 or reply.values["listed/0"] != value:
                     said = f"{reply.status} {reply.body[:100]!r}"
                     raise RuntimeError(f"{system.name} has answered without the change: {said}")
-    return {"idle": idle * 100, "idle first": first * 100, "wake": took * 1e3}
+    await _calm_down(system)
+    shares = {"idle": idle, "idle first": first, "idle without": await _share(system, plan.seconds)}
+    return {figure: share * 100 for figure, share in shares.items()} | {"wake": took * 1e3}
+
+
+async def _calm_down(system: System) -> None:
+    with trio.move_on_after(TIMEOUT / 10):
+        while await _share(system, 0.5) > QUIET:
+            pass
 
 
 async def _share(system: System, seconds: float) -> float:

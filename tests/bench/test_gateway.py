@@ -14,7 +14,7 @@ from bench.report import pages
 from bench.report.machine import describe
 
 FIGURES = [f"{method} {each}" for method in ("PUT", "GET") for each in ("rate", "cpu", "first")]
-FIGURES += ["wake", "idle", "idle first"]
+FIGURES += ["wake", "idle", "idle first", "idle without"]
 
 
 def samples(ours: list[float], theirs: list[float]) -> Samples:
