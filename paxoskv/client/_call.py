@@ -127,8 +127,7 @@ class Call(BatchedCall):
         replied = () if self.operation is None else self.operation.replied
         # The last request may have just been sent, so missing replies alone prove nothing.
         lately = trio.current_time() - min(2 * round_trip + LATE, timeout)
-        answering = {member for member, link in cluster.links.items() if link.served > lately}
-        if not cluster.quorums.reached({*replied, *answering}):
+        if not cluster.quorums.reached({*replied, *cluster.answered_since(lately)}):
             return self.unavailable(text + cluster.explain(replied))
         if timeout < _USUAL_ROUNDS * round_trip:
             text += f"that is too short for round trips of {1000 * round_trip:.0f} ms"

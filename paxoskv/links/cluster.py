@@ -320,6 +320,10 @@ class Cluster:
             f"are needed: {self._reasons(missing)}"
         )
 
+    def answered_since(self, moment: float) -> set[AcceptorId]:
+        """Return the members that have answered a request after a moment on trio's clock."""
+        return {acceptor for acceptor, link in self._links.items() if link.served > moment}
+
     def absent(self, answered: Collection[AcceptorId]) -> str:
         """Describe the members that are down or slow and have not answered; "" if none is."""
         return self._reasons(

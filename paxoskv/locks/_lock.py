@@ -129,7 +129,7 @@ class Contender(Acquisition):
             return absent
         if client.is_contended(self._name):
             return "too many other clients join and leave its queue"
-        answering = {member for member, link in cluster.links.items() if link.served > lately}
+        answering = cluster.answered_since(lately)
         if answering and cluster.quorums.reached(answering):
             return "too many other clients overtake it, or the acceptors are too far away"
         return "the acceptors have not answered"
