@@ -60,6 +60,16 @@ class Session:
         """Whether it can expire, and has a delay after that."""
         return bool(self.life and self.delay)
 
+    @property
+    def record(self) -> Put:
+        """The write that begins or renews its life."""
+        return Put(vars(self), self.life or None)
+
+    @property
+    def shadow(self) -> Put:
+        """The write of its shadow."""
+        return Put(vars(self), self.life + self.delay)
+
 
 class Sessions:
     """The sessions of a cluster with the token base ``base``."""
@@ -108,24 +118,25 @@ class Sessions:
         raise too_many(f"sessions: the limit is about {MAX_SESSIONS}; destroy those it has left")
 
     async def _claim(self, session: Session) -> bool:
-        async def claim(key: str, ttl: float) -> bool:
-            put = Put(vars(session), ttl or None)
-            return bool(await write(self._kv, key, lambda old: None if self._record(old) else put))
-
-        shadow = _shadow_key(session.id)
-        if session.has_shadow and not await claim(shadow, session.life + session.delay):
+        if session.has_shadow and not await self._fill(_shadow_key(session.id), session.shadow):
             return False
-        return await claim(session_key(session.id), session.life)
+        return await self._fill(session_key(session.id), session.record)
+
+    async def _fill(self, key: str, new: Put) -> bool:
+        """Write a record, if its slot is free."""
+        return bool(await write(self._kv, key, lambda old: None if self._record(old) else new))
 
     async def renew(self, session: Session) -> bool:
         """Restart the TTL of a session that has just been read. Return whether it still lived."""
         if not session.life:
             return True
-        if session.has_shadow:  # first, so that a failure in between cannot shorten the delay
-            shadow = Put(vars(session), session.life + session.delay)
-            await self._replace(_shadow_key(session.id), session, shadow)
-        renewed = Put(vars(session), session.life)
-        return await self._replace(session_key(session.id), session, renewed)
+        shadow = _shadow_key(session.id)
+        # The shadow comes first, so that a failure in between cannot shorten the delay.
+        has_lapsed = session.has_shadow and not await self._replace(shadow, session, session.shadow)
+        lives = await self._replace(session_key(session.id), session, session.record)
+        if lives and has_lapsed:  # the last renewal took longer than the delay
+            await self._fill(shadow, session.shadow)
+        return lives
 
     async def destroy(self, id_: str) -> None:
         """End a session with one write, and then drop its shadow, which would prolong the delay.

@@ -135,6 +135,15 @@ async def test_a_repeated_destroy_finishes_one_that_has_failed_halfway() -> None
         assert await end_delays(site) == [50]
 
 
+async def test_a_renewal_restores_a_lock_delay_that_a_slow_one_has_lost() -> None:
+    async with open_site() as site:
+        session = await site.http.session(TTL="1h", LockDelay=50)
+        assert await site.kv.delete(stored.session_key(session).replace("sessions", "shadows"))
+        await site.http.does(f"PUT session/renew/{session}")
+        await site.expire(session)
+        assert await end_delays(site) == [7250]
+
+
 async def test_after_its_lock_delay_a_key_is_plain_bytes_again() -> None:
     async with open_site() as site:
         session = await site.http.session(LockDelay="1m")
