@@ -139,6 +139,15 @@ class Key:
         proposer, serial, value, _, _ = kept
         return Proposal(ProposalId(proposer, serial), value)
 
+    def highest(self, zero: int) -> tuple[int, Observation | None]:
+        """Return the top and its observation; ``NO_TOP`` and None if there are only promises."""
+        top = self.top_from(zero)
+        if top == NO_TOP:
+            return top, None
+        observation = self.observation(top, zero)
+        assert observation is not None, "the top has a vote, or is known as chosen"
+        return top, observation
+
     def vote(self, ver: int, first: FlatVote) -> bool:
         """Fast path: vote at ballot 0 for the first proposal for a version above all others.
 
@@ -391,22 +400,17 @@ class Acceptor:
         prefix, after, live, limit = scan
         most = min(limit or MAX_PAGE_KEYS, MAX_PAGE_KEYS)
         looked = skipped = size = 0
-        for name, key in self.keys.live(prefix, after) if live else self.keys.after(prefix, after):
+        for name, found in (self.keys.live if live else self.keys.after)(prefix, after):
             if looked == most or skipped == MAX_SKIPPED_KEYS or size >= MAX_PAGE_BYTES:
                 return Page(tuple(items), after)
             after = name
-            if key is None:
+            if found is None:
                 skipped += 1
                 continue
             looked += 1
-            observation: Observation | None
-            if isinstance(key, LatestChosen):
-                top, observation = key
-            elif (top := key.top_from(zero)) == NO_TOP:
+            top, observation = found if isinstance(found, LatestChosen) else found.highest(zero)
+            if observation is None:
                 continue  # the key has only promises
-            else:
-                observation = key.observation(top, zero)
-            assert observation is not None, "the top has a vote, or is known as chosen"
             items.append((name, top, observation))
             proposal = observation if isinstance(observation, Proposal) else observation.proposal
             size += len(proposal.value or b"") + 4 * len(name)

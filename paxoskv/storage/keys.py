@@ -35,7 +35,7 @@ if TYPE_CHECKING:  # an acceptor in memory works without RocksDB
 _KEY_BYTES: Final = 512  # approximate memory per key, excluding its name and values
 _EVICT_STEP: Final = 512  # keys evicted per step: freeing all at once would take too long
 
-_Stream: TypeAlias = Iterator[tuple[str, Key | Summary]]
+_Sorted: TypeAlias = Iterator[tuple[str, Key | Summary]]
 
 
 class Keys:
@@ -176,12 +176,12 @@ class Keys:
                 key = self._as_key(name, found)
                 yield name, None if is_dead(key) else key
 
-    def _merged(self, *sources: _Stream) -> _Stream:
+    def _merged(self, *sources: _Sorted) -> _Sorted:
         """Merge sorted streams of keys and rows. A changed key takes precedence over its row."""
         last = None
         for name, found in merge(*sources, key=itemgetter(0)):
             if name != last:
-                yield name, found if isinstance(found, Key) else self._dirty(name) or found
+                yield name, found if isinstance(found, Key) else (self._dirty(name) or found)
             last = name
 
     def _as_key(self, name: str, found: Key | Summary) -> Key:
