@@ -116,6 +116,8 @@ class Api:
                     return await _kv_endpoints.delete(store, call, key)
             raise _not_allowed("GET, PUT, DELETE")
         match path.split("/"):
+            case "", "v1", "kv":
+                raise bad_request(f"Missing key name: the path must begin with {_KV}")
             case "", "v1", "txn":
                 _require(method, "PUT")
                 return await _kv_endpoints.transaction(store, call)

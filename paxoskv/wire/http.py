@@ -26,7 +26,7 @@ import trio
 
 from ..errors import ProtocolError
 from .stream import Stream
-from .tls import accept_any
+from .tls import begins_tls, serve_tls
 
 MAX_HEAD_BYTES: Final = 16 * 1024
 """The longest request line with its headers."""
@@ -37,8 +37,13 @@ _LINGER: Final = 1.0  # seconds; closing with unread input would reset, and dest
 _SEND_BYTES: Final = 64 * 1024  # at a time, so that a body for many clients is not copied for each
 
 _END_OF_HEAD: Final = re.compile(rb"\n\r?\n")
-_SHORT_GET: Final = re.compile(rb"GET (/[!-~]{0,1024}) (HTTP/1\.1\r\n.{,1024})", re.DOTALL)
 _ABSOLUTE_FORM: Final = re.compile(r"https?://([^/?]*)", re.IGNORECASE)
+
+_SHORT_GET: Final = re.compile(rb"GET (/[!-~]{,1024}) (HTTP/1\.1\r\n.{,1024})", re.DOTALL)
+"""Splits a GET into its URL and all the rest, if both are short: an idle connection keeps that."""
+
+_LOST: Final = trio.BrokenResourceError, trio.ClosedResourceError, OSError, ProtocolError
+"""How a connection can fail. The last is a failure of its TLS handshake."""
 
 
 class Limits(NamedTuple):
@@ -208,7 +213,7 @@ class HttpServer:
                     nursery.start_soon(self._serve_connection, tcp)
 
     async def _serve_connection(self, tcp: trio.SocketStream) -> None:
-        with tcp.socket, suppress(trio.BrokenResourceError, OSError, ProtocolError):
+        with tcp.socket, suppress(*_LOST):  # closes the socket, unless a connection has taken it
             if self._accepting.cancel_called or not self._make_room():
                 return
             connection = _Connection(tcp, self._limits, self._waiting)
@@ -266,6 +271,7 @@ class _Connection:
         self.peer: str = tcp.socket.getpeername()[0]
         self.scope = trio.CancelScope()
         self._stream = self._tcp = Stream.over(tcp)
+        self._has_tls = False
         self._limits = limits
         self._waiting = waiting
         self._http = h11.Connection(h11.SERVER)
@@ -280,12 +286,23 @@ class _Connection:
 
     async def serve(self, respond: Handler, tls: ssl.SSLContext | None) -> None:
         with self._tcp, self.scope:
-            if tls is not None:
-                with self._waiting_for_client(self._limits.timeout):
-                    self._stream = await accept_any(tls, self._tcp)
+            if tls is not None and not await self._start_tls(tls):
+                return
             idle_timeout = self._limits.timeout
             while await self._serve_request(respond, idle_timeout):
                 idle_timeout = self._limits.idle_timeout
+
+    async def _start_tls(self, context: ssl.SSLContext) -> bool:
+        """Return whether the client speaks TLS. One that does not is told so."""
+        with self._waiting_for_client(self._limits.timeout):
+            if begins_tls(first := await self._tcp.receive()):
+                self._stream, self._has_tls = await serve_tls(context, self._tcp, first), True
+                return True
+        if first:
+            advice = Response(HTTPStatus.BAD_REQUEST, b"this port speaks HTTPS\n")
+            await self._send(advice, has_body=True, is_last=True)
+            await self._linger()
+        return False
 
     async def _serve_request(self, respond: Handler, idle_timeout: float) -> bool:
         """Return whether the connection can carry another request."""
@@ -293,7 +310,7 @@ class _Connection:
         self._is_idle = True
         with self._waiting_for_client(idle_timeout):
             if data:  # the client has sent this request early: let other connections run first
-                self._last_get = None  # the old state machine would yield it again
+                self._last_get = None  # that may include it, and the old state machine still has it
                 await trio.lowlevel.checkpoint()
             elif not (data := await self._receive()):
                 return False
@@ -324,14 +341,13 @@ class _Connection:
             self._waiting.pop(self, None)
 
     async def _receive(self) -> bytes:
-        if self._stream is not self._tcp:  # TLS returns at once while it has records, however tiny
+        if self._has_tls:  # that stream returns at once while it has records, however tiny
             await trio.lowlevel.checkpoint()
         return await self._stream.receive()
 
     def _not_http(self, status: HTTPStatus = HTTPStatus.BAD_REQUEST) -> HttpError:
-        if self._stream is self._tcp:
-            return HttpError(status, "this port speaks plain HTTP/1\n")
-        return HttpError(status, "this is not HTTP/1\n")
+        why = "this is not HTTP/1\n" if self._has_tls else "this port speaks plain HTTP/1\n"
+        return HttpError(status, why)
 
     async def _complete_head(self, data: bytes) -> tuple[bytes, re.Match[bytes]]:
         """Receive the rest of a head that comes in pieces. Return the data, and the head's end."""
@@ -420,7 +436,8 @@ class _Connection:
         head, body = _head_of(response, is_last=is_last), response.body if has_body else b""
         for start in range(0, len(body) or 1, _SEND_BYTES):
             piece, head = head + body[start : start + _SEND_BYTES], b""
-            sent = 0 if start else self._stream.send_now(piece)  # others run between the pieces
+            # Only the first piece skips the scheduler, so a long body holds up nobody.
+            sent = self._stream.send_now(piece) if start == 0 else 0
             if sent < len(piece):
                 with self._waiting_for_client(self._limits.timeout):
                     await self._stream.send_all(piece[sent:])

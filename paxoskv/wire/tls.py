@@ -28,12 +28,12 @@ __all__ = [
     "ClientHandshake",
     "ServerHandshake",
     "accept",
-    "accept_any",
     "begins_tls",
     "client_context",
     "connect",
     "connecting",
     "refusal",
+    "serve_tls",
 ]
 
 logger: Final = logging.getLogger(__name__)
@@ -203,13 +203,13 @@ async def accept(context: ssl.SSLContext, stream: Stream) -> _TLSStream:
         first = await stream.receive()
     if waiting.cancelled_caught or (first and not begins_tls(first)):
         raise ProtocolError(_TLS_ONLY)
-    return await accept_any(context, stream, first)
+    return await serve_tls(context, stream, first)
 
 
-async def accept_any(context: ssl.SSLContext, stream: Stream, first: bytes = b"") -> _TLSStream:
+async def serve_tls(context: ssl.SSLContext, stream: Stream, first: bytes) -> _TLSStream:
     """Perform the server side of a TLS handshake, of which ``first`` was received already.
 
-    This has no timeout, and no advice for a client without TLS. It raises what :func:`accept` does.
+    HTTPS uses this too. It has no timeout, and raises what :func:`accept` does.
     """
     encrypted = _TLSStream(stream, context)
     await encrypted.handshake(first)
@@ -235,7 +235,7 @@ def _describe_error(error: ssl.SSLError) -> str:
 
 
 class _TLSStream(Stream):
-    """TLS over another stream. It closes without close_notify, because frames carry their length.
+    """TLS over another stream. It closes without close_notify: all messages carry their length.
 
     ``trio.SSLStream`` is not used because it has no non-blocking send and takes a lock for each
     operation. With it, throughput drops by about a third, with 1 caller or with 64, and each call
@@ -353,7 +353,10 @@ class _TLSStream(Stream):
             try:
                 return self._tls.read(RECEIVE_BYTES)
             except ssl.SSLWantReadError:
-                pass
+                # Only the sending task may send, so answers to renegotiations would pile up.
+                if self._outgoing.pending:
+                    self.abort()
+                    continue
             except ssl.SSLZeroReturnError:  # the peer sent close_notify
                 return b""
             except ssl.SSLError as error:

@@ -133,6 +133,7 @@ REFUSED = [
     (400, f"PUT kv/a?flags={2**64}", b""),
     (400, "PUT kv/a?cas=0&acquire=x", b""),
     (400, "DELETE kv/a?cas=1&recurse", b""),
+    (400, "GET kv?recurse", b""),
     (400, "PUT txn", {}),
     (400, "PUT txn", [{"KV": {"Verb": "set", "Key": "\ud800"}}]),
     (400, "PUT txn", [{"KV": {"Verb": "set", "Key": "a", "Value": "?"}}]),

@@ -6,8 +6,10 @@ import logging
 import socket
 import ssl
 from contextlib import ExitStack, asynccontextmanager
+from functools import partial
 from http import HTTPStatus
 from select import select
+from subprocess import DEVNULL, PIPE
 
 import pytest
 import trio
@@ -260,7 +262,8 @@ async def test_https_carries_more_than_the_socket_holds_and_survives_a_plain_cli
 ) -> None:
     server, client = contexts
     async with open_site(tls=server) as site:
-        assert b"HTTP" not in await read(await site.send(head("GET /")))
+        assert (await read(await site.send(head("GET /")))).endswith(b"this port speaks HTTPS\n")
+        assert b"HTTP" not in await read(await site.send(b"\x16\x03\x01\x00\x04" + bytes(4)))
         stream = trio.SSLStream(await site.send(b""), client, server_hostname="127.0.0.1")
         await stream.send_all(head("GET /large"))
         await wait_all_tasks_blocked(0.02)
@@ -280,6 +283,18 @@ async def test_many_tls_records_do_not_hold_up_the_event_loop(contexts) -> None:
             await stream.send_all(head("GET /"))
         await tcp.send_all(records.get_data_nowait())
         assert await most_answers_in_a_pass(site, 50) in {1, 2}
+
+
+async def test_a_client_that_renegotiates_is_dropped(contexts) -> None:
+    server, _ = contexts
+    async with open_site(tls=server) as site, trio.open_nursery() as nursery:
+        command = ["openssl", "s_client", "-tls1_2", "-connect", str(Address(*site.address))]
+        pipes = {"stdin": PIPE, "stdout": DEVNULL, "stderr": DEVNULL}
+        client = await nursery.start(partial(trio.run_process, command, check=False, **pipes))
+        async with client.stdin:
+            await client.stdin.send_all(b"R\n")
+            assert await client.wait() != 0
+        assert site.answered == 0
 
 
 async def test_a_client_that_never_shakes_hands_is_dropped(contexts) -> None:
