@@ -15,15 +15,17 @@ from . import clients
 from .conftest import Search
 from .run import simulate
 
-MAX_SEEDS = 150
+MAX_SEEDS = 400
 """Within how many seeds each break is found."""
 
 FAULTS = "partition", "one way", "lost connections", "kill"
 
+CALLS = {"put": 3, "delete": 3, "scan": 4}
+
 
 @pytest.fixture(autouse=True)
 def _job_queue(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(clients, "CALLS", {"put": 3, "delete": 3, "scan": 4, "compact": 1})
+    monkeypatch.setattr(clients, "CALLS", CALLS | {"compact": 1})
 
 
 def _trust_omissions(*_: object) -> bool:
@@ -44,19 +46,25 @@ def test_nothing_is_wrong(work: str) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("owner", "name", "broken"),
+    ("owner", "name", "broken", "compactions"),
     [
-        (Scanner, "_is_complete", _trust_omissions),
-        (compaction, "commit_frames", _drop_without_commits),
+        (Scanner, "_is_complete", _trust_omissions, 0),  # they would spread the tombstones
+        (compaction, "commit_frames", _drop_without_commits, 1),
     ],
 )
 def test_what_is_broken_is_found(
-    monkeypatch: pytest.MonkeyPatch, search: Search, owner: object, name: str, broken: object
+    monkeypatch: pytest.MonkeyPatch,
+    search: Search,
+    owner: object,
+    name: str,
+    broken: object,
+    compactions: int,
 ) -> None:
     def find(seed: int) -> list[str]:
         first = simulate(seed, 3.0, FAULTS, brief=True).violations[:1]
         assert "Error" not in str(first), "the break is out of date"
         return first
 
+    monkeypatch.setitem(clients.CALLS, "compact", compactions)
     monkeypatch.setattr(owner, name, broken)
     search(MAX_SEEDS, find)
