@@ -143,15 +143,15 @@ class Api:
 
     async def _query(self, call: Call, view: View) -> Response:
         request = call.request
-        known = to_number(request.query.get("index") or 0, "index")
+        known = to_number(request.query["index"], "index") if may_block(request) else 0
         wait = to_seconds(request.query.get("wait") or "0", "wait time") or DEFAULT_WAIT
-        if not known and isinstance(view, KeyView):  # sharing would cost more than this read
-            return with_index(await view.read(call.share, None), known)
+        if not known and isinstance(view, KeyView):
+            return await view.answer(call.share)
         wait = min(wait, MAX_WAIT)
         snapshot = await self._queries.run(view, call.share, known, wait, request.wait_closed)
         if known:
             await self._authenticate(request)  # the token may have been revoked meanwhile
-        return with_index(snapshot, known)
+        return with_index(snapshot.response, snapshot.index(known))
 
 
 def may_block(request: Request) -> bool:

@@ -9,7 +9,6 @@ from http import HTTPStatus
 from typing import Any, Final, NamedTuple
 
 from ..wire.http import Request, Response
-from ._queries import Snapshot
 from ._refusals import bad_request
 from ._shares import Share
 from .stored import MAX_FLAGS
@@ -97,12 +96,12 @@ def as_json(content: object, status: HTTPStatus = HTTPStatus.OK) -> Response:
     return Response(status, encode(content), JSON)
 
 
-def with_index(snapshot: Snapshot, known: int) -> Response:
-    """Return the response of a snapshot, for a client that has the index ``known``."""
-    status, body, content_type, headers = snapshot.response
-    index = (  # Go's client rejects a response that lacks any of these, also a 404
-        ("X-Consul-Index", str(snapshot.index(known))),
+def with_index(response: Response, index: int) -> Response:
+    """Return the response to a query, with the index that the client may wait on."""
+    status, body, content_type, headers = response
+    added = (  # Go's client rejects a response that lacks any of these, also a 404
+        ("X-Consul-Index", str(index)),
         ("X-Consul-KnownLeader", "true"),
         ("X-Consul-LastContact", "0"),
     )
-    return Response(status, body, content_type, (*headers, *index))
+    return Response(status, body, content_type, (*headers, *added))

@@ -19,7 +19,7 @@ import trio
 from .._base.arguments import check_key, check_prefix
 from ..limits import MAX_PAGE_KEYS
 from ..wire.http import Response
-from ._formats import JSON, Call, as_json, encode, to_fields, to_number
+from ._formats import JSON, Call, as_json, encode, to_fields, to_number, with_index
 from ._keys import Keys, Version
 from ._listings import Listing, Listings, Selection, holders_of
 from ._queries import Snapshot, View, digest_index
@@ -81,18 +81,27 @@ class KeyView:
         keys = self.store.keys
         async with share.turn:
             version = await keys.read(self.key)
-        index, item = keys.index(version), version.item
+        index = keys.index(version)
         if previous and previous.state == index:
             return previous
-        if item.value is None:
-            response = _NOT_FOUND
-        elif self.raw:
-            response = Response(HTTPStatus.OK, item.value, "text/plain", _NO_PAGE)
-        else:
-            response = as_json([_show(keys, self.key, version)])
         change = partial(keys.wait_for_change, self.key, version.ver)
-        ends = self.store.ends_of([item.session])
-        return Snapshot(index, response, lambda _: index, [change, *ends])
+        ends = self.store.ends_of([version.item.session])
+        return Snapshot(index, self._response(version), lambda _: index, [change, *ends])
+
+    async def answer(self, share: Share) -> Response:
+        """Answer a request that does not wait. Sharing this read would cost more than it does."""
+        keys = self.store.keys
+        async with share.turn:
+            version = await keys.read(self.key)
+        return with_index(self._response(version), keys.index(version))
+
+    def _response(self, version: Version) -> Response:
+        value = version.item.value
+        if value is None:
+            return _NOT_FOUND
+        if self.raw:
+            return Response(HTTPStatus.OK, value, "text/plain", _NO_PAGE)
+        return as_json([_show(self.store.keys, self.key, version)])
 
 
 @dataclass(frozen=True)

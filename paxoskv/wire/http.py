@@ -12,7 +12,7 @@ import re
 import socket
 import ssl
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, suppress
 from email.utils import formatdate
 from functools import lru_cache
 from http import HTTPStatus
@@ -35,12 +35,11 @@ _ACCEPT_BACKOFF: Final = 0.1  # seconds, after an error such as a shortage of fi
 _ACCEPT_BATCH: Final = 64  # connections in one pass of the event loop
 _LINGER: Final = 1.0  # seconds; closing with unread input would reset, and destroy the response
 _SEND_BYTES: Final = 64 * 1024  # at a time, so that a body for many clients is not copied for each
+_KEPT_BYTES: Final = 1024  # the longest headers that an idle connection keeps
 
 _END_OF_HEAD: Final = re.compile(rb"\n\r?\n")
 _ABSOLUTE_FORM: Final = re.compile(r"https?://([^/?]*)", re.IGNORECASE)
-
-_SHORT_GET: Final = re.compile(rb"GET (/[!-~]{,1024}) (HTTP/1\.1\r\n.{,1024})", re.DOTALL)
-"""Splits a GET into its URL and all the rest, if both are short: an idle connection keeps that."""
+_USUAL_REQUEST_LINE: Final = re.compile(rb"([A-Z]+) (/[!-~]*) HTTP/1\.1\r\n")
 
 _LOST: Final = trio.BrokenResourceError, trio.ClosedResourceError, OSError, ProtocolError
 """How a connection can fail. The last is a failure of its TLS handshake."""
@@ -87,6 +86,17 @@ class _Head(NamedTuple):
     method: str
     target: bytes
     headers: Mapping[str, str]
+    length: int | None  # of the body; None: it is chunked
+    body: bytes | None = None  # None: h11 reads it
+
+
+class _Parsed(NamedTuple):
+    """A head, and what a request must repeat to have the same one."""
+
+    method: bytes
+    fields: bytes
+    length: int
+    head: _Head
 
 
 class Request:
@@ -107,10 +117,9 @@ class Request:
         self._connection = connection
         self.until_sent = until_sent
         self.peer = connection.peer
-        self.method = head.method
-        self.headers = head.headers
+        self.method, raw_target, self.headers, self.length, self._body = head
         try:
-            target = head.target.decode()
+            target = raw_target.decode()
             absolute = _ABSOLUTE_FORM.match(target)
             path, _, query = target[absolute.end() if absolute else 0 :].partition("?")
             self.path = unquote(path, errors="strict") or "/"
@@ -118,8 +127,6 @@ class Request:
         except ValueError:
             raise HttpError(HTTPStatus.BAD_REQUEST, "the URL is not UTF-8\n") from None
         self.host = absolute[1] if absolute else self.headers["host"]
-        is_chunked = "transfer-encoding" in self.headers
-        self.length = None if is_chunked else int(self.headers.get("content-length", 0))
 
     async def body(self) -> bytes:
         """Read the body, once. So a request that is refused before costs no memory.
@@ -127,6 +134,8 @@ class Request:
         Raises:
             HttpError: it is too large, malformed, cut off or late.
         """
+        if self._body is not None:
+            return self._body
         return await self._connection.receive_body(self.length or 0)
 
     async def wait_closed(self) -> None:
@@ -260,9 +269,9 @@ def _accept_queued(listener: trio.SocketListener) -> Iterator[trio.SocketStream]
 class _Connection:
     """One client's connection. Each request is parsed by an h11 state machine of its own.
 
-    That takes a fifth of the time of a GET, and a client usually sends the same headers every time.
-    So a GET that differs from the one before it only in its URL keeps that one's headers, and its
-    finished state machine.
+    That takes a fifth of the time of a request, and clients often repeat their headers. So if a
+    request arrives whole, with the very method and headers of the one before, it is not parsed: it
+    has that one's head with another URL, and the state machine remains finished.
     """
 
     def __init__(
@@ -277,7 +286,7 @@ class _Connection:
         self._http = h11.Connection(h11.SERVER)
         self._keep_alive = limits.idle_timeout > 0
         self._is_idle = True
-        self._last_get: tuple[bytes, Mapping[str, str]] | None = None  # headers: raw, and parsed
+        self._last: _Parsed | None = None
 
     def stop(self) -> None:
         self._keep_alive = False
@@ -310,35 +319,27 @@ class _Connection:
         self._is_idle = True
         with self._waiting_for_client(idle_timeout):
             if data:  # the client has sent this request early: let other connections run first
-                self._last_get = None  # that may include it, and the old state machine still has it
+                self._last = None  # only a new state machine forgets these data
                 await trio.lowlevel.checkpoint()
             elif not (data := await self._receive()):
                 return False
         self._is_idle, has_body = False, True
         with ExitStack() as until_sent:
             try:
-                head = self._repeated_get(data) or await self._receive_head(data)
+                head = await self._receive_head(data)
                 has_body = head.method != "HEAD"
                 response = await respond(Request(head, self, until_sent))
             except HttpError as error:
                 response = error.response
-            is_complete = self._skip_body()
+            is_complete = self._http.their_state is h11.DONE or self._skip_body()
             is_last = not self._keep_alive or self._http.their_state is not h11.DONE
             await self._send(response, has_body=has_body, is_last=is_last)
         if not is_complete:
             await self._linger()
         return self._keep_alive and not is_last
 
-    @contextmanager
-    def _waiting_for_client(self, seconds: float) -> Iterator[None]:
-        """End the connection if a block takes longer, or if its place is needed meanwhile."""
-        self._waiting[self] = None
-        self.scope.deadline = trio.current_time() + seconds
-        try:
-            yield
-        finally:
-            self.scope.deadline = math.inf
-            self._waiting.pop(self, None)
+    def _waiting_for_client(self, seconds: float) -> _Wait:
+        return _Wait(self, self._waiting, seconds)
 
     async def _receive(self) -> bytes:
         if self._has_tls:  # that stream returns at once while it has records, however tiny
@@ -363,18 +364,26 @@ class _Connection:
                 data = (data + more).lstrip(b"\r\n")
         return data, end
 
-    def _repeated_get(self, data: bytes) -> _Head | None:
-        """Return the head of a GET that repeats the last request, but for its URL; else None."""
-        if self._last_get and (get := _SHORT_GET.fullmatch(data)) and get[2] == self._last_get[0]:
-            return _Head("GET", get[1], self._last_get[1])
-        return None
-
     async def _receive_head(self, data: bytes) -> _Head:
-        self._http, self._last_get = h11.Connection(h11.SERVER), None
         data = data.lstrip(b"\r\n")  # RFC 9112, 2.2
         if not (end := _END_OF_HEAD.search(data, 0, MAX_HEAD_BYTES)):
             data, end = await self._complete_head(data)
-        if b"\nhost:" not in data[: end.start()].lower():  # h11 refuses such hand-written probes
+        if not (line := _USUAL_REQUEST_LINE.match(data)):
+            return self._parse(data, end.start())
+        method, target = line.groups()
+        fields, rest = data[line.end() : end.end()], data[end.end() :]
+        if self._last and self._last[:3] == (method, fields, len(rest)):
+            return self._last.head._replace(target=target, body=rest)
+        head = self._parse(data, end.start())
+        length = head.length
+        if length is not None and length <= self._limits.body_bytes and len(fields) <= _KEPT_BYTES:
+            self._last = _Parsed(method, fields, length, head._replace(target=b""))
+        return head
+
+    def _parse(self, data: bytes, head_bytes: int) -> _Head:
+        """Begin a request in a new state machine."""
+        self._http, self._last = h11.Connection(h11.SERVER), None
+        if b"\nhost:" not in data[:head_bytes].lower():  # h11 refuses such hand-written probes
             data = data.replace(b"\n", b"\nHost:\r\n", 1)
         self._http.receive_data(data)
         try:
@@ -383,13 +392,12 @@ class _Connection:
             raise self._not_http(HTTPStatus(error.error_status_hint)) from None
         assert isinstance(head, h11.Request)
         headers = {name.decode(): value.decode("latin-1") for name, value in head.headers}
-        framing = headers.keys() & {"content-length", "transfer-encoding"}
-        if len(framing) > 1:
+        is_chunked = "transfer-encoding" in headers
+        if is_chunked and "content-length" in headers:
             self._keep_alive = False  # a proxy may disagree on where the next request begins
             raise HttpError(HTTPStatus.BAD_REQUEST, "the body has both a length and chunks\n")
-        if not framing and (get := _SHORT_GET.fullmatch(data)):
-            self._last_get = get[2], headers
-        return _Head(head.method.decode(), head.target, headers)
+        length = None if is_chunked else int(headers.get("content-length", 0))
+        return _Head(head.method.decode(), head.target, headers, length)
 
     async def receive_body(self, announced: int) -> bytes:
         body, most, http = bytearray(), self._limits.body_bytes, self._http
@@ -447,6 +455,22 @@ class _Connection:
             self._tcp.send_eof()
             while await self._tcp.receive():
                 pass
+
+
+class _Wait(NamedTuple):
+    """Ends a connection if a ``with`` block takes longer, or if its place is needed meanwhile."""
+
+    connection: _Connection
+    waiting: dict[_Connection, None]
+    seconds: float
+
+    def __enter__(self) -> None:
+        self.waiting[self.connection] = None
+        self.connection.scope.relative_deadline = self.seconds
+
+    def __exit__(self, *_: object) -> None:
+        self.connection.scope.deadline = math.inf
+        self.waiting.pop(self.connection, None)
 
 
 def _head_of(response: Response, *, is_last: bool) -> bytes:

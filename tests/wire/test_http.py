@@ -102,18 +102,24 @@ async def test_a_connection_carries_several_requests_even_if_they_come_at_once()
     assert bodies == [b"<one>", b"<h /unread {}>", b"", b"<four>"]
 
 
-async def test_a_get_with_the_headers_of_the_last_one_is_still_a_request_of_its_own() -> None:
+async def test_a_request_with_the_headers_of_the_last_is_still_one_of_its_own() -> None:
     other_host = b"GET /d HTTP/1.1\r\nHost: i\r\n\r\n"
     with_body = head("GET /echo", "Content-Length: 2", "Expect: 100-continue")
+    chunked = head("PUT /echo", "Transfer-Encoding: chunked", "Expect: 100-continue")
+    too_large = head("PUT /echo", "Content-Length: 11") + bytes(11)
     exchanges = [
         (head("GET /a"), b"<h /a {}>"),
         (head("GET /b?c"), b"<h /b {'c': ''}>"),
         (head("GET /%ff"), b"the URL is not UTF-8\n"),
         (head("GET /echo"), b"<>"),
+        (head("HEAD /echo"), b"\r\n\r\n"),
         (other_host, b"<i /d {}>"),
         *[(with_body, b"\r\n\r\n"), (b"ab", b"<ab>")] * 2,
-        (head("GET /e") + head("GET /f"), b"<h /f {}>"),
-        (head("GET /e") + head("GET /f"), b"<h /f {}>"),
+        (with_body + b"cd", b"<cd>"),
+        (with_body + b"ef" + head("GET /f"), b"<h /f {}>"),
+        *[(too_large, b"10 bytes\n")] * 2,
+        *[(chunked, b"\r\n\r\n"), (b"1\r\ng\r\n0\r\n\r\n", b"<g>")] * 2,
+        *[(head("GET /e") + head("GET /f"), b"<h /f {}>")] * 2,
         (head("GET /\x7f"), b"plain HTTP/1\n"),
     ]
     async with open_site() as site:
@@ -122,7 +128,7 @@ async def test_a_get_with_the_headers_of_the_last_one_is_still_a_request_of_its_
             await stream.send_all(request)
             assert (await read(stream, ending)).endswith(ending)
         assert await read(stream) == b""
-        assert site.answered == 10
+        assert site.answered == 18
 
 
 async def test_a_get_that_came_while_the_last_one_waited_is_answered_once() -> None:
