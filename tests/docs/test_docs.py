@@ -60,6 +60,7 @@ def test_no_private_module_imports_the_init_of_its_folder() -> None:
 def test_the_reading_order_of_a_folder_names_all_its_modules(init: Path) -> None:
     text = ast.get_docstring(ast.parse(init.read_text(encoding="utf-8"))) or ""
     modules = {file.stem for file in init.parent.glob("*.py")} - {"__init__"}
+    modules |= {file.parent.name for file in init.parent.glob("*/__init__.py")}
     assert {*re.findall(r":mod:`\.(\w+)`", text)} == modules
 
 

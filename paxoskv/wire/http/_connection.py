@@ -1,48 +1,33 @@
-"""The HTTP/1.1 server of the monitoring endpoints, the gateway and the playground, on h11.
-
-It runs in the caller's event loop, so a probe fails if that loop hangs. Whatever a client does, it
-costs bounded memory and time, and ends no connection but its own.
-"""
+"""One client's connection: its TLS, its requests and responses, and their timeouts."""
 
 from __future__ import annotations
 
-import logging
 import math
 import re
-import socket
 import ssl
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from email.utils import formatdate
 from functools import lru_cache
 from http import HTTPStatus
-from ipaddress import ip_address
 from time import time
-from typing import Final, NamedTuple, NoReturn, TypeAlias
-from urllib.parse import parse_qsl, unquote, urlsplit
+from typing import Final, NamedTuple
 
 import h11
 import trio
 
-from ..errors import ProtocolError
-from .stream import Stream
-from .tls import begins_tls, serve_tls
+from ..stream import Stream
+from ..tls import begins_tls, serve_tls
+from ._messages import Handler, Head, HttpError, Request, Response
 
 MAX_HEAD_BYTES: Final = 16 * 1024
 """The longest request line with its headers."""
 
-_ACCEPT_BACKOFF: Final = 0.1  # seconds, after an error such as a shortage of file descriptors
-_ACCEPT_BATCH: Final = 64  # connections in one pass of the event loop
 _LINGER: Final = 1.0  # seconds; closing with unread input would reset, and destroy the response
 _SEND_BYTES: Final = 64 * 1024  # at a time, so that a body for many clients is not copied for each
 _KEPT_BYTES: Final = 1024  # the longest headers that an idle connection keeps
 
 _END_OF_HEAD: Final = re.compile(rb"\n\r?\n")
-_ABSOLUTE_FORM: Final = re.compile(r"https?://([^/?]*)", re.IGNORECASE)
 _USUAL_REQUEST_LINE: Final = re.compile(rb"([A-Z]+) (/[!-~]*) HTTP/1\.1\r\n")
-
-_LOST: Final = trio.BrokenResourceError, trio.ClosedResourceError, OSError, ProtocolError
-"""How a connection can fail. The last is a failure of its TLS handshake."""
 
 
 class Limits(NamedTuple):
@@ -65,217 +50,34 @@ class Limits(NamedTuple):
     accept_interval: float = 0.0
 
 
-class Response(NamedTuple):
-    """A response. The server adds its length and date, and omits the body for HEAD."""
-
-    status: HTTPStatus
-    body: bytes = b""
-    content_type: str = "text/plain; charset=utf-8"
-    headers: Sequence[tuple[str, str]] = ()
-
-
-class HttpError(Exception):
-    """Ends a request with a status and a message in plain text."""
-
-    def __init__(self, status: HTTPStatus, message: str, *headers: tuple[str, str]) -> None:
-        super().__init__(message)
-        self.response = Response(status, message.encode(errors="replace"), headers=headers)
-
-
-class _Head(NamedTuple):
-    method: str
-    target: bytes
-    headers: Mapping[str, str]
-    length: int | None  # of the body; None: it is chunked
-    body: bytes | None = None  # None: h11 reads it
-
-
 class _Parsed(NamedTuple):
     """A head, and what a request must repeat to have the same one."""
 
     method: bytes
     fields: bytes
     length: int
-    head: _Head
+    head: Head
 
 
-class Request:
-    """A request whose head has arrived.
-
-    Attributes:
-        method: such as ``GET``.
-        path: decoded once and never normalized.
-        query: the first value of each parameter; empty if it has none.
-        headers: the last value of each, by its name in lower case.
-        host: the host and port that the client has asked for; empty if it has named none.
-        peer: the client's IP address.
-        length: of the body; None: it is chunked.
-        until_sent: is closed when the response is sent or abandoned.
-    """
-
-    def __init__(self, head: _Head, connection: _Connection, until_sent: ExitStack) -> None:
-        self._connection = connection
-        self.until_sent = until_sent
-        self.peer = connection.peer
-        self.method, raw_target, self.headers, self.length, self._body = head
-        try:
-            target = raw_target.decode()
-            absolute = _ABSOLUTE_FORM.match(target)
-            path, _, query = target[absolute.end() if absolute else 0 :].partition("?")
-            self.path = unquote(path, errors="strict") or "/"
-            self.query = dict(reversed(parse_qsl(query, keep_blank_values=True, errors="strict")))
-        except ValueError:
-            raise HttpError(HTTPStatus.BAD_REQUEST, "the URL is not UTF-8\n") from None
-        self.host = absolute[1] if absolute else self.headers["host"]
-
-    async def body(self) -> bytes:
-        """Read the body, once. So a request that is refused before costs no memory.
-
-        Raises:
-            HttpError: it is too large, malformed, cut off or late.
-        """
-        if self._body is not None:
-            return self._body
-        return await self._connection.receive_body(self.length or 0)
-
-    async def wait_closed(self) -> None:
-        """Return when the client has closed the connection. Do not read the body meanwhile."""
-        await self._connection.wait_closed()
-
-
-Handler: TypeAlias = Callable[[Request], Awaitable[Response]]
-"""Answers a request. It may raise :class:`HttpError`; any other error is logged, and gives 500."""
-
-
-@lru_cache(maxsize=16)
-def is_loopback_name(host: str) -> bool:
-    """Return whether :attr:`Request.host` can only mean this machine, whatever the DNS says.
-
-    A server that trusts all local clients must check this. Otherwise any web page can reach it
-    through the user's browser, by a name that resolves to 127.0.0.1 (DNS rebinding).
-    """
-    try:
-        name = urlsplit(f"//{host}").hostname or ""
-        return "@" not in host and (name == "localhost" or ip_address(name).is_loopback)
-    except ValueError:
-        return False
-
-
-class HttpServer:
-    """Serves the requests of each connection one after another.
-
-    Args:
-        handler: answers them.
-        limits: what clients are granted.
-        logger: takes the errors.
-        tls: the context for HTTPS; None: plain HTTP.
-    """
-
-    def __init__(
-        self,
-        handler: Handler,
-        limits: Limits,
-        logger: logging.Logger,
-        tls: ssl.SSLContext | None = None,
-    ) -> None:
-        self._handler = handler
-        self._limits = limits
-        self._logger = logger
-        self._tls = tls
-        self._accepting = trio.CancelScope()
-        self._open: set[_Connection] = set()
-        self._waiting: dict[_Connection, None] = {}  # for their clients; the longest wait first
-
-    @property
-    def connections(self) -> int:
-        """The number of open connections."""
-        return len(self._open)
-
-    async def serve(self, listeners: Sequence[trio.SocketListener]) -> None:
-        """Serve until cancelled or stopped. Unless it is stopped, the caller closes listeners."""
-        async with trio.open_nursery() as connections:
-            with self._accepting:
-                async with trio.open_nursery() as accepting:
-                    for listener in listeners:
-                        accepting.start_soon(self._accept, listener, connections)
-            if self._accepting.cancel_called:
-                for listener in listeners:  # now, so that a load balancer moves on at once
-                    listener.socket.close()
-
-    def stop(self) -> None:
-        """Take no further request. :meth:`serve` returns when those in progress are answered."""
-        self._accepting.cancel()
-        for each in self._open:
-            each.stop()
-
-    async def _accept(self, listener: trio.SocketListener, nursery: trio.Nursery) -> NoReturn:
-        while True:
-            try:
-                nursery.start_soon(self._serve_connection, await listener.accept())
-            except OSError as error:
-                self._logger.debug("cannot accept an HTTP connection: %s", error)
-                await trio.sleep(_ACCEPT_BACKOFF)
-            if self._limits.accept_interval:
-                await trio.sleep(self._limits.accept_interval)
-            else:
-                for tcp in _accept_queued(listener):
-                    nursery.start_soon(self._serve_connection, tcp)
-
-    async def _serve_connection(self, tcp: trio.SocketStream) -> None:
-        with tcp.socket, suppress(*_LOST):  # closes the socket, unless a connection has taken it
-            if self._accepting.cancel_called or not self._make_room():
-                return
-            connection = _Connection(tcp, self._limits, self._waiting)
-            self._open.add(connection)
-            try:
-                await connection.serve(self._respond, self._tls)
-            finally:
-                self._open.discard(connection)
-
-    def _make_room(self) -> bool:
-        while len(self._open) >= self._limits.connections and self._waiting:
-            slowest = next(iter(self._waiting))
-            del self._waiting[slowest]
-            self._open.discard(slowest)
-            slowest.scope.cancel()
-        return len(self._open) < self._limits.connections
-
-    async def _respond(self, request: Request) -> Response:
-        try:
-            return await self._handler(request)
-        except HttpError as error:
-            return error.response
-        except Exception:
-            self._logger.exception("cannot answer %r, after an unexpected error", request.path)
-            return Response(HTTPStatus.INTERNAL_SERVER_ERROR, b"see the server's log\n")
-
-
-def _accept_queued(listener: trio.SocketListener) -> Iterator[trio.SocketStream]:
-    """Accept some connections that are waiting already.
-
-    trio accepts one in each pass of the event loop. Passes are long on a busy server, so a client
-    would wait for seconds behind the many connections of another.
-    """
-    borrowed = socket.socket(fileno=listener.socket.fileno())
-    try:
-        borrowed.setblocking(False)
-        with suppress(OSError):  # usually, none is left
-            for _ in range(_ACCEPT_BATCH):
-                yield trio.SocketStream(trio.socket.from_stdlib_socket(borrowed.accept()[0]))
-    finally:
-        borrowed.detach()
-
-
-class _Connection:
+class Connection:
     """One client's connection. Each request is parsed by an h11 state machine of its own.
 
     That takes a fifth of the time of a request, and clients often repeat their headers. So if a
     request arrives whole, with the very method and headers of the one before, it is not parsed: it
     has that one's head with another URL, and the state machine remains finished.
+
+    Args:
+        tcp: the accepted stream, which this takes over.
+        limits: what the client is granted.
+        waiting: the server's connections that wait for their clients; this one enters itself.
+
+    Attributes:
+        peer: the client's IP address.
+        scope: cancelling it ends the connection.
     """
 
     def __init__(
-        self, tcp: trio.SocketStream, limits: Limits, waiting: dict[_Connection, None]
+        self, tcp: trio.SocketStream, limits: Limits, waiting: dict[Connection, None]
     ) -> None:
         self.peer: str = tcp.socket.getpeername()[0]
         self.scope = trio.CancelScope()
@@ -289,11 +91,13 @@ class _Connection:
         self._last: _Parsed | None = None
 
     def stop(self) -> None:
+        """Take no further request."""
         self._keep_alive = False
         if self._is_idle:
             self.scope.cancel()
 
     async def serve(self, respond: Handler, tls: ssl.SSLContext | None) -> None:
+        """Answer requests until the connection ends, and close it."""
         with self._tcp, self.scope:
             if tls is not None and not await self._start_tls(tls):
                 return
@@ -364,7 +168,7 @@ class _Connection:
                 data = (data + more).lstrip(b"\r\n")
         return data, end
 
-    async def _receive_head(self, data: bytes) -> _Head:
+    async def _receive_head(self, data: bytes) -> Head:
         data = data.lstrip(b"\r\n")  # RFC 9112, 2.2
         if not (end := _END_OF_HEAD.search(data, 0, MAX_HEAD_BYTES)):
             data, end = await self._complete_head(data)
@@ -380,7 +184,7 @@ class _Connection:
             self._last = _Parsed(method, fields, length, head._replace(target=b""))
         return head
 
-    def _parse(self, data: bytes, head_bytes: int) -> _Head:
+    def _parse(self, data: bytes, head_bytes: int) -> Head:
         """Begin a request in a new state machine."""
         self._http, self._last = h11.Connection(h11.SERVER), None
         if b"\nhost:" not in data[:head_bytes].lower():  # h11 refuses such hand-written probes
@@ -397,9 +201,10 @@ class _Connection:
             self._keep_alive = False  # a proxy may disagree on where the next request begins
             raise HttpError(HTTPStatus.BAD_REQUEST, "the body has both a length and chunks\n")
         length = None if is_chunked else int(headers.get("content-length", 0))
-        return _Head(head.method.decode(), head.target, headers, length)
+        return Head(head.method.decode(), head.target, headers, length)
 
     async def receive_body(self, announced: int) -> bytes:
+        """See :meth:`.Request.body`."""
         body, most, http = bytearray(), self._limits.body_bytes, self._http
         deadline = trio.current_time() + self._limits.timeout
         try:
@@ -433,6 +238,7 @@ class _Connection:
         return self._http.their_state in {h11.DONE, h11.MUST_CLOSE}
 
     async def wait_closed(self) -> None:
+        """See :meth:`.Request.wait_closed`."""
         with suppress(trio.BrokenResourceError):
             while len(self._http.trailing_data[0]) < MAX_HEAD_BYTES:
                 if not (data := await self._receive()):
@@ -460,8 +266,8 @@ class _Connection:
 class _Wait(NamedTuple):
     """Ends a connection if a ``with`` block takes longer, or if its place is needed meanwhile."""
 
-    connection: _Connection
-    waiting: dict[_Connection, None]
+    connection: Connection
+    waiting: dict[Connection, None]
     seconds: float
 
     def __enter__(self) -> None:

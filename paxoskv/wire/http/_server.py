@@ -1,0 +1,128 @@
+"""Accepts connections, limits their number, and stops cleanly."""
+
+from __future__ import annotations
+
+import logging
+import socket
+import ssl
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from http import HTTPStatus
+from typing import Final, NoReturn
+
+import trio
+
+from ...errors import ProtocolError
+from ._connection import Connection, Limits
+from ._messages import Handler, HttpError, Request, Response
+
+_ACCEPT_BACKOFF: Final = 0.1  # seconds, after an error such as a shortage of file descriptors
+_ACCEPT_BATCH: Final = 64  # connections in one pass of the event loop
+
+_LOST: Final = trio.BrokenResourceError, trio.ClosedResourceError, OSError, ProtocolError
+"""How a connection can fail. The last is a failure of its TLS handshake."""
+
+
+class HttpServer:
+    """Serves the requests of each connection one after another.
+
+    Args:
+        handler: answers them.
+        limits: what clients are granted.
+        logger: takes the errors.
+        tls: the context for HTTPS; None: plain HTTP.
+    """
+
+    def __init__(
+        self,
+        handler: Handler,
+        limits: Limits,
+        logger: logging.Logger,
+        tls: ssl.SSLContext | None = None,
+    ) -> None:
+        self._handler = handler
+        self._limits = limits
+        self._logger = logger
+        self._tls = tls
+        self._accepting = trio.CancelScope()
+        self._open: set[Connection] = set()
+        self._waiting: dict[Connection, None] = {}  # for their clients; the longest wait first
+
+    @property
+    def connections(self) -> int:
+        """The number of open connections."""
+        return len(self._open)
+
+    async def serve(self, listeners: Sequence[trio.SocketListener]) -> None:
+        """Serve until cancelled or stopped. Unless it is stopped, the caller closes listeners."""
+        async with trio.open_nursery() as connections:
+            with self._accepting:
+                async with trio.open_nursery() as accepting:
+                    for listener in listeners:
+                        accepting.start_soon(self._accept, listener, connections)
+            if self._accepting.cancel_called:
+                for listener in listeners:  # now, so that a load balancer moves on at once
+                    listener.socket.close()
+
+    def stop(self) -> None:
+        """Take no further request. :meth:`serve` returns when those in progress are answered."""
+        self._accepting.cancel()
+        for each in self._open:
+            each.stop()
+
+    async def _accept(self, listener: trio.SocketListener, nursery: trio.Nursery) -> NoReturn:
+        while True:
+            try:
+                nursery.start_soon(self._serve_connection, await listener.accept())
+            except OSError as error:
+                self._logger.debug("cannot accept an HTTP connection: %s", error)
+                await trio.sleep(_ACCEPT_BACKOFF)
+            if self._limits.accept_interval:
+                await trio.sleep(self._limits.accept_interval)
+            else:
+                for tcp in _accept_queued(listener):
+                    nursery.start_soon(self._serve_connection, tcp)
+
+    async def _serve_connection(self, tcp: trio.SocketStream) -> None:
+        with tcp.socket, suppress(*_LOST):  # closes the socket, unless a connection has taken it
+            if self._accepting.cancel_called or not self._make_room():
+                return
+            connection = Connection(tcp, self._limits, self._waiting)
+            self._open.add(connection)
+            try:
+                await connection.serve(self._respond, self._tls)
+            finally:
+                self._open.discard(connection)
+
+    def _make_room(self) -> bool:
+        while len(self._open) >= self._limits.connections and self._waiting:
+            slowest = next(iter(self._waiting))
+            del self._waiting[slowest]
+            self._open.discard(slowest)
+            slowest.scope.cancel()
+        return len(self._open) < self._limits.connections
+
+    async def _respond(self, request: Request) -> Response:
+        try:
+            return await self._handler(request)
+        except HttpError as error:
+            return error.response
+        except Exception:
+            self._logger.exception("cannot answer %r, after an unexpected error", request.path)
+            return Response(HTTPStatus.INTERNAL_SERVER_ERROR, b"see the server's log\n")
+
+
+def _accept_queued(listener: trio.SocketListener) -> Iterator[trio.SocketStream]:
+    """Accept some connections that are waiting already.
+
+    trio accepts one in each pass of the event loop. Passes are long on a busy server, so a client
+    would wait for seconds behind the many connections of another.
+    """
+    borrowed = socket.socket(fileno=listener.socket.fileno())
+    try:
+        borrowed.setblocking(False)
+        with suppress(OSError):  # usually, none is left
+            for _ in range(_ACCEPT_BATCH):
+                yield trio.SocketStream(trio.socket.from_stdlib_socket(borrowed.accept()[0]))
+    finally:
+        borrowed.detach()
