@@ -1,4 +1,4 @@
-"""Byte streams with a non-blocking send, which trio's streams lack.
+"""Byte streams with a non-blocking send and receive, which trio's streams lack.
 
 :meth:`Stream.send_now` is synchronous, so a message is sent without a trip through the scheduler:
 the call cannot be cancelled, and no other task runs during it. The caller passes whatever does not
@@ -93,6 +93,13 @@ class Stream(ABC):
             trio.ClosedResourceError: it was closed locally.
         """
 
+    def receive_now(self) -> bytes:
+        """Return data that has arrived already, without blocking; otherwise b"".
+
+        This never raises, and it leaves the end of the connection for :meth:`receive` to report.
+        """
+        return b""
+
     @abstractmethod
     async def receive(self) -> bytes:
         """Wait for data, and return up to ``RECEIVE_BYTES`` of it; b"" if the peer has closed.
@@ -154,6 +161,12 @@ class _TCPStream(Stream):
                 except OSError as error:
                     self._check_open()  # it may have been closed after this task was woken
                     raise trio.BrokenResourceError("the connection broke") from error
+
+    def receive_now(self) -> bytes:
+        try:
+            return self._socket.recv(RECEIVE_BYTES)
+        except OSError:  # BlockingIOError included
+            return b""
 
     async def receive(self) -> bytes:
         while True:

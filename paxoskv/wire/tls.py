@@ -347,23 +347,34 @@ class _TLSStream(Stream):
             self._check_usable()
             raise
 
+    def receive_now(self) -> bytes:
+        if not (self._failure or self._incoming.pending):
+            self._incoming.write(self._transport.receive_now())
+        with suppress(trio.BrokenResourceError, trio.ClosedResourceError):
+            return self._decrypt() or b""
+        return b""
+
     async def receive(self) -> bytes:
-        while True:
-            self._check_usable()
-            try:
-                return self._tls.read(RECEIVE_BYTES)
-            except ssl.SSLWantReadError:
-                # Only the sending task may send, so answers to renegotiations would pile up.
-                if self._outgoing.pending:
-                    self.abort()
-                    continue
-            except ssl.SSLZeroReturnError:  # the peer sent close_notify
-                return b""
-            except ssl.SSLError as error:
-                self.abort()
-                raise trio.BrokenResourceError("the connection broke") from error
+        while (data := self._decrypt()) is None:
             if not await self._receive():
                 return b""
+        return data
+
+    def _decrypt(self) -> bytes | None:
+        """Return the next plaintext; b"" after a close_notify; None if more must be received."""
+        self._check_usable()
+        try:
+            return self._tls.read(RECEIVE_BYTES)
+        except ssl.SSLWantReadError:
+            if not self._outgoing.pending:
+                return None
+            self.abort()  # only the sending task may send, so the refusals would pile up
+            raise trio.BrokenResourceError("the peer wants to renegotiate") from None
+        except ssl.SSLZeroReturnError:
+            return b""
+        except ssl.SSLError as error:
+            self.abort()
+            raise trio.BrokenResourceError("the connection broke") from error
 
     async def _receive(self) -> bool:
         """Wait for ciphertext. Return False at EOF."""

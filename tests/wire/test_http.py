@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import socket
 import ssl
+from collections.abc import Callable
 from contextlib import ExitStack, asynccontextmanager
 from functools import partial
 from http import HTTPStatus
@@ -211,6 +212,14 @@ async def test_only_a_connection_that_waits_for_its_client_makes_room() -> None:
         assert b" 200 " in await read(busy, b">")
 
 
+async def test_clients_that_never_pause_make_room_too() -> None:
+    async with open_site(LIMITS._replace(connections=1)) as site:
+        await site.send(head("GET /") * 500)
+        newcomer = await site.send(head("GET /new"))
+        assert (await read(newcomer, b">")).endswith(b"<h /new {}>")
+        assert site.answered < 500
+
+
 async def test_a_burst_of_connections_is_accepted_in_few_passes_of_the_event_loop() -> None:
     async with open_site(LIMITS._replace(connections=30)) as site:
         with ExitStack() as stack:
@@ -233,18 +242,19 @@ async def test_tiny_chunks_do_not_hold_up_the_event_loop() -> None:
         await read(echo, b"<%s>" % (b"x" * 50))
 
 
-async def most_answers_in_a_pass(site: Site, expected: int) -> int:
-    most = 0
-    while (before := site.answered) < expected:
+async def passes_until(is_done: Callable[[], object]) -> int:
+    """Count the passes of the event loop."""
+    passes = 0
+    while not is_done():
         await trio.lowlevel.checkpoint()
-        most = max(most, site.answered - before)
-    return most
+        passes += 1
+    return passes
 
 
 async def test_requests_that_come_at_once_do_not_hold_up_the_event_loop() -> None:
     async with open_site() as site:
         await site.send(head("GET /") * 50)
-        assert await most_answers_in_a_pass(site, 50) in {1, 2}
+        assert await passes_until(lambda: site.answered == 50) > 40
 
 
 async def test_responses_arrive_whole_at_a_client_that_reads_late() -> None:
@@ -285,10 +295,10 @@ async def test_many_tls_records_do_not_hold_up_the_event_loop(contexts) -> None:
         stream = trio.SSLStream(tcp, client, server_hostname="127.0.0.1")
         await stream.do_handshake()
         stream.transport_stream = records
-        for _ in range(50):
-            await stream.send_all(head("GET /"))
+        for byte in head("GET /" + "a" * 50):
+            await stream.send_all(bytes([byte]))
         await tcp.send_all(records.get_data_nowait())
-        assert await most_answers_in_a_pass(site, 50) in {1, 2}
+        assert await passes_until(lambda: site.answered) > 50
 
 
 async def test_a_client_that_renegotiates_is_dropped(contexts) -> None:

@@ -148,12 +148,14 @@ async def check_that_it_stays_dead(stream: Stream, fault: str) -> None:
     for _ in range(2):
         assert await outcome(send_until_it_fails(stream)) is SENT[fault]
         assert stream.send_now(b"too late") == 0
+        assert stream.receive_now() == b""
         # The system reports a reset once, to whichever call comes first, and then only the end.
         allowed = (b"", Broken) if fault in {"end", "reset"} else (RECEIVED[fault],)
         assert await outcome(stream.receive()) in allowed
     stream.close()
     stream.close()
     assert stream.send_now(b"too late") == 0
+    assert stream.receive_now() == b""
     assert await outcome(stream.send_all(b"too late")) is Closed
     assert await outcome(stream.receive()) is Closed
 
@@ -251,6 +253,20 @@ async def test_a_fault_after_data(kind: str, fault: str, files: Files) -> None:
         assert last == RECEIVED[fault]
         assert data.startswith(heard) if fault in {"close", "reset"} else heard == data
         await check_that_it_stays_dead(ends.ours, fault)
+
+
+@pytest.mark.parametrize("kind", KINDS[:3])
+async def test_what_has_arrived_is_received_without_waiting(kind: str, files: Files) -> None:
+    async with pair(kind, files) as (ours, theirs, _):
+        assert ours.receive_now() == b""
+        for part in b"one ", b"two":
+            await theirs.send_all(part)
+        data = b""
+        while data != b"one two":
+            await trio.lowlevel.checkpoint()
+            data += ours.receive_now()
+        await theirs.send_all(b"three")
+        assert await received(ours, 5) == b"three"
 
 
 @pytest.mark.parametrize("kind", KINDS[:3])

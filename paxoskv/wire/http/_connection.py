@@ -5,7 +5,8 @@ from __future__ import annotations
 import math
 import re
 import ssl
-from contextlib import ExitStack, suppress
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from email.utils import formatdate
 from functools import lru_cache
 from http import HTTPStatus
@@ -101,9 +102,10 @@ class Connection:
         with self._tcp, self.scope:
             if tls is not None and not await self._start_tls(tls):
                 return
-            idle_timeout = self._limits.timeout
-            while await self._serve_request(respond, idle_timeout):
-                idle_timeout = self._limits.idle_timeout
+            with self._waiting_for_client(self._limits.timeout):
+                data = await self._receive()
+            while data and await self._serve_request(respond, data):
+                data = await self._next_request()
 
     async def _start_tls(self, context: ssl.SSLContext) -> bool:
         """Return whether the client speaks TLS. One that does not is told so."""
@@ -117,16 +119,26 @@ class Connection:
             await self._linger()
         return False
 
-    async def _serve_request(self, respond: Handler, idle_timeout: float) -> bool:
-        """Return whether the connection can carry another request."""
-        data, _ = self._http.trailing_data
+    async def _next_request(self) -> bytes:
+        """Return the first data of another request; b"" if the client has closed."""
         self._is_idle = True
-        with self._waiting_for_client(idle_timeout):
-            if data:  # the client has sent this request early: let other connections run first
-                self._last = None  # only a new state machine forgets these data
-                await trio.lowlevel.checkpoint()
-            elif not (data := await self._receive()):
-                return False
+        # Other connections run first. On a busy server the request is then usually there, which
+        # saves the timer and the wait. Still, its place can be taken, or a flood would keep all.
+        self._waiting[self] = None
+        try:
+            await trio.lowlevel.checkpoint()
+        finally:
+            self._waiting.pop(self, None)
+        early, _ = self._http.trailing_data
+        if early:
+            self._last = None  # only a new state machine forgets these data
+        if data := early or self._stream.receive_now():
+            return data
+        with self._waiting_for_client(self._limits.idle_timeout):
+            return await self._receive()
+
+    async def _serve_request(self, respond: Handler, data: bytes) -> bool:
+        """Answer the request that begins with some data. Return whether another may follow."""
         self._is_idle, has_body = False, True
         with ExitStack() as until_sent:
             try:
@@ -142,8 +154,16 @@ class Connection:
             await self._linger()
         return self._keep_alive and not is_last
 
-    def _waiting_for_client(self, seconds: float) -> _Wait:
-        return _Wait(self, self._waiting, seconds)
+    @contextmanager
+    def _waiting_for_client(self, seconds: float) -> Iterator[None]:
+        """End the connection if a block takes longer, or if its place is needed meanwhile."""
+        self._waiting[self] = None
+        self.scope.deadline = trio.current_time() + seconds
+        try:
+            yield
+        finally:
+            self.scope.deadline = math.inf
+            self._waiting.pop(self, None)
 
     async def _receive(self) -> bytes:
         if self._has_tls:  # that stream returns at once while it has records, however tiny
@@ -261,22 +281,6 @@ class Connection:
             self._tcp.send_eof()
             while await self._tcp.receive():
                 pass
-
-
-class _Wait(NamedTuple):
-    """Ends a connection if a ``with`` block takes longer, or if its place is needed meanwhile."""
-
-    connection: Connection
-    waiting: dict[Connection, None]
-    seconds: float
-
-    def __enter__(self) -> None:
-        self.waiting[self.connection] = None
-        self.connection.scope.relative_deadline = self.seconds
-
-    def __exit__(self, *_: object) -> None:
-        self.connection.scope.deadline = math.inf
-        self.waiting.pop(self.connection, None)
 
 
 def _head_of(response: Response, *, is_last: bool) -> bytes:
