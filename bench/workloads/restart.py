@@ -27,7 +27,7 @@ from .growth import key, until_caught_up, write
 ORDERS: Final[dict[str, Callable[[int], str]]] = {"ascending": "{:08x}".format, "scattered": key}
 """The key with each number, for each order of filling."""
 
-IDLE_CORES: Final = 0.05
+IDLE_CORES: Final = 0.15
 IDLE_SECONDS: Final = 2.0
 """A cluster is idle once all members together use less than so many cores for so many seconds."""
 

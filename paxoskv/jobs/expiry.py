@@ -24,6 +24,10 @@ from ._retry import repeat, try_each
 
 logger: Final = logging.getLogger("paxoskv.acceptor.expiry")
 
+_SCAN_INTERVAL: Final = 1.0
+"""The longest wait, in seconds, before a scan that has become necessary. That is rare, and each
+check wakes an idle acceptor."""
+
 
 async def expire(host: Host, client: Client, rng: Random) -> None:
     """Delete expired values, until cancelled.
@@ -34,11 +38,11 @@ async def expire(host: Host, client: Client, rng: Random) -> None:
         rng: draws the jitter and the order of keys, so that the acceptors seldom duel.
     """
     async with trio.open_nursery() as nursery:
-        for step, what in (
-            (partial(_scan, host), "find the values that expire"),
-            (partial(_delete_expired, host, client, rng), "delete expired values"),
+        for step, interval, what in (
+            (partial(_scan, host), _SCAN_INTERVAL, "find the values that expire"),
+            (partial(_delete_expired, host, client, rng), EXPIRY_INTERVAL, "delete expired values"),
         ):
-            nursery.start_soon(repeat, step, EXPIRY_INTERVAL, what, logger, rng)
+            nursery.start_soon(repeat, step, interval, what, logger, rng)
 
 
 async def _scan(host: Host) -> None:
