@@ -9,6 +9,7 @@ import math
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import closing
+from statistics import median
 from typing import Any, Final, NamedTuple
 
 import trio
@@ -82,6 +83,17 @@ def _now(acceptors: Sequence[Acceptor]) -> Sample:
     return Sample(trio.current_time(), _cpu(acceptors))
 
 
+async def _usual_cores(acceptors: Sequence[Acceptor], seconds: float) -> float:
+    """Return the median use of the CPU, which leaves out a late checkpoint after the last write."""
+    cores = []
+    for _ in range(5):
+        before = _now(acceptors)
+        await trio.sleep(seconds / 5)
+        after = _now(acceptors)
+        cores.append((after.cpu - before.cpu) / (after.time - before.time))
+    return median(cores)
+
+
 async def measure_fill(acceptors: Sequence[Acceptor], keys: int, order: str) -> dict[str, Any]:
     """Fill a cluster that has just started, and wait until it is idle.
 
@@ -128,9 +140,7 @@ async def measure_restart(acceptors: list[Acceptor], keys: int, seconds: float) 
         acceptors[-1] = await acceptors[-1].start_again()
         return trio.current_time() - began, _now(acceptors)
 
-    used = _cpu(acceptors)
-    await trio.sleep(seconds)
-    record = {"keys": keys, "seconds": seconds, "idle": (_cpu(acceptors) - used) / seconds}
+    record = {"keys": keys, "seconds": seconds, "idle": await _usual_cores(acceptors, seconds)}
 
     start, listening = await restart(range(0))
     idle = await until_idle(lambda: _cpu(acceptors))
