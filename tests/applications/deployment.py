@@ -8,11 +8,9 @@ import os
 import re
 import shlex
 import shutil
-import signal
-import subprocess
 import sys
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, closing, suppress
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, closing
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -22,6 +20,7 @@ import paxoskv
 from bench.harness.certificates import certify, make_ca
 from bench.harness.cluster import Acceptor, acceptor_processes, free_addresses
 from paxoskv.wire.certificates import client_context
+from tests.programs import running
 
 from . import work
 
@@ -63,28 +62,11 @@ class Deployment:
         *lines, _unfinished = (self.folder / work.EVENTS).read_text().split("\n")
         return [Event(*rest) for name, *rest in map(json.loads, lines) if name == kind]
 
-    @asynccontextmanager
-    async def running(self, module: str, *options: str) -> AsyncIterator[trio.Process]:
+    def running(self, module: str, *options: str) -> AbstractAsyncContextManager[trio.Process]:
         """Run the page's command for a module. At the end, kill all that is left of it."""
-        command = COMMANDS[module].removeprefix("python -m ")
-        with (self.folder / "log").open("ab") as log:
-            process = await trio.lowlevel.open_process(
-                [sys.executable, "-m", *shlex.split(command), *options],
-                cwd=self.folder,
-                env=self.env,
-                stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=log,
-                start_new_session=True,
-            )
-        try:
-            yield process
-        finally:
-            with suppress(ProcessLookupError):
-                os.killpg(process.pid, signal.SIGKILL)
-            with trio.CancelScope(shield=True):
-                await process.wait()
-            print(self.log)
+        words = shlex.split(COMMANDS[module].removeprefix("python -m "))
+        command = [sys.executable, "-m", *words, *options]
+        return running(command, self.folder / "log", cwd=self.folder, env=self.env)
 
     async def request(self, method: str, path: str) -> tuple[int, Any]:
         """Return the status and the JSON of a response. The status is 0 if there was none."""

@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 import os
-import signal
 import subprocess
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from shutil import which
-from typing import Any
 
 import pytest
 import trio
@@ -19,6 +17,7 @@ from bench.gateway.client import Endpoint
 from bench.gateway.servers import Server, add_token, gateway_processes
 from bench.harness.certificates import certify, make_ca
 from bench.harness.cluster import Acceptor, acceptor_processes
+from tests.programs import running
 
 PREFIX = "app/"
 """What the token of a deployment may write."""
@@ -100,28 +99,6 @@ class Deployment:
             return await file.exists() and text in await file.read_text()
 
         await until(look, f"{name} contains {text!r}")
-
-
-@asynccontextmanager
-async def running(command: Sequence[str], log: Path, **options: Any) -> AsyncIterator[trio.Process]:
-    """Run a program for the block. At the end, kill its process group and print its output."""
-    with log.open("ab") as file:
-        process = await trio.lowlevel.open_process(
-            command,
-            stdin=subprocess.DEVNULL,
-            stdout=file,
-            stderr=file,
-            start_new_session=True,
-            **options,
-        )
-    try:
-        yield process
-    finally:
-        with suppress(ProcessLookupError):
-            os.killpg(process.pid, signal.SIGKILL)
-        with trio.CancelScope(shield=True):
-            await process.wait()
-        print(log.read_text())
 
 
 @asynccontextmanager

@@ -24,8 +24,9 @@ import trio
 
 from bench.gateway.servers import add_token
 from bench.harness.cluster import Address, free_addresses
+from tests.programs import running
 
-from .deployment import PATIENCE, Deployment, needs, running, until
+from .deployment import PATIENCE, Deployment, needs, until
 
 pytest.importorskip("patroni", reason="not installed: patroni")
 psutil, psycopg2, yaml = map(pytest.importorskip, ["psutil", "psycopg2", "yaml"])
