@@ -32,11 +32,6 @@ def is_reserved(key: str) -> bool:
     return key.startswith(RESERVED)
 
 
-def is_token(key: str) -> bool:
-    """Return whether a key holds the rights of a token."""
-    return key.startswith(TOKENS)
-
-
 def session_key(session: str) -> str:
     """Return the key of the session with an id. Other sessions have it before and afterwards."""
     return f"{SESSIONS}{session[-8:]}/{session[:4]}"

@@ -67,7 +67,7 @@ async def test_no_request_reaches_the_keys_of_the_gateway() -> None:
     async with open_site(anonymous=False) as site:
         http = await site.token("root", "")
         [token] = await list_tokens(site.kv)
-        assert stored.is_token(token.key)
+        assert token.key.startswith(stored.TOKENS)
         lines = f"GET kv/{token.key}", "PUT kv/%2Egateway/x", "DELETE kv/.gateway/?recurse"
         assert await statuses(http, *lines) == {403}
         assert await statuses(http, "GET kv/.gate?keys", "GET kv/.gateway/?recurse") == {404}
