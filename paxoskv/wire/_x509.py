@@ -1,0 +1,67 @@
+"""Reads the name and the dates of a certificate (RFC 5280, section 4.1).
+
+:mod:`ssl` decodes only CAs and verified peers, so it cannot tell when a gateway's own certificate
+expires, and ``cryptography`` is optional. This serves warnings and metrics, never authentication.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from datetime import datetime
+from typing import Final, NamedTuple
+
+_VERSION_TAG: Final = 0xA0
+_UTC_TIME_TAG: Final = 0x17
+_COMMON_NAME: Final = b"\x55\x04\x03"  # the object identifier 2.5.4.3
+
+
+class Validity(NamedTuple):
+    """The validity period of a certificate.
+
+    Attributes:
+        name: the common name of its subject; "" if it has none.
+        start, end: Unix times.
+    """
+
+    name: str
+    start: float
+    end: float
+
+
+def read_validity(der: bytes) -> Validity:
+    """Return the validity of a certificate.
+
+    Raises:
+        ValueError: the certificate is malformed.
+    """
+    (_, certificate), *_ = _elements(der)
+    (_, signed), *_ = _elements(certificate)
+    fields = [value for tag, value in _elements(signed) if tag != _VERSION_TAG]
+    _serial, _algorithm, _issuer, period, subject, *_ = fields
+    start, end = (_unix_time(*each) for each in _elements(period))
+    name = ""
+    for _, attributes in _elements(subject):
+        for _, attribute in _elements(attributes):
+            (_, kind), (_, value) = _elements(attribute)
+            if kind == _COMMON_NAME:
+                name = value.decode(errors="replace")
+    return Validity(name, start, end)
+
+
+def _elements(der: bytes) -> Iterator[tuple[int, bytes]]:
+    """Yield the tag and the contents of each of a series of DER elements."""
+    while der:
+        tag, size = der[:2]
+        start = 2
+        if size & 0x80:  # the low bits say how many bytes hold the size
+            start += size & 0x7F
+            size = int.from_bytes(der[2:start])
+        yield tag, der[start : start + size]
+        der = der[start + size :]
+
+
+def _unix_time(tag: int, value: bytes) -> float:
+    text = value.decode()
+    if tag == _UTC_TIME_TAG:  # two digits stand for the years 1950 to 2049
+        text = ("19" if text >= "50" else "20") + text
+    return datetime.strptime(text, "%Y%m%d%H%M%S%z").timestamp()
