@@ -1,0 +1,32 @@
+"""What happens if an object that cannot leave its process is copied or pickled."""
+
+from __future__ import annotations
+
+from typing import ClassVar, NoReturn, Self
+
+
+class Unpicklable:
+    """Refuses ``pickle`` and ``copy.deepcopy`` with advice. ``copy.copy`` returns the object.
+
+    Without this, the error would name some lock or socket deep inside the client.
+    """
+
+    _advice: ClassVar[str]  # the message of the TypeError
+
+    def __reduce__(self) -> NoReturn:
+        raise TypeError(self._advice)
+
+    def __copy__(self) -> Self:
+        return self
+
+
+class UncopyableIterator(Unpicklable):
+    """Refuses ``copy.copy`` too, as generators do: a copy would take entries from the original."""
+
+    _advice = (
+        "a paxoskv scan or watch cannot be copied or pickled: call it again where you need it, "
+        "with `after` to continue"
+    )
+
+    def __copy__(self) -> NoReturn:
+        raise TypeError(self._advice)
