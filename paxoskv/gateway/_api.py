@@ -8,19 +8,21 @@ from typing import Final
 from ..kv import KV
 from ..wire.http import HttpError, Request, Response
 from . import _kv_endpoints, _session_endpoints
-from ._formats import NODE, Call, as_json, to_number, to_seconds, with_index
+from ._formats import Call, to_number, to_seconds, with_index
 from ._keys import Keys
 from ._kv_endpoints import KeyView, Store
 from ._listings import Listings
+from ._node_endpoints import ServicesView, fixed_answers
 from ._queries import Queries, View
 from ._refusals import bad_request, denied, failed, unsupported
 from ._session_endpoints import InfoView, ListView
 from ._sessions import Sessions
 from ._shares import Shares
 from .limits import DEFAULT_WAIT, MAX_BODY_BYTES, MAX_WAIT
-from .tokens import ANONYMOUS, Token, TokenCache
+from .tokens import ANONYMOUS, NO_RIGHTS, Token, TokenCache
 
 _KV: Final = "/v1/kv/"
+_SERVICES: Final = "/v1/catalog/services"
 
 _UNSUPPORTED_PARAMETERS: Final = "ns", "partition", "peer", "filter"
 _UNSUPPORTED_HEADERS: Final = "x-consul-namespace", "x-consul-partition"
@@ -56,6 +58,7 @@ class Api:
         self._queries = queries
         self._shares = shares
         self._datacenter = datacenter
+        self._fixed_answers = fixed_answers(datacenter)
 
     async def respond(self, request: Request) -> Response:
         """Answer a request.
@@ -86,6 +89,8 @@ class Api:
         bearer = credentials.strip() if scheme.lower() == "bearer" else ""
         secret = request.query.get("token") or request.headers.get("x-consul-token") or bearer
         if not secret:
+            if (request.method, request.path) == ("GET", _SERVICES) and not may_block(request):
+                return NO_RIGHTS  # Spring's health check sends no token
             raise denied("send a token in X-Consul-Token; `paxoskv token add` makes one")
         token = await self._tokens.find(secret)
         if token is None:
@@ -136,9 +141,12 @@ class Api:
             case "", "v1", "session", "list":
                 _require(method, "GET")
                 return await self._query(call, ListView(store.sessions, call.token.name))
-            case "", "v1", "agent", "self":  # `consul lock` and `consul watch` ask for the node
+            case "", "v1", "catalog", "services":
                 _require(method, "GET")
-                return as_json({"Config": {"Datacenter": self._datacenter, "NodeName": NODE}})
+                return await self._query(call, ServicesView())
+        if path in self._fixed_answers:
+            _require(method, "GET")
+            return self._fixed_answers[path]
         raise unsupported("paxoskv serves only the keys and sessions of Consul's API")
 
     async def _query(self, call: Call, view: View) -> Response:

@@ -39,7 +39,9 @@ async def test_kv(deployment: Deployment) -> None:
     assert len(json.loads(exported)) == 2
 
     assert "403" in await kv("put", "other/a", "one", code=1)
-    assert "501" in await deployment.run("consul", "catalog", "services", code=1)
+    assert "501" in await deployment.run("consul", "catalog", "nodes", code=1)
+    assert await deployment.run("consul", "catalog", "datacenters") == "dc1\n"
+    assert "No services" in await deployment.run("consul", "catalog", "services")
 
 
 @pytest.mark.parametrize("what", ["-type=key -key=app/a", "-type=keyprefix -prefix=app/"])
