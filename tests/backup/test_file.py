@@ -10,6 +10,8 @@ import cbor2
 import pytest
 
 from paxoskv.backup.file import BackupError, Guarantee, Summary, writing
+from paxoskv.backup.restore import new_token_base
+from paxoskv.backup.token_base import is_restored, token_base_at
 from paxoskv.limits import MAX_ENCODED_VALUE_BYTES, MAX_VERSION
 
 from .files import CLUSTER, make, read
@@ -118,12 +120,27 @@ def test_a_file_that_is_no_backup_is_not_replaced(tmp_path):
 def test_the_backup_of_a_cluster_gives_way_only_to_one_that_was_restored_since(tmp_path):
     path, other = tmp_path / "backup", b"o" * 16
     path.write_bytes(earlier := by_the_specification(["header", CLUSTER, 0, 100]))
-    for token_base in (0, 99):  # made by `init`; restored before that backup
+    # Made by `init`; restored before that backup; bootstrapped without a backup.
+    for token_base in (0, 99, new_token_base(None)):
         with pytest.raises(BackupError, match=f"backup of cluster {CLUSTER.hex()}"):
             write_empty_backup(path, other, token_base)
         assert ([*tmp_path.iterdir()], path.read_bytes()) == ([path], earlier)
     write_empty_backup(path, other, 101)
     assert read(path.read_bytes()).latest == {}
+
+
+def test_a_restored_cluster_without_keys_does_not_replace_a_backup_with_keys(tmp_path):
+    (path := tmp_path / "backup").write_bytes(earlier := make([("foo", 0, b"x")]))
+    with pytest.raises(BackupError, match="is unchanged"):
+        write_empty_backup(path, b"o" * 16, token_base_at(2**60, restored=True))
+    assert path.read_bytes() == earlier
+
+
+def test_a_token_base_tells_a_restore_from_an_empty_cluster_at_any_time():
+    for time in range(2**50, 2**50 + 3000):
+        restored, empty = (token_base_at(time, restored=each) for each in (True, False))
+        assert (is_restored(restored), is_restored(empty)) == (True, False)
+        assert max(2**50, time - 1024) <= empty <= time <= restored <= time + 1
 
 
 def test_the_file_is_private_and_a_link_to_it_stays(tmp_path):
