@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import signal
 from typing import Final
 
 import click
@@ -41,6 +42,7 @@ def playground(port: int | None, no_browser: bool) -> None:
 async def _run(port: int | None, open_browser: bool) -> None:
     from ..playground.server import playground_server  # every other command starts without it
 
+    has_nohup = signal.getsignal(signal.SIGHUP) is signal.SIG_IGN
     listeners = await _listen(port)
     with closed_at_the_end(listeners), receive_signals() as signals:
         async with trio.open_nursery() as nursery:
@@ -50,7 +52,9 @@ async def _run(port: int | None, open_browser: bool) -> None:
             click.echo(url)
             if open_browser:
                 nursery.start_soon(_open, url)
-            await anext(signals)
+            async for number in signals:
+                if not (has_nohup and number == signal.SIGHUP):
+                    break
             nursery.cancel_scope.cancel()
 
 

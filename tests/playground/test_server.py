@@ -144,6 +144,23 @@ def test_the_command_serves_without_rocksdict(options: list[str], tmp_path: Path
 
 
 @pytest.mark.processes
+@pytest.mark.parametrize("wrapper", [["nohup"], []])
+def test_a_hangup_ends_the_command_except_under_nohup(wrapper: list[str]) -> None:
+    words = [*wrapper, sys.executable, "-m", "paxoskv", "playground", "--no-browser", "--port", "0"]
+    with subprocess.Popen(words, stdout=subprocess.PIPE, text=True) as process:
+        try:
+            port = int(process.stdout.readline().rpartition(":")[2].strip("/\n"))
+            process.send_signal(signal.SIGHUP)
+            if wrapper:
+                for _ in range(3):  # the first may overtake the signal
+                    assert "Paxos playground" in request(port, "/")[1]
+                process.terminate()
+            assert process.wait(60) == 0
+        finally:
+            process.kill()
+
+
+@pytest.mark.processes
 def test_no_other_command_or_client_loads_the_broken_rules() -> None:
     modules = "paxoskv.cli, paxoskv.sync, paxoskv.aio"
     program = f"import sys, {modules}; assert 'paxoskv.playground' not in sys.modules"
