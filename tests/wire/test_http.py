@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import logging
 import socket
 import ssl
@@ -20,7 +21,14 @@ from bench.harness.certificates import certify, make_ca
 from paxoskv._base.identity import Address
 from paxoskv.server.listening import closed_at_the_end, listen
 from paxoskv.wire.certificates import https_context
-from paxoskv.wire.http import HttpServer, Limits, Request, Response, is_loopback_name
+from paxoskv.wire.http import (
+    MAX_HEAD_BYTES,
+    HttpServer,
+    Limits,
+    Request,
+    Response,
+    is_loopback_name,
+)
 
 LIMITS = Limits(connections=2, body_bytes=10, timeout=1000, idle_timeout=1000)
 LARGE = bytes(range(256)) * 40_000 + b"the end"
@@ -39,6 +47,8 @@ class Site:
             return Response(HTTPStatus.OK, LARGE[-int(request.query.get("bytes", 0)) :])
         if request.path == "/echo":
             return Response(HTTPStatus.OK, b"<%s>" % await request.body())
+        if request.path == "/forge":
+            return Response(HTTPStatus.OK, headers=[("A", "a\r\nB: b")])
         if request.path == "/block":
             self.blocked.set()
             await self.go_on.wait()
@@ -132,6 +142,54 @@ async def test_a_request_with_the_headers_of_the_last_is_still_one_of_its_own() 
         assert site.answered == 18
 
 
+@pytest.mark.parametrize(
+    ("refused", "status"),
+    [
+        (head("PUT /echo", "Cookie: " + "x" * MAX_HEAD_BYTES, "Content-Length: 30"), 431),
+        (head("PUT /echo", "Content-Length: x"), 400),
+        (b"\0", 400),
+    ],
+    ids=["long head", "bad length", "stray byte"],
+)
+async def test_nothing_is_carried_out_after_a_refused_head(refused: bytes, status: int) -> None:
+    async with open_site() as site:
+        stream = await site.send(head("GET /"))
+        await read(stream, b">")
+        await stream.send_all(refused)
+        response = await read(stream, b"\n")
+        await stream.send_all(head("DELETE /other"))
+        assert response.startswith(b"HTTP/1.1 %d " % status)
+        assert await read(stream) == b""
+        assert site.answered == 1
+
+
+async def test_an_empty_line_after_a_request_begins_no_other() -> None:
+    async with open_site() as site:
+        closing, staying = [await site.send(head("GET /") + b"\r\n") for _ in range(2)]
+        await closing.send_eof()
+        assert (await read(closing)).count(b"HTTP/1.1 ") == 1
+        await read(staying, b">")
+        site.server.stop()
+        assert await read(staying) == b""
+
+
+async def test_an_offer_to_upgrade_is_ignored() -> None:
+    offers = [
+        head("GET /", f"Connection: {options}", "Upgrade: h2c")
+        for options in ("Upgrade", "Upgrade, close", "Upgrade")
+    ]
+    async with open_site() as site:
+        responses = (await read(await site.send(b"".join(offers)))).split(b"HTTP/1.1 200 OK")[1:]
+    assert [b"Connection: close" in each for each in responses] == [False, True]
+
+
+async def test_a_bug_ends_only_its_connection(caplog: pytest.LogCaptureFixture) -> None:
+    async with open_site() as site:
+        assert await read(await site.send(head("GET /forge"))) == b""
+        assert b" 200 " in await read(await site.send(head("GET /")), b">")
+    assert "a line break" in caplog.text
+
+
 async def test_a_get_that_came_while_the_last_one_waited_is_answered_once() -> None:
     async with open_site() as site:
         stream = await site.send(head("GET /poll"))
@@ -149,6 +207,7 @@ async def test_a_get_that_came_while_the_last_one_waited_is_answered_once() -> N
         ("/a/../%252F%C3%A9?x=1&x=2&y", "<h /a/../%2Fé {'y': '', 'x': '1'}>"),
         ("HTTP://other:1?x", "<other:1 / {'x': ''}>"),
         ("//a//b", "<h //a//b {}>"),
+        ("/é%C3%A9%zz?ü=€", "<h /éé%zz {'ü': '€'}>"),
         ("/%ff", "the URL is not UTF-8\n"),
     ],
 )
@@ -197,7 +256,7 @@ async def test_a_slow_client_is_dropped(data: bytes, start: bytes) -> None:
         assert (await read(await site.send(data)))[:12] == start
 
 
-async def test_only_a_connection_that_waits_for_its_client_makes_room() -> None:
+async def test_only_a_connection_that_waits_for_its_client_makes_room(caplog) -> None:
     async with open_site() as site:
         busy = await site.send(head("GET /block"))
         await site.blocked.wait()
@@ -210,6 +269,19 @@ async def test_only_a_connection_that_waits_for_its_client_makes_room() -> None:
         assert await read(await site.send(b"")) == b""  # both are busy now
         site.go_on.set()
         assert b" 200 " in await read(busy, b">")
+    assert caplog.records[0].levelno == logging.WARNING
+    assert "all 2 HTTP connections are in use" in caplog.messages[0]
+
+
+async def test_failures_to_accept_are_logged_but_not_each(caplog, autojump_clock) -> None:
+    class Exhausted:
+        async def accept(self) -> None:
+            raise OSError(errno.EMFILE, "Too many open files")
+
+    with trio.move_on_after(1.5):
+        await Site(LIMITS._replace(accept_interval=0.01), None).server.serve([Exhausted()])
+    assert [each.levelno for each in caplog.records] == [logging.WARNING] * 2
+    assert "Too many open files" in caplog.text
 
 
 async def test_clients_that_never_pause_make_room_too() -> None:
@@ -286,6 +358,21 @@ async def test_https_carries_more_than_the_socket_holds_and_survives_a_plain_cli
         assert (await read(stream, b"the end")).partition(b"\r\n\r\n")[2] == LARGE
         await stream.send_all(head("GET /next"))
         assert (await read(stream, b">")).endswith(b"<h /next {}>")
+
+
+@pytest.mark.parametrize("why", ["asked", "refused", "idle", "stopped"])
+async def test_https_ends_with_close_notify(contexts, why: str) -> None:
+    """Without it, reading to the end raises an error."""
+    server, client = contexts
+    headers = {"asked": ["Connection: close"], "refused": ["no colon"]}.get(why, [])
+    limits = LIMITS._replace(idle_timeout=0.01) if why == "idle" else LIMITS
+    async with open_site(limits, server) as site:
+        stream = trio.SSLStream(await site.send(b""), client, server_hostname="127.0.0.1")
+        await stream.send_all(head("GET /large", *headers))
+        if why == "stopped":
+            await read(stream, b"the end")
+            site.server.stop()
+        await read(stream)
 
 
 async def test_many_tls_records_do_not_hold_up_the_event_loop(contexts) -> None:

@@ -1,4 +1,13 @@
-"""One client's connection: its TLS, its requests and responses, and their timeouts."""
+"""One client's connection: its TLS, its requests and responses, and their timeouts.
+
+A server that misjudges where a request ends takes part of a body for the next request, and carries
+it out. So h11 alone decides that. Each request gets a new h11 state machine, which parses all of
+it. Another request follows only if that machine has reached ``DONE``, and begins with the bytes
+that the machine has left over. Nothing else passes from one request to the next.
+
+Three things that h11 refuses are accepted, by rewriting a head before h11 sees it: empty lines
+before a request (RFC 9112, 2.2), a missing ``Host``, and raw UTF-8 in the URL.
+"""
 
 from __future__ import annotations
 
@@ -23,12 +32,11 @@ from ._messages import Handler, Head, HttpError, Request, Response
 MAX_HEAD_BYTES: Final = 16 * 1024
 """The longest request line with its headers."""
 
-_LINGER: Final = 1.0  # seconds; closing with unread input would reset, and destroy the response
+_LINGER: Final = 1.0  # seconds that a client has to close after the last response
 _SEND_BYTES: Final = 64 * 1024  # at a time, so that a body for many clients is not copied for each
-_KEPT_BYTES: Final = 1024  # the longest headers that an idle connection keeps
 
-_END_OF_HEAD: Final = re.compile(rb"\n\r?\n")
-_USUAL_REQUEST_LINE: Final = re.compile(rb"([A-Z]+) (/[!-~]*) HTTP/1\.1\r\n")
+_END_OF_HEAD: Final = re.compile(rb"(?<=\n)\r?\n")
+_NOT_ASCII: Final = re.compile(rb"[\x80-\xff]")
 
 
 class Limits(NamedTuple):
@@ -51,26 +59,13 @@ class Limits(NamedTuple):
     accept_interval: float = 0.0
 
 
-class _Parsed(NamedTuple):
-    """A head, and what a request must repeat to have the same one."""
-
-    method: bytes
-    fields: bytes
-    length: int
-    head: Head
-
-
 class Connection:
-    """One client's connection. Each request is parsed by an h11 state machine of its own.
-
-    That takes a fifth of the time of a request, and clients often repeat their headers. So if a
-    request arrives whole, with the very method and headers of the one before, it is not parsed: it
-    has that one's head with another URL, and the state machine remains finished.
+    """One client's connection.
 
     Args:
         tcp: the accepted stream, which this takes over.
         limits: what the client is granted.
-        waiting: the server's connections that wait for their clients; this one enters itself.
+        waiting: the server's connections that wait for their clients; this one adds itself.
 
     Attributes:
         peer: the client's IP address.
@@ -86,10 +81,9 @@ class Connection:
         self._has_tls = False
         self._limits = limits
         self._waiting = waiting
-        self._http = h11.Connection(h11.SERVER)
-        self._keep_alive = limits.idle_timeout > 0
-        self._is_idle = True
-        self._last: _Parsed | None = None
+        self._http = h11.Connection(h11.SERVER)  # of the current request
+        self._keep_alive = limits.idle_timeout > 0  # whether the server wants another request
+        self._is_idle = True  # no request has begun, so a stop need not wait
 
     def stop(self) -> None:
         """Take no further request."""
@@ -99,13 +93,12 @@ class Connection:
 
     async def serve(self, respond: Handler, tls: ssl.SSLContext | None) -> None:
         """Answer requests until the connection ends, and close it."""
-        with self._tcp, self.scope:
-            if tls is not None and not await self._start_tls(tls):
-                return
-            with self._waiting_for_client(self._limits.timeout):
-                data = await self._receive()
-            while data and await self._serve_request(respond, data):
-                data = await self._next_request()
+        with self._tcp:
+            with self.scope:
+                if tls is None or await self._start_tls(tls):
+                    await self._serve_requests(respond)
+            if self._has_tls:  # also after a timeout or a stop (RFC 9112, 9.8)
+                self._stream.send_eof()
 
     async def _start_tls(self, context: ssl.SSLContext) -> bool:
         """Return whether the client speaks TLS. One that does not is told so."""
@@ -114,45 +107,63 @@ class Connection:
                 self._stream, self._has_tls = await serve_tls(context, self._tcp, first), True
                 return True
         if first:
-            advice = Response(HTTPStatus.BAD_REQUEST, b"this port speaks HTTPS\n")
-            await self._send(advice, has_body=True, is_last=True)
-            await self._linger()
+            await self._refuse(HttpError(HTTPStatus.BAD_REQUEST, "this port speaks HTTPS\n"))
         return False
 
-    async def _next_request(self) -> bytes:
-        """Return the first data of another request; b"" if the client has closed."""
+    async def _serve_requests(self, respond: Handler) -> None:
+        timeout = self._limits.timeout
+        while data := await self._begin_request(timeout):
+            try:
+                head = await self._receive_head(data)
+            except HttpError as error:  # nobody knows where this request ends
+                await self._refuse(error)
+                return
+            if not await self._answer(respond, head):
+                await self._linger()
+                return
+            timeout = self._limits.idle_timeout
+
+    async def _begin_request(self, timeout: float) -> bytes:
+        """Make a new state machine, and return the first bytes for it; b"" if the client closed.
+
+        Other connections run first. On a busy server, the request has then usually arrived, and
+        ``receive_now`` saves a timer and a wait. Without it, a GET costs a gateway about 1.2 times
+        the CPU time.
+        """
         self._is_idle = True
-        # Other connections run first. On a busy server the request is then usually there, which
-        # saves the timer and the wait. Still, its place can be taken, or a flood would keep all.
-        self._waiting[self] = None
+        data, _ = self._http.trailing_data
+        self._http = h11.Connection(h11.SERVER)
+        self._waiting[self] = None  # or clients that never pause could keep all connections
         try:
             await trio.lowlevel.checkpoint()
         finally:
             self._waiting.pop(self, None)
-        early, _ = self._http.trailing_data
-        if early:
-            self._last = None  # only a new state machine forgets these data
-        if data := early or self._stream.receive_now():
-            return data
-        with self._waiting_for_client(self._limits.idle_timeout):
-            return await self._receive()
+        if not (data := (data or self._stream.receive_now()).lstrip(b"\r\n")):
+            with self._waiting_for_client(timeout):
+                while not data and (more := await self._receive()):
+                    data = more.lstrip(b"\r\n")
+        self._is_idle = False
+        return data
 
-    async def _serve_request(self, respond: Handler, data: bytes) -> bool:
-        """Answer the request that begins with some data. Return whether another may follow."""
-        self._is_idle, has_body = False, True
+    async def _answer(self, respond: Handler, head: Head) -> bool:
+        """Have a request carried out, and send its response. Return whether another may follow."""
         with ExitStack() as until_sent:
             try:
-                head = await self._receive_head(data)
-                has_body = head.method != "HEAD"
                 response = await respond(Request(head, self, until_sent))
             except HttpError as error:
                 response = error.response
-            is_complete = self._http.their_state is h11.DONE or self._skip_body()
+            self._skip_body()
+            if self._http.their_state is h11.MIGHT_SWITCH_PROTOCOL:  # type: ignore[attr-defined]
+                # The client has offered an upgrade. h11 must learn that the response declines it.
+                self._http.send(h11.Response(status_code=response.status, headers=[]))
             is_last = not self._keep_alive or self._http.their_state is not h11.DONE
-            await self._send(response, has_body=has_body, is_last=is_last)
-        if not is_complete:
-            await self._linger()
+            await self._send(response, has_body=head.method != "HEAD", is_last=is_last)
         return self._keep_alive and not is_last
+
+    async def _refuse(self, error: HttpError) -> None:
+        """Answer something that is no request, and end the connection."""
+        await self._send(error.response, has_body=True, is_last=True)
+        await self._linger()
 
     @contextmanager
     def _waiting_for_client(self, seconds: float) -> Iterator[None]:
@@ -166,7 +177,7 @@ class Connection:
             self._waiting.pop(self, None)
 
     async def _receive(self) -> bytes:
-        if self._has_tls:  # that stream returns at once while it has records, however tiny
+        if self._has_tls:  # a TLS stream never yields while it has records, however tiny
             await trio.lowlevel.checkpoint()
         return await self._stream.receive()
 
@@ -174,42 +185,23 @@ class Connection:
         why = "this is not HTTP/1\n" if self._has_tls else "this port speaks plain HTTP/1\n"
         return HttpError(status, why)
 
-    async def _complete_head(self, data: bytes) -> tuple[bytes, re.Match[bytes]]:
-        """Receive the rest of a head that comes in pieces. Return the data, and the head's end."""
-        with self._waiting_for_client(self._limits.timeout):
-            while not (end := _END_OF_HEAD.search(data, 0, MAX_HEAD_BYTES)):
-                if data and not data[:1].isalpha():  # a TLS client would wait for an answer
-                    raise self._not_http()
-                if len(data) >= MAX_HEAD_BYTES:
-                    too_long = f"the URL and headers are longer than {MAX_HEAD_BYTES} bytes\n"
-                    raise HttpError(HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE, too_long)
-                if not (more := await self._receive()):
-                    raise self._not_http()
-                data = (data + more).lstrip(b"\r\n")
-        return data, end
-
     async def _receive_head(self, data: bytes) -> Head:
-        data = data.lstrip(b"\r\n")  # RFC 9112, 2.2
+        """Receive the rest of the head that ``data`` begins, and parse it."""
+        if data[0] <= ord(" "):  # such as a TLS client, which would wait for an answer
+            raise self._not_http()
         if not (end := _END_OF_HEAD.search(data, 0, MAX_HEAD_BYTES)):
-            data, end = await self._complete_head(data)
-        if not (line := _USUAL_REQUEST_LINE.match(data)):
-            return self._parse(data, end.start())
-        method, target = line.groups()
-        fields, rest = data[line.end() : end.end()], data[end.end() :]
-        if self._last and self._last[:3] == (method, fields, len(rest)):
-            return self._last.head._replace(target=target, body=rest)
-        head = self._parse(data, end.start())
-        length = head.length
-        if length is not None and length <= self._limits.body_bytes and len(fields) <= _KEPT_BYTES:
-            self._last = _Parsed(method, fields, length, head._replace(target=b""))
-        return head
+            with self._waiting_for_client(self._limits.timeout):
+                while not (end := _END_OF_HEAD.search(data, 0, MAX_HEAD_BYTES)):
+                    if len(data) >= MAX_HEAD_BYTES:
+                        too_long = f"the URL and headers are longer than {MAX_HEAD_BYTES} bytes\n"
+                        raise HttpError(HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE, too_long)
+                    if not (more := await self._receive()):
+                        raise self._not_http()
+                    data += more
+        self._http.receive_data(_made_strict(data[: end.start()]) + data[end.start() :])
+        return self._parse_head()
 
-    def _parse(self, data: bytes, head_bytes: int) -> Head:
-        """Begin a request in a new state machine."""
-        self._http, self._last = h11.Connection(h11.SERVER), None
-        if b"\nhost:" not in data[:head_bytes].lower():  # h11 refuses such hand-written probes
-            data = data.replace(b"\n", b"\nHost:\r\n", 1)
-        self._http.receive_data(data)
+    def _parse_head(self) -> Head:
         try:
             head = self._http.next_event()
         except h11.RemoteProtocolError as error:  # its text may quote a secret
@@ -217,8 +209,7 @@ class Connection:
         assert isinstance(head, h11.Request)
         headers = {name.decode(): value.decode("latin-1") for name, value in head.headers}
         is_chunked = "transfer-encoding" in headers
-        if is_chunked and "content-length" in headers:
-            self._keep_alive = False  # a proxy may disagree on where the next request begins
+        if is_chunked and "content-length" in headers:  # a proxy may disagree on where it ends
             raise HttpError(HTTPStatus.BAD_REQUEST, "the body has both a length and chunks\n")
         length = None if is_chunked else int(headers.get("content-length", 0))
         return Head(head.method.decode(), head.target, headers, length)
@@ -248,14 +239,13 @@ class Connection:
             raise HttpError(HTTPStatus.REQUEST_ENTITY_TOO_LARGE, too_large)
         return bytes(body)
 
-    def _skip_body(self) -> bool:
-        """Drop what has arrived of a body that nobody has read. Return whether that was all."""
+    def _skip_body(self) -> None:
+        """Drop what has arrived of a body that nobody has read, without waiting for the rest."""
         with suppress(h11.RemoteProtocolError):
             while self._http.their_state is h11.SEND_BODY:
                 event = self._http.next_event()
                 if event is h11.NEED_DATA or (isinstance(event, h11.Data) and event.chunk_end):
                     break  # skipping thousands of tiny chunks would hold up other clients
-        return self._http.their_state in {h11.DONE, h11.MUST_CLOSE}
 
     async def wait_closed(self) -> None:
         """See :meth:`.Request.wait_closed`."""
@@ -277,10 +267,27 @@ class Connection:
                     await self._stream.send_all(piece[sent:])
 
     async def _linger(self) -> None:
+        """Stop sending, and discard input until the client closes too (RFC 9112, 9.6).
+
+        Closing with unread input would reset the connection, which can destroy the last response.
+        """
         with self._waiting_for_client(_LINGER):
+            if self._has_tls:
+                self._stream.send_eof()
+                await self._stream.send_all(b"")
             self._tcp.send_eof()
             while await self._tcp.receive():
                 pass
+
+
+def _made_strict(lines: bytes) -> bytes:
+    """Escape raw bytes in the URL, and add a missing Host. The final empty line is not passed."""
+    if not lines.isascii():
+        line, newline, fields = lines.partition(b"\n")
+        method, space, rest = line.partition(b" ")
+        rest = _NOT_ASCII.sub(lambda byte: b"%%%02X" % ord(byte[0]), rest)
+        lines = method + space + rest + newline + fields
+    return lines if b"\nhost:" in lines.lower() else lines + b"Host:\r\n"
 
 
 def _head_of(response: Response, *, is_last: bool) -> bytes:

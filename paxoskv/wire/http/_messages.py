@@ -37,14 +37,12 @@ class Head(NamedTuple):
     Attributes:
         method, headers, length: as in :class:`Request`.
         target: the URL.
-        body: the body, if it has been read already.
     """
 
     method: str
     target: bytes
     headers: Mapping[str, str]
     length: int | None
-    body: bytes | None = None
 
 
 class _Client(Protocol):
@@ -75,7 +73,7 @@ class Request:
         self._connection = connection
         self.until_sent = until_sent
         self.peer = connection.peer
-        self.method, raw_target, self.headers, self.length, self._body = head
+        self.method, raw_target, self.headers, self.length = head
         try:
             target = raw_target.decode()
             absolute = _ABSOLUTE_FORM.match(target)
@@ -87,17 +85,18 @@ class Request:
         self.host = absolute[1] if absolute else self.headers["host"]
 
     async def body(self) -> bytes:
-        """Read the body, once. So a request that is refused before costs no memory.
+        """Read the body; call this at most once. Until then, the body costs no memory.
 
         Raises:
             HttpError: it is too large, malformed, cut off or late.
         """
-        if self._body is not None:
-            return self._body
         return await self._connection.receive_body(self.length or 0)
 
     async def wait_closed(self) -> None:
-        """Return when the client has closed the connection. Do not read the body meanwhile."""
+        """Return when the client has closed the connection. Do not read the body meanwhile.
+
+        A client that has closed only its sending side looks the same, and still gets the response.
+        """
         await self._connection.wait_closed()
 
 

@@ -12,6 +12,7 @@ from typing import Final, NoReturn
 
 import trio
 
+from ..._base.throttled_log import ThrottledLog
 from ...errors import ProtocolError
 from ._connection import Connection, Limits
 from ._messages import Handler, HttpError, Request, Response
@@ -29,7 +30,7 @@ class HttpServer:
     Args:
         handler: answers them.
         limits: what clients are granted.
-        logger: takes the errors.
+        logger: takes the errors, and warnings about connections that cannot be served.
         tls: the context for HTTPS; None: plain HTTP.
     """
 
@@ -43,6 +44,8 @@ class HttpServer:
         self._handler = handler
         self._limits = limits
         self._logger = logger
+        self._warnings = ThrottledLog(logger, logging.WARNING)
+        self._bugs = ThrottledLog(logger, logging.ERROR)
         self._tls = tls
         self._accepting = trio.CancelScope()
         self._open: set[Connection] = set()
@@ -54,7 +57,7 @@ class HttpServer:
         return len(self._open)
 
     async def serve(self, listeners: Sequence[trio.SocketListener]) -> None:
-        """Serve until cancelled or stopped. Unless it is stopped, the caller closes listeners."""
+        """Serve until cancelled or stopped. Only a stop closes the listeners."""
         async with trio.open_nursery() as connections:
             with self._accepting:
                 async with trio.open_nursery() as accepting:
@@ -75,7 +78,7 @@ class HttpServer:
             try:
                 nursery.start_soon(self._serve_connection, await listener.accept())
             except OSError as error:
-                self._logger.debug("cannot accept an HTTP connection: %s", error)
+                self._warnings.log(f"cannot accept an HTTP connection, and will retry: {error}")
                 await trio.sleep(_ACCEPT_BACKOFF)
             if self._limits.accept_interval:
                 await trio.sleep(self._limits.accept_interval)
@@ -91,16 +94,25 @@ class HttpServer:
             self._open.add(connection)
             try:
                 await connection.serve(self._respond, self._tls)
+            except _LOST:
+                pass
+            except Exception as error:  # noqa: BLE001 - an acceptor must outlive its metrics
+                self._bugs.log("closed an HTTP connection after an unexpected error", error)
             finally:
                 self._open.discard(connection)
 
     def _make_room(self) -> bool:
-        while len(self._open) >= self._limits.connections and self._waiting:
+        """Return whether one more connection fits, if need be in place of a waiting one."""
+        most = self._limits.connections
+        if len(self._open) >= most:
+            closed = "the one that has waited longest" if self._waiting else "a new one"
+            self._warnings.log(f"all {most} HTTP connections are in use, so {closed} is closed")
+        while len(self._open) >= most and self._waiting:
             slowest = next(iter(self._waiting))
             del self._waiting[slowest]
             self._open.discard(slowest)
             slowest.scope.cancel()
-        return len(self._open) < self._limits.connections
+        return len(self._open) < most
 
     async def _respond(self, request: Request) -> Response:
         try:
