@@ -8,8 +8,8 @@ from typing import Final
 from ..kv import KV
 from ..wire.http import HttpError, Request, Response
 from . import _kv_endpoints, _session_endpoints
-from ._formats import Call, to_number, to_seconds, with_index
-from ._keys import Keys
+from ._formats import ApiCall, to_number, to_seconds, with_index
+from ._keys import KeyOperations
 from ._kv_endpoints import KeyView, Store
 from ._listings import Listings
 from ._node_endpoints import ServicesView, fixed_answers
@@ -52,7 +52,7 @@ class Api:
         datacenter: str,
     ) -> None:
         sessions = Sessions(kv, base)
-        keys = Keys(kv, sessions, base)
+        keys = KeyOperations(kv, sessions, base)
         self._store = Store(keys, Listings(kv, keys, sessions), sessions)
         self._tokens = None if anonymous else TokenCache(kv)
         self._queries = queries
@@ -78,7 +78,7 @@ class Api:
             size = MAX_BODY_BYTES if request.length is None else min(request.length, MAX_BODY_BYTES)
             until_sent.enter_context(share.buffering(request, size))
             body = await request.body()
-        response = await self._route(Call(request, token, share, body))
+        response = await self._route(ApiCall(request, token, share, body))
         until_sent.enter_context(share.buffering(response.body, len(response.body)))
         return response
 
@@ -108,7 +108,7 @@ class Api:
             if request.headers.get(name):
                 raise bad_request(f"paxoskv does not support the header {name}")
 
-    async def _route(self, call: Call) -> Response:
+    async def _route(self, call: ApiCall) -> Response:
         method, path, store = call.request.method, call.request.path, self._store
         if path.startswith(_KV):
             key = path.removeprefix(_KV)
@@ -149,7 +149,7 @@ class Api:
             return self._fixed_answers[path]
         raise unsupported("paxoskv serves only the keys and sessions of Consul's API")
 
-    async def _query(self, call: Call, view: View) -> Response:
+    async def _query(self, call: ApiCall, view: View) -> Response:
         request = call.request
         known = to_number(request.query["index"], "index") if may_block(request) else 0
         wait = to_seconds(request.query.get("wait") or "0", "wait time") or DEFAULT_WAIT

@@ -12,7 +12,7 @@ from typing import Any, Final
 import trio
 
 from ..wire.http import HttpError, Response
-from ._formats import NODE, Call, as_json, to_fields, to_seconds
+from ._formats import NODE, ApiCall, as_json, to_fields, to_seconds
 from ._queries import Snapshot, digest_index
 from ._refusals import bad_request, denied, failed, unsupported
 from ._sessions import Session, Sessions
@@ -43,7 +43,7 @@ async def own_session(sessions: Sessions, token: Token, id_: str) -> Session | N
     return session
 
 
-async def create(sessions: Sessions, call: Call) -> Response:
+async def create(sessions: Sessions, call: ApiCall) -> Response:
     """Answer ``create``."""
     if not call.token.write:
         raise denied("a token that may write no key cannot have sessions")
@@ -53,7 +53,7 @@ async def create(sessions: Sessions, call: Call) -> Response:
         return as_json({"ID": await sessions.create(settings)})
 
 
-async def renew(sessions: Sessions, call: Call, id_: str) -> Response:
+async def renew(sessions: Sessions, call: ApiCall, id_: str) -> Response:
     """Answer ``renew``."""
     async with call.share.turn:
         session = await own_session(sessions, call.token, id_)
@@ -62,7 +62,7 @@ async def renew(sessions: Sessions, call: Call, id_: str) -> Response:
     return as_json([_show(session)])
 
 
-async def destroy(sessions: Sessions, call: Call, id_: str) -> Response:
+async def destroy(sessions: Sessions, call: ApiCall, id_: str) -> Response:
     """Answer ``destroy``."""
     async with call.share.turn:
         await own_session(sessions, call.token, id_)

@@ -60,7 +60,7 @@ class Room:
             del self._held[client]
 
 
-class Turns:
+class ConcurrencyLimit:
     """A semaphore that costs no pass of the event loop while it is free, and limits the wait."""
 
     def __init__(self, turns: int) -> None:
@@ -88,8 +88,8 @@ class Share:
     """
 
     def __init__(self, client: str, buffers: Room) -> None:
-        self.turn = Turns(MAX_TURNS)
-        self.bulk_turn = Turns(1)
+        self.turn = ConcurrencyLimit(MAX_TURNS)
+        self.bulk_turn = ConcurrencyLimit(1)
         self._client = client
         self._buffers = buffers
         self._users: Counter[int] = Counter()

@@ -38,11 +38,11 @@ def session_key(session: str) -> str:
 
 
 @dataclass(frozen=True, slots=True)
-class Item:
+class Content:
     """The value of a key, with what Consul keeps beside it.
 
     Attributes:
-        value: the bytes; None: HTTP clients see no such key. Such an item is stored, as a *hidden*
+        value: the bytes; None: HTTP clients see no such key. Such content is stored, as a *hidden*
             value, only to remember ``former``.
         flags: a number that is the client's to use, 0 … ``MAX_FLAGS``.
         locks: Consul's ``LockIndex``, which counts acquisitions.
@@ -66,10 +66,10 @@ class Item:
         return {_MARK: 1, "value": self.value, "flags": self.flags, "lock": lock}
 
 
-def to_item(val: Any) -> Item | None:
-    """Return the item in a stored value; None: the gateway does not write such values."""
+def to_content(val: Any) -> Content | None:
+    """Return the content in a stored value; None: the gateway does not write such values."""
     if type(val) is bytes:
-        return Item(val)
+        return Content(val)
     if type(val) is not dict or val.get(_MARK) != 1:
         return None
     match val:
@@ -78,7 +78,7 @@ def to_item(val: Any) -> Item | None:
             "flags": int(flags),
             "lock": [int(locks), str(session), bool(ephemeral), str(former)],
         } if 0 <= flags <= MAX_FLAGS and 0 <= locks <= MAX_FLAGS:
-            return Item(value, int(flags), int(locks), session, ephemeral, former)
+            return Content(value, int(flags), int(locks), session, ephemeral, former)
     return None
 
 
@@ -90,7 +90,7 @@ def with_flags(value: bytes, flags: int) -> Any:
     """
     if not 0 <= flags <= MAX_FLAGS:
         raise ValueError(f"flags are a number from 0 to {MAX_FLAGS}, not {flags}")
-    return Item(value, flags).to_value()
+    return Content(value, flags).to_value()
 
 
 def holder(val: Any) -> str | None:
@@ -98,14 +98,14 @@ def holder(val: Any) -> str | None:
 
     That session holds the key only while it lives.
     """
-    item = to_item(val)
-    return item.session if item and item.session else None
+    content = to_content(val)
+    return content.session if content and content.session else None
 
 
 def is_hidden(val: Any) -> bool:
     """Return whether a stored value only remembers the former holder of a deleted key."""
-    item = to_item(val)
-    return item is not None and item.value is None
+    content = to_content(val)
+    return content is not None and content.value is None
 
 
 def without_holder(val: Any) -> Any:
@@ -114,7 +114,10 @@ def without_holder(val: Any) -> Any:
     A value that the gateway has not written is returned as it is. A hidden value has nothing to
     keep, and gives None: test for that first, with :func:`is_hidden`.
     """
-    item = to_item(val)
-    if item is None:
+    content = to_content(val)
+    if content is None:
         return val
-    return None if item.value is None else with_flags(item.value, item.flags)
+    return None if content.value is None else with_flags(content.value, content.flags)
+
+
+Item, to_item = Content, to_content

@@ -13,21 +13,23 @@ from typing import Any, NamedTuple
 
 from paxoskv._start import main
 from paxoskv.gateway import _kv_endpoints, _writes
-from paxoskv.gateway._keys import Keys
+from paxoskv.gateway._keys import KeyOperations
 from paxoskv.gateway._kv_endpoints import Store
 from paxoskv.gateway._listings import Listings
 from paxoskv.gateway._sessions import Sessions
 
-_put, _create = Keys.put, Sessions.create
+_put, _create = KeyOperations.put, Sessions.create
 
 
-async def _compare_and_then_put(self: Keys, key: str, value: bytes, flags: int, cas: Any) -> Any:
+async def _compare_and_then_put(
+    self: KeyOperations, key: str, value: bytes, flags: int, cas: Any
+) -> Any:
     old = await self.read(key)
     is_current = cas in {None, self.index(old) if old.exists else 0}
     return await _put(self, key, value, flags, None) if is_current else None
 
 
-async def _swap_whatever_is_there(self: Keys, key: str, _seen: Any, new: Any) -> Any:
+async def _swap_whatever_is_there(self: KeyOperations, key: str, _seen: Any, new: Any) -> Any:
     return await self._write(key, lambda _: new)
 
 
@@ -59,8 +61,8 @@ class Break(NamedTuple):
 
 
 BREAKS = {
-    "cas is not atomic": Break(Keys, "put", _compare_and_then_put, "a lost cas"),
-    "acquire is not atomic": Break(Keys, "_swap", _swap_whatever_is_there, "two holders"),
+    "cas is not atomic": Break(KeyOperations, "put", _compare_and_then_put, "a lost cas"),
+    "acquire is not atomic": Break(KeyOperations, "_swap", _swap_whatever_is_there, "two holders"),
     "an unknown outcome is a failure": Break(_writes, "_has_taken_effect", _never, "was refused"),
     "a session lives for one TTL": Break(Sessions, "create", _create_with_half_the_life, "holders"),
     "there is no lock-delay": Break(Sessions, "is_delaying", _never, "two holders"),
