@@ -40,6 +40,7 @@ class _Settings(NamedTuple):
     anonymous: bool
     is_local: bool
     datacenter: str
+    high_indexes: bool
 
 
 @click.command()
@@ -78,6 +79,13 @@ class _Settings(NamedTuple):
     help="The only datacenter that clients may ask for.",
 )
 @click.option(
+    "--high-indexes",
+    is_flag=True,
+    help="Add 2^50 to the indexes of keys, on a cluster from `init`, for clients that compare them "
+    "with the index of a listing. Stop all gateways, start all with it, and never turn it off: "
+    "fencing tokens would go back.",
+)
+@click.option(
     "--metrics",
     type=LISTEN_ADDRESS,
     metavar="HOST:PORT",
@@ -91,6 +99,7 @@ def gateway(
     anonymous: bool,
     insecure: bool,
     datacenter: str,
+    high_indexes: bool,
     metrics: Address | None,
     client: ClientOptions,
 ) -> None:
@@ -127,7 +136,7 @@ def gateway(
     logging.basicConfig(format="%(asctime)s %(levelname)s %(message)s", level=logging.INFO)
     defer_full_collections()
     connections = raise_open_file_limit(MAX_CONNECTIONS)
-    settings = _Settings(listen_on, metrics, https, anonymous, is_local, datacenter)
+    settings = _Settings(listen_on, metrics, https, anonymous, is_local, datacenter, high_indexes)
     with unwrapped():
         trio.run(_run, client, settings, connections, contexts)
 
@@ -171,6 +180,7 @@ async def _run(
                 anonymous=settings.anonymous,
                 loopback_only=settings.anonymous and settings.is_local,
                 datacenter=settings.datacenter,
+                high_indexes=settings.high_indexes,
                 connections=connections,
                 tls=settings.https,
             )

@@ -1,14 +1,16 @@
-"""Takes a request from its token, through its client's share, to its endpoint."""
+"""Authenticates a request, counts it against its client's limits, and calls its endpoint."""
 
 from __future__ import annotations
 
+import logging
+from functools import partial
 from http import HTTPStatus
 from typing import Final
 
 from ..kv import KV
 from ..wire.http import HttpError, Request, Response
 from . import _kv_endpoints, _session_endpoints
-from ._formats import ApiCall, to_number, to_seconds, with_index
+from ._formats import ApiCall, to_number, to_wait, with_index
 from ._keys import KeyOperations
 from ._kv_endpoints import KeyView, Store
 from ._listings import Listings
@@ -18,15 +20,23 @@ from ._refusals import bad_request, denied, failed, unsupported
 from ._session_endpoints import InfoView, ListView
 from ._sessions import Sessions
 from ._shares import Shares
-from .limits import DEFAULT_WAIT, MAX_BODY_BYTES, MAX_WAIT
+from .limits import MAX_BODY_BYTES
 from .tokens import ANONYMOUS, NO_RIGHTS, Token, TokenCache
+
+logger: Final = logging.getLogger("paxoskv.gateway")
 
 _KV: Final = "/v1/kv/"
 _SERVICES: Final = "/v1/catalog/services"
 
 _UNSUPPORTED_PARAMETERS: Final = "ns", "partition", "peer", "filter"
 _UNSUPPORTED_HEADERS: Final = "x-consul-namespace", "x-consul-partition"
-"""Ignoring one of these would answer another question than the client has asked."""
+"""Ignoring one of these would silently give the client other keys than it has asked for."""
+
+_LOW_INDEXES: Final = (
+    "a client watches a prefix. If it handles only the keys whose ModifyIndex is above the "
+    "listing's index, it misses every change. For such clients, stop all gateways and start all "
+    "with `paxoskv gateway --high-indexes`; see docs/gateway.md"
+)
 
 
 class Api:
@@ -39,6 +49,7 @@ class Api:
         shares: admits the requests.
         anonymous: whether every client has all rights.
         datacenter: the only one that requests may name.
+        high_indexes: see :mod:`._keys`.
     """
 
     def __init__(
@@ -50,15 +61,17 @@ class Api:
         *,
         anonymous: bool,
         datacenter: str,
+        high_indexes: bool = False,
     ) -> None:
         sessions = Sessions(kv, base)
-        keys = KeyOperations(kv, sessions, base)
+        keys = KeyOperations(kv, sessions, base, high_indexes=high_indexes)
         self._store = Store(keys, Listings(kv, keys, sessions), sessions)
         self._tokens = None if anonymous else TokenCache(kv)
         self._queries = queries
         self._shares = shares
         self._datacenter = datacenter
         self._fixed_answers = fixed_answers(datacenter)
+        self._should_warn = not base and not high_indexes  # until the first blocking listing
 
     async def respond(self, request: Request) -> Response:
         """Answer a request.
@@ -76,9 +89,14 @@ class Api:
         share, body = self._shares.of(client), b""
         if request.method == "PUT":
             size = MAX_BODY_BYTES if request.length is None else min(request.length, MAX_BODY_BYTES)
+            if request.path.startswith(_KV) and size == request.length:
+                _kv_endpoints.check_value_size(size)  # before the client is told to send it
             until_sent.enter_context(share.buffering(request, size))
             body = await request.body()
-        response = await self._route(ApiCall(request, token, share, body))
+        check_token = partial(self._authenticate, request)
+        response = await self._route(ApiCall(request, token, share, body, check_token))
+        if request.method == "GET":
+            await check_token()  # it may have been revoked while the request waited
         until_sent.enter_context(share.buffering(response.body, len(response.body)))
         return response
 
@@ -114,7 +132,9 @@ class Api:
             key = path.removeprefix(_KV)
             match method:
                 case "GET":
-                    return await self._query(call, _kv_endpoints.view(store, call, key))
+                    view = _kv_endpoints.view(store, call, key)
+                    self._warn_of_low_indexes(call.request)
+                    return await self._query(call, view)
                 case "PUT":
                     return await _kv_endpoints.put(store, call, key)
                 case "DELETE":
@@ -131,13 +151,14 @@ class Api:
                 return await _session_endpoints.create(store.sessions, call)
             case "", "v1", "session", "renew", id_:
                 _require(method, "PUT")
-                return await _session_endpoints.renew(store.sessions, call, id_)
+                return await _session_endpoints.renew(store.sessions, call, id_.lower())
             case "", "v1", "session", "destroy", id_:
                 _require(method, "PUT")
-                return await _session_endpoints.destroy(store.sessions, call, id_)
+                return await _session_endpoints.destroy(store.sessions, call, id_.lower())
             case "", "v1", "session", "info", id_:
                 _require(method, "GET")
-                return await self._query(call, InfoView(store.sessions, call.token.name, id_))
+                info = InfoView(store.sessions, call.token.name, id_.lower())
+                return await self._query(call, info)
             case "", "v1", "session", "list":
                 _require(method, "GET")
                 return await self._query(call, ListView(store.sessions, call.token.name))
@@ -149,16 +170,18 @@ class Api:
             return self._fixed_answers[path]
         raise unsupported("paxoskv serves only the keys and sessions of Consul's API")
 
+    def _warn_of_low_indexes(self, request: Request) -> None:
+        if self._should_warn and may_block(request) and _kv_endpoints.is_listing(request.query):
+            self._should_warn = False
+            logger.warning(_LOW_INDEXES)
+
     async def _query(self, call: ApiCall, view: View) -> Response:
         request = call.request
         known = to_number(request.query["index"], "index") if may_block(request) else 0
-        wait = to_seconds(request.query.get("wait") or "0", "wait time") or DEFAULT_WAIT
+        wait = to_wait(request.query.get("wait", ""))
         if not known and isinstance(view, KeyView):
             return await view.answer(call.share)
-        wait = min(wait, MAX_WAIT)
         snapshot = await self._queries.run(view, call.share, known, wait, request.wait_closed)
-        if known:
-            await self._authenticate(request)  # the token may have been revoked meanwhile
         return with_index(snapshot.response, snapshot.index(known))
 
 

@@ -1,16 +1,21 @@
 """Blocking queries. Equal ones share their reads, their watch, and the body of their response.
 
 **A query blocks only while the client's index equals the current one.** Any other index, such as
-one from before a restore, is answered at once. For a key, the index is its ModifyIndex.
+one from before a restore, is answered at once, unless :mod:`._pacing` delays it. The index of a key
+is its ModifyIndex.
 
-**The index of a listing is a counter above a digest of its keys and versions.** The counter is that
-of the client's own index, plus one if the digest differs. So any gateway can tell whether a client
-is up to date, and each client sees rising indexes. With probability 2**-32, a change goes unnoticed
-until the next one. A digest alone would lose changes for clients that compare with ``>``. A sum of
-versions would be exact, but would have to read every tombstone.
+**A listing has no natural index**, because no log orders the writes to different keys. A sum of
+versions would have to read every tombstone. A digest of the keys and versions lets any gateway tell
+whether a client is up to date, but clients that compare indexes with ``>`` would drop half of all
+changes. So the index is a counter of 18 bits, followed by a digest of 32. The counter comes from
+the client's own index, and rises by one if the digest differs: a client that sends (7, old digest)
+gets (8, new digest). With probability 2**-32, a change goes unnoticed until the next one.
 
-A watch only says when to read again. Every answer comes from a read that began after its request
-arrived, and the watch starts from the versions of that read, so no change falls between the two.
+**That index stays below ``HIGH_INDEX``**, for the reason in :mod:`._keys`. So after 262,143 changes
+the counter returns to 1. Consul's indexes can go back too, and its clients then start again.
+
+**No change is missed.** A watch only says when to read again. Every answer comes from a read that
+began after its request arrived, and the watch starts from the versions of that read.
 """
 
 from __future__ import annotations
@@ -25,11 +30,13 @@ import trio
 
 from .._base.tasks import map_concurrently
 from ..wire.http import Response
+from ._pacing import Pacing
 from ._shared_read import SharedRead
 from ._shares import Room, Share
+from .limits import HIGH_INDEX, OUTDATED_INDEX_DELAY
 
 _DIGEST_BITS: Final = 32
-_MAX_COUNT: Final = (1 << (53 - _DIGEST_BITS)) - 1  # JavaScript's numbers have 53 bits
+_MAX_COUNT: Final = (HIGH_INDEX >> _DIGEST_BITS) - 1
 
 
 @dataclass(frozen=True)
@@ -40,7 +47,7 @@ class Snapshot:
         state: equal for two reads only if nothing has changed between them.
         response: the answer, without its index.
         index: maps the client's index, or 0, to the one to answer with.
-        watches: calls, of which one returns when the result may have changed.
+        watches: async functions. When the result may have changed, at least one of them returns.
         state_bytes: roughly the size of the state, if that can be far larger than the response.
     """
 
@@ -64,11 +71,15 @@ def digest_index(content: bytes) -> Callable[[int], int]:
 
     def index(known: int) -> int:
         count, known_digest = divmod(known, 1 << _DIGEST_BITS)
-        if count and known_digest == digest:
+        if _is_digest_index(known) and known_digest == digest:
             return known
         return ((count % _MAX_COUNT + 1) << _DIGEST_BITS) + digest
 
     return index
+
+
+def _is_digest_index(index: int) -> bool:
+    return 0 < index >> _DIGEST_BITS <= _MAX_COUNT
 
 
 @dataclass
@@ -83,8 +94,12 @@ class _Watch:
 class _Topic:
     """The state that the queries for one view share.
 
-    A read for one client takes that client's turn. A read for several takes a turn of the share
-    ``common``, or all of them would wait in the queue of a busy one.
+    A read for one client counts against that client's concurrency limit. A read for several clients
+    counts against the share ``common``, so that a busy client cannot make the others wait.
+
+    Attributes:
+        users: how many queries each client has here. A topic without users is dropped.
+        watch: watches the latest snapshot; None: no query has waited since that was read.
     """
 
     def __init__(self, view: View, nursery: trio.Nursery, common: Share) -> None:
@@ -173,6 +188,7 @@ class Queries:
         self._nursery = nursery
         self._topics: dict[View, _Topic] = {}
         self._common = Share("", Room(0, "buffers"))  # only its turns are used
+        self._pacing = Pacing()
         self._is_stopping = False
 
     @property
@@ -196,7 +212,8 @@ class Queries:
     ) -> Snapshot:
         """Read a view. While its index is ``known``, wait for a change, up to ``wait`` seconds.
 
-        ``hang_up`` returns when the client has gone, which ends the wait too.
+        ``known`` is the client's index, or 0. The wait also ends when ``hang_up`` returns, which
+        means that the client has gone.
         """
         deadline = trio.current_time() + wait
         topic = self._topics.get(view)
@@ -205,7 +222,10 @@ class Queries:
         topic.join(share)
         try:
             snapshot = await topic.read()
-            while snapshot.index(known) == known:
+            delayed = snapshot if self._should_delay(view, snapshot, known) else None
+            if delayed:
+                deadline = min(deadline, trio.current_time() + OUTDATED_INDEX_DELAY)
+            while snapshot.index(known) == known or snapshot is delayed:
                 if self._is_stopping or trio.current_time() >= deadline:
                     break
                 size = max(len(snapshot.response.body), snapshot.state_bytes)
@@ -214,12 +234,20 @@ class Queries:
                 if later is None:
                     break
                 snapshot = later
+            self._pacing.record(view, snapshot.index(0), known)
             return snapshot
         finally:
             topic.leave(share)
             if not topic.users:
                 topic.end_watch()
                 del self._topics[view]
+
+    def _should_delay(self, view: View, snapshot: Snapshot, known: int) -> bool:
+        if known in {0, snapshot.index(known)}:
+            return False
+        result = snapshot.index(0)
+        is_foreign = _is_digest_index(result) and not _is_digest_index(known)
+        return self._pacing.should_delay(view, result, known, is_foreign=is_foreign)
 
 
 async def _race(calls: Sequence[Callable[[], Awaitable[None]]]) -> None:

@@ -34,13 +34,13 @@ def too_many(what: str) -> HttpError:
 
 
 def failed(why: str) -> HttpError:
-    """The request has failed. Consul also answers so to some mistakes of the client."""
+    """The request has failed. Consul also answers some mistakes of the client with 500."""
     return HttpError(HTTPStatus.INTERNAL_SERVER_ERROR, why)
 
 
-def contended() -> HttpError:
+def contended(advice: str = "") -> HttpError:
     """Concurrent writes have outlasted the request's attempts."""
-    return failed("too many concurrent writes; try again")
+    return failed(f"too many concurrent writes; try again{advice}")
 
 
 def unsupported(why: str) -> HttpError:

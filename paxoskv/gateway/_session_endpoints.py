@@ -29,13 +29,18 @@ _NO_DELAY: Final = 0.001  # seconds; Go's client omits a lock-delay of 0, so its
 _LIST_INTERVAL: Final = 1.0  # seconds; a watch of all sessions would wake for every renewal
 
 
+def is_session_id(text: str) -> bool:
+    """Return whether a text is a UUID in lower case."""
+    return bool(_UUID.fullmatch(text))
+
+
 async def own_session(sessions: Sessions, token: Token, id_: str) -> Session | None:
     """Return a session of a token's name; None: it has ended.
 
     Raises:
-        HttpError: the id is malformed, or the session is another's.
+        HttpError: the id is malformed, or the session belongs to a token of another name.
     """
-    if not _UUID.fullmatch(id_):
+    if not is_session_id(id_):
         raise failed("invalid session: its id is not a UUID")
     session = await sessions.get(id_)
     if session is not None and session.owner != token.name:
@@ -49,13 +54,13 @@ async def create(sessions: Sessions, call: ApiCall) -> Response:
         raise denied("a token that may write no key cannot have sessions")
     given = call.json()
     settings = _to_settings(call.token.name, {} if given is None else to_fields(given))
-    async with call.share.turn:
+    async with call.turn():
         return as_json({"ID": await sessions.create(settings)})
 
 
 async def renew(sessions: Sessions, call: ApiCall, id_: str) -> Response:
     """Answer ``renew``."""
-    async with call.share.turn:
+    async with call.turn():
         session = await own_session(sessions, call.token, id_)
         if session is None or not await sessions.renew(session):
             raise HttpError(HTTPStatus.NOT_FOUND, f"Session id '{id_}' not found")
@@ -64,7 +69,7 @@ async def renew(sessions: Sessions, call: ApiCall, id_: str) -> Response:
 
 async def destroy(sessions: Sessions, call: ApiCall, id_: str) -> Response:
     """Answer ``destroy``."""
-    async with call.share.turn:
+    async with call.turn():
         await own_session(sessions, call.token, id_)
         await sessions.destroy(id_)
     return as_json(True)
@@ -72,7 +77,7 @@ async def destroy(sessions: Sessions, call: ApiCall, id_: str) -> Response:
 
 @dataclass(frozen=True)
 class InfoView:
-    """One session, if it lives and is the owner's."""
+    """One session, if it lives and belongs to ``owner``."""
 
     sessions: Sessions
     owner: str
@@ -108,7 +113,7 @@ def _to_settings(owner: str, given: Mapping[str, Any]) -> Session:
     if not isinstance(name, str):
         raise bad_request("Request decode failed: Name is not a string")
     for field in ("checks", "nodechecks", "servicechecks"):
-        if given.get(field) not in (None, [], ["serfHealth"]):  # that one is Consul's default
+        if given.get(field) not in (None, [], ["serfHealth"]):  # Consul's default check
             raise unsupported("paxoskv has no health checks; give the session a TTL instead")
     behavior = given.get("behavior") or "release"
     if behavior not in ("release", "delete"):

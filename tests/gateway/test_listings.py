@@ -62,8 +62,44 @@ async def test_a_busy_prefix_is_listed_unless_its_locks_keep_changing(
         write_during_scans(site, lambda _: other.does("PUT kv/z"))
         assert (await site.http("GET kv/?recurse")).status == 200
         write_during_scans(site, lambda _: other.does("PUT kv/z?flags=1"))
-        assert (await site.http("GET kv/?recurse")).status == 500
+        failure = await site.http("GET kv/?recurse")
+        assert (failure.status, b"add ?stale" in failure.body) == (500, True)
         assert (await site.http("GET kv/?recurse&stale")).status == 200
+        write_during_scans(site, lambda scan: other.does("PUT kv/a?flags=1", scan))
+        assert (await site.http("GET kv/?recurse")).status == 500
+
+
+async def test_members_that_rewrite_their_keys_as_a_heartbeat_are_listed() -> None:
+    async def beat(_: int) -> None:
+        await other.does("PUT kv/a?flags=7", b"address")
+        await other.does(f"PUT kv/z?flags=7&acquire={session}", b"address")
+
+    async with open_site() as site:
+        _, other = await site.start(site.kv)
+        session = await other.session()
+        await other.does(f"PUT kv/a?flags=7&acquire={session}", b"address")
+        write_during_scans(site, beat)
+        assert (await site.http("GET kv/?recurse")).values == {"a": b"address", "z": b"address"}
+
+
+async def test_beside_heartbeats_no_listing_names_a_holder_and_lacks_its_key() -> None:
+    """A semaphore of Consul would evict that holder. Its key sorts first here, the worst case."""
+
+    async def write(scan: int) -> None:
+        await other.does("PUT kv/m?flags=7")
+        if scan == late:
+            await other.does(f"PUT kv/a?flags=7&acquire={await other.session()}")
+            await other.does("PUT kv/z.lock?flags=7", b"a")
+
+    async with open_site() as site:
+        _, other = await site.start(site.kv)
+        await other.does(f"PUT kv/m?flags=7&acquire={await other.session()}")
+        for late in range(1, 6):
+            await other.does("DELETE kv/a")
+            await other.does("PUT kv/z.lock?flags=7")
+            write_during_scans(site, write)
+            listed = (await site.http("GET kv/?recurse")).values
+            assert bool(listed["z.lock"]) == ("a" in listed) == (late < 5)
 
 
 async def test_a_long_listing_is_whole_up_to_its_limits(monkeypatch: pytest.MonkeyPatch) -> None:
