@@ -9,9 +9,8 @@ import logging
 import signal
 from collections.abc import AsyncIterator, Sequence
 from contextlib import ExitStack
-from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 import click
 import trio
@@ -19,7 +18,7 @@ import trio
 from .._base.identity import Address
 from .._base.tasks import background_nursery, unwrapped
 from ..gateway import DEFAULT_DATACENTER, DEFAULT_PORT
-from ..wire.certificates import client_context, https_context
+from ..wire.tls import Certificates
 from ._acceptor import listen_until_closed
 from ._client import ClientOptions, with_client
 from ._garbage import collect_old_objects, defer_full_collections
@@ -27,16 +26,14 @@ from ._params import LISTEN_ADDRESS
 from ._process import raise_open_file_limit, receive_signals
 from ._systemd import ServiceManager
 
-if TYPE_CHECKING:
-    from ..gateway.certificates import ReloadableContext
-
 logger: Final = logging.getLogger("paxoskv.gateway")
 
 
 class _Settings(NamedTuple):
     listen_on: Address
     metrics: Address | None
-    https: ReloadableContext | None
+    https: Certificates | None
+    tls: Certificates | None  # for the connections to the cluster
     anonymous: bool
     is_local: bool
     datacenter: str
@@ -109,10 +106,10 @@ def gateway(
     `paxoskv token add`, except for the health check, GET /v1/status/leader.
 
     When it listens, it prints `listening on URL` on standard error, and notifies systemd through
-    NOTIFY_SOCKET. SIGHUP reloads all certificates. After SIGTERM or SIGINT, it finishes the
-    requests in progress and exits. After a restore of the cluster, it exits with code 6.
+    NOTIFY_SOCKET. It notices changed certificate files by itself; SIGHUP loads them at once. After
+    SIGTERM or SIGINT, it finishes the requests in progress and exits. After a restore of the
+    cluster, it exits with code 6.
     """
-    from ..gateway.certificates import ReloadableContext
     from ..gateway.limits import MAX_CONNECTIONS
     from ..wire.http import is_loopback_name
 
@@ -121,24 +118,24 @@ def gateway(
     is_local = is_loopback_name(str(listen_on))
     if not (is_local or insecure):
         _refuse_exposure(listen_on, anonymous=anonymous, is_plain=not https_cert)
-    https = None
+    https = tls = None
     try:
         if https_cert and https_key:
-            https = ReloadableContext(partial(https_context, https_cert, https_key))
-        contexts = [https] if https else []
+            https = Certificates(None, https_cert, https_key)
         if client.ssl_context is not None:
             options = click.get_current_context().params
-            files = [options[f"{each}_file"] for each in ("ca", "cert", "key")]
-            contexts.append(ReloadableContext(partial(client_context, *files)))
-            client = client._replace(ssl_context=contexts[-1])
+            tls = Certificates(options["ca_file"], options["cert_file"], options["key_file"])
+            client = client._replace(ssl_context=tls.as_context())
     except ValueError as error:
         raise click.UsageError(str(error)) from None
     logging.basicConfig(format="%(asctime)s %(levelname)s %(message)s", level=logging.INFO)
     defer_full_collections()
     connections = raise_open_file_limit(MAX_CONNECTIONS)
-    settings = _Settings(listen_on, metrics, https, anonymous, is_local, datacenter, high_indexes)
+    settings = _Settings(
+        listen_on, metrics, https, tls, anonymous, is_local, datacenter, high_indexes
+    )
     with unwrapped():
-        trio.run(_run, client, settings, connections, contexts)
+        trio.run(_run, client, settings, connections)
 
 
 def _refuse_exposure(address: Address, *, anonymous: bool, is_plain: bool) -> None:
@@ -154,20 +151,16 @@ def _refuse_exposure(address: Address, *, anonymous: bool, is_plain: bool) -> No
         )
 
 
-async def _run(
-    client: ClientOptions,
-    settings: _Settings,
-    connections: int,
-    contexts: Sequence[ReloadableContext],
-) -> None:
+async def _run(client: ClientOptions, settings: _Settings, connections: int) -> None:
     from ..gateway.server import Gateway
 
     manager = ServiceManager()
+    certificates = [each for each in (settings.https, settings.tls) if each]
 
     async def handle(signals: AsyncIterator[int]) -> None:
         async for number in signals:
             if number == signal.SIGHUP:
-                _reload(contexts)
+                _reload(certificates)
             else:
                 await manager.report_stopping()
                 server.stop()
@@ -182,19 +175,21 @@ async def _run(
                 datacenter=settings.datacenter,
                 high_indexes=settings.high_indexes,
                 connections=connections,
-                tls=settings.https,
+                tls=settings.https.as_context() if settings.https else None,
             )
             if settings.metrics:
                 from ..gateway.metrics import serve_metrics
 
                 probes = await listen_until_closed(settings.metrics, "another --metrics", ports)
-                nursery.start_soon(serve_metrics, server, probes)
+                nursery.start_soon(serve_metrics, server, probes, settings.tls, settings.https)
                 click.echo(f"metrics at http://{_address_of(probes)}/metrics", err=True)
             scheme = "https" if settings.https else "http"
             click.echo(f"listening on {scheme}://{_address_of(listeners)}", err=True)
             nursery.start_soon(manager.report_ready)
             nursery.start_soon(collect_old_objects)
             nursery.start_soon(handle, signals)
+            for each in certificates:
+                nursery.start_soon(each.watch)
             await server.serve(listeners)
 
 
@@ -203,18 +198,9 @@ def _address_of(listeners: Sequence[trio.SocketListener]) -> Address:
     return Address(host, port)
 
 
-def _reload(contexts: Sequence[ReloadableContext]) -> None:
+def _reload(certificates: Sequence[Certificates]) -> None:
     """Handle SIGHUP."""
-    if not contexts:
+    if not certificates:
         logger.info("ignores SIGHUP: without TLS, there is nothing to reload")
-        return
-    problems = []
-    for each in contexts:
-        try:
-            each.reload()
-        except ValueError as error:
-            problems.append(str(error))
-    if problems:
-        logger.warning("keeps certificates from before: %s", "; ".join(problems))
-    else:
-        logger.info("read the certificates again")
+    for each in certificates:
+        each.reload()

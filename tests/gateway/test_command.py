@@ -20,9 +20,6 @@ import trio
 
 from bench.harness.certificates import certify, install, make_ca
 from paxoskv import sync
-from paxoskv.gateway.certificates import ReloadableContext
-from paxoskv.wire.certificates import https_context
-from paxoskv.wire.tls import client_context, connecting
 
 from ..cli.shell import command
 from ..cli.test_documents import blocks, run
@@ -76,20 +73,6 @@ def test_an_unsafe_or_broken_start_is_refused(
     assert (done.code, advice in done.error) == (2, True), done.error
 
 
-@pytest.mark.slow
-def test_a_reloaded_context_serves_new_connections_to_the_cluster(tmp_path: Path) -> None:
-    files = install(tmp_path / "live", certify(make_ca(tmp_path, "ca"), "gateway"))
-    context = ReloadableContext(lambda: client_context(*files))
-    assert connecting(context)
-    before = context.wrap_bio(ssl.MemoryBIO(), ssl.MemoryBIO(), server_hostname="a").context
-    context.reload()
-    later = context.wrap_bio(ssl.MemoryBIO(), ssl.MemoryBIO(), server_hostname="a").context
-    assert before is not later
-    assert later.verify_mode is ssl.CERT_REQUIRED
-    with pytest.raises(ValueError, match="no certificate and its key"):
-        https_context(files.ca, files.key)
-
-
 @pytest.mark.processes
 def test_https_with_a_reload_and_a_clean_stop(
     tmp_path: Path, paxoskv_cluster: sync.LocalCluster
@@ -105,6 +88,7 @@ def test_https_with_a_reload_and_a_clean_stop(
     secret = command("token", "add", "app", "--write", "a", cluster=cluster).output.decode().strip()
     token = {"X-Consul-Token": secret}
     options = f"--listen 127.0.0.1:0 --https-cert {cert} --https-key {key} --cluster {cluster[0]}"
+    options += " --high-indexes"
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
         systemd.bind(notify := str(tmp_path / "n"))
         with running("gateway", *options.split(), NOTIFY_SOCKET=notify) as process:
@@ -113,7 +97,8 @@ def test_https_with_a_reload_and_a_clean_stop(
             with connect(old.ca) as first, connect(old.ca) as second, connect(new.ca) as third:
                 assert ask(first, "PUT", "kv/a")[0] == 403
                 assert ask(first, "PUT", "kv/a", **token) == (200, b"true")
-                first.request("GET", "/v1/kv/a?index=2&raw", headers=token)
+                assert b"%d" % (2**50 + 2) in ask(first, "GET", "kv/a", **token)[1]
+                first.request("GET", f"/v1/kv/a?index={2**50 + 2}&raw", headers=token)
 
                 key.write_text("half written")
                 process.send_signal(signal.SIGHUP)
