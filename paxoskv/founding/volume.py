@@ -1,0 +1,291 @@
+"""The files of a blank member. It can resume after a kill or a power cut at any point.
+
+Everything is built in the folder ``founding``, and nothing outside that folder is ever deleted:
+
+- ``promise``: the id that the member has told ``bootstrap``, and later the founding record
+- ``backup``: the backup of that record, as far as it has arrived
+- ``building``: an incomplete data directory, which the next attempt discards
+- ``prepared``: the same, renamed once it is complete
+- ``launched``: the same, renamed once it may serve. Its entries then move up into the volume, with
+  ``acceptor.toml`` last. A process that finds ``launched`` finishes that move.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import shutil
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
+from hashlib import file_digest, sha256
+from pathlib import Path
+from typing import Final, Protocol
+
+import trio
+
+from .._base.identity import Epoch, Identity
+from .._base.strictcbor import NO_TAGS, decode_one, encode_one
+from ..backup.file import BackupEntry, BackupError, BackupReader
+from ..backup.restore import load_backup
+from ..errors import DirectoryError, ProtocolError, StoreError
+from ..limits import MAX_ENVELOPE_DEPTH
+from ..storage.directory import IDENTITY_FILE, init_member
+from ..storage.files import exists, sync_all, sync_directory
+from ..wire.fields import Record, optional
+from ..wire.founding import RECORD, Founding
+from ..wire.messages import ID
+
+WORK_FOLDER: Final = "founding"
+"""It is not hidden, so that ``rm -r VOLUME/*`` leaves an empty volume."""
+
+_WORK_FILES: Final = {"promise", "promise.new", "backup", "building", "prepared", "launched"}
+_PROMISE: Final = Record(lambda *fields: fields, ID, optional(RECORD))
+_CHECKSUM_BYTES: Final = sha256().digest_size
+
+
+class Volume(Protocol):
+    """Where a blank member keeps its state. Methods raise ``DirectoryError`` if the disk fails.
+
+    Attributes:
+        acceptor: the id that it has stored, if any.
+        record: the founding record that it has stored, if any.
+        received: how many bytes of the record's backup it has.
+        is_prepared: whether it has a complete data directory for the record.
+    """
+
+    acceptor: bytes | None
+    record: Founding | None
+    received: int
+    is_prepared: bool
+
+    def promise(self, acceptor: bytes, record: Founding | None) -> None:
+        """Durably store an id, and a record if there is one."""
+
+    def append(self, data: bytes) -> None:
+        """Add the next piece of the backup."""
+
+    async def prepare(self) -> None:
+        """Durably build the data directory for the record, whose backup must have arrived.
+
+        Raises:
+            BackupError: the backup is damaged, and was discarded.
+        """
+
+    def launch(self) -> None:
+        """Make the prepared data directory that of the volume."""
+
+    def join(self, identity: Identity, epoch: Epoch) -> None:
+        """Make the volume the data directory of a newcomer. It must not have a record."""
+
+
+class DiskVolume:
+    """A :class:`Volume` in a directory, which :func:`hold_volume` has locked."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self._work = path / WORK_FOLDER
+        self.acceptor: bytes | None = None
+        self.record: Founding | None = None
+        with suppress(FileNotFoundError):
+            self.acceptor, self.record = _read_promise(self._work / "promise")
+        self.is_prepared = self.record is not None and exists(self._work / "prepared")
+        backup = self._work / "backup"
+        self.received = backup.stat().st_size if exists(backup) else 0
+
+    def promise(self, acceptor: bytes, record: Founding | None) -> None:
+        """See :meth:`Volume.promise`."""
+        data = encode_one(_PROMISE.write((acceptor, record)))
+        with _reporting(self._path):
+            self._make_work_folder()
+            with (self._work / "promise.new").open("wb") as file:
+                file.write(data + sha256(data).digest())
+                file.flush()
+                os.fsync(file.fileno())
+            self._rename("promise.new", "promise")
+        self.acceptor, self.record = acceptor, record
+
+    def append(self, data: bytes) -> None:
+        """See :meth:`Volume.append`. The file needs no sync, because its checksum is checked."""
+        with _reporting(self._path), (self._work / "backup").open("ab") as file:
+            file.truncate(self.received)  # an earlier write may have failed halfway
+            file.write(data)
+        self.received += len(data)
+
+    async def prepare(self) -> None:
+        """See :meth:`Volume.prepare`."""
+        with _reporting(self._path):
+            await trio.to_thread.run_sync(self._prepare)
+
+    def _prepare(self) -> None:
+        record, backup = self.record, self._work / "backup"
+        assert record is not None
+        assert self.acceptor is not None
+        with ExitStack() as opened:
+            load = None
+            if record.checksum:
+                file = opened.enter_context(backup.open("rb"))
+                if file_digest(file, sha256).digest() != record.checksum:
+                    backup.unlink()
+                    self.received = 0
+                    raise BackupError("its copy of the backup does not match the checksum")
+                file.seek(0)
+                # Members must agree on the ids of the proposals, so those are the cluster's.
+                load = partial(load_backup, _CancellableReader(file, "the backup"), record.cluster)
+            with self._building() as directory:
+                init_member(directory, record.identity(self.acceptor), load=load)
+        self._rename("building", "prepared")
+        self.is_prepared = True
+        backup.unlink(missing_ok=True)
+
+    def launch(self) -> None:
+        """See :meth:`Volume.launch`."""
+        self._launch("prepared")
+
+    def join(self, identity: Identity, epoch: Epoch) -> None:
+        """See :meth:`Volume.join`."""
+        with _reporting(self._path):
+            self._make_work_folder()
+            with self._building() as directory:
+                init_member(directory, identity, joins=epoch)
+        self._launch("building")
+
+    def _launch(self, name: str) -> None:
+        with _reporting(self._path):
+            _check_empty(self._path)  # somebody may have copied a data directory here meanwhile
+            self._rename(name, "launched")
+            _move_up(self._path)
+
+    def _make_work_folder(self) -> None:
+        self._work.mkdir(0o700, exist_ok=True)
+        sync_all(self._path)
+
+    @contextmanager
+    def _building(self) -> Iterator[Path]:
+        directory = self._work / "building"
+        if exists(directory):
+            shutil.rmtree(directory)
+        try:
+            yield directory
+        except BaseException:
+            shutil.rmtree(directory, ignore_errors=True)  # it may be what has filled the disk
+            raise
+
+    def _rename(self, old: str, new: str) -> None:
+        (self._work / old).replace(self._work / new)
+        sync_directory(self._work)
+
+
+class _CancellableReader(BackupReader):
+    """Lets SIGTERM stop a member in the middle of a large backup."""
+
+    def batches(self) -> Iterator[list[BackupEntry]]:
+        for batch in super().batches():
+            trio.from_thread.check_cancelled()
+            yield batch
+
+
+@contextmanager
+def hold_volume(path: Path) -> Iterator[DiskVolume | None]:
+    """Lock the directory of ``paxoskv start``, which is created if it is missing.
+
+    Yields:
+        The volume if it is blank; None: it is a data directory, for :func:`.hold_directory`.
+
+    Raises:
+        DirectoryError: it is in use, holds other files, or cannot be written.
+    """
+    with ExitStack() as held:
+        with _reporting(path):
+            if not exists(path):
+                path.mkdir(0o700, parents=True, exist_ok=True)
+            descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
+            held.callback(os.close, descriptor)
+            _lock(path, descriptor)
+            volume = _inspect(path)
+        yield volume
+
+
+def _lock(path: Path, descriptor: int) -> None:
+    with suppress(OSError):  # NFS cannot lock a directory. `hold_directory` locks a file later.
+        try:
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise DirectoryError(
+                f"{path} is in use by another process; stop that one first"
+            ) from None
+
+
+def _inspect(path: Path) -> DiskVolume | None:
+    work = path / WORK_FOLDER
+    if work.is_dir():
+        sync_directory(work)  # a killed process may have left a rename that is not on disk (R1)
+    if exists(work / "launched"):
+        _move_up(path)
+    if exists(path / IDENTITY_FILE):
+        with suppress(OSError):
+            work.rmdir()  # only if it is empty, after a kill at the end of `_move_up`
+        return None
+    _check_empty(path)
+    if not os.access(path, os.W_OK | os.X_OK):
+        raise DirectoryError(f"cannot write to {path}; check its owner, and how it is mounted")
+    return DiskVolume(path)
+
+
+def _check_empty(path: Path) -> None:
+    others = {each.name for each in path.iterdir()} - {"lost+found"}
+    work = path / WORK_FOLDER
+    if work.is_dir() and {each.name for each in work.iterdir()} <= _WORK_FILES:
+        others.remove(WORK_FOLDER)
+    if others:
+        names = ", ".join(sorted(others)[:5]) + (", ..." if len(others) > 5 else "")
+        advice = "check the path and the mount; or to start a new member here, empty it"
+        if (path / "1" / IDENTITY_FILE).exists():
+            advice = f"start {path / '1'}, or another directory in it"
+        raise DirectoryError(
+            f"{path} is neither empty nor a member's directory, and nothing was changed: it has "
+            f"{names}; {advice}"
+        )
+
+
+def _move_up(path: Path) -> None:
+    """Turn the volume into the data directory that is in ``launched``. This can be repeated."""
+    work = path / WORK_FOLDER
+    # First the promise: it must not outlive the launch, to be found in a volume that has voted.
+    for name in sorted(_WORK_FILES - {"launched", "building", "prepared"}):
+        (work / name).unlink(missing_ok=True)
+    sync_directory(work)
+    launched = work / "launched"
+    for entry in sorted(launched.iterdir(), key=lambda each: each.name == IDENTITY_FILE):
+        if exists(path / entry.name):
+            raise DirectoryError(f"{entry} cannot move to {path}, which has one of that name")
+        entry.rename(path / entry.name)
+        sync_directory(path)
+    launched.rmdir()
+    work.rmdir()
+    with suppress(PermissionError):  # a volume may have another owner
+        path.chmod(0o700)
+    sync_directory(path)
+
+
+def _read_promise(file: Path) -> tuple[bytes, Founding | None]:
+    content = file.read_bytes()
+    data, checksum = content[:-_CHECKSUM_BYTES], content[-_CHECKSUM_BYTES:]
+    with suppress(ProtocolError):
+        if sha256(data).digest() == checksum:
+            acceptor, record = _PROMISE.read(decode_one(data, NO_TAGS, MAX_ENVELOPE_DEPTH))
+            return acceptor, record
+    raise DirectoryError(
+        f"{file} is damaged. This member has never served: empty {file.parent.parent}, and start "
+        "it again"
+    )
+
+
+@contextmanager
+def _reporting(path: Path) -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        raise DirectoryError(f"cannot use {path}: {error.strerror or error}") from None
+    except StoreError as error:
+        raise DirectoryError(f"cannot use {path}: {error}") from None
