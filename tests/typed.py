@@ -17,6 +17,19 @@ def names(held: paxoskv.Held, taken: paxoskv.VersionTaken) -> Callable[[], float
     return paxoskv.leases.now
 
 
+async def change(any_held: paxoskv.Held, held: paxoskv.TrioHeld, block: paxoskv.Block) -> None:
+    await any_held.set(1)
+    await held.set(1)
+    async with block as entered:
+        assert_type(entered, paxoskv.TrioHeld)
+
+
+async def get_many(kv: paxoskv.KV, threads: paxoskv.sync.KV, tasks: paxoskv.aio.KV) -> None:
+    assert_type(await kv.get_many(["foo"]), dict[str, paxoskv.Entry])
+    assert_type(threads.get_many({"foo"}), dict[str, paxoskv.Entry])
+    assert_type(await tasks.get_many(iter(["foo"])), dict[str, paxoskv.Entry])
+
+
 async def create(kv: paxoskv.KV, threads: paxoskv.sync.KV, tasks: paxoskv.aio.KV) -> None:
     assert_type(await kv.create("foo", 5, ttl=1), paxoskv.Entry)
     assert_type(threads.create("foo", 5, ttl=1), paxoskv.Entry)

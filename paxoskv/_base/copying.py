@@ -30,3 +30,21 @@ class UncopyableIterator(Unpicklable):
 
     def __copy__(self) -> NoReturn:
         raise TypeError(self._advice)
+
+
+class SingleUse(Unpicklable):
+    """The base of what ``open_kv`` and its like return.
+
+    These wrap a generator. A second entry would resume it, and so close what the first has opened.
+    """
+
+    _advice = (
+        "what an open_ function of paxoskv returns can be entered only once, and not be pickled: "
+        "call that function again"
+    )
+    _used = False
+
+    def _use(self) -> None:
+        if self._used:
+            raise RuntimeError(self._advice)
+        self._used = True

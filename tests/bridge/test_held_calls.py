@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
@@ -61,5 +62,26 @@ def test_a_task_changes_its_value_and_another_waits_for_its_end(
                 assert (await kv.get("foo")).val == 2
                 assert not supervisor.done()
             assert await supervisor
+
+    asyncio.run(main())
+
+
+def test_a_change_that_is_cancelled_at_once_still_wins(paxoskv_cluster: LocalCluster) -> None:
+    async def main() -> None:
+        async with (
+            aio.connect(paxoskv_cluster.addresses, timeout=30) as kv,
+            kv.keep("foo", 0, ttl=60) as held,
+        ):
+            await asyncio.gather(*map(held.set, range(1, 20)))
+            assert (await kv.get("foo")).val == 19
+            busy = threading.Event()
+            kv._portal.soon(busy.wait)  # so that the cancellation finds the call still queued
+            change = asyncio.create_task(held.set("last"))
+            await asyncio.sleep(0)
+            change.cancel()
+            await asyncio.wait([change])
+            busy.set()
+            async with asyncio.timeout(30):
+                await anext(each async for each in kv.watch("foo") if each.val == "last")
 
     asyncio.run(main())

@@ -3,10 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import pickle
+import threading
 import time
 import weakref
 from concurrent.futures import ThreadPoolExecutor
+from queue import SimpleQueue
+from typing import Any
 
 import pytest
 import trio
@@ -14,6 +18,7 @@ import trio
 from paxoskv import Unavailable, aio, sync
 from paxoskv.sync import LocalCluster
 
+from .apis import both, in_asyncio, result, stop_two, using
 from .scripts import run
 
 
@@ -38,11 +43,11 @@ def test_without_a_block_the_first_read_waits(paxoskv_cluster: LocalCluster) -> 
         mirror = kv.mirror("a/")
         assert mirror["a/1"] == 1
         assert pickle.loads(pickle.dumps(mirror)) == {"a/1": 1}
-        replica, alive = mirror._replica(), weakref.ref(mirror)
+        copy, alive = mirror._copy(), weakref.ref(mirror)
         del mirror
         assert alive() is None
-        kv.get("a/1")  # the client's thread has closed the replica before this call
-        assert replica._lifetime.cancel_called
+        kv.get("a/1")  # the client's thread has closed the copy before this call
+        assert copy._task is None
 
 
 def test_a_mirror_that_could_not_load_recovers(paxoskv_cluster: LocalCluster) -> None:
@@ -82,6 +87,86 @@ def test_an_iteration_survives_changes(paxoskv_cluster: LocalCluster) -> None:
             kv.delete("b")
             assert mirror.wait(30, after=seen)
             assert ({*keys}, dict(items)) == ({"a", "b"}, {"a": 1, "b": 2})
+
+
+@both
+@in_asyncio
+async def test_it_follows_while_any_of_its_blocks_runs(
+    api: Any, paxoskv_cluster: LocalCluster
+) -> None:
+    async with using(api.connect(paxoskv_cluster.addresses, timeout=30)) as kv:
+        mirror = kv.mirror("")
+        for val in range(3):
+            await result(kv.put("foo", val))
+            async with using(mirror):
+                assert mirror == {"foo": val}
+                async with using(mirror):
+                    seen = mirror.revision
+                await result(kv.delete("foo"))
+                assert await result(mirror.wait(30, after=seen))
+            with pytest.raises(trio.ClosedResourceError):
+                await result(mirror.wait(30))
+
+
+def test_a_logging_filter_may_read_a_mirror_that_is_not_loaded(
+    paxoskv_cluster: LocalCluster,
+) -> None:
+    def read(_: logging.LogRecord) -> bool:
+        try:
+            outcomes.put(mirror.get("level"))
+        except Exception as error:  # noqa: BLE001
+            outcomes.put(error)
+        return False
+
+    outcomes: SimpleQueue[object] = SimpleQueue()
+    logger = logging.getLogger("paxoskv.mirror")
+    stop_two(paxoskv_cluster)
+    with sync.connect(paxoskv_cluster.addresses, timeout=0.2) as kv:
+        busy = threading.Event()
+        kv._portal.soon(busy.wait)  # until the filter is there
+        mirror = kv.mirror("")
+        logger.addFilter(read)
+        try:
+            busy.set()
+            assert isinstance(outcomes.get(timeout=30), Unavailable)
+        finally:
+            logger.removeFilter(read)
+
+
+@pytest.mark.processes
+def test_only_a_child_with_an_open_mirror_starts_by_itself(paxoskv_cluster: LocalCluster) -> None:
+    script = """
+        from paxoskv import aio, sync
+        kv = sync.connect(timeout=30, namespace="app/")
+        kv.put("flag", 1)
+
+        def stays_idle():
+            assert threading.active_count() == 1
+
+        def follows():
+            descriptors = len(os.listdir("/dev/fd"))
+            until(lambda: len(os.listdir("/dev/fd")) > descriptors)
+            assert time.monotonic() - forked >= 1
+            until(lambda: flags._latest.copy.loaded and not flags._latest.portal.inherited)
+            assert flags == {"flag": 1}
+
+        async def main():
+            global flags, forked
+            flags = aio.connect(timeout=30, namespace="app/").mirror("")
+            join(fork(stays_idle))
+            async with flags:
+                forked = time.monotonic()
+                join(fork(follows))
+
+        join(fork(stays_idle))
+        flags = kv.mirror("")
+        forked = time.monotonic()
+        join(fork(follows))
+        flags.close()
+        join(fork(stays_idle))
+        asyncio.run(main())
+    """
+    assert run(script, paxoskv_cluster.addresses) == ""
 
 
 @pytest.mark.processes

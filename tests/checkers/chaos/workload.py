@@ -31,7 +31,7 @@ CALLS = {
 }  # fmt: skip
 """How often each is called, in proportion."""
 
-CALLS_WITH_CREATE = CALLS | {"create": 5, "delete": 4}
+CALLS_WITH_CREATE = CALLS | {"create": 5, "delete": 4, "get_many": 2}
 """Only a key that is deleted often can be created often."""
 
 CANCELLED = 0.03
@@ -112,6 +112,8 @@ class Workload:
                 await self._call("delete", key, lambda: self.kv.delete(key), cancel=False)
             case "get":
                 await self._call("get", key, lambda: self.kv.get(key))
+            case "get_many":
+                await self._get_many([key, self._key(), self._key()])
             case "get_ver":
                 ver = self._version(key)
                 await self._call("get", key, lambda: self.kv.get(key, ver), ver=ver)
@@ -155,6 +157,22 @@ class Workload:
             return await self.kv.set(key, ver, value, exclusive=True)
         except Compacted as error:  # recorded as a failure, so that the value must never appear
             raise Unavailable(str(error)) from None
+
+    async def _get_many(self, keys: list[str]) -> None:
+        """Record a ``get`` of each key, which lasts as long as the whole call."""
+        gets = {key: self._recorder.invoke("get", key) for key in dict.fromkeys(keys)}
+        try:
+            found = await self.kv.get_many(keys)
+        except (Unavailable, *self.tolerated):
+            for operation in gets.values():
+                self._recorder.complete(operation, Outcome.FAILED)
+            return
+        assert [*found] == [key for key in gets if key in found]
+        for key, operation in gets.items():
+            if key in found:
+                self._recorder.complete(operation, Outcome.OK, found[key])
+            else:
+                self._recorder.complete(operation, Outcome.NONE)
 
     async def _scan(self) -> None:
         prefix, limit = self._rng.choice(["", "e", "g", HOT[0]]), self._rng.choice([None, 3])

@@ -10,6 +10,7 @@ from random import Random
 import trio
 
 from paxoskv.limits import TURN_TIME
+from tests.checkers.chaos.namespaces import through_namespace
 from tests.checkers.chaos.workload import CALLS, CALLS_WITH_CREATE, HOT, Workload
 from tests.checkers.linearizability.history import Event, Recorder
 
@@ -58,7 +59,7 @@ class Clients:
         clock: gives the times of the calls. They are numbers from a counter, so no two are equal.
         write: records the events of the calls.
         seconds: for how many seconds things fail.
-        creates: whether they also call ``create``.
+        creates: whether they also call ``create`` and ``get_many``, and may use a namespace.
 
     Attributes:
         hosts: the hosts.
@@ -91,7 +92,9 @@ class Clients:
         if not any(weights.values()):
             weights = CALLS
         if creates:
-            weights = weights | {call: CALLS_WITH_CREATE[call] for call in ("create", "delete")}
+            added = "create", "delete", "get_many"
+            weights = weights | {call: CALLS_WITH_CREATE[call] for call in added}
+        self._has_namespace = creates and rng.random() < 0.5
         self._workloads = {
             host: Workload(Recorder(host, clock, write), host, rng, self.key, weights, cancelled)
             for host in [*self.hosts, LONER]
@@ -188,7 +191,13 @@ class Clients:
         workload = self._workloads[host]
         rng = Random(self._rng.random())
         async with self._cluster.client(addresses, timeout, rng) as workload.kv:
-            yield workload
+            if not self._has_namespace or self._rng.random() < 0.3:
+                yield workload
+                return
+            namespace = self._keys[0][0]
+            async with self._cluster.client(addresses, timeout, rng, namespace) as namespaced:
+                workload.kv = through_namespace(workload.kv, namespaced, namespace)
+                yield workload
 
     async def _work(self, workload: Workload, ends: float) -> None:
         while not self._over.is_set() and trio.current_time() < ends:

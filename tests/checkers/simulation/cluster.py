@@ -86,10 +86,12 @@ class Cluster:
             machine.scrap(power=power)
 
     @asynccontextmanager
-    async def client(self, given: list[str], timeout: float, rng: Random) -> AsyncIterator[KV]:
+    async def client(
+        self, given: list[str], timeout: float, rng: Random, namespace: str = ""
+    ) -> AsyncIterator[KV]:
         """Open a client. :meth:`end_lost_clients` may end the block."""
         with trio.CancelScope() as scope:
-            async with open_kv(given, timeout=timeout, rng=rng) as kv:
+            async with open_kv(given, timeout=timeout, rng=rng, namespace=namespace) as kv:
                 self._clients[scope] = kv, given
                 try:
                     yield kv
