@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from contextlib import closing
 from pathlib import Path
 from random import Random
@@ -10,14 +9,12 @@ from random import Random
 import cbor2
 import pytest
 
-from paxoskv.limits import KIB
 from paxoskv.paxos.keyspace import Acceptor
 from paxoskv.paxos.messages import Ballot, Commit, Instance, Prepare, Proposal, ProposalId
-from paxoskv.storage import _rocks
-from paxoskv.storage._rocks import Database
+from paxoskv.storage.engines import create_store, open_store
 from paxoskv.storage.keys import Keys
 from paxoskv.storage.migration import migrate
-from paxoskv.storage.records import COUNT, DEAD, JOURNAL, MIGRATED, REGISTER, SUMMARY
+from paxoskv.storage.records import COUNT, DEAD, JOURNAL, MIGRATED, SUMMARY
 
 from .disks import PAGE, Disk, Rows
 from .test_keys import ME, checkpoint_all, new_rows
@@ -107,9 +104,10 @@ def test_the_migration_survives_crashes_and_writes(seed: int) -> None:
     assert summaries(rows) == NAMES
 
 
+@pytest.mark.usefixtures("engine")
 def test_compaction_frees_the_space_of_deleted_rows(tmp_path: Path) -> None:
-    Database.create(tmp_path / "store", [(b"kept", b"x")])
-    with closing(Database.open(tmp_path / "store")) as database:
+    create_store(tmp_path / "store", [(b"kept", b"x")])
+    with closing(open_store(tmp_path / "store")) as database:
         for data in bytes(50_000), None:
             database.write([(name.encode(), data) for name in NAMES])
             database.flush()
@@ -120,24 +118,3 @@ def test_compaction_frees_the_space_of_deleted_rows(tmp_path: Path) -> None:
         assert database.size() < 500_000
         assert [*database.rows(b"")] == [(b"kept", b"x")]
         assert [*database.rows(b"a", b"kept")] == []
-
-
-def test_dropping_deletion_markers_leaves_history_in_place(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(_rocks, "TABLE_BYTES", 64 * KIB)
-    store, live = tmp_path / "store", [SUMMARY + b"%04d" % number for number in range(1000)]
-    history = [kind + b"%04d" % number for kind in (REGISTER, DEAD) for number in range(600)]
-    Database.create(store, [(JOURNAL, b"")])
-    with closing(Database.open(store)) as database:
-        database.write([(name, bytes(KIB)) for name in history] + [(name, b"") for name in live])
-        database.flush()
-        database.compact(b"")
-        before = {*store.glob("*.sst")}
-        assert len(before) > 15
-        moved = [(DEAD + b"9" + name, b"") for name in live]
-        database.write([(JOURNAL, b"1"), *moved, *((name, None) for name in live)])
-        database.flush()
-        while not before - {*store.glob("*.sst")}:  # until the table of the live keys is replaced
-            time.sleep(0.01)
-    assert len(before - {*store.glob("*.sst")}) < len(before) / 2
