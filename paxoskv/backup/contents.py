@@ -6,9 +6,10 @@ does, and ``TableError`` as :func:`.open_table` does.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections import Counter
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import NamedTuple
+from enum import Enum
 
 from ..entry import Entry
 from ..values import to_entry
@@ -17,27 +18,34 @@ from .file import BackupReader
 from .table import open_table
 
 
-class KeyCounts(NamedTuple):
-    """The numbers of keys in a backup. Unlike its entries, each key counts once.
+class Kind(Enum):
+    """What a live key is for. Only data shows that a backup is worth keeping."""
 
-    Attributes:
-        live: those whose latest version is a value, locks included.
-        deleted: those whose latest version is a tombstone.
+    DATA = b"d"
+
+    TRANSIENT = b"t"
+    """Running clients write it again by themselves, like a lock or a heartbeat."""
+
+    INTERNAL = b"i"
+    """It is not a user's key, and outlasts the deletion of all those."""
+
+
+def count_keys(reader: BackupReader, kind_of: Callable[[str, bytes], Kind]) -> Counter[Kind | None]:
+    """Read a backup to its end, and count its keys by their latest versions. None: deleted.
+
+    Args:
+        kind_of: returns the kind of a key with an encoded value.
     """
-
-    live: int
-    deleted: int
-
-
-def count_keys(reader: BackupReader) -> KeyCounts:
-    """Read a backup to its end, and count its keys."""
     progress = Progress("counting the keys", quiet=True)
     with open_table() as table:
         for batch in reader.batches():
-            table.add((key, ver, None if value is None else b"") for key, ver, value in batch)
+            table.add(
+                (key, ver, None if value is None else kind_of(key, value).value)
+                for key, ver, value in batch
+            )
             progress.advance(len(batch))
-        live = table.count_values()
-        return KeyCounts(live, len(table) - live)
+        counts = table.count_values()
+    return Counter({Kind(kind) if kind else None: number for kind, number in counts.items()})
 
 
 @contextmanager

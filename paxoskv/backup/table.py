@@ -48,9 +48,9 @@ class Table:
         """Return the number of keys, with or without a value."""
         return self._number("SELECT count(*) FROM entries")
 
-    def count_values(self) -> int:
-        """Return the number of keys whose value is not None."""
-        return self._number("SELECT count(value) FROM entries")
+    def count_values(self) -> dict[bytes | None, int]:
+        """Return how many keys have each value. There must be few different values."""
+        return dict(self._database.execute("SELECT value, count(*) FROM entries GROUP BY value"))
 
     def values(self) -> Iterator[tuple[str, int, bytes]]:
         """Yield the entries whose value is not None, in the order of the keys."""
@@ -84,6 +84,11 @@ def open_table() -> Iterator[Table]:
             database.executescript(_CREATE)
             yield Table(database)
     except sqlite3.OperationalError as error:
+        if error.sqlite_errorcode == sqlite3.SQLITE_IOERR_GETTEMPPATH:
+            raise TableError(
+                "there is no writable directory for a temporary file; set TMPDIR to one (in a "
+                "container with a read-only root, mount a volume at /tmp)"
+            ) from None
         raise TableError(
             f"cannot use a temporary file: {error}; set TMPDIR to a directory with more room"
         ) from None
