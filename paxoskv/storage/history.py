@@ -7,7 +7,17 @@ record". They keep the latest one, and show it to the acceptor when it asks.
 
 The acceptor attests only what is on disk, and a disk loses nothing that is on it. So the right
 directory has all that was ever attested, whatever crashes. An old copy lacks a later start, or the
-end of the start during which it was made.
+end of the start during which it was made. Reloading after a disk failure counts as a start.
+
+These details, here and in :mod:`paxoskv.acceptor.witness`, keep the evidence sound:
+
+- An attestation with a wrong checksum is ignored, so a member with damaged memory stops nobody.
+- Only replies count, on a connection to the address in the epoch. So a copy that runs elsewhere
+  can neither pass for a member nor accuse one.
+- An acceptor issues a new attestation only if it has the point of the previous one. So an old copy
+  cannot overwrite the evidence against it.
+- A starting acceptor attests nothing until it answers clients. So a wrong directory that is refused
+  at once leaves nothing that the right one lacks.
 """
 
 from __future__ import annotations
@@ -79,7 +89,7 @@ class History:
             return False
         if any(each.start == point.start and each.id != point.id for each in self._starts):
             return False
-        # A start has ended where the next one began. What was written since makes up for nothing.
+        # A start has ended where the next one began. Records of later starts do not count.
         ends = (each.position for each in self._starts if each.start > point.start)
         return point.position <= next(ends, self.synced)
 

@@ -5,6 +5,12 @@ that a sync writes no metadata, which is four times as fast as syncing a growing
 numbered. Each starts in a new block, after the previous record or at the start of the other file.
 Linux writes whole blocks, so a torn write cannot damage an earlier record.
 
+A record is its number (8 bytes, big-endian), the length of its body (4), a CRC-32 of these and the
+body (4), and the body. That is CBOR, ``[keep, [[client, frame], …]]``: the frames that changed
+state, verbatim, and how many versions of a key were kept then. If the client is ``b"witness"``, the
+item is the row ``member attestations`` instead. Replaying a frame is harmless: a refused request is
+refused again, and a change that the rows already contain is not repeated.
+
 With each record, a *mark* is written to the last block of the other file: an empty record with the
 previous record's number. It reveals missing records if a file is wiped from some offset on. The
 mark is not synced, so after a power failure it may be stale or torn.
