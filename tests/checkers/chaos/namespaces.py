@@ -16,6 +16,7 @@ from paxoskv.paxos.messages import Proposal
 
 READS = {"get", "latest", "history"}
 CALLS = READS | {"set", "propose", "put", "create", "update", "delete", "compact"}
+PREFIXES = {"scan", "watch_prefix", "compact"}
 ITERATORS = {"scan", "watch", "watch_prefix"}
 
 
@@ -32,9 +33,10 @@ class _Router:
 
     def __getattr__(self, name: str) -> Any:
         def call(key: str, *args: Any, **kwargs: Any) -> Any:
-            if not key.startswith(self._namespace) or (name == "scan" and kwargs.get("after")):
-                return getattr(self._whole, name)(key, *args, **kwargs)
             short = key.removeprefix(self._namespace)
+            is_inside = short != key and (short or name in PREFIXES)
+            if not is_inside or kwargs.get("after"):
+                return getattr(self._whole, name)(key, *args, **kwargs)
             result = getattr(self._namespaced, name)(short, *args, **kwargs)
             return _Entries(result, self._result) if name in ITERATORS else self._result(result)
 
@@ -55,7 +57,7 @@ class _Router:
         except Compacted as error:
             raise Compacted(self._in_full(error.latest)) from None
         except Unavailable as error:
-            # A client that is no router settles this one, so it has a plain proposal.
+            # A later client without a router may settle this error, by its full key.
             plain = error.proposal and Proposal(*error.proposal)
             full = Unavailable(error.reason, self._in_full(error.maybe), plain)
             vars(full)["original"] = error
