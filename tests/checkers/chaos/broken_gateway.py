@@ -12,11 +12,13 @@ from hashlib import blake2b
 from typing import Any, NamedTuple
 
 from paxoskv._start import main
-from paxoskv.gateway import _kv_endpoints, _writes
+from paxoskv.gateway import _kv_endpoints, _listings, _writes
 from paxoskv.gateway._keys import KeyOperations
 from paxoskv.gateway._kv_endpoints import Store
 from paxoskv.gateway._listings import Listings
+from paxoskv.gateway._queries import digest_index
 from paxoskv.gateway._sessions import Sessions
+from paxoskv.gateway.limits import HIGH_INDEX
 
 _put, _create = KeyOperations.put, Sessions.create
 
@@ -51,6 +53,10 @@ def _digest_alone(content: bytes) -> Callable[[int], int]:
     return lambda _: int.from_bytes(blake2b(content, digest_size=4).digest())
 
 
+def _high_digest_index(content: bytes) -> Callable[[int], int]:
+    return lambda known: digest_index(content)(known % HIGH_INDEX) + HIGH_INDEX
+
+
 class Break(NamedTuple):
     """What to replace by what, and the words of the problem that follows."""
 
@@ -69,6 +75,10 @@ BREAKS = {
     "queries ignore sessions": Break(Store, "ends_of", lambda *_: [], "a missed change"),
     "an index is a digest": Break(_kv_endpoints, "digest_index", _digest_alone, "a missed change"),
     "one scan is enough": Break(Listings, "_read", _scan_once, "a torn listing"),
+    "a busy listing need not agree": Break(_listings, "_locks", lambda _: {}, "a torn listing"),
+    "a listing's index is high": Break(
+        _kv_endpoints, "digest_index", _high_digest_index, "a low ModifyIndex"
+    ),
 }
 
 if __name__ == "__main__":

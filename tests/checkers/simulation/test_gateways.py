@@ -24,7 +24,7 @@ FAULTS = "stop", "one way"
 def test_a_seed(work: str) -> None:
     report = simulate(1, 4.0, work=work)
     assert not report.violations
-    assert all(report.outcomes[step] for step in ("hold", "add", "list", "change"))
+    assert all(report.outcomes[step] for step in ("hold", "add", "list", "change", "poll"))
 
 
 @pytest.mark.parametrize("name", BREAKS)

@@ -198,9 +198,50 @@ async def test_bad_requests(sides: tuple[Side, Side]) -> None:
         ("PUT", "session/create", b"{"),
         ("PUT", "session/create", {"TTL": "25h"}),
         ("PUT", "session/create", {"Behavior": "other"}),
-    ]
+        ("PUT", "session/create", {"TTL": "+10s", "Unknown": 1}),
+        ("PUT", "kv/a?release="),
+        *(("GET", f"kv/a?wait={quote(each)}") for each in ("-1s", "+1s", "1\u03bcs", "-", "+")),
+        *(
+            ("PUT", "txn", [{"KV": {"Verb": "set", "Key": "a", name: value}}])
+            for name, value in [
+                ("Val", "eA=="), ("Val", None), ("ModifyIndex", 1), ("Session", ""),
+                ("Namespace", ""), ("Value", "eA\r\n=="), ("Value", "eA =="), ("Value", "eA"),
+            ]
+        ),
+        ("PUT", "txn", [{"KV": {"Verb": "get", "Key": "a"}, "Unknown": 1}]),
+    ]  # fmt: skip
     wanted, got = [[(await side.call(*each)).status for each in requests] for side in sides]
     assert got == wanted
+
+
+async def test_unusual_requests(sides: tuple[Side, Side]) -> None:
+    async def ask(side: Side) -> list[object]:
+        loud = (await side.session()).upper()
+        value = base64.encodebytes(bytes(range(256))).decode()
+        await side.call("PUT", "txn", [{"KV": {"Verb": "set", "Key": "long", "Value": value}}])
+        requests = [
+            ("GET", "kv/long?raw"),
+            ("PUT", f"kv/a?acquire={loud}"),
+            ("PUT", "kv/a?release=x"),
+            ("PUT", f"kv/a?release={loud}"),
+            ("PUT", f"session/destroy/{loud}"),
+            ("GET", f"session/info/{loud.lower()}"),
+            ("GET", "catalog/datacenters"),
+        ]
+        seen: list[object] = [(await side.call(*each))[:2] for each in requests]
+        leader, peers = [await side.call("GET", f"status/{each}") for each in ("leader", "peers")]
+        services = await side.call("GET", "catalog/services")
+        return [*seen, peers.json == [leader.json], services.json.keys() - {"consul"}]
+
+    assert await ask(sides[1]) == await ask(sides[0])
+
+
+async def test_where_consul_redirects_to_keys_the_gateway_refuses(sides: tuple[Side, Side]) -> None:
+    for side, status in zip(sides, (301, 400), strict=True):
+        await side.call("PUT", "kv/a/b")
+        for path in ("/a/b", "a//b", "a%2F%2Fb", "a/./b", "a/x/../b", "/?recurse", "a//?recurse"):
+            for method in ("GET", "DELETE"):
+                assert (await side.call(method, f"kv/{path}")).status == status, (method, path)
 
 
 # --- scenarios in time: each returns what it saw -------------------------------------------------
