@@ -48,7 +48,7 @@ class Snapshot:
         response: the answer, without its index.
         index: maps the client's index, or 0, to the one to answer with.
         watches: async functions. When the result may have changed, at least one of them returns.
-        state_bytes: roughly the size of the state, if that can be far larger than the response.
+        state_bytes: the rough size of a state that can be far larger than the response; else 0.
     """
 
     state: object

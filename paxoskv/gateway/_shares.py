@@ -1,12 +1,13 @@
 """Fairness: no client can use up what the others need.
 
-**Room** (for requests, blocking queries and large bodies) follows one rule: a client may hold no
-more than remains free. So one client gets at most half, a second as greedy a quarter, and a
-newcomer still finds some. Past that, a request is refused at once.
+**Capacity** for requests, blocking queries and large bodies follows one rule: a client may hold no
+more than remains free. Of 16 places, a greedy client gets 8, a second gets 4, and a newcomer still
+finds some. A request beyond that is refused at once.
 
-**Time** is shared by turns. The event loop serves all tasks alike, so a client with a thousand
-connections would get a thousand times as much of it. Instead, each client has ``MAX_TURNS``
-operations in progress, and one piece of bulk work. Its other requests queue behind its own.
+**Processor time** needs another rule. The event loop serves all tasks alike, so a client with a
+thousand connections would get a thousand times as much time as a client with one. So each client
+has at most ``MAX_TURNS`` operations in progress, and one long listing or recursive delete. Its
+other requests wait for their *turn*.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ _UNCOUNTED: Final = nullcontext()
 
 
 class Room:
-    """An amount of something that clients hold for a while.
+    """A capacity, such as requests or bytes, of which clients hold parts for a while.
 
     Attributes:
         used: how much all clients hold.
@@ -41,7 +42,7 @@ class Room:
         self._held: dict[str, int] = {}
 
     def take(self, client: str, amount: int = 1) -> None:
-        """Give a client some more.
+        """Add to what a client holds.
 
         Raises:
             HttpError: it would then hold more than remains free.
@@ -61,7 +62,7 @@ class Room:
 
 
 class ConcurrencyLimit:
-    """A semaphore that costs no pass of the event loop while it is free, and limits the wait."""
+    """A semaphore with a bounded wait. Unlike trio's, it does not yield while it is free."""
 
     def __init__(self, turns: int) -> None:
         self._semaphore = trio.Semaphore(turns)
@@ -83,8 +84,8 @@ class Share:
     """What one client has in progress.
 
     Attributes:
-        turn: to hold during an operation in the cluster.
-        bulk_turn: to hold, instead, during one that reads or writes many keys.
+        turn: a request holds this during an operation in the cluster.
+        bulk_turn: it holds this instead if the operation reads or writes many keys.
     """
 
     def __init__(self, client: str, buffers: Room) -> None:
@@ -95,7 +96,7 @@ class Share:
         self._users: Counter[int] = Counter()
 
     def buffering(self, buffer: object, size: int) -> AbstractContextManager[None]:
-        """Account for a buffer during a block. One that several requests share counts once.
+        """Count a buffer during a block. A buffer that several requests share counts once.
 
         Raises:
             HttpError: the client has too much buffered.
@@ -117,7 +118,7 @@ class Share:
 
 
 class Shares:
-    """The shares of all clients of a gateway with so many connections.
+    """The shares of all clients of a gateway that accepts ``connections`` connections.
 
     Attributes:
         queries: room for blocking queries.

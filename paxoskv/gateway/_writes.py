@@ -1,8 +1,8 @@
 """Every write of the gateway is one compare-and-set of one key, and happens at most once.
 
-If its outcome is unknown, the gateway asks once with ``settle``. If that does not tell, the answer
-is 500. It is never ``false``, on which a client would act, and the write is never repeated, which
-could apply it twice.
+A write that times out may still take effect. The gateway then asks once for its outcome, with
+``settle``, and answers 500 if the outcome stays unknown. It must not answer ``false``, because the
+client would rely on nothing being written. Nor may it repeat the write, which could apply it twice.
 """
 
 from __future__ import annotations

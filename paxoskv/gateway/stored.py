@@ -1,8 +1,8 @@
 """What the gateway keeps in the cluster: its own keys, and the values of HTTP clients.
 
 A key over HTTP is the same key in Python. A plain PUT stores just ``bytes``. A key with flags or a
-lock stores a dict that is marked with ``$consul``. No HTTP client can imitate that, because a body
-always becomes ``bytes``.
+lock stores a dict that is marked with ``$consul``. No HTTP client can forge such a dict, because a
+body always becomes ``bytes``.
 
 This module does no I/O, so that commands such as ``export`` can use it.
 """
@@ -33,7 +33,7 @@ def is_reserved(key: str) -> bool:
 
 
 def session_key(session: str) -> str:
-    """Return the key of the session with an id. Other sessions have it before and afterwards."""
+    """Return the key that stores a session. Sessions reuse these keys."""
     return f"{SESSIONS}{session[-8:]}/{session[:4]}"
 
 
@@ -44,7 +44,7 @@ class Content:
     Attributes:
         value: the bytes; None: HTTP clients see no such key. Such content is stored, as a *hidden*
             value, only to remember ``former``.
-        flags: a number that is the client's to use, 0 … ``MAX_FLAGS``.
+        flags: any number that the client chooses, 0 … ``MAX_FLAGS``.
         locks: Consul's ``LockIndex``, which counts acquisitions.
         session: the id of the session that holds the key for as long as it lives; "": none.
         ephemeral: whether the key is deleted when that session ends.
@@ -111,8 +111,8 @@ def is_hidden(val: Any) -> bool:
 def without_holder(val: Any) -> Any:
     """Return a stored value with its bytes and flags, but without any trace of a lock.
 
-    A value that the gateway has not written is returned as it is. A hidden value has nothing to
-    keep, and gives None: test for that first, with :func:`is_hidden`.
+    A value that the gateway has not written is returned as it is. A hidden value gives None,
+    so test for one first, with :func:`is_hidden`.
     """
     content = to_content(val)
     if content is None:
