@@ -29,6 +29,9 @@ paxoskv() {{
         . ./dev.log
         return
     fi
+    if [ "$1" = start ]; then  # the page puts it into the background
+        exec {sys.executable} -m paxoskv "$@"
+    fi
     if [ "$1" != serve ]; then
         {sys.executable} -m paxoskv "$@"
         return
@@ -46,9 +49,7 @@ def blocks(file: str, language: str) -> list[str]:
     """Return the blocks of code in a document that use the command or what it needs."""
     text = (ROOT / file).read_text(encoding="utf-8")
     found = re.findall(rf"^```{language}\n(.*?)^```", text, re.MULTILINE | re.DOTALL)
-    return [
-        each for each in found if re.search("^(. )?(paxoskv|openssl|curl) ", each, re.MULTILINE)
-    ]
+    return [each for each in found if re.search("^(. )?(paxoskv|curl) ", each, re.MULTILINE)]
 
 
 def here(text: str, addresses: list[str]) -> str:
@@ -111,15 +112,10 @@ def test_the_reference_has_all_commands_and_options() -> None:
 
 
 @pytest.mark.processes
-def test_the_commands_that_make_certificates(tmp_path: Path) -> None:
-    (address,) = map(str, free_addresses(1))
-    assert command("init", str(tmp_path / "demo"), address).code == 0
-    make, *use = (
-        each for each in blocks("docs/tls.md", "sh") if "openssl" in each or ".pem" in each
-    )
-    assert "openssl" in make
-    script = "\n".join([make.replace("10.0.0.1", "127.0.0.1"), *use])
-    shown = run(f"export PAXOSKV_CLUSTER={address}\n{script}", tmp_path)
+def test_a_member_with_tls(tmp_path: Path) -> None:
+    (script,) = blocks("docs/tls.md", "sh")
+    script = script.replace("paxoskv bootstrap", "paxoskv bootstrap --timeout 60")
+    shown = run(here(script, [str(*free_addresses(1))]), tmp_path)
     assert '{"up":true,' in shown
 
 

@@ -1,0 +1,142 @@
+# Three members and two gateways, in any namespace. See docs/containers.md for the image, the
+# secrets and `paxoskv bootstrap`. Nothing here is reachable from outside Kubernetes.
+apiVersion: v1
+kind: Service
+metadata: {name: kv}
+spec:
+  clusterIP: None
+  # Members become ready by reaching each other, so their names must resolve before that.
+  publishNotReadyAddresses: true
+  selector: {app: kv}
+  ports: [{name: paxos, port: 3331}, {name: metrics, port: 9331}]
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata: {name: kv}
+spec:
+  maxUnavailable: 1
+  selector: {matchLabels: {app: kv}}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata: {name: kv}
+spec:
+  serviceName: kv
+  replicas: 3  # scaling alone changes no membership; that takes `paxoskv members`
+  podManagementPolicy: Parallel  # no member is ready without a quorum
+  selector: {matchLabels: {app: kv}}
+  template:
+    metadata: {labels: {app: kv}}
+    spec:
+      enableServiceLinks: false
+      automountServiceAccountToken: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 10001
+        runAsGroup: 10001
+        fsGroup: 10001
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {type: RuntimeDefault}
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - {topologyKey: kubernetes.io/hostname, labelSelector: {matchLabels: {app: kv}}}
+      containers:
+        - name: member
+          image: localhost/paxoskv:latest
+          command: [paxoskv, start, /data]
+          env:
+            - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+            - {name: NS, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
+            - {name: PAXOSKV_ADDRESS, value: "$(POD).kv.$(NS).svc:3331"}
+            - name: PAXOSKV_CLUSTER
+              value: kv-0.kv.$(NS).svc:3331,kv-1.kv.$(NS).svc:3331,kv-2.kv.$(NS).svc:3331
+            - {name: PAXOSKV_LISTEN, value: "0.0.0.0:3331"}
+            - {name: PAXOSKV_METRICS, value: "0.0.0.0:9331"}
+            - {name: PAXOSKV_CA, value: /tls/ca.crt}
+            - {name: PAXOSKV_CERT, value: /tls/tls.crt}
+            - {name: PAXOSKV_KEY, value: /tls/tls.key}
+          ports: [{name: paxos, containerPort: 3331}, {name: metrics, containerPort: 9331}]
+          resources: {requests: {cpu: 500m, memory: 512Mi}}
+          securityContext:
+            readOnlyRootFilesystem: true
+            allowPrivilegeEscalation: false
+            capabilities: {drop: [ALL]}
+          # Nothing answers while a store is recovered or upgraded: allow 15 minutes.
+          startupProbe: {httpGet: {path: /livez, port: metrics}, periodSeconds: 5, failureThreshold: 180}
+          livenessProbe: {httpGet: {path: /livez, port: metrics}, timeoutSeconds: 5, failureThreshold: 6}
+          readinessProbe: {httpGet: {path: /readyz, port: metrics}, periodSeconds: 2, timeoutSeconds: 2}
+          volumeMounts:
+            - {name: data, mountPath: /data}
+            - {name: tmp, mountPath: /tmp}  # for `import` and `inspect`
+            - {name: tls, mountPath: /tls, readOnly: true}  # a subPath would never be renewed
+      volumes:
+        - {name: tmp, emptyDir: {}}
+        - {name: tls, secret: {secretName: kv-tls, defaultMode: 0440}}
+  volumeClaimTemplates:
+    - metadata: {name: data}
+      spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 8Gi}}}
+---
+apiVersion: v1
+kind: Service
+metadata: {name: kv-gateway}
+spec:
+  selector: {app: kv-gateway}
+  ports: [{name: https, port: 8500}]
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata: {name: kv-gateway}
+spec:
+  maxUnavailable: 1
+  selector: {matchLabels: {app: kv-gateway}}
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: kv-gateway}
+spec:
+  replicas: 2
+  selector: {matchLabels: {app: kv-gateway}}
+  template:
+    metadata: {labels: {app: kv-gateway}}
+    spec:
+      enableServiceLinks: false
+      automountServiceAccountToken: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 10001
+        runAsGroup: 10001
+        fsGroup: 10001
+        seccompProfile: {type: RuntimeDefault}
+      containers:
+        - name: gateway
+          image: localhost/paxoskv:latest
+          command: [paxoskv, gateway]
+          args:
+            - --listen=0.0.0.0:8500
+            - --metrics=0.0.0.0:9331
+            - --https-cert=/https/tls.crt
+            - --https-key=/https/tls.key
+          env:
+            - {name: NS, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
+            - name: PAXOSKV_CLUSTER
+              value: kv-0.kv.$(NS).svc:3331,kv-1.kv.$(NS).svc:3331,kv-2.kv.$(NS).svc:3331
+            - {name: PAXOSKV_CA, value: /tls/ca.crt}
+            - {name: PAXOSKV_CERT, value: /tls/tls.crt}
+            - {name: PAXOSKV_KEY, value: /tls/tls.key}
+          ports: [{name: https, containerPort: 8500}, {name: metrics, containerPort: 9331}]
+          resources: {requests: {cpu: 250m, memory: 256Mi}}
+          securityContext:
+            readOnlyRootFilesystem: true
+            allowPrivilegeEscalation: false
+            capabilities: {drop: [ALL]}
+          # The service goes on sending connections for a moment after a pod is told to stop.
+          lifecycle: {preStop: {exec: {command: [sleep, "5"]}}}
+          livenessProbe: {httpGet: {path: /livez, port: metrics}, timeoutSeconds: 5, failureThreshold: 6}
+          readinessProbe: {httpGet: {path: /readyz, port: metrics}, periodSeconds: 2, timeoutSeconds: 2}
+          volumeMounts:
+            - {name: tls, mountPath: /tls, readOnly: true}
+            - {name: https, mountPath: /https, readOnly: true}
+      volumes:
+        - {name: tls, secret: {secretName: kv-tls, defaultMode: 0440}}
+        - {name: https, secret: {secretName: kv-https, defaultMode: 0440}}
