@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from ..conftest import needs_rocksdict
 from .shell import command
 
 pytestmark = pytest.mark.processes
@@ -40,6 +41,7 @@ def test_a_port_in_use_leaves_the_directory_usable(tmp_path: Path, taken: str) -
     assert sorted((tmp_path / "demo/1").iterdir()) == before, "it is not marked as served"
 
 
+@needs_rocksdict
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux limits the address space")
 @pytest.mark.parametrize("what", ["serve {}/1", "init {}/new 127.0.0.1:3331"])
 def test_too_little_address_space(tmp_path: Path, what: str) -> None:
