@@ -11,6 +11,7 @@ import json
 import math
 import re
 from collections.abc import Iterator
+from decimal import Decimal, InvalidOperation
 from reprlib import repr as shortened
 from typing import IO, Any, Final, NamedTuple, NoReturn
 
@@ -24,6 +25,7 @@ _ENCODING_BYTES: Final = 4  # this many reveal the encoding
 _LONGEST_TOKEN: Final = 16  # if the buffer ends in a token, the error is at most this far before it
 _SPACE: Final = re.compile("[ \t\n\ufeff]*")  # each of several joined files may have a BOM
 _UNDECODABLE: Final = re.compile("[\udc80-\udcff]")
+_LONG_INTEGER: Final = 'an integer has too many digits; write it as {"$int": "0x…"}, in hexadecimal'
 
 
 class Item(NamedTuple):
@@ -33,11 +35,13 @@ class Item(NamedTuple):
         fields: the object.
         line: the number of the line on which it begins, from 1.
         in_array: whether it is an element of an array.
+        rounded: the digits of its first number that a float cannot represent, or "".
     """
 
     fields: dict[str, Any]
     line: int
     in_array: bool
+    rounded: str
 
 
 class LineError(Exception):
@@ -74,7 +78,7 @@ class _Stream:
     def __init__(self, file: IO[bytes]) -> None:
         self._file = file
         self._parser = json.JSONDecoder(
-            object_pairs_hook=_to_dict, parse_float=_to_float, parse_constant=_refuse_constant
+            object_pairs_hook=_to_dict, parse_float=self._to_float, parse_constant=_refuse_constant
         )
         start = file.read(max(_READ_BYTES, _ENCODING_BYTES))
         # Undecodable bytes are let through, to be reported when their line is known.
@@ -83,6 +87,7 @@ class _Stream:
         self._text = ""
         self._at = 0  # the index in the text of the next character
         self._line = 1  # the line of that character
+        self._rounded = ""  # see `Item`
         self._append(start)
 
     def peek(self) -> str:
@@ -112,24 +117,34 @@ class _Stream:
         if self.peek() != "{":
             self.refuse("a JSON object")
         while True:
+            self._rounded = ""
             try:
                 fields, end = self._parser.raw_decode(self._text, self._at)
                 break
             except json.JSONDecodeError as error:
                 self._read_rest(error, in_array=in_array)
             except ValueError as error:
-                raise LineError(self._line, error) from None
+                is_long = "int_max_str_digits" in str(error)  # it advises a Python programmer
+                raise LineError(self._line, _LONG_INTEGER if is_long else error) from None
             except RecursionError:
                 raise LineError(self._line, "the value is nested too deeply") from None
         if undecodable := _UNDECODABLE.search(self._text, self._at, end):
             self._advance(undecodable.start())
             raise LineError(self._line, "it is not UTF-8; save the file as UTF-8")
-        item = Item(fields, self._line, in_array)
+        item = Item(fields, self._line, in_array, self._rounded)
         self._advance(end)
         return item
 
+    def _to_float(self, digits: str) -> float:
+        number = float(digits)
+        if math.isinf(number):
+            raise ValueError(f"{shortened(digits)} is too large for a float")
+        if not self._rounded and digits != repr(number) and _is_rounded(digits, number):
+            self._rounded = digits
+        return number
+
     def _read_rest(self, error: json.JSONDecodeError, *, in_array: bool) -> None:
-        """Read on if the end of the buffer may have caused an error. Otherwise, report that."""
+        """Read on if the end of the buffer may have caused a parse error, or else raise it."""
         text, reason = self._text, f"it is not JSON: {error.msg.removesuffix(' at')}"
         is_open = error.msg.startswith("Unterminated string")
         if is_open or error.pos > len(text) - _LONGEST_TOKEN:
@@ -175,11 +190,12 @@ def _to_dict(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     return fields
 
 
-def _to_float(digits: str) -> float:
-    number = float(digits)
-    if math.isinf(number):
-        raise ValueError(f"{shortened(digits)} is too large for a float")
-    return number
+def _is_rounded(digits: str, number: float) -> bool:
+    """Return whether digits differ from both ways in which programs print their float."""
+    try:
+        return Decimal(digits) not in {Decimal(repr(number)), Decimal(f"{number:.17g}")}
+    except InvalidOperation:  # the exponent is absurd
+        return True
 
 
 def _refuse_constant(name: str) -> NoReturn:
