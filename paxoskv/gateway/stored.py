@@ -118,6 +118,3 @@ def without_holder(val: Any) -> Any:
     if content is None:
         return val
     return None if content.value is None else with_flags(content.value, content.flags)
-
-
-Item, to_item = Content, to_content
