@@ -113,6 +113,13 @@ def test_the_reply_to_a_vote_may_be_late_but_the_vote_may_not(in_order, reported
         run.is_refused("no vote below a promise" if in_order else "does not report")
 
 
+def test_a_vote_is_not_moved_before_its_proposal():
+    run = Run("ABC", in_order=False)
+    run.promise("A", ONE)
+    run.vote("A", FAST, TEA)
+    run.is_refused("A votes .* no vote below a promise")
+
+
 @pytest.mark.parametrize("voters", ["AB", "ABC"])
 def test_only_what_is_chosen_may_be_believed(voters):
     run = Run("ABC")
@@ -172,7 +179,7 @@ def test_a_ballot_belongs_to_one_epoch():
     run.promise("AB", ONE)
     run.epoch = 1
     run.vote("", ONE, TEA)
-    run.is_refused("ballot 1 of epoch 0 is used in epoch 1")
+    run.is_refused("ballot 1 is used in epochs 0 and 1")
 
 
 def test_an_era_needs_members():
