@@ -1,0 +1,128 @@
+"""The planted bugs that the check against the spec finds by itself, with the other checks off.
+
+The remaining ones break what the spec does not cover, or show too rarely for a cheap search.
+``docs/proof.md`` sums this up.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+
+from paxoskv.errors import ProtocolError
+from tests.checkers.simulation import breaks as simulated
+from tests.checkers.simulation.observer import NOT_IN_SPEC, Observer
+from tests.checkers.simulation.run import simulate
+from tests.paxos import breaks as pure
+from tests.paxos import schedules
+from tests.paxos.rules import Violation
+from tests.tiers import sample
+
+from .replay import NotInSpecError
+
+IN_SCHEDULES = [
+    "r2 a lower ballot is promised too",
+    "r2 a promise is forgotten",
+    "r2 a promise does not report the vote",
+    "r3 a vote without a look at the promise",
+    "r3 two proposals get a vote at one ballot",
+    "r3 the usual vote does not look for promises",
+    "r4 nothing obliges",
+    "r4 the lowest ballot counts",
+    "r4 a majority is enough at ballot 0",
+    "r5 calls of one client use the same ballots",
+    "r5 proposals of one client have the same id",
+    "r6 a single vote is believed",
+    "r8 a commit goes by the version alone",
+    "r8 unusual answers to calls that left make no exception",
+    "r9 the floor is forgotten",
+    "r13 1 frames of earlier epochs are answered",
+    "r13 2 each mover insists on its own list",
+    "r13 3 a majority of the old list is enough",
+    "r13 3 a majority of the new list is enough",
+    "r13 3 writes begin at ballot 0 in a change",
+    "r13 4 one new member learns for all",
+    "r13 4 what has only votes is not settled",
+    "r13 4 the longest page says where to go on",
+    "r13 4 floors are not copied",
+    "r13 5 no vote is ever void",
+    "r13 5 votes are void in the change already",
+    "r13 5 all eras have the same ballot 0",
+    "r13 5 votes at ballot 0 count among both lists",
+]
+
+IN_SIMULATIONS = [
+    "r1_the_reply_comes_before_the_disk",
+    "r1_a_failed_write_counts",
+    "r1_rows_claim_a_record_too_many",
+    "r2_a_promise_is_forgotten",
+    "r2_a_promise_does_not_report_the_vote",
+    "r3_a_vote_below_the_promise",
+    "r3_two_proposals_get_a_vote_at_one_ballot",
+    "r4_nothing_obliges",
+    "r4_one_acceptor_is_a_quorum",
+    "r4_a_majority_is_enough_at_ballot_0",
+    "r5_a_client_keeps_its_id_when_it_starts_anew",
+    "r9_the_floor_is_not_stored",
+    "r9_a_dropped_version_counts_as_new",
+    "r9_dead_keys_are_forgotten",
+    "r10_an_acceptor_that_has_forgotten_its_journal_votes",
+    "r10_an_acceptor_adopts_the_cluster_that_most_addresses_lead_to",
+    "r13_2_a_change_begins_without_being_chosen",
+    "r13_4_votes_are_not_settled",
+    "r13_4_the_vote_log_is_ignored",
+    "r13_4_a_gap_in_the_vote_log_is_ignored",
+    "r13_4_floors_are_not_copied",
+    "r13_4_what_newcomers_learn_is_not_durable",
+    "r13_5_all_eras_share_ballot_0",
+]
+
+MAX_SCHEDULES, MAX_SIMULATIONS = 1000, 150
+"""Seeds are tried from 0 on. These limits are generous, because the code changes what one does."""
+
+
+def ignore(*_: object) -> None:
+    """Take the place of another check."""
+
+
+@pytest.mark.parametrize("name", sample(IN_SCHEDULES, ["r4 nothing obliges"]))
+def test_a_bug_in_the_algorithm_is_found(name, monkeypatch):
+    def is_found(seed):
+        try:
+            with suppress(Violation, AssertionError, ProtocolError):
+                schedules.check_against_spec(seed)
+        except NotInSpecError:
+            return True
+        return False
+
+    monkeypatch.setattr(schedules, "check_beliefs", ignore)
+    monkeypatch.setattr(schedules, "check_result", ignore)
+    with monkeypatch.context() as broken:
+        pure.BREAKS[name].apply(broken)
+        seed = next(filter(is_found, range(MAX_SCHEDULES)), None)
+    assert seed is not None
+    assert not is_found(seed), "the alarm is not due to the bug"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", IN_SIMULATIONS)
+def test_a_bug_in_the_servers_or_clients_is_found(name, monkeypatch):
+    def is_found(seed):
+        work = "calls+changes" if name.startswith("r13") else "calls"
+        violations = simulate(seed, 3.0, faults, work, brief=True).violations
+        return any(each.startswith(NOT_IN_SPEC) for each in violations)
+
+    monkeypatch.setattr(Observer, "violated", ignore)  # it would end the run before the spec can
+    patch, faults = simulated.BREAKS[name]
+    with patch():
+        seed = next(filter(is_found, range(MAX_SIMULATIONS)), None)
+    assert seed is not None
+    assert not is_found(seed), "the alarm is not due to the bug"
+
+
+def test_the_manual_has_the_right_numbers():
+    page = " ".join((Path(__file__).parents[3] / "docs" / "proof.md").read_text().split())
+    assert f"{len(IN_SCHEDULES)} of the bugs planted in the algorithm" in page
+    assert f"{len(IN_SIMULATIONS)} of those planted in the simulation" in page
