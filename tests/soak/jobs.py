@@ -27,4 +27,5 @@ def jobs(seed: int) -> Iterator[Job]:
         yield "-m", "tests.checkers.simulation", "--first", fresh, "--seeds", "2"
         yield *CHAOS, "--seed", fresh, "--seconds", "60", "--acceptors", acceptors
         yield *PROPERTIES, f"--hypothesis-seed={fresh}"
+        yield "-m", "tests.checkers.proof", "--first", fresh, "--schedules", "1000"
         yield "-m", "tests.checkers.model", "--only", systems[number % len(systems)]
