@@ -34,7 +34,7 @@ class TableError(PaxosKVError):
 
 
 class Table:
-    """Holds for each key the entry with the highest number: a version, or a position."""
+    """Keeps each key's entry with the highest number: a version, or a position in a file."""
 
     def __init__(self, database: sqlite3.Connection) -> None:
         self._database = database
