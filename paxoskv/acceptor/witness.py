@@ -5,18 +5,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Container
+from collections.abc import Callable, Container
 from typing import Final
 
 import cbor2
 import trio
 
+from .._base.identity import Epoch
 from .._base.strictcbor import NO_TAGS, decode_one
 from ..errors import ProtocolError
 from ..limits import MAX_ENVELOPE_DEPTH
 from ..paxos.messages import AcceptorId
 from ..storage.history import History
 from ..storage.keys import Keys
+from ..wire.epochs import NOTICE, open_notice
 from ..wire.frames import open_requests
 from ..wire.messages import ATTEST, ATTESTATION, ID, Attest, Attested
 from ._records import RecordBuffer
@@ -31,10 +33,12 @@ class Gate:
 
     Attributes:
         is_open: whether the acceptor answers clients.
+        on_notice: is called with the epoch of each notice that is held back.
     """
 
     def __init__(self) -> None:
         self.is_open = True
+        self.on_notice: Callable[[Epoch], None] = lambda _: None
         self._waiting = trio.lowlevel.ParkingLot()
 
     def close(self) -> None:
@@ -50,8 +54,15 @@ class Gate:
         """Return whether a frame must :meth:`wait`."""
         return not self.is_open and not _is_attest(payload)
 
-    async def wait(self) -> None:
-        """Wait until the gate is open."""
+    async def wait(self, payload: bytes) -> None:
+        """Hold a frame back until the gate is open.
+
+        Raises:
+            ProtocolError: the frame is a malformed notice.
+        """
+        if payload.startswith(NOTICE):
+            epoch, _ = open_notice(payload)
+            self.on_notice(epoch)
         while not self.is_open:
             await self._waiting.park()
 
