@@ -115,9 +115,10 @@ class DiskVolume:
     async def prepare(self) -> None:
         """See :meth:`Volume.prepare`."""
         with _reporting(self._path):
-            await trio.to_thread.run_sync(self._prepare)
+            await trio.to_thread.run_sync(self.prepare_in_thread)
 
-    def _prepare(self) -> None:
+    def prepare_in_thread(self) -> None:
+        """Do the work of :meth:`prepare`, in a thread that trio has started."""
         record, backup = self.record, self._work / "backup"
         assert record is not None
         assert self.acceptor is not None
