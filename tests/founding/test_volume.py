@@ -1,0 +1,153 @@
+"""The files of a blank member: what counts as empty, and a kill at any point."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import sys
+from collections.abc import Callable
+from hashlib import sha256
+from io import BytesIO
+from pathlib import Path
+
+import pytest
+import trio
+
+from paxoskv._base.identity import Address, new_cluster
+from paxoskv.backup.file import BackupError, BackupWriter, Guarantee
+from paxoskv.errors import DirectoryError
+from paxoskv.founding.volume import hold_volume
+from paxoskv.storage.directory import hold_directory, init_cluster
+from paxoskv.values import encode_value
+from paxoskv.wire.founding import Founding
+
+ME, *_ = new_cluster([Address(name, 1) for name in "abc"])
+NEWCOMER = new_cluster([ME.address])[0]._replace(cluster=ME.cluster)
+
+
+def backup_of(value: object) -> bytes:
+    file = BytesIO()
+    writer = BackupWriter(file)
+    writer.begin(bytes(16), 0)
+    writer.add("key", 3, encode_value(value))
+    writer.finish(Guarantee.SNAPSHOT)
+    return file.getvalue()
+
+
+BACKUP = backup_of("value")
+RECORD = Founding(ME.cluster, ME.members, 2**50 + 1, sha256(BACKUP).digest(), len(BACKUP))
+
+
+def found(path: Path) -> None:
+    """Do whatever is left to do, as a blank member does at the requests of `bootstrap`."""
+    with hold_volume(path) as volume:
+        if volume is None:
+            return
+        assert volume.acceptor in {None, ME.acceptor}
+        if volume.acceptor is None:
+            volume.promise(ME.acceptor, None)
+        if volume.record is None:
+            volume.promise(ME.acceptor, RECORD)
+        if not volume.is_prepared:
+            while volume.received < len(BACKUP):
+                volume.append(BACKUP[volume.received :][:150])
+            volume.prepare_in_thread()
+        volume.launch()
+
+
+def join(path: Path) -> None:
+    with hold_volume(path) as volume:
+        if volume is not None:
+            volume.join(NEWCOMER, ME.first_epoch)
+
+
+def listing(path: Path) -> list[str]:
+    return sorted(str(each.relative_to(path)) for each in path.rglob("*"))
+
+
+def copies_at_each_step(work: Callable[[Path], None], base: Path) -> list[Path]:
+    """Do some work on a volume. Return the different states in which a kill could leave it."""
+    volume, copies = base / "volume", {}
+    steps = {os.rename, os.replace, os.unlink, os.rmdir, os.mkdir, os.fsync, open}
+
+    def before_call(_: object, event: str, function: object) -> None:
+        if event == "c_call" and function in steps and volume.exists():
+            state = tuple(each for each in listing(volume) if "store/" not in each)
+            if state not in copies:
+                copies[state] = shutil.copytree(volume, base / str(len(copies)))
+
+    sys.setprofile(before_call)
+    try:
+        work(volume)
+    finally:
+        sys.setprofile(None)
+    return [*copies.values(), volume]
+
+
+@pytest.mark.cpu(4)
+@pytest.mark.parametrize(
+    ("work", "identity"), [(found, RECORD.identity(ME.acceptor)), (join, NEWCOMER)]
+)
+async def test_a_member_continues_after_a_kill_at_any_point(
+    work: Callable[[Path], None], identity: object, tmp_path: Path
+) -> None:
+    copies = await trio.to_thread.run_sync(copies_at_each_step, work, tmp_path)
+    assert len(copies) >= 9
+    for copy in copies:
+        await trio.to_thread.run_sync(work, copy)
+        assert sorted(each.name for each in copy.iterdir()) == ["acceptor.toml", "store"]
+        with hold_directory(copy, sync=False) as directory:
+            assert directory.identity == identity
+    with hold_directory(copies[len(copies) // 2]) as directory:
+        disk = directory.disk()
+        keys, _ = disk.open()
+        assert keys.get("key").latest == (3 if work is found else -1)
+        disk.close()
+
+
+@pytest.mark.parametrize(
+    "name", ["store/CURRENT", "notes", ".hidden", "founding/notes", "founding"]
+)
+def test_other_files_are_refused_and_kept(name: str, tmp_path: Path) -> None:
+    (tmp_path / name).parent.mkdir(exist_ok=True)
+    (tmp_path / name).touch()
+    before = listing(tmp_path)
+    with pytest.raises(DirectoryError, match="is neither empty nor a member's directory"):
+        join(tmp_path)
+    assert listing(tmp_path) == before
+
+
+def test_a_directory_that_is_copied_in_meanwhile_is_not_overwritten(tmp_path: Path) -> None:
+    (first,) = init_cluster(tmp_path / "cluster", [ME.address])
+    with hold_volume(tmp_path / "volume") as volume:
+        shutil.copytree(first, tmp_path / "volume", dirs_exist_ok=True)
+        with pytest.raises(DirectoryError, match="neither empty"):
+            volume.join(NEWCOMER, ME.first_epoch)
+    with hold_volume(tmp_path / "volume") as volume, hold_directory(tmp_path / "volume") as held:
+        assert volume is None
+        assert held.identity.cluster != ME.cluster
+
+
+def test_only_one_process_uses_an_empty_volume(tmp_path: Path) -> None:
+    (tmp_path / "lost+found").mkdir()
+    with hold_volume(tmp_path), pytest.raises(DirectoryError, match="in use by another process"):
+        join(tmp_path)
+    assert listing(tmp_path) == ["lost+found"]
+
+
+def test_a_damaged_promise_is_not_taken_for_none(tmp_path: Path) -> None:
+    with hold_volume(tmp_path) as volume:
+        volume.promise(ME.acceptor, RECORD)
+    file = tmp_path / "founding/promise"
+    file.write_bytes(file.read_bytes().replace(ME.cluster, bytes(16)))
+    with pytest.raises(DirectoryError, match="promise is damaged"):
+        found(tmp_path)
+
+
+async def test_a_backup_with_another_checksum_is_discarded(tmp_path: Path) -> None:
+    with hold_volume(tmp_path) as volume:
+        volume.promise(ME.acceptor, RECORD)
+        volume.append(backup_of("other"))
+        with pytest.raises(BackupError, match="does not match"):
+            await volume.prepare()
+        assert (volume.received, volume.is_prepared) == (0, False)
