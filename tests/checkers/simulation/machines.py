@@ -2,21 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from random import Random
 
 import trio
 
-from paxoskv._base.identity import Identity
+from paxoskv._base.identity import Address, Identity
 from paxoskv.acceptor import _commits
 from paxoskv.acceptor.host import Host
 from paxoskv.errors import StoreDamaged, StoreError
 from paxoskv.jobs.attestation import Attestation
-from paxoskv.jobs.background import Background
+from paxoskv.jobs.background import JOBS, Background, Job
 from paxoskv.server.server import Server
 
 from .disk import Disk, Killed
-from .network import Network
+from .network import Listener, Network
 from .processes import HERE
 from .seams import DISK
 
@@ -110,24 +110,30 @@ class Machine:
         DISK.set(self.disk)
         try:
             with scope:
-                while not self.open():  # noqa: ASYNC110
-                    await trio.sleep(RESTART)
-                if scope.cancel_called:
-                    return
-                listener = self._network.listen(self.address)
-                async with trio.open_nursery() as nursery:
-                    attestation = Attestation(self.host, self._rng)
-                    await nursery.start(Server(self.host).serve, [listener])
-                    await nursery.start(self._refuse_if_old, attestation)
-                    background = Background(self.host, rng=self._rng)
-                    nursery.start_soon(background.run)
-                    if self.host.membership.is_removed:
-                        await background.removed.wait()
-                        self.crash(power=False)
+                await self._run(scope)
         except* Killed:
             pass
         finally:
             self._ended.set()
+
+    async def _run(self, scope: trio.CancelScope, listener: Listener | None = None) -> None:
+        while not self.open():  # noqa: ASYNC110
+            await trio.sleep(RESTART)
+        if scope.cancel_called:
+            return
+        listener = listener or self._network.listen(Address(self.name, self.address.port))
+        async with trio.open_nursery() as nursery:
+            attestation = Attestation(self.host, self._rng)
+            await nursery.start(Server(self.host).serve, [listener])
+            await nursery.start(self._refuse_if_old, attestation)
+            background = Background(self.host, self._jobs(), self._rng)
+            nursery.start_soon(background.run)
+            if self.host.membership.is_removed:
+                await background.removed.wait()
+                self.crash(power=False)
+
+    def _jobs(self) -> Sequence[Job]:
+        return JOBS
 
     async def _refuse_if_old(
         self, attestation: Attestation, task_status: trio.TaskStatus[None]
