@@ -127,7 +127,7 @@ class Connection:
         """Make a new state machine, and return the first bytes for it; b"" if the client closed.
 
         Other connections run first. On a busy server, the request has then usually arrived, and
-        ``receive_now`` saves a timer and a wait. Without it, a GET costs a gateway about 1.2 times
+        ``receive_now`` saves a timer and a wait. Without it, a GET costs a gateway up to 1.2 times
         the CPU time.
         """
         self._is_idle = True
@@ -291,7 +291,10 @@ def _made_strict(lines: bytes) -> bytes:
 
 
 def _head_of(response: Response, *, is_last: bool) -> bytes:
-    """Return the status line and headers. With h11, they take a third of the time of a request."""
+    """Return the status line and headers.
+
+    If h11 wrote them, a GET would cost a gateway about 1.2 times the CPU time.
+    """
     status, body, content_type, headers = response
     lines = [f"Content-Type: {content_type}", f"Content-Length: {len(body)}"]
     lines += map(": ".join, headers)

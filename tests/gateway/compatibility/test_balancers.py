@@ -135,20 +135,16 @@ async def test_requests_arrive_once_and_unchanged_while_a_gateway_is_down(
     assert fake.seen == sent
 
 
-async def write_with_cas(front: Endpoint, key: str, answers: Counter[bytes]) -> None:
-    """Keep replacing a value with a new one, and check that ``false`` has written nothing."""
-    refused = set()
-    for number in count():
+async def create_keys(front: Endpoint, prefix: str, answers: Counter[bytes]) -> None:
+    """Keep creating new keys with ``cas=0``. Only a repeated request can be answered ``false``."""
+    numbers = count()
+    while True:
         with suppress(OSError):
-            read = await front.call("GET", f"kv/{key}")
-            assert read.status in {200, 404}
-            assert read.values.get(key) not in refused, "a write was answered false, and is stored"
-            index, value = read.pairs[0]["ModifyIndex"] if read.pairs else 0, b"%d" % number
-            answer = await front.call("PUT", f"kv/{key}?cas={index}", value)
-            assert answer.status in {200, 500}
-            answers[answer.body] += 1
-            if answer.body == b"false":
-                refused.add(value)
+            async with front.connect() as connection:
+                for number in numbers:
+                    answer = await connection.call("PUT", f"kv/{prefix}/{number}?cas=0")
+                    assert answer.status == 500 or answer.body == b"true", answer
+                    answers[answer.body] += 1
 
 
 @needs("consul")
@@ -163,7 +159,7 @@ async def test_locks_and_writes_survive_restarts_of_the_gateways(
         return (await stack.enter_async_context(started))[0].process
 
     async def until_written(answers: Counter[bytes]) -> None:
-        goal = answers[b"true"] + 16
+        goal = answers[b"true"] + 50
         with trio.fail_after(PATIENCE):
             while answers[b"true"] < goal:  # noqa: ASYNC110
                 await trio.sleep(0.01)
@@ -185,11 +181,11 @@ async def test_locks_and_writes_survive_restarts_of_the_gateways(
         locks = (await front.call("GET", "kv/app/lock?recurse")).pairs
         assert len({each["Session"] for each in locks}) == 4
 
-        for step, how in enumerate([signal.SIGKILL] * 2 + [signal.SIGTERM] * 2):
+        for step, how in enumerate([signal.SIGKILL] * 3 + [signal.SIGTERM] * 2):
             number, answers = step % 2, Counter[bytes]()
             async with trio.open_nursery() as nursery:
-                for writer in range(8):
-                    nursery.start_soon(write_with_cas, front, f"app/{step}/{writer}", answers)
+                for writer in range(16):
+                    nursery.start_soon(create_keys, front, f"app/{step}/{writer}", answers)
                 await until_written(answers)
                 gateways[number].send_signal(how)
                 await gateways[number].wait()
