@@ -29,6 +29,7 @@ def test_rocksdb_is_the_default_and_the_environment_chooses(tmp_path):
     assert init(tmp_path / "a").code == init(tmp_path / "b", PAXOSKV_ENGINE="sqlite").code == 0
     assert engine_of(tmp_path / "a/1/store") is (Engine.SQLITE if NO_ROCKSDICT else Engine.ROCKSDB)
     assert engine_of(tmp_path / "b/1/store") is Engine.SQLITE
+    assert "\nformat = 2\n" in (tmp_path / "b/1/acceptor.toml").read_text()
     mistyped = init(tmp_path / "c", PAXOSKV_ENGINE="sqlight")
     assert (mistyped.code, "rocksdb or sqlite" in mistyped.error) == (6, True)
     assert not (tmp_path / "c").exists()
