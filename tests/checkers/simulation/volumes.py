@@ -228,6 +228,9 @@ class Volumes:
                 nursery.start_soon(self._operate, host)
             nursery.start_soon(self._write)
             nursery.start_soon(self._wipe_often, seconds)
+            with trio.move_on_after(rng.choice((0.0, seconds / 3, seconds / 3))):
+                while not self._founded:  # noqa: ASYNC110 - other faults would often prevent that
+                    await trio.sleep(0.1)
             await fail()
             nursery.cancel_scope.cancel()
         await self._check_end()
