@@ -26,7 +26,11 @@ def report_watches() -> None:
     Host.__init__ = create_and_report
 
 
-if __name__ == "__main__":
+def run() -> None:
     catchup.PASS_INTERVAL = 3.0
     report_watches()
     main()
+
+
+if __name__ == "__main__":
+    run()

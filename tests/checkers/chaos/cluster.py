@@ -22,6 +22,7 @@ from .machines import PATIENCE, Acceptor, Command, ending, start_all
 from .proxy import Proxy, open_proxy
 from .strays import Strays
 from .tls import Tls
+from .volumes import bootstrap
 
 STARTUP = 1.0
 """Seconds within which an acceptor starts on an idle machine."""
@@ -55,6 +56,7 @@ class Cluster:
         self.strays = Strays(scratch, self.tls, nursery)
         self._scratch = scratch
         self._features = features
+        self._rng = Random(f"{seed} bootstrap")
         far = Random(f"{seed} latencies").sample(LATENCIES, 2)
         self._latencies: Iterator[float] = cycle([0, *far] if Feature.LATENCY in features else [0])
 
@@ -80,6 +82,12 @@ class Cluster:
         proxies = [await self._proxy() for _ in range(count)]
         if Feature.STRAYS in self._features:
             await self.strays.init(proxies)
+        if Feature.VOLUMES in self._features:
+            self.acceptors += map(self._make, proxies)
+            self.addresses += [acceptor.address for acceptor in self.acceptors]
+            await start_all(self.acceptors)
+            await bootstrap(self.acceptors, self.command, self.client_options(), self._rng)
+            return
         init_cluster(self._scratch / "cluster", [Address(*proxy.address) for proxy in proxies])
         await self._start(*map(self._make, proxies))
 
@@ -111,7 +119,7 @@ class Cluster:
         has answered it.
         """
         with TemporaryDirectory(dir=self._scratch) as scratch:
-            copy = shutil.copytree(_initial(member), Path(scratch, "copy"))
+            copy = shutil.copytree(member.initial, Path(scratch, "copy"))
             async with ending([self.command]):
                 await self.command.run("serve", str(copy), *member.options)
         return b"has forgotten its votes" in self.command.said
@@ -132,21 +140,19 @@ class Cluster:
             self._scratch / each for each in (f"cluster/{number}", f"acceptor{number}.log")
         )
         acceptor = Acceptor(directory, proxy, self.tls, log, self.nursery)
-        if Feature.METRICS in self._features:
+        if Feature.VOLUMES in self._features:
+            acceptor.cluster = self.addresses
+        if self._features & {Feature.METRICS, Feature.VOLUMES}:
             acceptor.options += ["--metrics", "127.0.0.1:0"]
         self.made.append(acceptor)
         return acceptor
 
     async def _start(self, *acceptors: Acceptor) -> None:
         for acceptor in acceptors:
-            shutil.copytree(acceptor.directory, _initial(acceptor))
+            shutil.copytree(acceptor.directory, acceptor.initial)
         await start_all(acceptors)
         self.acceptors += acceptors
         self.addresses += [acceptor.address for acceptor in acceptors]
-
-
-def _initial(acceptor: Acceptor) -> Path:
-    return acceptor.directory.with_suffix(".initial")
 
 
 @asynccontextmanager

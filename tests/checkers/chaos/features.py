@@ -29,6 +29,7 @@ class Feature(StrEnum):
     MIRRORS = "mirrors"
     TRANSFERS = "transfers"  # import and export
     GATEWAYS = "gateways"  # HTTP clients use two gateways, which are killed and stopped
+    VOLUMES = "volumes"  # members run by `start`, are bootstrapped, and lose their volumes
 
 
 Features = frozenset[Feature]

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import json
+import math
 import os
 import re
 import resource
+import shutil
 import signal
 import subprocess
 import sys
@@ -28,6 +30,9 @@ PATIENCE = 90.0
 
 UNAVAILABLE, REFUSED = 4, 6
 """Exit codes."""
+
+COMMAND = ["tests.checkers.chaos.acceptor"]
+"""What runs an acceptor. A test may replace it with one that has a planted bug."""
 
 LISTENING = re.compile(rb"^listening on .*:(\d+)\n", re.MULTILINE)
 METRICS = re.compile(rb"^metrics at http://.*:(\d+)/metrics\n", re.MULTILINE)
@@ -147,6 +152,7 @@ class Acceptor(Machine):
 
     Attributes:
         options: those of ``paxoskv serve``.
+        cluster: if ``paxoskv start`` runs it instead, the addresses of the members.
         is_leaving: whether it may be removed.
         startup: how many seconds its last start took.
     """
@@ -156,6 +162,7 @@ class Acceptor(Machine):
     ) -> None:
         super().__init__(log, nursery)
         self.options = ["--listen", "127.0.0.1:0", *tls.options("acceptor")]
+        self.cluster: list[str] | None = None
         self.directory = directory
         self.proxy = proxy
         self._limit = resource.RLIM_INFINITY
@@ -176,6 +183,22 @@ class Acceptor(Machine):
             self._is_scrapped = True
             await self.kill()
 
+    async def wipe(self) -> None:
+        """Kill it, and give it an empty volume."""
+        await self.kill()
+        shutil.rmtree(self.directory)
+        shutil.rmtree(self.initial, ignore_errors=True)
+        self.directory.mkdir()
+
+    @property
+    def initial(self) -> Path:
+        """Where an early copy of its directory is kept."""
+        return self.directory.with_suffix(".initial")
+
+    async def says(self, words: bytes, times: int = 1) -> bool:
+        """Wait until its present process has said something. Return False if it ends first."""
+        return await self._until(lambda: self.said.count(words) >= times, math.inf)
+
     async def start(self) -> None:
         """Start it, and wait until it listens, unless it is scrapped or was removed.
 
@@ -188,9 +211,10 @@ class Acceptor(Machine):
 
     async def _start(self) -> None:
         began = trio.current_time()
-        await self._open(
-            ["tests.checkers.chaos.acceptor", "serve", str(self.directory), *self.options]
-        )
+        words = ["serve"]
+        if self.cluster is not None:
+            words = ["start", "--address", self.address, "--cluster", ",".join(self.cluster)]
+        await self._open([*COMMAND, *words, str(self.directory), *self.options])
         if not await self._until(lambda: LISTENING.search(self.said) or self._left(self.said)):
             raise RuntimeError(f"{self.log.stem} did not start: {self.said.decode()}")
         self.startup = trio.current_time() - began

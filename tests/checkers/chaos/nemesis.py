@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import shutil
 import signal
 import time
 from collections import Counter
@@ -18,6 +19,7 @@ from .features import Feature, Features
 from .gateways import Gateway
 from .machines import PATIENCE, Acceptor, Client, start_all
 from .proxy import Traffic, Way
+from .volumes import become_ready
 
 Fault = Callable[[], Awaitable[None]]
 
@@ -78,6 +80,7 @@ class Nemesis:
             _Processes(self): 0.8,
             _Glitches(self): 0.3,
             _Network(self): 0.8,
+            _Certificates(self): 0.5,
             _Clients(self): 2.0,
             _Gateways(self): 1.0,
             _Members(self): min(2.0, seconds / 8),
@@ -281,6 +284,16 @@ class _Network(_Trouble):
             victim.proxy.heal()
 
 
+class _Certificates(_Trouble):
+    def __init__(self, nemesis: Nemesis) -> None:
+        super().__init__(nemesis)
+        self.add(Feature.TLS, self.change_ca_file)
+
+    async def change_ca_file(self) -> None:
+        self.nemesis.cluster.tls.toggle_spare_ca()
+        await self.nemesis.sleep(4)  # servers read the file only once it has settled
+
+
 class _Clients(_Trouble):
     """Kills or closes clients and starts others in their place, and stops clients for a while."""
 
@@ -337,6 +350,7 @@ class _Members(_Trouble):
         self.add(Feature.STRAYS, self.stray)
         if len(nemesis.acceptors) > 2:
             self.add(Feature.RECONFIGURATION, self.lost_disk, self.old_copy)
+            self.add(Feature.VOLUMES, self.wipe, self.wipe_during_replacement)
             self.add(Feature.STRAYS, self.stray_majority)
 
     async def stray(self) -> None:
@@ -371,13 +385,56 @@ class _Members(_Trouble):
     async def lost_disk(self) -> None:
         await self._replace(is_lost=True)
 
+    async def wipe(self) -> None:
+        await self._wipe(self.rng.choice([b"", b"listening on", b"has begun"]), again=False)
+
+    async def wipe_during_replacement(self) -> None:
+        await self._wipe(self.rng.choice([b"joins", b"preparing", b"has begun"]), again=True)
+
+    async def _wipe(self, words: bytes, *, again: bool) -> None:
+        """Wipe a minority, and wait until each member has replaced itself.
+
+        Args:
+            words: what the first of them says just before it is killed; b"": it is not.
+            again: whether it then loses its volume once more.
+        """
+        nemesis = self.nemesis
+        if self._is_stuck:
+            return
+        count = self.rng.randint(1, (len(nemesis.acceptors) - 1) // 2)
+        first, *_ = victims = self.rng.sample(nemesis.acceptors, count)
+        self._is_stuck = True  # unless this gets to its end
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._make_way)
+            nursery.start_soon(self._give_up, nursery.cancel_scope, "a member stays unready")
+            # A blank member exits if its disk is full, so it is spared such faults.
+            async with nemesis.processes:
+                for victim in victims:
+                    await victim.wipe()
+                await nemesis.start(*victims)
+                if words:
+                    with trio.move_on_after(REPLACING):  # another member may do all the work
+                        await first.says(words)
+                    await (first.wipe() if again else first.kill())
+                    await nemesis.start(first)
+                for victim in victims:
+                    await victim.says(b": recovered ")
+            self._is_stuck = not await become_ready(victims)
+            nursery.cancel_scope.cancel()
+
     async def old_copy(self) -> None:
         nemesis = self.nemesis
         if self._is_stuck:
             return
+        member = self.rng.choice(nemesis.acceptors)
+        if not member.initial.exists():  # it has made its directory by itself
+            async with nemesis.processes:
+                await member.kill()
+                shutil.copytree(member.directory, member.initial)
+                await nemesis.start(member)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._give_up, nursery.cancel_scope, "an old copy is never refused")
-            if not await nemesis.cluster.serve_initial_copy(self.rng.choice(nemesis.acceptors)):
+            if not await nemesis.cluster.serve_initial_copy(member):
                 nemesis.problems.append(
                     f"an old copy ended: {nemesis.cluster.command.said.decode()}"
                 )

@@ -37,6 +37,7 @@ from .reader import read_all
 from .scraper import scrape
 from .strays import SHARED
 from .transfers import transfer
+from .volumes import check_halt
 
 PROGRESS = 5.0
 """Seconds between two lines that say how far the run is."""
@@ -145,6 +146,9 @@ async def run(
                 problems += await checks.unready(cluster.acceptors)
             await _all(caller.close for caller in callers)
         problems += await _last_reader(scratch, cluster)
+        if Feature.VOLUMES in features and acceptors > 1 and not problems:
+            options = cluster.client_options()
+            problems += await check_halt(cluster.acceptors, cluster.command, options)
         machines = [*cluster.made, *cluster.strays.made, *callers, *gateways.machines]
         problems[:0] = [problem for machine in machines for problem in machine.problems]
     history = operations(read_events(sorted(scratch.glob("*.jsonl"))))

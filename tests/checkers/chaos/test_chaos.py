@@ -9,7 +9,7 @@ import pytest
 
 from tests.conftest import needs_openssl
 
-from . import broken_gateway, gateways
+from . import broken_gateway, broken_member, gateways, machines
 from .features import APIS, Feature, draw
 from .keys import SEMAPHORE
 from .run import run
@@ -23,7 +23,7 @@ from .summary import summary
 async def test_a_short_run(tmp_path: Path) -> None:
     """It leaves out the features that start many more processes."""
     costly = {Feature.RECONFIGURATION, Feature.STRAYS, Feature.BACKUPS, Feature.GATEWAYS}
-    features = frozenset(Feature) - costly
+    features = frozenset(Feature) - costly - {Feature.VOLUMES}
     result = await run(
         tmp_path, acceptors=3, clients=3, seconds=4, seed=1, features=features, say=print
     )
@@ -51,7 +51,7 @@ async def test_all_features_together_survive_every_fault(tmp_path: Path) -> None
     assert not result.problems, report
     assert said[-1] == "all is healed"
     faults = {"kill", "drop", "close client", "replace", "lost disk", "stray", "stray majority"}
-    faults |= {"old copy", "kill gateway", "stop gateway"}
+    faults |= {"old copy", "kill gateway", "stop gateway", "wipe", "wipe during replacement"}
     assert faults <= result.faults.keys(), report
     assert len(result.history) > 100, report
     assert any(operation.call == "watch" for operation in result.history), report
@@ -73,6 +73,18 @@ async def test_a_broken_gateway_is_found(
         tmp_path, acceptors=3, clients=1, seconds=15, seed=1, features=features, say=print
     )
     assert any(broken_gateway.BREAKS[name].wrong in each for each in result.problems)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", broken_member.BREAKS)
+async def test_a_broken_member_is_found(
+    name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(machines, "COMMAND", [broken_member.__name__, name])
+    features = frozenset({Feature.TRIO, Feature.VOLUMES})
+    sizes = {"acceptors": 3, "clients": 1, "seconds": 2}
+    result = await run(tmp_path, **sizes, seed=2, features=features, say=print, exhaustive=True)
+    assert any(broken_member.BREAKS[name].wrong in each for each in result.problems)
 
 
 def test_seeds_draw_each_feature_on_and_off() -> None:

@@ -22,7 +22,16 @@ class Tls:
         ca = make_ca(directory, "ca")
         for name in ("acceptor", "client", "https"):
             certify(ca, name)
+        make_ca(directory, "spare")
         return cls(directory)
+
+    def toggle_spare_ca(self) -> None:
+        """Add an unused CA to the CA file, or remove it, which makes servers drop connections."""
+        assert self.directory
+        ca, new = self.directory / "ca.pem", self.directory / "ca.new"
+        trusted, spare = ca.read_text(), (self.directory / "spare.pem").read_text()
+        new.write_text(trusted.replace(spare, "") if spare in trusted else trusted + spare)
+        new.replace(ca)
 
     def options(self, name: str) -> list[str]:
         """Return the command-line options of an "acceptor" or a "client"."""

@@ -1,0 +1,57 @@
+"""``python -m tests.checkers.chaos.broken_member NAME start ...``: a member with a planted bug."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+from paxoskv._base.identity import Epoch, Identity, Member
+from paxoskv.founding import blank
+from paxoskv.founding.volume import DiskVolume
+
+from .acceptor import run
+
+
+class Break(NamedTuple):
+    """A bug, and words of the problem that the run must report."""
+
+    plant: Callable[[], None]
+    wrong: str
+
+
+def _reuse_the_id() -> None:
+    join = DiskVolume.join
+
+    def broken(self: DiskVolume, identity: Identity, epoch: Epoch) -> None:
+        ids = {address: id_ for id_, address in epoch.members}
+        me = Member(ids[identity.address], identity.address)
+        join(self, identity._replace(acceptor=me.id, members=(me,)), epoch)
+
+    DiskVolume.join = broken
+
+
+def _join_without_a_quorum() -> None:
+    async def broken(client: Any) -> Epoch:
+        await client.cluster.known()
+        return client.cluster.epoch
+
+    async def join_any(self: blank.BlankMember) -> None:
+        for address in self._listed:
+            if not isinstance(await self._greeting(address), str):
+                self._listed = (address,)  # a client believes its only seed
+                break
+        await join(self)
+
+    join = blank.BlankMember._join
+    blank.BlankMember._join, blank.current_epoch = join_any, broken
+
+
+BREAKS = {
+    "it takes the id of its predecessor": Break(_reuse_the_id, "has forgotten its votes"),
+    "it joins without a quorum": Break(_join_without_a_quorum, "after the loss of a majority"),
+}
+
+if __name__ == "__main__":
+    BREAKS[sys.argv.pop(1)].plant()
+    run()
