@@ -29,7 +29,7 @@ from .logic import (
 )
 
 MAX_WORK = 50_000_000
-"""Z3's ``rlimit`` for one question: over fifty times what the hardest one needs."""
+"""Z3's ``rlimit`` for one question: at least thirty times what the hardest one needs."""
 
 
 class Claim(NamedTuple):
