@@ -71,6 +71,11 @@ class Client:
             counter = 1 if entry is None else entry.val + 1
             await kv.put(COUNTER, counter)  # only the lock keeps this from losing an increment
             self.increments += 1
+        if hasattr(kv, "semaphore"):  # from 0.4.0 on, whose clients ignore the waiting list
+            async with kv.semaphore("semaphore", 1, ttl=TIMEOUT):
+                await kv.put("permit holder", self._prefix)
+                await trio.sleep(0.02)
+                assert (await kv.get("permit holder")).val == self._prefix, "two holders"
         scanned = {entry.key: entry.val async for entry in kv.scan(self._prefix)}
         assert scanned == self.live, f"a scan differs in {scanned.items() ^ self.live.items()}"
         with trio.fail_after(TIMEOUT):
