@@ -43,9 +43,8 @@ def test_long_a_tls_cluster_with_a_gateway(tmp_path: Path) -> None:
             wait_for_boot(machine)
             # It gets only the files that the page names, through a directory that all share.
             shell(admin, f"tar -cf /opt/{name}.tar tls/ca.pem {files}")
-            shell(
-                machine, f"tar -xf /opt/{name}.tar; ln -s /opt/paxoskv/bin/paxoskv /usr/local/bin"
-            )
+            shell(machine, f"tar -xf /opt/{name}.tar")
+            shell(machine, "ln -s /opt/paxoskv/bin/paxoskv /usr/local/bin")
             shell(machine, script)
             return machine
 
@@ -69,6 +68,7 @@ def test_long_a_tls_cluster_with_a_gateway(tmp_path: Path) -> None:
         run("docker", "restart", "--time=0", members[0])  # the unit starts at boot
         shell(members[0], ready)
         shell(members[1], "systemctl stop paxoskv")
+        shell(members[2], "systemctl reload paxoskv")
         shell(gateway, "systemctl reload paxoskv-gateway")
         assert shell(admin, use.replace("app --", "again --").replace("green", "blue")).endswith(
             "trueblue"
