@@ -121,6 +121,26 @@ tests:
           - {labels: '{alertname="PaxoskvReconfigurationUnfinished", severity="warning", instance="a"}', value: 1}
           - {labels: '{alertname="PaxoskvMemberBehind", severity="warning", instance="a"}', value: 1}
 
+  - name: a has replaced its predecessor before its first scrape, and does so again later
+    interval: 1m
+    input_series:
+      - {series: 'up{job="paxoskv", instance="a"}', values: 1x100}
+      - {series: 'up{job="paxoskv", instance="b"}', values: 1x100}
+      - {series: 'paxoskv_replacements_total{job="paxoskv", instance="a"}', values: 1x100}
+      - {series: 'paxoskv_replacements_total{job="paxoskv", instance="b"}', values: 0x100}
+      - {series: 'paxoskv_process_start_time_seconds{job="paxoskv", instance="a"}', values: 0x80 4800x20}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 5m
+        exp_samples: &replaced
+          - {labels: '{alertname="PaxoskvMemberReplaced", severity="warning", instance="a"}', value: 1}
+      - expr: *firing
+        eval_time: 70m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 90m
+        exp_samples: *replaced
+
   - name: certificates of one day, of which only that of a is due
     interval: 1m
     input_series:
