@@ -386,9 +386,10 @@ def test_etcd_that_is_asked_for_by_name_must_be_there(monkeypatch: pytest.Monkey
     assert "etcd cannot be measured: apt-get install" in done.stderr
 
 
+@pytest.mark.slow
 def test_the_links_between_the_members_of_etcd_are_delayed_too() -> None:
-    if not measure.BUILT.exists() or Etcd().missing():
-        pytest.skip("etcd is not installed, or its client is not built")
+    if missing := Etcd().missing():  # this builds its client
+        pytest.skip(missing)
     done = duel("--proposers 2 --strategy etcd --delay 20 --seconds 1 --json")
     assert done.exit_code == 0, done.output
     line = json.loads(done.stdout)
