@@ -8,12 +8,13 @@ import math
 import trio
 
 from ..limits import COMPLAINT_INTERVAL
+from .logs import BackgroundLogger
 
 
 class ThrottledLog:
     """Logs at most one message per ``COMPLAINT_INTERVAL``, with a count of those suppressed."""
 
-    def __init__(self, logger: logging.Logger, level: int) -> None:
+    def __init__(self, logger: logging.Logger | BackgroundLogger, level: int) -> None:
         self._logger = logger
         self._level = level
         self._last = -math.inf  # when the last message was logged
