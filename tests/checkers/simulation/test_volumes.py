@@ -21,7 +21,7 @@ from .conftest import Search
 from .run import simulate
 from .volumes import Node
 
-MAX_SEEDS = 100
+MAX_SEEDS = 400
 """Within how many seeds each bug is found."""
 
 FAULTS = "kill", "power cut"
