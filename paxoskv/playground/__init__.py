@@ -7,6 +7,7 @@ replays them on the algorithm in :mod:`paxoskv.paxos`. Read in this order:
 - :mod:`.rules`: the five rules that a learner may break
 - :mod:`.sentences`: the sentence that explains a move
 - :mod:`.lessons`: the lessons, and a schedule that exploits each broken rule
+- :mod:`.compare`: whether moves still follow a lesson, and where a broken rule makes a difference
 - :mod:`.view`: from the text of a URL to all that the page shows
 - :mod:`.server`: HTTP; the page itself is in ``static/``
 """

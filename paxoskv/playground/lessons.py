@@ -1,8 +1,13 @@
-"""The lessons, and for each broken rule a schedule that gets two values chosen."""
+"""The lessons, and for each broken rule a schedule that gets two values chosen.
+
+Each part of a lesson is one click. It adds one idea, and has at most seven moves, so that the log
+can show them all. Teachers keep links to lessons: texts may change, but names and values may not.
+"""
 
 from __future__ import annotations
 
 import re
+from collections.abc import Mapping
 from typing import Final
 
 from .network import ACCEPTORS
@@ -18,6 +23,7 @@ class Lesson:
             ``X/AB`` stands for a round trip of X to A and B, whose message to C is dropped.
             ``{X}`` and ``{Y}`` stand for the two values.
         values: what X and Y want to write, unless the learner types other values.
+        entrances: nodes that are hidden at first, each with the number of moves that reveals it.
 
     Attributes:
         moves: the whole schedule.
@@ -25,10 +31,15 @@ class Lesson:
     """
 
     def __init__(
-        self, title: str, script: str, values: tuple[str, str] = ("tea", "coffee")
+        self,
+        title: str,
+        script: str,
+        values: tuple[str, str] = ("tea", "coffee"),
+        entrances: Mapping[str, int] | None = None,
     ) -> None:
         self.title = title
         self.values = values
+        self.entrances = entrances or {}
         self.moves: list[str] = []
         self.texts: dict[int, str] = {}
         for part in script.split(">"):
@@ -47,8 +58,7 @@ FREE_PLAY: Final = Lesson(
     "Free play",
     """
     You are the network. Press “Write” on X or Y, and then deliver, drop or duplicate the messages
-    in any order. Whatever you do, at most one value will be chosen. New to Paxos? Begin with the
-    lesson “One write”.
+    in any order. Whatever you do, at most one value will be chosen.
     """,
 )
 
@@ -60,7 +70,80 @@ INTACT: Final = Lesson(
     """,
 )
 
+_CONFLICT: Final = """
+    X wants to write {X}, and Y wants {Y}. X reaches only A and B, and Y only B and C. The command
+    “paxoskv demo” prints the same conflict.
+    > write-X X/AB
+    X is first. A and B promise its ballot 1X, and X asks for votes.
+    > write-Y Y/BC
+    Before that request arrives, B and C promise ballot 1Y. It is higher than 1X: the names break
+    the tie.
+    > X/AB
+    A votes for {X}, but B keeps its promise to Y, and refuses. One vote is not a quorum, so nothing
+    is chosen yet.
+    > Y/BC
+    Y is unopposed. B and C vote for {Y}, which is chosen. X does not know that it has lost.
+    > timeout-X X/AB
+    X retries. A reports {X} at 1X, and B reports {Y} at 1Y. The highest ballot counts, so X must
+    propose {Y}, not its own {X}.
+    > X/AB
+    Both proposers agree on {Y}. Any two quorums share an acceptor, so X could not miss what was
+    chosen.
+    """
+
 LESSONS: Final = {
+    "why": Lesson(
+        "Why Paxos?",
+        """
+        X is a proposer: a client that wants to store the value {X}. A is an acceptor: a server that
+        has to settle on one value for good. Press “Next”.
+        > fast-X
+        X sends an Accept: a request to vote for {X}. (Ignore the 0 for now.) Time runs from left to
+        right, and a dashed arrow is a message that is still in flight.
+        > XA
+        A votes for the first value that reaches it, and will refuse any other. With a single
+        acceptor, that would settle the matter.
+        > AX
+        But a single server can fail, so there are three acceptors. Try a simple vote: if B and C
+        also vote for {X}, then it is chosen, which means that it is final.
+        > fast-Y YC CY
+        A second proposer, Y, wants to store {Y}. Its Accept reaches C first, so C votes for {Y}.
+        > XC CX YA AY crash-B XB YB
+        A and C refuse to vote twice, and B crashes. With one vote each, neither value has even a
+        majority. The simple vote is stuck.
+        > restart-B
+        B is back, but we cannot count on such luck. Acceptors must be able to vote again, in
+        numbered rounds called ballots. The simple vote was ballot 0. In later ballots, two votes of
+        three are enough: a quorum.
+        > timeout-X
+        A new ballot must not overturn a value that is already chosen. So X first sends a Prepare,
+        which asks: how have you voted so far? The ballot's name, 1X, is a number and a proposer.
+        > XA XB drop-XC
+        Each reply reports the acceptor's latest vote: A has voted for {X}, and B has not voted.
+        Such a reply is called a Promise; you will soon see why.
+        > AX BX XA drop-XC
+        The reports show that no other value is chosen, so X sends an Accept for {X}. A votes for
+        it. The Accept to B is delayed.
+        > timeout-Y Y/BC
+        Meanwhile, Y prepares ballot 1Y, which is higher than 1X. Neither B nor C reports a vote for
+        {X}, so Y sends an Accept for {Y}.
+        > AX
+        Here is the danger: X's old Accept is still on its way to B. If B voted for it now, {X}
+        would be chosen. Y relies on B's earlier report, and would get {Y} chosen too.
+        > XB BX
+        That is why a report comes with a promise: to refuse all lower ballots. B has promised 1Y,
+        so it refuses 1X, and its report to Y stays true.
+        > Y/BC
+        B and C vote for {Y} at ballot 1Y. They are a quorum, so {Y} is chosen.
+        > timeout-X X/AB
+        X tries again, and now B reports its vote for {Y}. A proposer must adopt the reported vote
+        with the highest ballot, so X gives up its own value, and proposes {Y}.
+        > X/AB
+        Both proposers agree. That is Paxos: a Prepare collects promises and earlier votes from a
+        quorum (phase 1), and an Accept collects new votes from a quorum (phase 2).
+        """,
+        entrances={"B": 3, "C": 3, "Y": 4},
+    ),
     "write": Lesson(
         "One write",
         """
@@ -70,39 +153,16 @@ LESSONS: Final = {
         Phase 1: X picks ballot 1X, and each acceptor promises to refuse all lower ballots.
         > AX BX CX
         Two promises are a quorum. Neither reports a vote, so X is free to propose its own value.
-        Phase 2: it asks for votes.
+        Phase 2: X asks for votes.
         > XA XB
         A quorum has voted for {X} at one ballot, so {X} is chosen. No acceptor and no proposer
         knows that yet.
         > XC AX BX CX
         The votes reach X, and now it knows. The write took two round trips, and never had to wait
-        for C.
+        for the third acceptor.
         """,
     ),
-    "conflict": Lesson(
-        "A conflict",
-        """
-        X wants to write {X}, and Y wants {Y}. This is the conflict that “paxoskv demo” prints. X
-        reaches only A and B, and Y only B and C.
-        > write-X X/AB
-        X is first. A and B promise its ballot 1X, and it asks for votes.
-        > write-Y Y/BC
-        Before that request arrives, B and C promise ballot 1Y. It is higher than 1X: the names
-        break the tie.
-        > X/AB
-        A votes for {X}, but B keeps its promise to Y, and refuses. One vote is not a quorum, so
-        nothing is chosen yet.
-        > Y/BC
-        Y is unopposed. B and C vote for {Y}, which is chosen. X does not know that it has lost.
-        > timeout-X X/AB
-        X retries. A reports {X} at 1X, and B reports {Y} at 1Y. The highest ballot counts, so X
-        must propose {Y}, not its own {X}.
-        > X/AB
-        Both proposers agree on {Y}. Any two quorums share an acceptor, so X could not miss what was
-        chosen.
-        """,
-        values=("6", "7"),
-    ),
+    "two-writers": Lesson("A conflict", _CONFLICT),
     "reader": Lesson(
         "A dead writer",
         """
@@ -124,13 +184,18 @@ LESSONS: Final = {
         """
         Paxos never chooses two values, but it may take forever to choose one. Watch two proposers
         that retry without waiting.
-        > write-X X/AB write-Y Y/BC
-        Both finish phase 1, and ask for votes. B is in both quorums, and its latest promise is to
-        Y.
-        > X/AB timeout-X X/AB
-        B refuses X, which retries at once with ballot 2X. Now B's latest promise is to X.
-        > Y/BC timeout-Y Y/BC
-        So B refuses Y, which retries at once with ballot 3Y.
+        > write-X X/AB
+        X finishes phase 1 with A and B, and asks for votes.
+        > write-Y Y/BC
+        Y does the same with B and C. B is in both quorums, and its latest promise is to Y.
+        > X/AB
+        So B refuses X's Accept.
+        > timeout-X X/AB
+        X retries at once with ballot 2X. Now B's latest promise is to X.
+        > Y/BC
+        So B refuses Y's Accept.
+        > timeout-Y Y/BC
+        Y retries at once with ballot 3Y, and B's latest promise is to Y again.
         > X/AB
         And B refuses X again. This could go on forever: a livelock. The cure is to back off for a
         random time, whose limit doubles with each failure.
@@ -148,9 +213,10 @@ LESSONS: Final = {
         > fast-X fast-Y XA XB YC
         X and Y try it at the same time. A and B vote for {X}, and C for {Y}. A majority is not
         enough at ballot 0, so nothing is chosen.
-        > XC YB YA AX BX CX CY BY AY
-        No acceptor votes twice at one ballot, so both are refused: a collision. X has most votes
-        and may go on at once, while Y backs off.
+        > XC YB YA
+        No acceptor votes twice at one ballot, so each proposer is refused by somebody: a collision.
+        > AX BX CX CY BY AY
+        The replies arrive. X has the most votes, and may go on at once. Y backs off.
         > timeout-X X/AB
         X falls back to phase 1. A and B both report {X} at ballot 0, so that is the only value that
         it may propose.
@@ -163,18 +229,26 @@ LESSONS: Final = {
     ),
 }
 
+UNLISTED: Final = {
+    "intact": INTACT,
+    "conflict": Lesson("A conflict", _CONFLICT, values=("6", "7")),  # for links from 0.4.0
+}
+"""Lessons that a URL may name, but that the menu does not offer."""
+
 EXPLOITS: Final = {
     Broken.MEMORY: Lesson(
         "An acceptor forgets on a crash",
         """
         Acceptors now keep their promise and their vote in memory only. Can you get two values
         chosen?
-        > write-X X/AB X/AB
-        X writes undisturbed. A and B vote for {X}, so it is chosen.
+        > write-X X/AB
+        X has its promises, and asks for votes for {X}.
+        > X/AB
+        A and B vote for {X}, so it is chosen.
         > crash-B restart-B
         B crashes, and comes back as if it had never voted.
         > write-Y Y/BC
-        Y asks B and C. Only B could have told it of {X}, so Y believes that it is free.
+        Y asks B and C. Only B could have reported {X}, so Y believes that it may propose {Y}.
         > Y/BC
         Now {Y} is chosen too. That is why an acceptor syncs its promise and its vote to disk before
         it replies.
@@ -187,9 +261,10 @@ EXPLOITS: Final = {
         two values chosen?
         > write-X X/AB
         X has its promises, and asks for votes for {X}. The network holds that request back.
-        > write-Y Y/BC Y/BC
-        Y finds no vote, and gets {Y} chosen. It relies on B's promise that no lower ballot can
-        succeed any more.
+        > write-Y Y/BC
+        Y finds no vote. It relies on B's promise that no lower ballot can succeed any more.
+        > Y/BC
+        B and C vote for {Y}, so it is chosen.
         > X/AB
         X's old request arrives, and B votes for it: {X} is chosen too. Without the promise, B's
         report that it had no vote was worthless to Y.
@@ -200,8 +275,10 @@ EXPLOITS: Final = {
         """
         Proposers now propose their own value, whatever votes the promises report. Can you get two
         values chosen?
-        > write-X X/AB X/AB
-        X writes undisturbed. A and B vote for {X}, so it is chosen.
+        > write-X X/AB
+        X has its promises, and asks for votes for {X}.
+        > X/AB
+        A and B vote for {X}, so it is chosen.
         > write-Y Y/BC
         B reports its vote for {X}, but Y proposes {Y} all the same.
         > Y/BC
@@ -213,13 +290,15 @@ EXPLOITS: Final = {
         "Quorums do not overlap",
         """
         A single acceptor now counts as a quorum. Can you get two values chosen?
-        > write-X X/A X/A
-        X runs both phases with A alone, and {X} is chosen.
+        > write-X X/A
+        A's promise alone ends phase 1.
+        > X/A
+        A's vote alone ends phase 2, and {X} is chosen.
         > write-Y Y/C
         Y asks C, which has never heard of X.
         > Y/C
-        Now {Y} is chosen too. Only an acceptor that is in both quorums can tell one proposer of the
-        other, and two majorities always share one.
+        Now {Y} is chosen too. Only an acceptor that is in both quorums can tell one proposer about
+        the other, and two majorities always share one.
         """,
     ),
     Broken.FAST_QUORUM: Lesson(
@@ -235,7 +314,7 @@ EXPLOITS: Final = {
         In phase 1, B reports {X} and C reports {Y}. Either may be chosen, depending on A, which
         does not answer. Y has to guess.
         > Y/BC
-        It guessed wrong, and {Y} is chosen too. With a fast quorum of three, those two reports
+        Y guessed wrong, and {Y} is chosen too. With a fast quorum of three, those two reports
         would have proved that ballot 0 chose nothing.
         """,
     ),

@@ -26,6 +26,7 @@ from ..paxos.messages import (
     Promise,
     Proposal,
     ProposalId,
+    Refusal,
     Reply,
     Vote,
     Voted,
@@ -94,6 +95,8 @@ class Network:
 
     Attributes:
         chosen: each chosen proposal, with the index of the step that made it so. No node sees this.
+        learned: each proposer that has ever learned a result, with that result. A crash of the
+            proposer does not remove it.
     """
 
     def __init__(self, values: Mapping[str, str], broken: Broken = Broken.NONE) -> None:
@@ -111,6 +114,7 @@ class Network:
         self.messages: list[Message] = []
         self.steps: list[Step] = []
         self.chosen: dict[Proposal, int] = {}
+        self.learned: set[tuple[str, Decision]] = set()
         self._voters: defaultdict[Vote, set[bytes]] = defaultdict(set)
 
     def in_flight(self) -> dict[str, Message]:
@@ -171,6 +175,9 @@ class Network:
         assert client.proposer is not None
         request = client.proposer.ask()
         assert isinstance(request, Prepare | Accept)
+        was_refused = any(isinstance(reply, Refusal) for reply in client.replies.values())
+        if verb == "timeout" and was_refused and isinstance(client.outcome, Backoff):
+            verb = "retry"  # it was waiting for its backoff to end, not for a message
         self._follow(name, request)
         return Step(sentences.began(name, verb, client.own, request), name, "send")
 
@@ -203,15 +210,20 @@ class Network:
         before = self.registers[name]
         self.registers[name], reply = self.broken.answer(before, request)
         self.messages.append(Message(name, proposer, request, reply, len(self.steps)))
-        sentence = sentences.answered(name, before, request, reply)
-        if not isinstance(reply, Voted):
-            return Step(sentence, name, "promise" if isinstance(reply, Promise) else "refusal")
+        chooses = isinstance(reply, Voted) and self._count_vote(name)
+        kind = {Voted: "vote", Promise: "promise"}.get(type(reply), "refusal")
+        return Step(sentences.answered(name, before, request, reply, chooses), name, kind)
+
+    def _count_vote(self, name: str) -> bool:
+        """Count an acceptor's latest vote, and return whether it gets a new proposal chosen."""
         vote = self.registers[name].voted
         assert vote is not None
         self._voters[vote].add(name.encode())  # it counts even if it is replaced or forgotten later
-        if self.quorums.chosen(dict.fromkeys(self._voters[vote], vote)):
-            self.chosen.setdefault(vote.proposal, len(self.steps))
-        return Step(sentence, name, "vote")
+        votes = dict.fromkeys(self._voters[vote], vote)
+        if vote.proposal in self.chosen or not self.quorums.chosen(votes):
+            return False
+        self.chosen[vote.proposal] = len(self.steps)
+        return True
 
     def _receive(self, name: str, acceptor: str, reply: Reply) -> Step:
         """Give a reply to a proposer, and do what it says."""
@@ -237,6 +249,7 @@ class Network:
             return "backoff"  # until the learner lets it time out
         if isinstance(outcome, Done):
             client.request = None
+            self.learned.add((name, outcome.result))
             return "done"
         assert isinstance(outcome, Prepare | Accept)
         client.request, client.replies = outcome, {}

@@ -40,10 +40,15 @@ def title(sender: str, request: Prepare | Accept, reply: Reply | None) -> str:
 
 
 def began(name: str, verb: str, own: Proposal, request: Prepare | Accept) -> str:
-    """Explain the start of a write or a read, or a timeout."""
+    """Explain the start of an attempt. ``verb`` is that of the move, or ``retry``."""
     if verb == "fast":
-        return f"{name} skips phase 1, and asks all acceptors to vote for {value(own)} at ballot 0."
-    why = {"write": f"wants to write {value(own)}", "read": "wants to read"}.get(verb, "times out")
+        return f"{name} goes straight to a vote, and sends an Accept for {value(own)} at ballot 0."
+    why = {
+        "write": f"wants to write {value(own)}",
+        "read": "wants to read",
+        "timeout": "times out",
+        "retry": "retries",
+    }[verb]
     return f"{name} {why}, and asks all acceptors to promise ballot {ballot(request.ballot)}."
 
 
@@ -63,11 +68,15 @@ def restarted(name: str, register: Register | None) -> str:
     if register == BLANK:
         return f"{name} restarts with no promise and no vote."
     voted = f"its vote for {vote(register.voted)}" if register.voted else "no vote"
+    if register.promised == FAST:
+        return f"{name} restarts with no promise, and with {voted}."
     return f"{name} restarts with its promise of ballot {ballot(register.promised)} and {voted}."
 
 
-def answered(name: str, before: Register, request: Prepare | Accept, reply: Reply) -> str:
-    """Explain an acceptor's reply."""
+def answered(
+    name: str, before: Register, request: Prepare | Accept, reply: Reply, chooses: bool
+) -> str:
+    """Explain an acceptor's reply. ``chooses``: the reply is the vote that gets a value chosen."""
     asked, promised = ballot(request.ballot), ballot(before.promised)
     too_low = request.ballot < before.promised
     if isinstance(reply, Refusal):
@@ -78,8 +87,9 @@ def answered(name: str, before: Register, request: Prepare | Accept, reply: Repl
     if isinstance(request, Prepare):
         report = f"its vote for {vote(before.voted)}" if before.voted else "that it has no vote"
         return f"{name} promises to refuse all ballots below {asked}, and reports {report}."
-    why = f"although it has promised {promised}" if too_low else "as it has promised no higher one"
-    return f"{name} votes for {value(request.proposal)} at ballot {asked}, {why}."
+    why = f", although it has promised {promised}" if too_low else ""
+    result = f"; now {value(request.proposal)} is chosen" if chooses else ""
+    return f"{name} votes for {value(request.proposal)} at ballot {asked}{why}{result}."
 
 
 def progress(request: Prepare | Accept, replies: Mapping[str, Reply], quorums: Quorums) -> str:
@@ -102,18 +112,23 @@ def received(
     sender, last = [*replies.items()][-1]
     got = f"{name} gets {sender}'s {kind(request, last)}"
     refused = any(isinstance(reply, Refusal) for reply in replies.values())
+    so_far = progress(request, replies, quorums)
     match outcome:
+        case None if len(replies) == quorums.n:
+            return f"{got}; all have replied, and with only {so_far}, it has to retry."
         case None if isinstance(last, Refusal):
             return f"{got}, and keeps waiting."
         case None:
-            return f"{got}, and has {progress(request, replies, quorums)}."
+            return f"{got}, and has {so_far}."
         case Backoff() if not refused:
             return f"{got}, but ballot 0 needs {quorums.fast_quorum} votes, so it waits for more."
         case Backoff(_, 0):
-            return f"{got}, so it has no fast quorum; having most votes, it may retry at once."
-        case Backoff(_, high):
+            return f"{got}, so it has no fast quorum; with the most votes, it may retry at once."
+        case Backoff() if request.ballot == FAST:
+            return f"{got}, and has only {so_far}, so it backs off: it waits before it retries."
+        case Backoff():  # the learner decides whether it waits, so the sentence does not say
             why = "" if isinstance(last, Refusal) else " after a refusal"
-            return f"{got}{why}, and backs off for a random time of up to {high:g} round trips."
+            return f"{got}{why}, and has only {so_far}, so it may retry with a higher ballot."
         case Done(Proposal() as chosen):
             quorum = "fast quorum" if request.ballot == FAST and not refused else "quorum"
             seen = f"a {quorum} has voted for {value(chosen)} at one ballot"

@@ -1,7 +1,8 @@
 """From the text of a URL to all that the page shows.
 
-The text is ``lesson=conflict&X=6&Y=7&moves=write-X.XA``, or has ``broken=promise`` instead of a
-lesson. Each part is optional.
+The text is ``lesson=write&X=tea&Y=coffee&moves=write-X.XA``, or has ``broken=promise`` instead of a
+lesson. ``repaired=promise`` asks for a comparison with the same moves under that broken rule. Each
+part is optional.
 """
 
 from __future__ import annotations
@@ -13,12 +14,13 @@ from ..errors import ProtocolError
 from ..paxos.messages import FAST, Accept, Ballot, Prepare, Promise, Proposal, Refusal, Vote
 from ..paxos.operation import Backoff, Done
 from . import sentences
-from .lessons import EXPLOITS, FREE_PLAY, INTACT, LESSONS, Lesson
+from .compare import first_difference, follow
+from .lessons import EXPLOITS, FREE_PLAY, LESSONS, UNLISTED, Lesson
 from .network import ACCEPTORS, PROPOSERS, Client, Message, Network
 from .rules import Broken
 
 MAX_MOVES: Final = 500
-"""The most moves in one URL. The longest lesson has about 50."""
+"""The most moves in one URL. The longest lesson has about 60."""
 
 MAX_VALUE_CHARACTERS: Final = 40
 """The longest value. It has to fit into a sentence."""
@@ -35,6 +37,7 @@ class _Situation(NamedTuple):
     broken: Broken
     values: dict[str, str]
     moves: list[str]
+    repaired: Broken
 
 
 def view(text: str) -> Json:
@@ -75,12 +78,13 @@ def _parse(text: str) -> _Situation:
         fields = dict(parse_qsl(text, strict_parsing=True, errors="strict"))
     except ValueError:
         raise SituationError("This address is damaged; was it copied whole?") from None
-    if unknown := fields.keys() - {"lesson", "broken", "moves", *PROPOSERS}:
+    if unknown := fields.keys() - {"lesson", "broken", "repaired", "moves", *PROPOSERS}:
         raise SituationError(f"This address has the unknown part {_quoted(min(unknown))}.")
     if "lesson" in fields and "broken" in fields:
         raise SituationError("An address may name a lesson or a broken rule, but not both.")
-    lessons = {**LESSONS, "intact": INTACT}
-    for key, what, known in ("lesson", "lesson", lessons), ("broken", "rule", EXPLOITS):
+    lessons = LESSONS | UNLISTED
+    for key in "lesson", "broken", "repaired":
+        what, known = ("lesson", lessons) if key == "lesson" else ("rule", EXPLOITS)
         if key in fields and fields[key] not in known:
             raise SituationError(f"There is no {what} {_quoted(fields[key])}; choose one above.")
     broken = Broken(fields.get("broken", ""))
@@ -95,7 +99,7 @@ def _parse(text: str) -> _Situation:
         raise SituationError(
             f"The playground replays up to {MAX_MOVES} moves. Undo, or start over."
         )
-    return _Situation(lesson, broken, values, moves)
+    return _Situation(lesson, broken, values, moves, Broken(fields.get("repaired", "")))
 
 
 def _quoted(text: str) -> str:
@@ -103,27 +107,54 @@ def _quoted(text: str) -> str:
 
 
 def _guide(situation: _Situation, network: Network) -> Json:
-    """Return the lesson's text, and after how many moves of its schedule each part ends."""
-    lesson, broken, values, moves = situation
-    followed = next(n for n in range(len(moves), -1, -1) if moves[:n] == lesson.moves[:n])
-    on_script = followed == len(moves)
-    if on_script:
-        text = lesson.texts[max(end for end in lesson.texts if end <= followed)]
+    """Return the lesson's text, and the moves that lead on from here."""
+    lesson, broken, values, moves, repaired = situation
+    path = follow(lesson, moves, values, broken)
+    on_path = path.followed == len(moves)
+    if on_path:
+        text = [*lesson.texts.values()][path.part]
     elif len(network.chosen) > 1:
         text = "You did it. Now see what the same moves do when the rule holds."
     elif broken or not lesson.moves:
         text = lesson.texts[0]
     else:
         text = "You have left the lesson's path. Explore as you like; “Back” returns to it."
+    text = text.format(**{name: f"“{value}”" for name, value in values.items()})
+    differs = None
+    if repaired and not broken and (difference := first_difference(moves, values, repaired)):
+        differs, sentence = difference
+        text = (
+            f"At most one value is chosen now. Move {differs + 1}, marked below, is the first that "
+            f"differs. With the rule broken, it was: {sentence}"
+        )
+    is_scripted = moves == lesson.moves[: len(moves)]
+    is_finished = on_path and len(moves) == len(lesson.moves)
     intact = Network(values)
     return {
         "title": lesson.title,
-        "text": text.format(**{name: f"“{value}”" for name, value in values.items()}),
-        "schedule": lesson.moves,
-        "ends": [*lesson.texts],
-        "followed": followed,
+        "text": text,
+        "schedule": path.schedule,
+        "ends": path.ends,
+        "followed": path.followed,
+        "part": path.part,
+        "parts": len(lesson.texts) - 1,
+        "hidden": [k for k, at in lesson.entrances.items() if is_scripted and len(moves) < at],
+        "onward": _onward(lesson) if is_finished else None,
         "intact": [*filter(intact.play, moves)] if len(network.chosen) > 1 else None,
+        "differs": differs,
     }
+
+
+def _onward(lesson: Lesson) -> Json | None:
+    """Return what the page offers at the end of a lesson: a label, and the text of a URL."""
+    titles = [FREE_PLAY.title, *(each.title for each in LESSONS.values())]
+    if lesson.title not in titles:
+        return None
+    if lesson.title == titles[-1]:
+        return {"label": "Now break a rule", "fragment": f"broken={next(iter(EXPLOITS))}"}
+    name = [*LESSONS][titles.index(lesson.title)]
+    label = "Learn Paxos first" if lesson is FREE_PLAY else f"Next lesson: {LESSONS[name].title}"
+    return {"label": label, "fragment": f"lesson={name}"}
 
 
 def _automatic(network: Network) -> list[str]:
@@ -142,10 +173,14 @@ def _verdict(network: Network) -> tuple[str, str]:
         return "Nothing is chosen yet", ""
     if len(values) > 1:
         return "Two values are chosen", " and ".join(values)
-    done = Done(*network.chosen)
-    knowing = [name for name, client in network.clients.items() if client.outcome == done]
-    verb = "know" if len(knowing) > 1 else "knows"
-    who = f"{' and '.join(knowing)} {verb} it" if knowing else "but nobody knows it yet"
+    (chosen,) = network.chosen
+    knowing = [name for name, client in network.clients.items() if client.outcome == Done(chosen)]
+    if knowing:
+        who = f"{' and '.join(knowing)} {'know' if len(knowing) > 1 else 'knows'} it"
+    elif earlier := [name for name in PROPOSERS if (name, chosen) in network.learned]:
+        who = f"{' and '.join(earlier)} learned it earlier"
+    else:
+        who = "but nobody knows it yet"
     return f"{values[0]} is chosen", who
 
 
@@ -184,6 +219,7 @@ def _message(message: Message, name: str | None) -> Json:
         "ballot": sentences.ballot(request.ballot),
         "detail": detail,
         "proposal": _value(request.proposal) if isinstance(request, Accept) else None,
+        "reported": _vote(reply.voted) if isinstance(reply, Promise) and reply.voted else None,
         "sent": message.sent,
         "arrived": message.arrived,
     }

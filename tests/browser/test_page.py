@@ -7,6 +7,7 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
+from itertools import pairwise
 from pathlib import Path
 
 import pytest
@@ -100,6 +101,7 @@ def check_looks(page: Page, name: str) -> None:
         assert size[0] == width
         if look != "narrow":
             assert size[1] == height
+            assert page.locator("header").bounding_box()["height"] < 60  # one row
             expect(page.locator("#log li").last).to_be_in_viewport()
 
 
@@ -108,13 +110,56 @@ def test_a_lesson_takes_a_few_clicks(page: Page, name: str) -> None:
     lesson = LESSONS[name]
     page.get_by_role("link", name=lesson.title).click()
     expect(page.locator("#title")).to_have_text(lesson.title)
-    for end in [*lesson.texts][1:]:
-        press(page, "Next")
+    for start, end in pairwise(lesson.texts):
+        page.locator("#next").click()
         expect_moves(page, end)
-    expect(page.locator("#next")).to_be_disabled()
+        for index in start, end - 1:
+            expect(page.locator("#log li").nth(index)).to_be_in_viewport(ratio=0.9)
     expect(page.locator("#verdict")).to_contain_text("” is chosen")
     expect(page.locator("#diagram .chosen")).to_have_count(1)
     check_looks(page, name)
+    page.locator("#onward").click()
+    expect_moves(page, 0)
+    expect(page.locator("#title")).not_to_have_text(lesson.title)
+
+
+def test_the_first_lesson_begins_with_one_proposer_and_one_acceptor(page: Page) -> None:
+    press(page, "Learn Paxos first")
+    for names in "XA", "XA", "XA", "XABC", "XABCY":
+        expect(page.locator(".name:visible")).to_have_text([*names])
+        press(page, "Next")
+
+
+def test_each_promise_shows_the_vote_that_it_reports(page: Page, url: str) -> None:
+    moves = ".".join(LESSONS["two-writers"].moves[:28])
+    visit(page, f"{url}#lesson=two-writers&moves={moves}")
+    reports = [*["no vote"] * 4, "voted “tea” at 1X", "voted “coffee” at 1Y"]
+    expect(page.locator("#diagram .promise .report")).to_have_text(reports)
+    page.screenshot(path=SCREENSHOTS / "playground.png")  # for docs/pictures/
+
+
+@pytest.mark.parametrize("focus", ["#history", "#rules"])
+def test_keys_step_wherever_the_focus_is(page: Page, url: str, focus: str) -> None:
+    visit(page, f"{url}#lesson=write")
+    page.locator(focus).focus()
+    for key, count in ("PageDown", 4), ("ArrowRight", 7), ("PageUp", 4), ("ArrowDown", 4):
+        page.keyboard.press(key)
+        settle(page)
+        expect_moves(page, count)
+
+
+def test_no_press_is_lost_while_the_server_is_slow(page: Page, url: str) -> None:
+    """All clicks of one script happen before any response can arrive."""
+    click = "all => all.forEach(each => document.querySelector(each).click())"
+    visit(page, f"{url}#lesson=write&moves=write-X")
+    page.evaluate(click, ["#next", "#next", "#next", "#back", "#next"])
+    settle(page)
+    expect_moves(page, 9)
+
+    visit(page, f"{url}#moves=write-X.timeout-X")
+    page.evaluate(click, ["[data-move=XA]", "[data-move=XA]", "[data-move=XA2]"])
+    settle(page)
+    assert page.url.endswith("timeout-X.XA.XA")
 
 
 def test_the_ringed_buttons_lead_through_a_lesson(page: Page, url: str) -> None:
@@ -130,13 +175,20 @@ def test_show_me_gets_two_values_chosen(page: Page, broken: str) -> None:
     page.clock.install()
     page.get_by_label("Break a rule").select_option(broken)
     press(page, "Show me")
-    play_to_the_end(page)
+    if broken == "overlap":  # the shortest schedule plays by itself, and keys hurry the others
+        play_to_the_end(page)
+    else:
+        for _ in EXPLOITS[broken].texts:
+            page.keyboard.press("PageDown")
     expect(page.locator("#verdict")).to_contain_text("Two values are chosen")
     expect(page.locator("#diagram .chosen")).to_have_count(2)
     check_looks(page, f"broken-{broken}")
     press(page, "Repeat with the rule intact")
     expect(page.locator("#title")).to_have_text("All rules intact")
     assert page.locator("#diagram .chosen").count() <= 1
+    for place in "#log", "#diagram":
+        expect(page.locator(f"{place} .differs")).to_be_in_viewport(ratio=0.9)
+    page.screenshot(path=SCREENSHOTS / f"intact-{broken}.png")
 
 
 def test_every_kind_of_move_and_undo_and_a_shared_link(page: Page) -> None:

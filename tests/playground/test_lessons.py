@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import re
+from itertools import pairwise, permutations
+from random import Random
 
 import pytest
 
@@ -13,11 +15,12 @@ from paxoskv.playground.view import view
 
 # After each part: what is chosen (-: nothing), and who knows it.
 RESULTS = {
+    "why": [*"-" * 12, "coffee Y", "coffee Y", "coffee X Y"],
     "write": ["-", "-", "tea", "tea X"],
-    "conflict": ["-", "-", "-", "7 Y", "7 Y", "7 X Y"],
+    "two-writers": ["-", "-", "-", "coffee Y", "coffee Y", "coffee X Y"],
     "reader": ["-", "-", "-", "tea Y"],
-    "livelock": ["-", "-", "-", "-", "coffee Y", "coffee X Y"],
-    "fast": ["-", "-", "-", "tea X", "tea X Y"],
+    "livelock": [*"-" * 7, "coffee Y", "coffee X Y"],
+    "fast": ["-", "-", "-", "-", "tea X", "tea X Y"],
 }
 
 
@@ -48,6 +51,100 @@ def test_a_schedule_chooses_two_values_only_if_its_rule_is_broken(broken: Broken
     while intact.in_flight():
         intact.play(next(iter(intact.in_flight())))
     assert len(intact.chosen) <= 1
+
+
+@pytest.mark.parametrize(
+    ("broken", "now", "before"),
+    [
+        ("memory", "B crashes, but", "B crashes, and forgets"),
+        ("promise", "B refuses ballot 1X", "although it has promised 1Y"),
+        ("votes", "must propose “tea”", "ignores the reported vote"),
+        ("overlap", "has 1 of 2 promises", "has a quorum of promises"),
+        ("fast-quorum", "B votes for “tea” at ballot 0.", "now “tea” is chosen"),
+    ],
+)
+def test_the_move_that_differs_is_marked(broken: str, now: str, before: str) -> None:
+    moves = view(f"broken={broken}&moves={'.'.join(EXPLOITS[broken].moves)}")["guide"]["intact"]
+    shown = view(f"lesson=intact&repaired={broken}&moves={'.'.join(moves)}")
+    assert now in shown["steps"][shown["guide"]["differs"]]["sentence"]
+    assert before in shown["guide"]["text"]
+    assert view(f"lesson=intact&repaired={broken}&moves={moves[0]}")["guide"]["differs"] is None
+
+
+def test_a_different_sentence_alone_is_not_marked() -> None:
+    shown = view("lesson=intact&repaired=fast-quorum&moves=fast-X.XA.AX.XB")
+    assert shown["guide"]["differs"] == 3  # not A's reply: "1 of 3 votes" instead of "1 of 2"
+
+
+def test_the_first_lesson_introduces_one_term_at_a_time() -> None:
+    texts = [*next(iter(LESSONS.values())).texts.values()]
+    terms = "proposer", r"Accept\b", "chosen", "ballot", "Prepare", "Promise", "adopt"
+    firsts = [next(i for i, text in enumerate(texts) if re.search(term, text)) for term in terms]
+    assert firsts == sorted({*firsts})
+
+
+def test_the_log_agrees_with_the_lesson_and_has_room_for_each_part() -> None:
+    named = {f"lesson={k}": each for k, each in LESSONS.items()}
+    for name, lesson in (named | {f"broken={k}": each for k, each in EXPLOITS.items()}).items():
+        steps = view(f"{name}&moves={'.'.join(lesson.moves)}")["steps"]
+        for start, end in pairwise(lesson.texts):
+            text, log = lesson.texts[end], " ".join(step["sentence"] for step in steps[start:end])
+            assert end - start <= 7, text
+            if re.search("retries|backoff ends", text):
+                assert "retries" in log, text
+                assert not re.search("backs off|times out", log), text
+            if "backs off" in text:
+                assert "backs off" in log, text
+
+
+def test_each_lesson_offers_the_next_and_no_value_looks_like_a_ballot() -> None:
+    shown = view("")
+    for name, lesson in LESSONS.items():
+        assert shown["guide"]["onward"]["fragment"] == f"lesson={name}"
+        assert view(f"lesson={name}")["guide"]["onward"] is None
+        shown = view(f"lesson={name}&moves={'.'.join(lesson.moves)}")
+        assert all(value.isalpha() for value in shown["values"].values())
+    assert shown["guide"]["onward"]["fragment"] == "broken=memory"
+
+
+def test_a_harmless_order_stays_in_the_lesson() -> None:
+    for order in permutations(["XA", "XB", "XC"]):
+        guide = view(f"lesson=write&moves=write-X.{'.'.join(order)}")["guide"]
+        assert (guide["followed"], guide["part"]) == (4, 1)
+        assert guide["text"].startswith("Phase 1")
+
+    # C's Prepare is overtaken by a whole phase, so the first two parts end together.
+    guide = view("lesson=write&moves=write-X.XA.AX.XB.BX")["guide"]
+    assert (guide["followed"], guide["part"], guide["ends"]) == (5, 0, [0, 7, 9, 13])
+
+
+def test_an_order_that_changes_an_answer_leaves_the_lesson() -> None:
+    start = "lesson=two-writers&moves=write-X.XA.XB.drop-XC.AX.BX"
+    assert view(f"{start}.XA")["guide"]["followed"] == 7
+    guide = view(f"{start}.XA.XB")["guide"]  # B votes before it has promised 1Y
+    assert "left the lesson" in guide["text"]
+    assert guide["followed"] == 7
+
+    # All later moves of this lesson stay possible, but A votes for the other value.
+    assert view("lesson=fast&moves=fast-X.fast-Y.YA")["guide"]["followed"] == 2
+
+
+@pytest.mark.parametrize("name", LESSONS)
+def test_after_any_order_the_rest_of_the_lesson_has_its_usual_result(name: str) -> None:
+    def shown(moves: list[str]) -> dict:
+        return view(f"lesson={name}&moves={'.'.join(moves)}")
+
+    random, usual, moves = Random(1), shown(LESSONS[name].moves), []
+    now = shown(moves)
+    while len(moves) < len(usual["moves"]):
+        ahead = now["guide"]["schedule"][len(moves) :]
+        other = shown([*moves, random.choice([m for m in ahead[:4] if m in now["possible"]])])
+        stays = other["guide"]["followed"] > len(moves)
+        now = other if stays else shown([*moves, ahead[0]])
+        moves = now["moves"]
+    assert moves != usual["moves"]
+    for key in "acceptors", "proposers", "verdict":
+        assert now[key] == usual[key]
 
 
 def test_a_learner_may_leave_a_lesson() -> None:

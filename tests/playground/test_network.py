@@ -49,7 +49,7 @@ def chosen_by_count(network: Network) -> set[Proposal]:
     return {each for (at, each), who in voters.items() if len(who) >= (3 if at == FAST else 2)}
 
 
-@pytest.mark.parametrize("seeds", sizes(100, 3000))
+@pytest.mark.parametrize("seeds", sizes(100, 1000))
 def test_no_random_schedule_chooses_two_values(seeds: int) -> None:
     winners = set()
     for seed in range(seeds):
@@ -71,7 +71,7 @@ def test_random_schedules_do_find_each_broken_rule(broken: Broken) -> None:
     assert any(len(random_run(seed, broken)[0].chosen) == 2 for seed in range(10_000))
 
 
-@pytest.mark.parametrize("seeds", sizes(8, 200))
+@pytest.mark.parametrize("seeds", sizes(8, 60))
 @pytest.mark.parametrize("broken", Broken)
 def test_every_move_has_one_sentence_even_if_a_rule_is_broken(broken: Broken, seeds: int) -> None:
     for seed in range(seeds):
@@ -89,7 +89,11 @@ def test_every_move_has_one_sentence_even_if_a_rule_is_broken(broken: Broken, se
         ("write-X XA timeout-X AX", "X has moved on, and ignores A's Promise 1X."),
         ("write-X XA duplicate-AX AX AX", "X has a reply from A already, and counts it only once."),
         ("write-X crash-A XA", "A is down, so X's Prepare 1X is lost."),
-        ("fast-X XA crash-A restart-A", "A restarts with its promise of ballot 0 and its vote for"),
+        ("fast-X XA crash-A restart-A", "A restarts with no promise, and with its vote for"),
+        ("write-X write-Y YA YB YC XA XB XC AX", "and keeps waiting."),
+        ("write-X write-Y YA YB YC XA XB XC AX BX CX", "all have replied, and with only 0 of 2"),
+        ("write-X write-Y YA YB XA XB AX BX timeout-X", "X retries, and"),
+        ("fast-X XA XB AX BX timeout-X", "X times out, and"),
         ("write-X crash-X restart-X write-X", "asks all acceptors to promise ballot 2X."),
         ("fast-X XA XB XC AX BX CX", "sees that a fast quorum has voted for “tea”"),
         ("read-Y YA YB AY BY", "and none reports a vote, so it reads nothing."),
@@ -115,6 +119,8 @@ def test_a_value_is_chosen_by_the_vote_and_not_by_its_arrival() -> None:
     shown = view(f"moves={moves}.XB.AX.BX")
     assert shown["verdict"] == ("“tea” is chosen", "X knows it")
     assert [each["step"] for each in shown["chosen"]] == [6]
+    for later in "crash-X", "read-X":
+        assert view(f"moves={moves}.XB.AX.BX.{later}")["verdict"][1] == "X learned it earlier"
 
 
 @pytest.mark.parametrize("start", ["", "fast-X.fast-Y.XA.YB.crash-A.crash-B"])

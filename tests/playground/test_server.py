@@ -90,6 +90,7 @@ BAD = {
     "moves=" + "XA." * MAX_MOVES + "XA": "up to 500 moves",
     "moves=" + "XA." * 20_000: "too long",
     "lesson=raft": "no lesson “raft”",
+    "repaired=all": "no rule “all”",
     "broken=all": "no rule “all”",
     "lesson=write&broken=votes": "not both",
     "colour=red": "unknown part “colour”",

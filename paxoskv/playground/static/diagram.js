@@ -3,12 +3,13 @@
 export const LANES = ["X", "A", "B", "C", "Y"];
 
 // The least time between two events of a lane, where a message takes at least 1.
-const GAP = { proposer: 0.3, acceptor: 1.3, label: 2.1 };
+const GAP = { proposer: 0.3, acceptor: 1.3 };
 
 // Lengths are in sixteenths of a rem, so the diagram grows with the text.
 const UNIT = { least: 32, most: 104 }; // of time
 const MARGIN = { left: 48, right: 42, top: 28 };
 const MAX_LABEL = 12; // characters
+const LETTER = 7.8; // the mean width of a character of a label, in a wide font
 
 const WORDS = { done: "done", stop: "error", crash: "crash", restart: "restart" };
 const CROSS = "M-4 -4L4 4M-4 4L4 -4";
@@ -27,18 +28,40 @@ function short(quoted) {
   return letters.length > MAX_LABEL ? `${letters.slice(0, MAX_LABEL - 3).join("")}…”` : quoted;
 }
 
+/** Return the lines of a step's label. Each has a text, and may have a class and an owner. */
+function label(view, causes, index) {
+  const { kind } = view.steps[index];
+  const cause = causes.get(index);
+  const sent = view.messages.find((each) => each.sent === index);
+  if (kind in WORDS) return [{ text: WORDS[kind] }];
+  if (kind === "refusal") return [{ text: cause.ballot }];
+  if (kind === "vote") return [{ text: short(cause.proposal.value) }];
+  if (kind === "promise") {
+    const vote = sent.reported;
+    const text = vote ? `voted ${short(vote.value)} at ${vote.ballot}` : "no vote";
+    return [{ text: cause.ballot }, { text, className: "report", owner: vote?.owner }];
+  }
+  if (kind !== "send") return [];
+  const value = sent.proposal ? [{ text: short(sent.proposal.value) }] : [];
+  return [{ text: `${sent.kind} ${sent.ballot}` }, ...value];
+}
+
 /** Return the time of each step. Steps keep their order, but independent ones may share a time. */
-function times(view, causes) {
+function times(view, causes, labels) {
   const result = [];
   const last = {}; // by lane: the time of its last event
-  const labelled = {}; // and of its last event with a label
+  const labelled = {}; // and the time at which its last label ends
   let now = 0;
   const after = (time, gap) => (now = Math.max(now, (time ?? -gap) + gap));
-  view.steps.forEach(({ node, kind }, index) => {
+  view.steps.forEach(({ node }, index) => {
     if (node) {
       after(last[node], node in view.proposers ? GAP.proposer : GAP.acceptor);
       after(result[causes.get(index)?.sent], 1);
-      if (kind === "send" || kind in WORDS) labelled[node] = after(labelled[node], GAP.label);
+      if (labels[index].length) {
+        const letters = Math.max(...labels[index].map(({ text }) => text.length));
+        const half = ((letters + 1) * LETTER) / 2 / UNIT.least;
+        labelled[node] = after(labelled[node], half) + half;
+      }
       last[node] = now;
     }
     result.push(now);
@@ -51,7 +74,8 @@ export function draw(svg, view, firstNew) {
   const frame = svg.parentElement;
   const scale = parseFloat(getComputedStyle(document.documentElement).fontSize) / 16;
   const causes = new Map(view.messages.map((each) => [each.arrived, each]));
-  const time = times(view, causes);
+  const labels = view.steps.map((_, index) => label(view, causes, index));
+  const time = times(view, causes, labels);
   const end = (time.at(-1) ?? 0) + (view.messages.some((each) => each.name) ? 1 : 0);
   const room = frame.clientWidth / scale - MARGIN.left - MARGIN.right;
   const unit = Math.min(Math.max(room / end, UNIT.least), UNIT.most);
@@ -59,7 +83,7 @@ export function draw(svg, view, firstNew) {
   const height = frame.offsetHeight / scale;
   const lane = (height - MARGIN.top) / LANES.length;
   const picture = {
-    ...{ svg, view, causes, unit, width, height, lane },
+    ...{ svg, view, causes, labels, unit, width, height, lane },
     x: (step) => MARGIN.left + (time[step] ?? end) * unit,
     y: (node) => MARGIN.top + (LANES.indexOf(node) + 0.5) * lane,
     group(step, className, owner) {
@@ -77,10 +101,23 @@ export function draw(svg, view, firstNew) {
   svg.setAttribute("height", height * scale);
   add(svg, "text", { x: 32, y: 18 }, "time →");
   drawChosen(picture);
-  for (const node of LANES) drawLane(picture, node);
-  for (const message of view.messages) drawMessage(picture, message);
+  const { hidden, differs } = view.guide;
+  for (const node of LANES) if (!hidden.includes(node)) drawLane(picture, node);
+  for (const each of view.messages) if (!hidden.includes(each.receiver)) drawMessage(picture, each);
   view.steps.forEach((step, index) => step.node && drawEvent(picture, step, index));
   frame.scrollLeft = frame.scrollWidth;
+  if (differs === null) return;
+  drawDifference(picture, differs);
+  if (firstNew < time.length) return; // the learner has played on, and wants to see the new move
+  frame.scrollLeft = picture.x(differs) * scale - frame.clientWidth / 2;
+}
+
+/** Ring the first move that a broken rule had made different. */
+function drawDifference({ view, x, y, group }, step) {
+  const mark = group(step, "differs");
+  mark.setAttribute("transform", `translate(${x(step)} ${y(view.steps[step].node)})`);
+  add(mark, "circle", { r: 13 });
+  add(mark, "text", { x: 17, y: 5 }, `move ${step + 1}`);
 }
 
 /** Mark the moment at which a value is chosen with a band, and a flag above it. */
@@ -137,7 +174,7 @@ function drawMessage({ view, unit, lane, x, y, group }, message) {
   }
 }
 
-function drawEvent({ view, causes, x, y, group }, { node, kind, sentence }, index) {
+function drawEvent({ view, causes, labels, x, y, group }, { node, kind, sentence }, index) {
   const cause = causes.get(index);
   const sent = view.messages.find((each) => each.sent === index);
   const owner = kind === "vote" ? cause.proposal.owner : (cause ?? sent)?.proposer;
@@ -147,15 +184,13 @@ function drawEvent({ view, causes, x, y, group }, { node, kind, sentence }, inde
   if (kind in SHAPES) add(event, "path", { d: SHAPES[kind] });
   else add(event, "circle", { r: node in view.acceptors ? 6.5 : kind === "receive" ? 2 : 4 });
 
-  let lines = kind in WORDS ? [WORDS[kind]] : [];
-  if (kind === "promise" || kind === "refusal") lines = [cause.ballot];
-  if (kind === "vote") lines = [short(cause.proposal.value)];
-  if (kind === "send") lines = [`${sent.kind} ${sent.ballot}`];
-  if (kind === "send" && sent.proposal) lines.push(short(sent.proposal.value));
+  const lines = labels[index];
   // A label is on the side that the event's own arrows leave free.
   const isAbove = node === "X" || (node !== "Y" && cause?.sender !== "X");
   const top = isAbove ? -12 - 14 * (lines.length - 1) : node === "Y" ? 18 : 22;
-  lines.forEach((line, number) => add(event, "text", { y: top + 14 * number }, line));
+  lines.forEach(({ text, className, owner }, number) => {
+    add(event, "text", { y: top + 14 * number, class: className, "data-owner": owner }, text);
+  });
 }
 
 /** Emphasize the arrow of one message in flight, or of none. */

@@ -10,17 +10,29 @@ const clone = (template) => $(template).content.firstElementChild.cloneNode(true
 
 let situation = new URLSearchParams(); // the last one that the server has accepted
 let view = null; // what the server has made of it
-let latest = 0; // the number of the latest request; earlier ones are out of date
+let queue = Promise.resolve(); // ends when all actions so far are done
+let pending = 0; // the number of actions in the queue
 let playing = false;
 let timer = 0;
 
 // --- going to a situation ------------------------------------------------------------------
 
+/**
+ * Run an action once all earlier ones are done. Two quick presses of "Next" must go two steps, so
+ * the second has to see the view that the first leads to. Every change of the view goes this way.
+ */
+function enqueue(action) {
+  pending++;
+  document.body.ariaBusy = "true";
+  queue = queue
+    .then(action)
+    .catch(reportError)
+    .then(() => (document.body.ariaBusy = String(--pending > 0)));
+}
+
 /** Show a situation, or else say why not. `record` names the method that puts it in the URL. */
 async function load(fragment, record) {
-  const number = ++latest;
   clearTimeout(timer);
-  document.body.ariaBusy = "true";
   let answer, problem;
   try {
     const response = await fetch("replay", { method: "POST", body: fragment });
@@ -29,7 +41,6 @@ async function load(fragment, record) {
   } catch {
     problem = "The server does not answer. Run “paxoskv playground” again; no move is lost.";
   }
-  if (number !== latest) return;
   if (answer) {
     if (record) history[record](null, "", `#${fragment}`);
     situation = new URLSearchParams(fragment);
@@ -40,7 +51,6 @@ async function load(fragment, record) {
   $("#problem").textContent = problem ?? "";
   $("#problem").hidden = !problem;
   setPlaying(playing && !problem);
-  document.body.ariaBusy = "false";
 }
 
 function change(fields, record = "replaceState") {
@@ -57,7 +67,12 @@ function setMoves(moves, record) {
   return change({ moves: moves.join(".") }, record);
 }
 
-const make = (move) => setMoves([...view.moves, move]);
+/** Make a button's move, unless an earlier press has made it impossible. */
+function make({ move, message, prefix }) {
+  // A message is found by its index, because its name changes when an older one is delivered.
+  if (message) move = prefix + view.messages[message]?.name;
+  if (view.possible.includes(move)) return setMoves([...view.moves, move]);
+}
 
 function open(fragment, record) {
   playing = false;
@@ -68,6 +83,12 @@ function open(fragment, record) {
 
 const onPath = () => view.guide.followed === view.moves.length;
 const scheduled = () => (onPath() ? view.guide.schedule[view.moves.length] : undefined);
+
+/** Return whether "Back" and "Next" are shown. A broken rule begins as a puzzle, without them. */
+function isGuided() {
+  const { schedule, followed } = view.guide;
+  return situation.has("broken") ? onPath() && followed > 0 : schedule.length > 0;
+}
 
 function automaticMove() {
   if (onPath() && view.guide.schedule.length) return scheduled();
@@ -81,15 +102,27 @@ function setPlaying(wanted, delay) {
   $("#play").textContent = playing ? "Pause" : "Play";
   if (!playing) return;
   const isReading = onPath() && view.moves.length && view.guide.ends.includes(view.moves.length);
-  const step = () => change({ moves: [...view.moves, move].join(".") });
-  timer = setTimeout(step, delay ?? (isReading ? READING_MS : MOVE_MS));
+  const [shown, moves] = [view, [...view.moves, move].join(".")];
+  const step = () => playing && view === shown && change({ moves });
+  timer = setTimeout(() => enqueue(step), delay ?? (isReading ? READING_MS : MOVE_MS));
 }
 
-function goToPart(direction) {
+function next() {
   const { ends, schedule, followed } = view.guide;
-  let end = ends.find((each) => each > followed);
-  if (direction < 0) end = onPath() ? ends.findLast((each) => each < followed) : followed;
-  setMoves(schedule.slice(0, end));
+  if (scheduled()) return setMoves(schedule.slice(0, ends.find((end) => end > followed)));
+}
+
+function back() {
+  const { ends, schedule, followed } = view.guide;
+  if (!isGuided() || !view.moves.length) return;
+  return setMoves(schedule.slice(0, onPath() ? ends.findLast((end) => end < followed) : followed));
+}
+
+/** Return the index of the first move of the last step: a part of the lesson, or a single move. */
+function lastStep() {
+  const { ends, followed } = view.guide;
+  const isAtEnd = onPath() && ends.includes(followed);
+  return isAtEnd ? (ends.findLast((end) => end < followed) ?? 0) : view.moves.length - 1;
 }
 
 // --- showing a view ------------------------------------------------------------------------
@@ -108,11 +141,11 @@ function render(answer) {
   view = answer;
   renderGuide();
   LANES.forEach(renderNode);
-  $("#flight").replaceChildren(...view.messages.filter((each) => each.name).map(messageRow));
+  $("#flight").replaceChildren(...view.messages.filter(isListed).map(messageRow));
   $("#verdict").replaceChildren(element("b", view.verdict[0]), ` ${view.verdict[1]}`);
   $("#verdict").dataset.chosen = view.chosen.length;
-  $("#log").replaceChildren(...view.steps.map((step) => element("li", step.sentence)));
-  $("#spoken").textContent = view.steps.at(-1)?.sentence ?? "";
+  $("#log").replaceChildren(...view.steps.map(logEntry));
+  $("#spoken").textContent = view.steps.slice(lastStep()).map((step) => step.sentence).join(" ");
   $("#undo").disabled = $("#reset").disabled = !view.moves.length;
   $("#play").disabled = !automaticMove();
   showLatest(firstNew);
@@ -121,11 +154,26 @@ function render(answer) {
   if (!area || (focused.offsetParent && !focused.disabled)) return;
   const rows = [...area.querySelectorAll(".deliver")];
   const usable = [...area.querySelectorAll("button:enabled")].filter((each) => each.offsetParent);
-  (rows[row] ?? rows.at(-1) ?? usable[0] ?? $("#undo")).focus({ preventScroll: true });
+  const primary = usable.find((each) => each.matches(".primary"));
+  (rows[row] ?? rows.at(-1) ?? primary ?? usable[0] ?? $("#undo")).focus({ preventScroll: true });
+}
+
+const isListed = ({ name, receiver }) => name && !view.guide.hidden.includes(receiver);
+
+function logEntry({ sentence }, index) {
+  const entry = element("li", sentence, index >= lastStep() ? "latest" : "");
+  entry.classList.toggle("differs", index === view.guide.differs);
+  return entry;
 }
 
 function showLatest(firstNew = Infinity) {
-  $("#log").scrollTop = $("#log").scrollHeight;
+  const log = $("#log");
+  const latest = [...log.querySelectorAll(".latest")];
+  const needed = latest.reduce((sum, entry) => sum + entry.getBoundingClientRect().height, 0);
+  log.style.setProperty("--needed", `${Math.ceil(needed)}px`);
+  const marked = firstNew >= view.moves.length && $(".differs", log);
+  const middle = (entry) => entry.offsetTop - (log.clientHeight - entry.offsetHeight) / 2;
+  log.scrollTop = marked ? middle(marked) : log.scrollHeight;
   draw($("#diagram"), view, firstNew);
 }
 
@@ -133,33 +181,31 @@ function buildMenu({ lessons, rules }) {
   const links = [["", "Free play"], ...Object.entries(lessons)];
   for (const [name, title] of links) {
     const link = Object.assign(element("a", title), { href: name ? `#lesson=${name}` : "#" });
-    link.dataset.lesson = name;
     $("#lessons").append(link);
   }
   for (const [name, title] of Object.entries(rules)) $("#rules").add(new Option(title, name));
 }
 
 function renderGuide() {
-  const { title, text, schedule, ends, followed, intact } = view.guide;
+  const { title, text, ends, followed, part, parts, onward, intact } = view.guide;
   const broken = situation.get("broken") ?? "";
   for (const link of $("#lessons").children) {
-    const isCurrent = !broken && link.dataset.lesson === (situation.get("lesson") ?? "");
-    link.ariaCurrent = isCurrent ? "page" : null;
+    link.ariaCurrent = link.textContent === title ? "page" : null;
   }
   $("#rules").value = broken;
   document.body.classList.toggle("broken", Boolean(broken));
-  const part = ends.findLastIndex((end) => end <= followed);
   $("#title").replaceChildren(broken ? `Broken rule: ${title}` : title);
-  if (part && onPath()) $("#title").append(element("small", `${part} of ${ends.length - 1}`));
+  if (part && onPath()) $("#title").append(element("small", `${part} of ${parts}`));
   $("#text").textContent = text;
   $("#text").classList.toggle("past", part > 0 && onPath() && !ends.includes(followed));
-  const isGuided = broken ? onPath() && followed > 0 : schedule.length > 0;
-  $("#back").hidden = !isGuided;
+  $("#back").hidden = !isGuided();
   $("#back").disabled = !view.moves.length;
-  $("#next").hidden = !isGuided || Boolean(intact);
+  $("#onward").hidden = !onward;
+  $("#onward").textContent = onward?.label ?? "";
+  $("#next").hidden = !isGuided() || Boolean(intact || onward);
   $("#next").disabled = !scheduled();
   $("#show").hidden = !broken || Boolean(intact);
-  $("#show").classList.toggle("primary", !isGuided);
+  $("#show").classList.toggle("primary", !isGuided());
   $("#intact").hidden = !intact;
 }
 
@@ -174,7 +220,7 @@ function buildNode(name) {
   if (isProposer) {
     node.dataset.owner = name;
     $("input", node).ariaLabel = `The value of ${name}`;
-    $("input", node).oninput = (event) => change({ [name]: event.target.value });
+    $("input", node).oninput = ({ target: { value } }) => enqueue(() => change({ [name]: value }));
   }
   $("#nodes").append(node);
   $("#lanes").append(element("b", name));
@@ -185,6 +231,7 @@ function renderNode(name) {
   const isDown = view.down.includes(name);
   const { proposers, acceptors } = view;
   node.classList.toggle("down", isDown);
+  node.classList.toggle("unseen", view.guide.hidden.includes(name));
   const role = acceptors[name] ? "acceptor" : proposers[name].reads ? "reader" : "proposer";
   $(".role", node).textContent = isDown && acceptors[name] ? `${role}, down` : role;
   for (const button of node.querySelectorAll("button")) {
@@ -228,7 +275,8 @@ function messageRow(message) {
   const verbs = { deliver: "", drop: "drop-", duplicate: "duplicate-" };
   for (const [verb, prefix] of Object.entries(verbs)) {
     const button = $(`.${verb}`, row);
-    button.dataset.move = prefix + name;
+    const index = view.messages.indexOf(message);
+    Object.assign(button.dataset, { move: prefix + name, message: index, prefix });
     button.ariaLabel = `${verb} ${kind} ${ballot} from ${sender} to ${receiver} ${detail}`;
     hint(button);
   }
@@ -241,34 +289,56 @@ function messageRow(message) {
 
 LANES.forEach(buildNode);
 
+function onClick(selector, action) {
+  $(selector).onclick = () => enqueue(action);
+}
+
 $("main").onclick = (event) => {
-  const move = event.target.closest("button")?.dataset.move;
-  if (move) make(move);
+  const button = event.target.closest("button[data-move]");
+  if (button) enqueue(() => make(button.dataset));
 };
-$("#undo").onclick = () => setMoves(view.moves.slice(0, -1));
-$("#play").onclick = () => setPlaying(!playing, 0);
-$("#next").onclick = () => goToPart(1);
-$("#back").onclick = () => goToPart(-1);
+onClick("#undo", () => setMoves(view.moves.slice(0, -1)));
+onClick("#play", () => setPlaying(!playing, 0));
+onClick("#next", next);
+onClick("#back", back);
 
 // These discard moves, so the browser's history keeps what was there before.
-$("#reset").onclick = () => setMoves([], "pushState");
-$("#rules").onchange = ({ target }) => open(target.value && `broken=${target.value}`, "pushState");
-$("#show").onclick = () => {
+onClick("#reset", () => setMoves([], "pushState"));
+onClick("#onward", () => view.guide.onward && open(view.guide.onward.fragment, "pushState"));
+onClick("#show", () => {
   playing = true;
-  change({ moves: view.guide.schedule[0] }, "pushState");
-};
-$("#intact").onclick = () => {
+  return change({ moves: view.guide.schedule[0] }, "pushState");
+});
+onClick("#intact", () => {
+  if (!view.guide.intact) return;
   playing = false;
-  change({ broken: "", lesson: "intact", moves: view.guide.intact.join(".") }, "pushState");
+  const [repaired, moves] = [situation.get("broken"), view.guide.intact.join(".")];
+  return change({ broken: "", lesson: "intact", repaired, moves }, "pushState");
+});
+$("#rules").onchange = ({ target: { value } }) => {
+  enqueue(() => open(value && `broken=${value}`, "pushState"));
 };
+
+// A presenter's remote control sends PageDown and PageUp.
+const STEPS = { ArrowRight: next, PageDown: next, ArrowLeft: back, PageUp: back };
 
 document.onkeydown = (event) => {
-  const isModified = event.altKey || event.ctrlKey || event.metaKey || event.shiftKey;
-  if (isModified || event.target.matches("input, select, #history")) return;
-  const button = { ArrowLeft: $("#back"), ArrowRight: $("#next") }[event.key];
-  if (button && !button.hidden) button.click();
+  const { key, target } = event;
+  if (event.altKey || event.ctrlKey || event.metaKey || event.shiftKey) return;
+  if (target.matches("input") && key.startsWith("Arrow")) return;
+  // On a closed menu, all these keys would select another rule, and so discard the moves.
+  const isOnMenu = target.matches("select");
+  if (isOnMenu && ["ArrowUp", "ArrowDown", "Home", "End"].includes(key) && target.showPicker) {
+    event.preventDefault();
+    target.showPicker();
+  } else if (key in STEPS && (isOnMenu || pending || view?.guide.schedule.length)) {
+    event.preventDefault();
+    enqueue(() => view && STEPS[key]());
+  }
 };
 
-window.onhashchange = () => open(location.hash.slice(1));
+window.onhashchange = ({ newURL }) => {
+  enqueue(() => open(new URL(newURL).hash.slice(1), "replaceState"));
+};
 new ResizeObserver(() => view && showLatest()).observe($("#history"));
-open(location.hash.slice(1));
+enqueue(() => open(location.hash.slice(1)));
