@@ -74,7 +74,9 @@ def run(script: str, folder: Path) -> str:
 @pytest.mark.processes
 @pytest.mark.skipif(not shutil.which("curl"), reason="curl is not installed")
 def test_the_readme(tmp_path: Path) -> None:
-    script = "\n".join(blocks("README.md", "sh"))
+    production = blocks("docs/operations.md", "sh")[0]  # it needs three machines
+    assert production in blocks("README.md", "sh")
+    script = "\n".join(each for each in blocks("README.md", "sh") if each != production)
     script = script.replace("127.0.0.1:8500", "$CONSUL_HTTP_ADDR").replace("curl", "curl -s")
     assert run(script, tmp_path).endswith("green")
 
