@@ -1,4 +1,8 @@
-"""A proposal and its id. They lie below ``paxos/`` because :class:`.Unavailable` carries one."""
+"""A proposal and its id.
+
+They belong to the algorithm, but :class:`.Unavailable` carries a proposal, and ``errors`` must not
+import ``paxos/``. So they are defined here.
+"""
 
 from __future__ import annotations
 
@@ -19,5 +23,5 @@ class Proposal(NamedTuple):
     value: bytes | None
 
 
-# Errors are pickled, for example by task queues. Every release finds these classes under that name.
+# Task queues pickle errors, and a pickle names each class's module. All releases know this name.
 Proposal.__module__ = ProposalId.__module__ = "paxoskv.paxos.messages"

@@ -33,9 +33,10 @@ class UncopyableIterator(Unpicklable):
 
 
 class SingleUse(Unpicklable):
-    """The base of what ``open_kv`` and its like return.
+    """The base of the context managers that ``open_kv`` and ``open_local_cluster`` return.
 
-    These wrap a generator. A second entry would resume it, and so close what the first has opened.
+    Each wraps a generator. Entering it a second time would resume the generator, and so close the
+    client or the cluster that the first block still uses.
     """
 
     _advice = (

@@ -15,7 +15,7 @@ class ProgressTimer:
     """Limits progress reports to one per ``REPORT_INTERVAL``. Short work is never reported.
 
     Args:
-        clock: returns the time in seconds. Work outside of trio needs another than the default.
+        clock: returns the time in seconds. Outside of trio, pass ``time.monotonic``.
     """
 
     def __init__(self, clock: Callable[[], float] = trio.current_time) -> None:

@@ -8,7 +8,7 @@ Read the modules in this order:
 - :mod:`._records`: what a group commit writes to the journal
 - :mod:`._group_commit`: writes and syncs those records
 - :mod:`._checkpointer`: rotates the journal, and runs checkpoints
-- :mod:`.failures`, :mod:`._recovery`: what a disk failure ends, and how the state is loaded again
+- :mod:`.failures`, :mod:`._recovery`: discard the state after a disk failure, and load it again
 - :mod:`.witness`: the attestations that expose an old copy of a directory (R10)
 - :mod:`._commits`: learns what is chosen from commit notices (R8)
 - :mod:`.writer_queues`: write turns

@@ -1,7 +1,8 @@
 """Group commit: one write and one fsync make the frames of all waiting clients durable (R1).
 
-There is no writer task. A task that needs a record on disk writes it, unless another task is
-writing. Then it waits, and the frames that are answered meanwhile form the next record.
+A sync takes about as long for many frames as for one, so the waiting clients share it. There is no
+writer task: a task that needs a record on disk writes the record itself. If another task is writing
+already, it waits, and all frames that are answered meanwhile form the next record.
 """
 
 from __future__ import annotations
@@ -28,11 +29,11 @@ class GroupCommit:
 
     Args:
         journal: the journal. All its records so far must be durable.
-        record: collects the frames for its next record.
+        record: collects the frames for the journal's next record.
         keep: how many versions of a key the acceptor keeps, which each record states.
         checkpointer: rotates the journal when it is full.
         lifetime: is ended if a write fails.
-        counters: count the syncs.
+        counters: is told the duration of each sync.
         history: is told how far the journal is on disk.
     """
 
@@ -98,7 +99,7 @@ class GroupCommit:
             number = journal.number
             self._checkpointer.rotate()
             began = trio.current_time()
-            if self._latency < QUICK_FLUSH:
+            if self._latency < QUICK_FLUSH:  # a quick sync is not worth the hand-over to a thread
                 journal.sync()
             else:
                 await run_in_thread(journal.sync)
@@ -108,7 +109,9 @@ class GroupCommit:
             # one fast sync proves that the disk is fast: slower ones may have waited for a CPU.
             self._latency = min(took, self._latency + _SMOOTHING * (took - self._latency))
             self._durable = number
-            if has_requests:  # or idle members would store each other's attestations for ever
+            # A record with only attestations is not attested. Otherwise each stored attestation
+            # would cause a new one, and idle members would never stop writing.
+            if has_requests:
                 self._history.synced = number
         except StoreError as error:
             self._lifetime.fail(error)

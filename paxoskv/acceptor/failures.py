@@ -58,7 +58,10 @@ class Trouble:
 
 
 def _cause(reason: str | None) -> str:
-    """Return the last part of a reason. The others (a table's name, say) differ every time."""
+    """Return the last part of a reason, such as "No space left on device".
+
+    The earlier parts, such as a table's name, differ with each attempt, and would fill the log.
+    """
     return (reason or "").split(": ")[-1]
 
 

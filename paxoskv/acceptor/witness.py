@@ -1,5 +1,7 @@
 """What an acceptor attests of itself, and what it keeps of the other members' attestations.
 
+An old copy of a data directory cannot tell by itself that it has forgotten votes. So each member is
+a *witness* for the others: it keeps their latest statement of how far their journals are on disk.
 :mod:`paxoskv.storage.history` has the rule, and :mod:`paxoskv.jobs.attestation` asks the members.
 """
 
@@ -29,7 +31,10 @@ Release 0.3.0 skips these entries as invalid frames."""
 
 
 class Gate:
-    """Holds back all frames but the members' :class:`.Attest` while it is closed. It begins open.
+    """Keeps clients waiting until a starting acceptor has asked whether it is an old copy.
+
+    While the gate is closed, only :class:`.Attest` passes, so that members that start together can
+    answer each other. A new gate is open.
 
     Attributes:
         is_open: whether the acceptor answers clients.
@@ -84,11 +89,11 @@ class Witness:
     Args:
         history: the acceptor's own history, which must be on disk.
         keys: holds the row with the attestations, which each checkpoint writes.
-        record: the next record of the journal, which has them until then.
+        record: the next record of the journal, which keeps new attestations until a checkpoint.
         gate: says whether the acceptor answers clients.
 
     Attributes:
-        history: the argument.
+        history: the acceptor's own history.
     """
 
     def __init__(self, history: History, keys: Keys, record: RecordBuffer, gate: Gate) -> None:
@@ -99,11 +104,12 @@ class Witness:
         self._kept = _read_row(keys.attestations)
 
     def reply(self, request: Attest) -> Attested:
-        """Show a member its own attestation, and replace the one that it has of this acceptor.
+        """Return a new attestation of this acceptor, and the one that it keeps of the sender.
 
-        An acceptor that lacks the old one issues no new one, which would destroy the evidence. Nor
-        does one that answers no client yet: if it is an old copy that was started by mistake, the
-        right directory must still be able to serve.
+        In two cases there is no new attestation. If this directory lacks the point that the sender
+        has kept, a new attestation would replace the evidence. And while the gate is closed, this
+        may be an old copy that was started by mistake: if it attested its start, the right
+        directory would lack that start, and be refused.
         """
         has_forgotten = self.history.lacks(request.yours)
         mine = self.history.attest() if self._gate.is_open and not has_forgotten else b""

@@ -1,14 +1,18 @@
 """The token base of a new cluster, which also tells whether the cluster was restored.
 
-A fencing token is a version plus the cluster's token base. A cluster may succeed a lost one, whose
-tokens are still remembered elsewhere. So its base is the current time in microseconds: versions
-grow more slowly than that clock.
+A fencing token is a version plus the cluster's token base. A new cluster may replace a lost one,
+and the resources that the old locks protected still remember the old tokens. The new tokens must be
+higher. So the new base is the current time in microseconds: no lock gets a million versions a
+second.
 
-A backup may replace the file of a lost cluster only if it is of a cluster that was restored since.
-A recent base does not prove that, because a cluster that begins empty has one too. So the base of
-such a cluster is a multiple of 1024, like the 0 of ``init``, and that of a restored one never is.
-Earlier releases did not avoid these multiples: one in 1024 of their restores is not recognized, and
-then ``backup`` asks for another file name.
+The base has a second use. ``backup`` overwrites the backup of another cluster only if the running
+cluster was restored since, because an empty replacement must not destroy the last copy of the data.
+A recent base does not prove a restore: a cluster that ``bootstrap`` creates empty has one too. So
+the base of an empty cluster is a multiple of 1024, like the 0 of ``init``, and the base of a
+restored cluster never is.
+
+A cluster that was restored by a release before 0.5.0 has such a multiple with a chance of 1 in
+1024. ``backup`` then merely asks for another file name.
 """
 
 from __future__ import annotations

@@ -4,15 +4,16 @@ A query with an outdated index is answered at once. Some clients never send the 
 example because they wait on the highest ModifyIndex of a listing. Such a client asks again
 immediately, and so keeps the gateway and the acceptors busy while nothing changes.
 
-The gateway cannot tell it from the many correct clients that all ask with one outdated index just
-after a change, and those must not wait. So an answer is delayed only if **the same result was
-already sent for that index, and the result has not changed for a second**. A change ends the delay.
+But just after a change, many correct clients also ask with one and the same outdated index, and
+they must not wait. So an answer is delayed only if **the same result was already sent for that
+index, and the result has not changed for a second**. A change ends the delay.
 
-The gateway knows only the changes that it has seen. An index that the result may once have had
-suggests another, so the first second of observation is free. A ModifyIndex that is sent for a
-listing suggests nothing, and gets no free second.
+The gateway may have begun to observe a result just after a change that it did not see. So the first
+second of observation counts as a second after a change. There is one exception: if a client sends a
+key's ModifyIndex for a listing, no earlier listing can have had that index. Its repetitions are
+delayed from the start, unless the gateway has really seen a change.
 
-Forgetting is harmless: it costs one delay too few.
+The tables are bounded. If an entry is dropped, a client is merely answered once without a delay.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ _QUIET_TIME: Final = 1.0  # seconds
 
 
 class _Observation(NamedTuple):
-    """Since when a view has had a result, and whether the gateway saw it change to that."""
+    """A view's result, when the gateway first saw it, and whether it had seen another before."""
 
     result: int
     since: float

@@ -24,7 +24,7 @@ from ..limits import KIB
 from ._refusals import failed, too_many
 from .limits import BLOCKING_FRACTION, MAX_BUFFERED_BYTES, MAX_QUEUE_TIME, MAX_TURNS
 
-_SMALL_BYTES: Final = 16 * KIB  # the limit on connections is enough for bodies up to this size
+_SMALL_BYTES: Final = 16 * KIB  # smaller bodies are not counted: the connection limit bounds them
 _UNCOUNTED: Final = nullcontext()
 
 
@@ -45,7 +45,7 @@ class Room:
         """Add to what a client holds.
 
         Raises:
-            HttpError: it would then hold more than remains free.
+            HttpError: the client would then hold more than remains free.
         """
         held = self._held.get(client, 0) + amount
         if held > self._capacity - self.used - (amount if client in self._held else 0):
@@ -85,7 +85,7 @@ class Share:
 
     Attributes:
         turn: a request holds this during an operation in the cluster.
-        bulk_turn: it holds this instead if the operation reads or writes many keys.
+        bulk_turn: a request holds this instead if its operation reads or writes many keys.
     """
 
     def __init__(self, client: str, buffers: Room) -> None:
@@ -96,7 +96,9 @@ class Share:
         self._users: Counter[int] = Counter()
 
     def buffering(self, buffer: object, size: int) -> AbstractContextManager[None]:
-        """Count a buffer during a block. A buffer that several requests share counts once.
+        """Count a buffer against the client's limit, for the duration of a ``with`` block.
+
+        A buffer that several of the client's requests share counts once.
 
         Raises:
             HttpError: the client has too much buffered.

@@ -67,7 +67,7 @@ class Content:
 
 
 def to_content(val: Any) -> Content | None:
-    """Return the content in a stored value; None: the gateway does not write such values."""
+    """Return the content in a stored value, or None if only a Python client writes such values."""
     if type(val) is bytes:
         return Content(val)
     if type(val) is not dict or val.get(_MARK) != 1:
@@ -83,7 +83,7 @@ def to_content(val: Any) -> Content | None:
 
 
 def with_flags(value: bytes, flags: int) -> Any:
-    """Return what a PUT of some bytes with flags stores.
+    """Return the value that the gateway stores for a PUT with this body and these flags.
 
     Raises:
         ValueError: the flags are not in the range 0 … ``MAX_FLAGS``.

@@ -24,7 +24,7 @@ class WriteBuffer:
     def __init__(self, stream: Stream) -> None:
         self.backlog: deque[memoryview] = deque()
         self._stream = stream
-        self._idle = trio.lowlevel.ParkingLot()  # `run`, while there is no backlog
+        self._idle = trio.lowlevel.ParkingLot()  # where `run` waits while there is no backlog
         self._error: Exception | None = None
 
     def send(self, data: bytes) -> None:
@@ -59,11 +59,11 @@ class InFlight:
 
     Args:
         output: writes to the connection.
-        protocol: its version of the protocol.
+        protocol: the connection's version of the protocol.
 
     Attributes:
         frames: the unanswered frames by number, the oldest first.
-        size: the bytes of those that are not long polls.
+        size: the bytes of the unanswered frames that are not long polls.
         congested: whether so much is unanswered that the callers' frames must be queued (R12).
         paced: how many paced frames were sent; see :mod:`.subscriptions`.
     """
@@ -75,7 +75,7 @@ class InFlight:
         self.size = 0
         self.congested = False
         self.paced = 0
-        self._count = 0  # of the frames that are not long polls
+        self._count = 0  # how many unanswered frames are not long polls
         self._output = output
         self._protocol = protocol
 

@@ -1,4 +1,8 @@
-"""A connection outside of any cluster, to an address that has an acceptor or a blank member."""
+"""A connection to a single address, for founding or joining a cluster.
+
+A :class:`.Link` needs an acceptor that belongs to a cluster. But the address may also have a *blank
+member*: a process whose directory is still empty, and which waits to be given a cluster.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +27,7 @@ class Remote:
     """Asks whoever is at an address, one request at a time. A ``with`` block closes it.
 
     Attributes:
-        address: the argument.
+        address: where it connects.
     """
 
     def __init__(self, address: Address, encrypt: ClientHandshake | None) -> None:

@@ -1,14 +1,15 @@
 """The other clients that keep an equal value, as two processes do during a graceful restart.
 
-Each of them takes the other's value for its own, and renews it. So whoever has written last must
-not delete it while a peer may still rely on it. A client learns of a peer by overwriting its value,
-and remembers it for one ttl, also from one block to the next; a live peer writes again long before
-that.
+Suppose that A and B keep the same value. Each accepts the other's write as its own, and renews the
+value. If A deleted the value at the end of its block, B would lose its lease. So A must know that
+it has a *peer*. A learns that when it overwrites B's value, and remembers B for one ttl, also from
+one block to the next. A living B writes again long before that.
 
-A client that leaves says so by writing its peer's latest value once more, byte for byte. The peer
-finds its own value in another client's proposal, and forgets that client. A client with several
-peers writes nothing, so that whoever overwrites its value remembers it in their place. In doubt, a
-value is therefore left to expire.
+B must also learn that A has left, so that the last block does delete the value. A says so by
+writing B's latest value once more, byte for byte. B finds its own lease id in a proposal of A, and
+forgets A. A client with several peers cannot tell them all, and writes nothing: whoever overwrites
+its value then remembers that client, and so still deletes nothing. In doubt, a value is therefore
+left to expire.
 """
 
 from __future__ import annotations

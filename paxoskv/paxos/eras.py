@@ -19,7 +19,7 @@ from ..limits import ERA_BALLOTS, FIRST_ERA_BALLOTS
 
 
 def is_change(epoch: int) -> bool:
-    """Return whether an epoch has two lists of members."""
+    """Return whether an epoch is a joint epoch, which has two lists of members."""
     return epoch % 2 == 1
 
 
@@ -32,8 +32,8 @@ def ballots_of(epoch: int) -> range:
 def zero_of(epoch: int) -> int:
     """Return the number that "ballot 0" stands for in an epoch. All votes below it are void.
 
-    In a joint epoch this is ballot 0 of the previous era, at which no more votes are cast. So
-    there is always just one, and only acceptors need to know its number.
+    In a joint epoch this is ballot 0 of the previous era, at which no more votes are cast. So each
+    epoch has just one ballot 0. Messages simply call it 0, and only acceptors know its number.
     """
     return _start(epoch // 2)
 

@@ -68,7 +68,11 @@ class _MajorityIsFast(Quorums):
         self.fast_quorum = self.quorum
 
     def choose(self, promises: Mapping[AcceptorId, Vote | None]) -> Proposal | None:
-        """Follow R4 as far as possible. If two proposals may be chosen, no answer is safe."""
+        """Follow R4 as far as possible.
+
+        If the promises report two proposals at ballot 0, either may be chosen, and no answer is
+        safe. The result is then None, so the proposer proposes its own value.
+        """
         votes = [vote for vote in promises.values() if vote is not None]
         if any(vote.ballot != FAST for vote in votes):
             return super().choose(promises)

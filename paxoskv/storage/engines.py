@@ -47,7 +47,7 @@ def import_error(engine: Engine) -> ImportError | None:
 
 
 def rocksdict_advice(error: ImportError) -> str:
-    """Say how to get a rocksdict that works."""
+    """Return what the user should do about this error from importing rocksdict."""
     if isinstance(error, ModuleNotFoundError):
         return "install the package rocksdict, on Python 3.11 to 3.14 with the GIL"
     if "libstdc++" in str(error):
@@ -56,7 +56,7 @@ def rocksdict_advice(error: ImportError) -> str:
 
 
 def default_engine() -> Engine:
-    """Return the engine for a new store: the one in the environment, or else the best one here.
+    """Return the engine for a new store: ``PAXOSKV_ENGINE``, or else RocksDB if it can be used.
 
     Raises:
         DirectoryError: the environment names an unknown engine.

@@ -5,19 +5,23 @@ start of an acceptor has a random id, and the directory keeps a history of its s
 acceptor gives the other members *attestations*: "in this start, my journal was on disk up to this
 record". They keep the latest one, and show it to the acceptor when it asks.
 
-The acceptor attests only what is on disk, and a disk loses nothing that is on it. So the right
-directory has all that was ever attested, whatever crashes. An old copy lacks a later start, or the
-end of the start during which it was made. Reloading after a disk failure counts as a start.
+The acceptor attests only what is on disk. So whatever has crashed, the right directory has every
+point that was ever attested. An old copy lacks either a later start, or the last records of the
+start during which it was made. Reloading after a disk failure counts as a start.
+
+For example, a directory is copied in start 7, at record 100, and the acceptor goes on to attest
+record 150 of that start. If the copy is served later, its start 8 begins at record 100. So its
+start 7 ended before record 150, and it is refused, however many records it writes in start 8.
 
 These details, here and in :mod:`paxoskv.acceptor.witness`, keep the evidence sound:
 
 - An attestation with a wrong checksum is ignored, so a member with damaged memory stops nobody.
 - Only replies count, on a connection to the address in the epoch. So a copy that runs elsewhere
   can neither pass for a member nor accuse one.
-- An acceptor issues a new attestation only if it has the point of the previous one. So an old copy
-  cannot overwrite the evidence against it.
-- A starting acceptor attests nothing until it answers clients. So a wrong directory that is refused
-  at once leaves nothing that the right one lacks.
+- An acceptor issues a new attestation only if its directory has the point that the previous one
+  attests. So an old copy cannot overwrite the evidence against it.
+- A starting acceptor attests nothing until it answers clients. Otherwise an old copy that was
+  started by mistake could attest its own start, and the right directory would then be refused.
 """
 
 from __future__ import annotations
@@ -40,7 +44,7 @@ class Point(NamedTuple):
 
     Attributes:
         start: how many starts the directory has had.
-        id: the random id of the last one, which tells it from that start of another copy.
+        id: the random id of the last start. Two copies may both reach start 8, but with other ids.
         position: the number of a journal record. The numbers continue from start to start.
     """
 
@@ -54,7 +58,7 @@ class History:
 
     Args:
         identity: the identity of the acceptor.
-        row: the history so far, as :attr:`row` had it; None: there is none.
+        row: the :attr:`row` that the previous start has stored, or None at the first start.
         id_: the id of the start that begins now.
         position: the number of the last record that the directory has.
 
@@ -77,9 +81,9 @@ class History:
         return point + self._checksum(point)
 
     def lacks(self, attestation: bytes) -> bool:
-        """Return whether this acceptor has issued an attestation of a point that it now lacks.
+        """Return whether this acceptor issued an attestation, but its directory lacks that point.
 
-        Anything else proves nothing: damaged bytes, or an attestation of another acceptor.
+        Damaged bytes, or an attestation of another acceptor, prove nothing and yield False.
         """
         data, checksum = attestation[: _POINT.size], attestation[_POINT.size :]
         return checksum == self._checksum(data) and not self._has(Point(*_POINT.unpack(data)))
