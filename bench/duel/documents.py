@@ -22,7 +22,7 @@ LOOPBACK, DELAYED, MIXED = (
 _PICTURE: Final = "pictures/rounds.svg"
 
 _SHORT: Final = ("rounds_per_second", "decisions_per_second", "rounds_per_decision", "fairness")
-"""The figures that the README shows, for the highest number of proposers."""
+"""The figures that the README shows."""
 
 
 def _place(plan: Plan) -> Block:
@@ -40,11 +40,17 @@ def check(root: Path, plan: Plan) -> None:
 def updated(
     root: Path, machine: dict[str, str], command: str, plan: Plan, results: Sequence[Result]
 ) -> dict[Path, str]:
-    """Return the new text of each file. The README is left out if it has no place for the duel."""
+    """Return the new text of each file. The README is left out if it has no place for the duel.
+
+    The tables have the highest number of proposers; only the plot has all.
+    """
     page, front, place = root / PAGE, root / "README.md", _place(plan)
     setting = table.setting(results[0])
     files = {}
-    paragraphs = [f"{setting.capitalize()}:", table.published(results)]
+    most = max(plan.proposers)
+    contended = [each for each in results if each.proposers == most]
+    columns = [column for column in table.COLUMNS if column.published]
+    paragraphs = [f"{setting.capitalize()}:", table.published(contended, columns)]
     if place is LOOPBACK:
         files[page.parent / _PICTURE] = plot(results)
         paragraphs.append(
@@ -55,9 +61,8 @@ def updated(
     files[page] = with_figures(page.read_text(encoding="utf-8"), texts, machine)
     readme = front.read_text(encoding="utf-8")
     if place.read(readme) is not None:
-        most = max(plan.proposers)
         summary = f"{most} proposers, {setting}, {machine['cores']} cores ([all figures]({PAGE})):"
         columns = [column for column in table.COLUMNS if column.field in _SHORT]
-        short = table.published([each for each in results if each.proposers == most], columns)
+        short = table.published(contended, columns)
         files[front] = place.write(readme, f"{paragraph(summary)}\n\n{short}")
     return files

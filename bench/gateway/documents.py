@@ -1,4 +1,4 @@
-"""The figures as a table, in a terminal or in the page of figures."""
+"""The gateway's figures as a table, for a terminal or for the page of figures."""
 
 from __future__ import annotations
 
@@ -26,13 +26,18 @@ _ROWS: Final = {
     "idle without": "% of a core in all servers without any query",
 }
 
+_DETAILS: Final = "PUT first", "GET first", "idle first"
+"""The rows that only a terminal shows."""
 
-def table(plan: Plan, samples: Samples) -> str:
+
+def table(plan: Plan, samples: Samples, *, published: bool = False) -> str:
     """Return the medians. A ratio is the median of the ratios within each run."""
     systems = [each for each in (GATEWAY, CONSUL) if ("wake", each) in samples]
     ratio = [f"{GATEWAY} / {CONSUL}"] if CONSUL in systems else []
     lines = head(["", *systems, *ratio])
     for figure, label in _ROWS.items():
+        if published and figure in _DETAILS:
+            continue
         columns = [samples[figure, each] for each in systems]
         if ratio:
             columns.append([ours / theirs for ours, theirs in zip(*columns, strict=True) if theirs])
@@ -53,5 +58,5 @@ def with_table(
         f"queries wait on one prefix of {LISTED} keys. Consul has version {consul_version}."
     )
     said = source("python -m bench gateway --docs", plan.runs, None)
-    text = "\n\n".join([paragraph(sizes), table(plan, samples), paragraph(said)])
+    text = "\n\n".join([paragraph(sizes), table(plan, samples, published=True), paragraph(said)])
     return with_figures(page, {PLACE: text}, machine)

@@ -160,7 +160,7 @@ async def _until_it_listens(process: trio.Process, log: Path) -> list[str]:
         *lines, _ = text.split("\n")  # the last one is unfinished
         for count, line in enumerate(lines, 1):
             if line.startswith(LISTENING):
-                return lines[:count]  # whether more have come by now is a matter of chance
+                return lines[:count]  # later lines may or may not be there yet
         if ended:
             raise RuntimeError(text)
         await trio.sleep(0.01)

@@ -23,18 +23,32 @@ import trio
 
 from .usage import Usage, usage
 
-Ordinary = Literal["exclusive", "scan-limit-10", "watch-1", "scan-10k", "put-shared"]
+Ordinary = Literal[
+    "exclusive",
+    "scan-limit-10",
+    "watch-1",
+    "scan-10k",
+    "put-shared",
+    "scan-10k-disk",
+    "scan-limit-10-disk",
+]
 """The calls that `ordinary` makes, with one caller in each process:
 
-- ``exclusive``: write a new key by compare-and-set.
-- ``scan-limit-10``: read the ten keys that follow a random one of 10,000.
+- ``exclusive``: write a new key by compare-and-set; in etcd, by a transaction.
+- ``scan-limit-10``: read the ten keys that follow a random one of 10,000, which another client
+  wrote; in etcd, with a range request.
 - ``watch-1``: the first process writes a key now and then, and the second watches it. A sample is
   the time from the start of a write until the watcher has its value.
-- ``scan-10k``: read all 10,000 keys.
+- ``scan-10k``: read all 10,000 keys. The figures are per key.
 - ``put-shared``: put to a random one of 100 keys that all callers share, so their caches are stale.
+- ``scan-10k-disk``, ``scan-limit-10-disk``: the same scans, of keys that were written twice, in
+  members that were restarted since.
 """
 
 ORDINARY: tuple[Ordinary, ...] = get_args(Ordinary)
+
+FROM_DISK: tuple[Ordinary, ...] = "scan-10k-disk", "scan-limit-10-disk"
+"""The calls whose keys are written twice, and are then only in the members' stores."""
 
 Operation = Literal["set", "put", "get", "first", "overwrite", "job", "duel", "lock", Ordinary]
 """What a call does:

@@ -12,25 +12,26 @@ from itertools import count
 from random import Random
 from typing import Final, Protocol
 
-from .load import Load
+from .load import FROM_DISK, Load
 
 STORED: Final = 10_000
 """How many keys there are to scan."""
 
 PREFIX: Final = "stored/"
-"""What they begin with."""
+"""The prefix of those keys."""
 
 LIMIT: Final = 10
-"""How many of them ``scan-limit-10`` asks for."""
+"""How many keys ``scan-limit-10`` asks for."""
 
 KEYS_PER_SAMPLE: Final = 250
-"""``scan-10k`` has a sample for so many keys, since a run may have time for only two scans."""
+"""A scan of all keys records a sample after so many keys: a run may have time for few scans."""
 
 SHARED: Final = 100
 """How many keys the callers of ``put-shared`` share."""
 
 WRITE_INTERVAL: Final = 0.125
-"""Seconds between the writes of ``watch-1``: enough that none helps to announce the one before."""
+"""Seconds between the writes of ``watch-1``. A quicker write would carry the commit notice of the
+one before, and so make the watch look faster."""
 
 
 class Store(Protocol):
@@ -39,8 +40,8 @@ class Store(Protocol):
     async def sleep(self, seconds: float) -> None:
         """Wait, on the client's event loop."""
 
-    async def fill(self, keys: Iterable[str], value: bytes) -> None:
-        """Write new keys as fast as possible, and leave none of them in this client's cache."""
+    async def fill(self, values: Iterable[tuple[str, bytes]]) -> None:
+        """Put values as fast as possible, and leave none of them in this client's cache."""
 
     async def put(self, key: str, value: bytes) -> None:
         """Write a key."""
@@ -79,8 +80,9 @@ class Caller:
     async def prepare(self) -> None:
         """Connect, and write what the calls expect, unless an earlier load has done so."""
         is_filled = await self._store.page(STORED - 2)
-        if self._load.operation in ("scan-limit-10", "scan-10k") and not is_filled:
-            await self._store.fill(map(stored, range(STORED)), self._value())
+        if self._load.operation.startswith("scan") and not is_filled:
+            for _ in range(2 if self._load.operation in FROM_DISK else 1):
+                await self._store.fill((stored(number), self._value()) for number in range(STORED))
         if self._load.operation == "put-shared":  # now all are cached, and soon stale
             for number in self._rng.sample(range(SHARED), SHARED):
                 await self._store.put(f"shared/{number}", self._value())
@@ -102,9 +104,9 @@ class Caller:
                 await self._repeat(
                     lambda: store.put(f"shared/{self._rng.randrange(SHARED)}", self._value()), end
                 )
-            case "scan-limit-10":
+            case "scan-limit-10" | "scan-limit-10-disk":
                 await self._repeat(self._page, end)
-            case "scan-10k":
+            case "scan-10k" | "scan-10k-disk":
                 while time.time() < end:
                     await self._scan()
             case "watch-1":

@@ -31,12 +31,12 @@ class PaxosKVStore:
     async def sleep(self, seconds: float) -> None:
         await trio.sleep(seconds)
 
-    async def fill(self, keys: Iterable[str], value: bytes) -> None:
-        left = iter(keys)
+    async def fill(self, values: Iterable[tuple[str, bytes]]) -> None:
+        left = iter(values)
 
         async def write() -> None:
-            for key in left:
-                await other.set(key, 0, value)
+            for key, value in left:
+                await other.put(key, value)
 
         async with (
             open_kv(self._addresses, timeout=TIMEOUT) as other,

@@ -18,8 +18,8 @@ from .certificates import client_context
 from .load import SHARED_KEY, Load, Operation, parse, wait_for_go, write_samples
 
 UNREAD = 50_000
-"""How many keys there are for each second of the operation ``first``. A caller that reads faster
-finds nothing in the end, which counts as an error."""
+"""How many keys are written for each second of the operation ``first``. If the callers read more
+keys than that, they find no value, which counts as an error."""
 
 
 def call_of(kv: KV, load: Load, caller: int) -> Callable[[int], Awaitable[object]]:

@@ -24,9 +24,9 @@ class EtcdStore:
     async def sleep(self, seconds: float) -> None:
         await asyncio.sleep(seconds)
 
-    async def fill(self, keys: Iterable[str], value: bytes) -> None:
-        left, put = iter(keys), self._client.transactions.put
-        while puts := [put(key.encode(), value) for key in islice(left, TRANSACTION)]:
+    async def fill(self, values: Iterable[tuple[str, bytes]]) -> None:
+        left, put = iter(values), self._client.transactions.put
+        while puts := [put(key.encode(), value) for key, value in islice(left, TRANSACTION)]:
             await self._client.transaction([], puts, [])
 
     async def put(self, key: str, value: bytes) -> None:

@@ -1,4 +1,4 @@
-"""A client process of the echo: a call is a frame to all members, back from a majority."""
+"""A client process of the echo: a call sends a frame to all members, and awaits a majority."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ RECEIVE_BYTES = 1 << 18
 
 
 def work(load: Load, addresses: Sequence[str]) -> tuple[array[float], int]:
-    """Make the calls. Return the samples, and that nothing failed."""
+    """Make the calls. Return their samples, and the number of failures, which is 0."""
     selector = selectors.DefaultSelector()
     connections = []
     for address in addresses:

@@ -20,6 +20,9 @@ from .machine import sentence
 MIN_RUNS: Final = 3
 """The fewest runs whose median is published."""
 
+QUIET_PERCENT: Final = 5
+"""If other processes used more of the CPUs than this, the page says so under the table."""
+
 PROGRAM: Final = "python -m bench"
 
 
@@ -104,13 +107,16 @@ def latest(found: Iterable[Measurement]) -> list[Measurement]:
     for each in chosen:
         its, first = sentence(each.machine), sentence(chosen[0].machine)
         if its != first:
-            raise ValueError(f"{each.path} is of {its}, and others are of {first}")
+            raise ValueError(
+                f"{each.path} is of {its}, and others are of {first}; "
+                "name the results of one machine with --result"
+            )
     return chosen
 
 
 def source(command: str, runs: int, others: float | None) -> str:
-    """Return what is said beside figures. ``others``: the CPU share of other processes, in %."""
+    """Return the line under a table. ``others`` is the CPU share of other processes, in percent."""
     text = f"`{command}`: {'one run' if runs == 1 else f'medians of {runs} runs'}."
-    if others is not None:
-        text += f" Other processes used {max(others, 0):.0f} % of the CPUs."
+    if others is not None and round(others) > QUIET_PERCENT:
+        text += f" Other processes used {others:.0f} % of the CPUs."
     return text

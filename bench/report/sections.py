@@ -37,11 +37,20 @@ _OPERATIONS: Final = {
 
 
 def _unpublished(line: Line) -> Line:
-    """Return a line for the terminal alone, because another section has its figure.
+    """Return a line for the terminal alone.
 
-    Contention is published by `python -m bench duel`, and an ordinary cluster by `calls`.
+    The page omits a figure that another row implies, or that another section has: contention is
+    published by `python -m bench duel`, and a healthy cluster without TLS by `calls`. It never
+    omits the only row that shows a loss.
     """
     return replace(line, published=False)
+
+
+def _publishing(lines: Sequence[Line], *names: str) -> list[Line]:
+    """Return the lines, of which the page has only those whose names contain one of these texts."""
+    return [
+        line if any(name in line.name for name in names) else _unpublished(line) for line in lines
+    ]
 
 
 def _call(
@@ -140,7 +149,7 @@ SECTIONS: Final = {
     "processes": Section(
         {
             "throughput": _shared_key(THROUGHPUT) + _own_keys(THROUGHPUT),
-            LATENCY: _own_keys(MEDIAN),
+            LATENCY: _publishing(_own_keys(MEDIAN)),  # it is 16 divided by the throughput
             # A median would hide the wait for a turn, because a turn has room for several writes.
             "latency, 99th percentile": _shared_key(latency("p99")),
             "CPU time per call: clients + members": [
@@ -154,15 +163,19 @@ SECTIONS: Final = {
                 _ordinary("exclusive", "compare-and-set of a new key"),
                 _ordinary("put-shared", "`put` with a stale cache"),
                 _ordinary("scan-limit-10", "`scan` for 10 keys"),
+                _ordinary("scan-limit-10-disk", "written twice, from disk"),
                 _ordinary("scan-10k", "`scan` of 10,000 keys, per key"),
+                _ordinary("scan-10k-disk", "written twice, from disk, per key"),
             ],
             LATENCY: [_ordinary("watch-1", "from a lone write to its watcher", MEDIAN)],
         }
     ),
     "distance": Section(
         {
-            f"{LATENCY}, etcd called at its leader": _distance("leader"),
-            f"{LATENCY}, etcd called at a follower": _distance("follower"),
+            f"{LATENCY}, etcd called at its leader": _publishing(
+                _distance("leader"), "`set`", "20 ms"
+            ),
+            f"{LATENCY}, etcd called at a follower": _publishing(_distance("follower")),
         }
     ),
     "calls": Section(
@@ -170,22 +183,27 @@ SECTIONS: Final = {
             f"{LATENCY}, one caller": [
                 _call("calls", operation, 1, MEDIAN) for operation in ("set", "put", "get")
             ],
-            "peak throughput": [
-                _call("calls", operation, callers, THROUGHPUT, f"{callers} callers")
-                for operation in ("set", "put", "get", "first")
-                for callers in (64, 256)
-                if (operation, callers) != ("first", 256)
-            ],
-            "CPU time per call, 64 callers: client + members": [
-                _call("calls", operation, 64, CPU_TIME) for operation in ("set", "put", "get")
-            ],
+            "peak throughput": _publishing(
+                [
+                    _call("calls", operation, callers, THROUGHPUT, f"{callers} callers")
+                    for operation in ("set", "put", "get", "first")
+                    for callers in (64, 256)
+                    if (operation, callers) != ("first", 256)
+                ],
+                "`set` of a new key, 64",
+                "`put` of a new key, 256",
+                "cached key, 64",
+            ),
+            "CPU time per call, 64 callers: client + members": _publishing(
+                [_call("calls", operation, 64, CPU_TIME) for operation in ("set", "put", "get")]
+            ),
         }
     ),
     "stalls": Section(
         {
             "throughput": [_sustained(_OPERATIONS["set"], THROUGHPUT)],
             "latency": [
-                _sustained("median", MEDIAN),
+                _unpublished(_sustained("median", MEDIAN)),
                 _sustained("99.9th percentile", latency("p999")),
                 _sustained("maximum", latency("longest")),
             ],
@@ -211,20 +229,29 @@ SECTIONS: Final = {
         }
     ),
     "degraded": Section(_with_and_without("degraded", "down", ["all up", "one down"])),
-    "tls": Section(_with_and_without("tls", "tls", ["plain", "TLS"])),
+    "tls": Section(
+        {
+            title: _publishing(lines) if title.startswith(LATENCY) else lines
+            for title, lines in _with_and_without("tls", "tls", ["plain", "TLS"]).items()
+        }
+    ),
     "jobs": Section(
         {
-            f"`scan`: {LATENCY}": _listing("scan"),
-            f"start of `watch_prefix`: {LATENCY}": _listing("watch"),
-            "throughput of jobs, a write and a delete each": [
-                Line("without listings", THROUGHPUT, {"workload": "jobs", "phase": "settled"}),
-                Line("with listings", THROUGHPUT, {"workload": "jobs", "phase": "busy"}),
-            ],
+            f"`scan`: {LATENCY}": _publishing(_listing("scan"), "no deleted", "go on"),
+            f"start of `watch_prefix`: {LATENCY}": _publishing(
+                _listing("watch"), "no deleted", "go on"
+            ),
+            "throughput of jobs, a write and a delete each": _publishing(
+                [
+                    Line("without listings", THROUGHPUT, {"workload": "jobs", "phase": "settled"}),
+                    Line("with listings", THROUGHPUT, {"workload": "jobs", "phase": "busy"}),
+                ]
+            ),
         },
-        "With {keys:,} deleted keys, and a wait of {wait:g} s:",
+        "With {keys:,} deleted keys:",
     ),
-    "restart": Section(sizes="Each throughput is measured for {seconds:g} s:"),
-    **dict.fromkeys(("fill", "growth", "members", "wrappers", "backup"), Section()),
+    "stored": Section(sizes="With {keys:,} keys:"),
+    **dict.fromkeys(("fill", "restart", "growth", "members", "wrappers", "backup"), Section()),
 }
 """The section of each workload."""
 

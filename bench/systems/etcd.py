@@ -1,4 +1,11 @@
-"""etcd: members with data directories of their own, and a client in Go that is built here."""
+"""etcd, with its default settings apart from a larger quota, and a data directory for each member.
+
+Its usual client is in Go (``bench/peers/etcd_load``, built on the first run), and spreads its calls
+over all live members. It retries a call after 0.3 s, because etcd never answers the requests that
+were pending at a failed leader; such calls count as errors, and their latency includes the retries.
+Where the cost of a Python client matters, aetcd is used instead, connected to the leader. Reads are
+linearizable.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +18,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from importlib.util import find_spec
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 import click
 import trio
@@ -44,8 +51,10 @@ class EtcdCluster(Processes):
         urls: list[str],
         client_urls: list[str],
         certificates: Path | None,
+        log: Path,
     ) -> None:
         super().__init__(processes)
+        self._log = log
         self._urls = urls
         self.client_urls = client_urls
         self._certificates = certificates
@@ -77,6 +86,16 @@ class EtcdCluster(Processes):
         ids = [each["header"]["member_id"] for each in statuses]
         self._leader = ids.index(statuses[0]["leader"])
         return self._leader
+
+    async def restart(self) -> None:
+        """Stop all members, start them again, and wait until they have a leader."""
+        for process in self.processes:
+            process.terminate()
+            await process.wait()
+        for number, process in enumerate(self.processes):
+            command = cast("list[str]", process.args)
+            self.processes[number] = await start_process(command, self._log)
+        await self.leader()
 
     async def _statuses(self) -> list[dict[str, Any]]:
         """Return the statuses of the members that answer, in order."""
@@ -157,6 +176,7 @@ class Etcd:
             relays(routes, lambda _: Link(delay)),
             processes_in_scratch() as (scratch, processes),
         ):
+            log = scratch / "log"
             for number in range(members):
                 command = [
                     "etcd",
@@ -172,8 +192,8 @@ class Etcd:
                     "--log-level=error",
                     *tls,
                 ]
-                processes.append(await start_process(command, scratch / "log"))
-            running = EtcdCluster(processes, own[:members], public[:members], certificates)
+                processes.append(await start_process(command, log))
+            running = EtcdCluster(processes, own[:members], public[:members], certificates, log)
             await running.leader()
             yield running
 

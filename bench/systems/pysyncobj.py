@@ -1,4 +1,9 @@
-"""PySyncObj: a replicated dict in Python, on members with a journal each."""
+"""PySyncObj: a replicated dict in Python, on members with a journal each.
+
+It never syncs that journal, so its puts do not survive a power cut. Batching is off, or a put would
+take 0.2 s. The client is a non-voting node whose commands go to the leader. A get goes through the
+log, because a local read may be stale.
+"""
 
 from __future__ import annotations
 

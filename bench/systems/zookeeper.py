@@ -1,4 +1,8 @@
-"""ZooKeeper, for its lock: members from the packages of Debian, and kazoo as the client."""
+"""ZooKeeper, which is measured only for its lock.
+
+The members come from Debian's package, and have the settings of its sample configuration. The
+client is kazoo, connected to any one member.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""How long backup and restore take, and how much memory."""
+"""``backup``: the time, CPU time and peak memory of a backup and a restore.
+
+An idle cluster is backed up. Then its members are killed, ``backup --from`` reads two of their
+directories, and the first backup is restored into three new directories.
+"""
 
 from __future__ import annotations
 

@@ -1,9 +1,15 @@
-"""How time and memory grow with the number of keys.
+"""``growth``: how time, disk space and memory grow with the number of keys.
 
-There is a cluster of paxoskv for each number. Their work is interleaved, so that a change in the
-machine's speed during the run affects all of them equally.
+There is a cluster of paxoskv for each number. Many callers write new keys. One acceptor is killed
+and misses the last tenth of them; then it restarts and catches up. Then new clients read keys one
+by one, and scan all keys. Before half of the reads, the store's tables are loaded into the page
+cache; before the others they are evicted, which works only on Linux. Disk space and memory are
+measured just before the kill. The newest keys add nothing on disk, because they are still in the
+journal, whose size is fixed. Ten million keys take an hour a run, and 6 GB on disk.
 
-Only one client is active at a time. It runs in this process, which is otherwise idle.
+The clusters take turns in ``STEPS`` steps, so that a change in the machine's speed affects all of
+them equally. That penalizes the smallest, whose steps last only a few rounds. Only one client is
+active at a time. It runs in this process, which is otherwise idle.
 """
 
 from __future__ import annotations
@@ -156,7 +162,7 @@ class _Cluster:
             for case, half in halves.items():
                 for each in self.acceptors:
                     await trio.to_thread.run_sync(_cache_tables, each.directory, case == "first")
-                took[case] += await for_each(iter(_parts(half)[step]), partial(_get, kv))
+                took[case] += await for_each(iter(_parts(half)[step]), partial(get, kv))
             yield
         self.record |= {case: len(half) / took[case] for case, half in halves.items()}
 
@@ -223,12 +229,15 @@ async def _set(kv: KV, number: int, name: Callable[[int], str] = key) -> None:
     await kv.set(name(number), 0, VALUE)
 
 
-async def _get(kv: KV, number: int) -> None:
+async def get(kv: KV, number: int) -> None:
+    """Read the key with a number, and raise :exc:`RuntimeError` if it has no value."""
     if await kv.get(key(number)) is None:
         raise RuntimeError(f"{key(number)!r} was written, and is not there")
 
 
-async def for_each(numbers: Iterator[int], call: Callable[[int], Awaitable[None]]) -> float:
+async def for_each(
+    numbers: Iterator[int], call: Callable[[int], Awaitable[None]], callers: int = CALLERS
+) -> float:
     """Make a call for each number, by many callers. Return how many seconds that takes."""
 
     async def caller() -> None:
@@ -237,7 +246,7 @@ async def for_each(numbers: Iterator[int], call: Callable[[int], Awaitable[None]
 
     began = trio.current_time()
     async with trio.open_nursery() as nursery:
-        for _ in range(CALLERS):
+        for _ in range(callers):
             nursery.start_soon(caller)
     return trio.current_time() - began
 

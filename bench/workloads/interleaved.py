@@ -1,4 +1,9 @@
-"""Loads on several systems, whose clusters run at the same time and are measured in turn."""
+"""Loads on several systems, whose clusters run at the same time and are measured in turn.
+
+A machine's speed changes from minute to minute. So each load runs on every system before the next
+load begins, and such a change affects all systems alike. The price is that the idle clusters use a
+little CPU time meanwhile. All repetitions share the clusters.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""A job queue: the latency of listing a few live keys among many deleted ones.
+"""``jobs``: the latency of listing a few live keys among many deleted ones, as in a job queue.
+
+A store that keeps tombstones may have to skip all of them in each listing. The listings are
+``scan``, and ``watch_prefix`` until it has returned all live keys. For etcd, they are a range
+request, and a range request followed by a watch from its revision.
 
 Listing is measured in this process, with Python clients: paxoskv's own, and aetcd at etcd's leader.
 """

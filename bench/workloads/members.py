@@ -1,4 +1,8 @@
-"""The time to replace a lost member, and its effect on writers."""
+"""``members``: how long the replacement of a dead member takes, and what it costs the writers.
+
+One of three acceptors is killed, and ``paxoskv members`` replaces it. Meanwhile, callers put to
+some of the keys as fast as they can.
+"""
 
 from __future__ import annotations
 

@@ -30,8 +30,20 @@ _keys: Final = count()
 
 
 @click.command()
-@click.option("--seconds", type=click.FloatRange(min=0.1), default=30.0, show_default=True)
-@click.option("--callers", type=click.IntRange(min=1), default=64, show_default=True)
+@click.option(
+    "--seconds",
+    type=click.FloatRange(min=0.1),
+    default=30.0,
+    show_default=True,
+    help="How long both clusters are measured together.",
+)
+@click.option(
+    "--callers",
+    type=click.IntRange(min=1),
+    default=64,
+    show_default=True,
+    help="How many calls are made at once.",
+)
 def metrics(seconds: float, callers: int) -> None:
     """Compare the members' CPU time per `set` with and without `serve --metrics`."""
     calls, plain, scraped = trio.run(_compare, seconds, callers)

@@ -1,7 +1,13 @@
-"""Ordinary calls beside etcd's, by what each costs.
+"""``ordinary``: what the everyday calls of a lone caller cost, beside etcd's.
 
-The cost is the CPU time of clients and members, because that depends least on what else the
-machine does. What idle members use is subtracted. The cost of a watch is its latency.
+:data:`..harness.load.Ordinary` lists the calls. The cost is the CPU time of clients and members,
+because that depends least on what else the machine does. What idle members use is subtracted. The
+cost of a watch is its latency.
+
+New keys stay in an acceptor's memory until a checkpoint, and a key with one version has a cheaper
+form on disk. A scan of fresh keys would therefore flatter paxoskv. For the calls *from disk*, each
+key is written twice, and then all members of both systems are stopped cleanly and started again.
+Both then read the keys from their stores, whose files are in the page cache.
 """
 
 from __future__ import annotations
@@ -12,7 +18,7 @@ from typing import Final
 
 import trio
 
-from ..harness.load import Client, Load, Ordinary, run
+from ..harness.load import FROM_DISK, Client, Load, Ordinary, run
 from ..harness.ordinary import KEYS_PER_SAMPLE
 from ..harness.usage import cpu_time
 from ..systems import Cluster, System
@@ -37,11 +43,11 @@ def loads(calls: Iterable[Ordinary], clients: Sequence[Client], seconds: float) 
 def net(record: Record, idle_cores: float) -> Record:
     """Return a record without the CPU time that its members would have used anyway.
 
-    It gains ``cpu``, the sum for clients and members. The figures of ``scan-10k`` become those of
-    one key, which has no latency.
+    It gains ``cpu``, the sum for clients and members. The figures of a scan of all keys become
+    those of one key, and lose their latency.
     """
     record = {**record}
-    if record["operation"] == "scan-10k":
+    if record["operation"].startswith("scan-10k"):
         del record["median"], record["p99"]
         record["rate"] *= KEYS_PER_SAMPLE
         record["clients"] /= KEYS_PER_SAMPLE
@@ -58,14 +64,20 @@ class Costs(Interleaved):
     @property
     def seconds(self) -> float:
         """About how long it takes."""
-        return super().seconds + 3 + 2 * self.loads[0].seconds
+        return (
+            super().seconds
+            + (12 if self.loads[0].operation in FROM_DISK else 3)
+            + 2 * self.loads[0].seconds
+        )
 
     async def _take_turns(self, clusters: Sequence[tuple[System, Cluster]], emit: Emit) -> None:
-        # The first scan writes the keys. The work that this leaves the members is not measured.
+        # A scan's client writes the keys if they are missing. Let that happen now, unmeasured.
         for system, cluster in clusters:
             for load in self.loads:
                 if load.operation.startswith("scan") and supports(system, load):
                     await run(cluster, replace(load, seconds=0, warm_up=0))
+                    if load.operation in FROM_DISK:
+                        await cluster.restart()
                     break
         seconds = self.loads[0].seconds
         await trio.sleep(seconds)

@@ -1,4 +1,9 @@
-"""The background work that follows filling a cluster, and restarting one of its members.
+"""``fill`` and ``restart``: the background work after filling a cluster, and after a restart.
+
+`fill` writes ascending keys into a new cluster, and scattered keys into another, and measures how
+long the members stay busy afterwards. `restart` goes on with the scattered keys. It restarts one
+member twice: first the member misses nothing, then it misses ``MISSED`` writes. At last it measures
+throughput before a restart, after it, and while the members compare all their keys.
 
 Only public behaviour is observed: the CPU time of the members, their status, and throughput.
 """

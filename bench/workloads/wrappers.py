@@ -1,4 +1,4 @@
-"""The CPU time that the sync and asyncio wrappers add to a call."""
+"""``wrappers``: the client's CPU time for a ``get`` on trio, from threads, and from asyncio."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ import paxoskv.sync
 CALLS: Final = {1: 320, 64: 3_200}
 """How many callers share a client, and how many calls they make together each time."""
 
-REPETITIONS: Final = 3
-"""How often each is measured."""
+MIN_REPETITIONS: Final = 3
+"""The fewest repetitions, even in `quick`: each is too short to be trusted alone."""
 
 
 class Costs(NamedTuple):
@@ -100,7 +100,7 @@ APIS: Final[dict[str, Callable[[Sequence[str], int, int, _Stopwatch], None]]] = 
 }
 
 
-def measure(addresses: Sequence[str]) -> list[Costs]:
+def measure(addresses: Sequence[str], repetitions: int) -> list[Costs]:
     """Measure what a ``get`` costs through each API. This blocks for some seconds.
 
     Nothing else may run in this process meanwhile. From trio, call it with
@@ -108,11 +108,12 @@ def measure(addresses: Sequence[str]) -> list[Costs]:
 
     Args:
         addresses: of a cluster in other processes.
+        repetitions: how often each API is measured with each number of callers.
     """
     watch = _Stopwatch()
     costs = []
     for callers, calls in CALLS.items():
-        for _ in range(REPETITIONS):
+        for _ in range(repetitions):
             took = {}
             for api, run in APIS.items():
                 run(addresses, callers, calls // callers, watch)

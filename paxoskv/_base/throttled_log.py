@@ -26,6 +26,6 @@ class ThrottledLog:
         if now - self._last < COMPLAINT_INTERVAL:
             self._skipped += 1
             return
-        skipped = f", and {self._skipped} more of such" if self._skipped else ""
+        skipped = f", and {self._skipped} more like it" if self._skipped else ""
         self._logger.log(self._level, "%s%s", message, skipped, exc_info=error)
         self._last, self._skipped = now, 0

@@ -18,20 +18,27 @@ from .file import BackupReader
 from .table import open_table
 
 
-class Kind(Enum):
-    """What a live key is for. Only data shows that a backup is worth keeping."""
+class KeyKind(Enum):
+    """What a live key is for.
+
+    A cluster that has lost all its data soon has locks and heartbeats again. So only the keys of
+    the kind ``DATA`` show whether a new backup can take the place of an old one.
+    """
 
     DATA = b"d"
+    """A user's key that does not expire."""
 
     TRANSIENT = b"t"
-    """Running clients write it again by themselves, like a lock or a heartbeat."""
+    """A key that running clients write again by themselves, such as a lock or a heartbeat."""
 
     INTERNAL = b"i"
-    """It is not a user's key, and outlasts the deletion of all those."""
+    """A session or token of the gateway. These remain when a user deletes all keys."""
 
 
-def count_keys(reader: BackupReader, kind_of: Callable[[str, bytes], Kind]) -> Counter[Kind | None]:
-    """Read a backup to its end, and count its keys by their latest versions. None: deleted.
+def count_keys(
+    reader: BackupReader, kind_of: Callable[[str, bytes], KeyKind]
+) -> Counter[KeyKind | None]:
+    """Read a backup to its end, and count its keys by kind. Deleted keys count under None.
 
     Args:
         kind_of: returns the kind of a key with an encoded value.
@@ -45,7 +52,7 @@ def count_keys(reader: BackupReader, kind_of: Callable[[str, bytes], Kind]) -> C
             )
             progress.advance(len(batch))
         counts = table.count_values()
-    return Counter({Kind(kind) if kind else None: number for kind, number in counts.items()})
+    return Counter({KeyKind(kind) if kind else None: number for kind, number in counts.items()})
 
 
 @contextmanager

@@ -19,7 +19,7 @@ from .._base.identity import Address
 from .._base.tasks import background_nursery, unwrapped
 from ..gateway import DEFAULT_DATACENTER, DEFAULT_PORT
 from ..wire.tls import Certificates
-from ._acceptor import listen_until_closed
+from ._acceptor import bound_address, listen_until_closed
 from ._client import ClientOptions, with_client
 from ._garbage import collect_old_objects, defer_full_collections
 from ._params import LISTEN_ADDRESS
@@ -78,9 +78,9 @@ class _Settings(NamedTuple):
 @click.option(
     "--high-indexes",
     is_flag=True,
-    help="Add 2^50 to the indexes of keys, on a cluster from `init`, for clients that compare them "
-    "with the index of a listing. Stop all gateways, start all with it, and never turn it off: "
-    "fencing tokens would go back.",
+    help="For watchers that skip keys whose index is below that of the listing: add 2^50 to each "
+    "key's index. Only a cluster from `init` needs this. Stop all gateways, start all with it, "
+    "and never turn it off: fencing tokens would go back.",
 )
 @click.option(
     "--metrics",
@@ -102,7 +102,7 @@ def gateway(
 ) -> None:
     """Serve the keys and sessions of Consul's HTTP API.
 
-    It keeps no state: run any number, and kill any. Its clients need a token from
+    A gateway keeps no state, so you can run several, and stop any. Its clients need a token from
     `paxoskv token add`, except for the health check, GET /v1/status/leader.
 
     When it listens, it prints `listening on URL` on standard error, and notifies systemd through
@@ -110,8 +110,8 @@ def gateway(
     SIGTERM or SIGINT, it finishes the requests in progress and exits. After a restore of the
     cluster, it exits with code 6.
     """
+    from .._http import is_loopback_name
     from ..gateway.limits import MAX_CONNECTIONS
-    from ..wire.http import is_loopback_name
 
     if bool(https_cert) != bool(https_key):
         raise click.UsageError("for HTTPS, give both --https-cert and --https-key")
@@ -139,6 +139,7 @@ def gateway(
 
 
 def _refuse_exposure(address: Address, *, anonymous: bool, is_plain: bool) -> None:
+    """Raise a usage error if an address on the network would be served without tokens or HTTPS."""
     if anonymous:
         raise click.UsageError(
             f"with --anonymous, anybody who reaches {address} could read and write every key; "
@@ -182,9 +183,9 @@ async def _run(client: ClientOptions, settings: _Settings, connections: int) -> 
 
                 probes = await listen_until_closed(settings.metrics, "another --metrics", ports)
                 nursery.start_soon(serve_metrics, server, probes, settings.tls, settings.https)
-                click.echo(f"metrics at http://{_address_of(probes)}/metrics", err=True)
+                click.echo(f"metrics at http://{bound_address(probes)}/metrics", err=True)
             scheme = "https" if settings.https else "http"
-            click.echo(f"listening on {scheme}://{_address_of(listeners)}", err=True)
+            click.echo(f"listening on {scheme}://{bound_address(listeners)}", err=True)
             nursery.start_soon(manager.report_ready)
             nursery.start_soon(collect_old_objects)
             nursery.start_soon(handle, signals)
@@ -193,13 +194,8 @@ async def _run(client: ClientOptions, settings: _Settings, connections: int) -> 
             await server.serve(listeners)
 
 
-def _address_of(listeners: Sequence[trio.SocketListener]) -> Address:
-    host, port, *_ = listeners[0].socket.getsockname()
-    return Address(host, port)
-
-
 def _reload(certificates: Sequence[Certificates]) -> None:
-    """Handle SIGHUP."""
+    """Load the certificate files again, as SIGHUP asks."""
     if not certificates:
         logger.info("ignores SIGHUP: without TLS, there is nothing to reload")
     for each in certificates:

@@ -1,12 +1,13 @@
 """The guard process, which lets a command run only while a lock is held.
 
-The guard starts the command, and kills it and all its descendants before any other client can
-acquire the lock: when no lease renewal is reported in time, or when the process that holds the lock
-is gone. So the command ends in time even if that process is killed or stopped. If the guard itself
-is killed, the holder kills the command.
+The *holder*, ``paxoskv lock``, must end its command before the lease expires. But the holder may be
+killed or stopped, and the command would then run on while another client has the lock. So a second
+process, the guard, starts the command. The holder tells the guard a new deadline after each
+renewal. If a deadline passes or the holder is gone, the guard kills the command and all its
+descendants. If the guard itself is killed, the holder kills the command.
 
-Only on Linux can the guard adopt orphans. Elsewhere they cease to be its descendants when their
-parent exits, so it notes all descendants before it sends a signal.
+Only on Linux can the guard adopt orphans. Elsewhere, a process ceases to be the guard's descendant
+when its parent exits, so the guard notes all descendants before it sends a signal.
 """
 
 from __future__ import annotations
@@ -64,7 +65,7 @@ _INSTRUCTION: Final = struct.Struct(">QddB")
 
 
 class _Process(NamedTuple):
-    """A process. Its time of start tells it from a later one with the same id."""
+    """A process. Ids are reused, so its start time is needed to tell it from a later one."""
 
     id: int
     started: str
@@ -243,7 +244,7 @@ def _reap(child: int) -> int | None:
 
 
 def _kill_all(family: Collection[_Process] = ()) -> None:
-    """Kill all that :func:`_descendants` finds, and wait until they are dead."""
+    """Kill all descendants, and ``family`` with its descendants; wait until they are dead."""
     while family := _descendants(family):
         for process in family:
             _send_signal(process.id, signal.SIGKILL)
@@ -252,7 +253,7 @@ def _kill_all(family: Collection[_Process] = ()) -> None:
 
 
 def _descendants(known: Collection[_Process]) -> set[_Process]:
-    """Return the live descendants of this process, with those known from before and theirs."""
+    """Return the live descendants of this process and of ``known``, and ``known`` if alive."""
     parents = {each: parent for each, alive, parent in _processes() if alive}
     found = parents.keys() & known
     while True:

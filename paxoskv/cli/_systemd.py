@@ -17,7 +17,8 @@ _SEND_TIMEOUT: Final = 2.0  # seconds; a manager that does not read must not hol
 class ServiceManager:
     """The service manager that has started this process. If there is none, this does nothing.
 
-    Its variables are removed from the environment, so that no child process speaks for this one.
+    Its variables are removed from the environment, so that no child process sends notifications
+    in this one's name.
     """
 
     def __init__(self) -> None:

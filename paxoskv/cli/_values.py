@@ -1,7 +1,7 @@
 """The VALUE of a command: from an argument, a file, or standard input.
 
-It is parsed as JSON if possible, and otherwise stored as text. Some input is probably not what the
-user meant: as JSON, the version number ``1.10`` is 1.1. The rule still applies, but the command
+A VALUE is parsed as JSON if possible, and otherwise stored as text. Some input is probably not what
+the user meant: as JSON, the version number ``1.10`` is 1.1. The rule still applies, but the command
 prints a warning.
 """
 
@@ -33,7 +33,8 @@ _MAX_DIGITS: Final = 200_000
 size."""
 
 _DIGEST: Final = re.compile(r"(?=\w{7})[0-9]+e[0-9]+")
-"""A number that is more likely a hash: git abbreviates commit hashes to seven digits."""
+"""A commit hash such as ``123e456``, which is also a JSON number. git abbreviates hashes to seven
+digits. Such a word is kept as text if it is too large for a float."""
 
 _PYTHON_LITERALS: Final = {"True": "true", "False": "false", "None": "null"}
 """Python literals, with their JSON spellings."""
@@ -126,7 +127,7 @@ def with_value(command: CommandT) -> CommandT:
 
 
 def _from_argument(ctx: click.Context, parameter: click.Parameter, text: str | None) -> Any:
-    """Parse the VALUE argument. By now, click has processed all options that were given."""
+    """Parse the VALUE argument. click calls this after the options, so --file is known."""
     file = ctx.params.get("file")
     if text is None:
         if file is None:
@@ -253,7 +254,9 @@ def _parse_json(text: str, warnings: list[str]) -> Any:
             or _JSON_AFTER_PREAMBLE.match(text)
             or (text.startswith("\ufeff") and _is_json(bare))
         ):
-            warnings.append(f"this is text, and no JSON ({error}); if you mean that, add --string")
+            warnings.append(
+                f"this is text, not valid JSON ({error}); if you mean that, add --string"
+            )
         elif bare in _PYTHON_LITERALS:
             warnings.append(f"{bare} is text; JSON has {_PYTHON_LITERALS[bare]}")
         return text

@@ -1,4 +1,8 @@
-"""The coordinator of a founding. It keeps no state, so any later run can finish its work."""
+"""``paxoskv bootstrap``: coordinates steps 1 to 3 of :mod:`paxoskv.founding`.
+
+The members store the progress, and the coordinator stores nothing. So any later run can finish the
+work of one that was interrupted.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +20,7 @@ import trio
 from .._base.identity import Address, Epoch, Member, new_id
 from .._base.progress import ProgressTimer
 from .._base.tasks import map_concurrently
-from ..backup.file import BackupError, BackupReader, Header, Summary
+from ..backup.file import BackupError, BackupReader, BackupSummary, Header
 from ..client.client import open_client
 from ..errors import PaxosKVError, ProtocolError, Unavailable, WrongCluster
 from ..links.remote import Remote
@@ -61,7 +65,7 @@ class Backup(NamedTuple):
     checksum: bytes
     size: int
     header: Header
-    summary: Summary
+    summary: BackupSummary
 
     @classmethod
     def check(cls, file: BufferedReader | BytesIO, name: str) -> Backup:
@@ -90,7 +94,7 @@ def open_backup(path: Path) -> Iterator[Backup]:
         yield Backup.check(file, str(path))
 
 
-class Outcome(NamedTuple):
+class ServingCluster(NamedTuple):
     """A cluster of which a quorum serves.
 
     Attributes:
@@ -108,7 +112,7 @@ class Bootstrap:
     """One run of ``paxoskv bootstrap``.
 
     Args:
-        addresses: those of all members.
+        addresses: the addresses of all members.
         token_base: returns the token base for a new cluster.
         backup: what the cluster starts with; None: nothing.
         timeout: how many seconds a member may be silent.
@@ -135,7 +139,7 @@ class Bootstrap:
         # Sorted, because all runs must offer their records in the same order.
         self._remotes = [Remote(address, encrypt) for address in sorted(addresses)]
 
-    async def run(self) -> Outcome:
+    async def run(self) -> ServingCluster:
         """Found the cluster, or finish its founding, or find that it exists.
 
         Raises:
@@ -151,10 +155,10 @@ class Bootstrap:
             if any(isinstance(each, Greeting) for each in answers.values()):
                 return await self._find_existing(answers)
             record = await self._found(_all_blank(answers))
-        outcome = await self._await_quorum(self._timeout + LAUNCH_TIME)
-        if self._backup and outcome.cluster != record.cluster:
-            raise _exists(outcome.cluster)
-        return outcome._replace(is_new=outcome.cluster == record.cluster)
+        serving = await self._await_quorum(self._timeout + LAUNCH_TIME)
+        if self._backup and serving.cluster != record.cluster:
+            raise _exists(serving.cluster)
+        return serving._replace(is_new=serving.cluster == record.cluster)
 
     async def _found(self, standings: Mapping[Address, Standing]) -> Founding:
         """Perform steps 2 and 3, and return the record. Another run may do the same meanwhile."""
@@ -174,7 +178,7 @@ class Bootstrap:
     # --- Step 1: who is there ----------------------------------------------------------
 
     async def _survey(self) -> dict[Address, _Answer]:
-        """Ask all members. The silent ones are not asked again once an acceptor has greeted."""
+        """Ask all members what they are. Once a cluster is found, stop retrying silent ones."""
         has_greeted = False
 
         async def inquire(remote: Remote) -> _Answer:
@@ -186,7 +190,7 @@ class Bootstrap:
         answers = await map_concurrently(inquire, self._remotes)
         return {remote.address: each for remote, each in zip(self._remotes, answers, strict=True)}
 
-    async def _find_existing(self, answers: Mapping[Address, _Answer]) -> Outcome:
+    async def _find_existing(self, answers: Mapping[Address, _Answer]) -> ServingCluster:
         """Return the cluster that is there already, provided that a quorum of it serves."""
         clusters = {each.cluster for each in answers.values() if isinstance(each, Greeting)}
         blank = {at: each for at, each in answers.items() if isinstance(each, Standing)}
@@ -196,7 +200,7 @@ class Bootstrap:
         if self._backup and not any(record.checksum == self._checksum for record in late):
             raise _exists(min(clusters))
         try:
-            outcome = await self._await_quorum(self._timeout + (LAUNCH_TIME if late else 0))
+            serving = await self._await_quorum(self._timeout + (LAUNCH_TIME if late else 0))
         except (Unavailable, WrongCluster) as error:
             _check_all_answer(answers, "a cluster exists, but no quorum serves")
             members = {
@@ -213,17 +217,20 @@ class Bootstrap:
                 "other members, save their data with `paxoskv backup FILE --from DIRECTORY`, empty "
                 "all volumes, and run `paxoskv bootstrap --from FILE`"
             ) from None
-        return outcome._replace(is_new=bool(late))
+        return serving._replace(is_new=bool(late))
 
-    async def _await_quorum(self, timeout: float) -> Outcome:
+    async def _await_quorum(self, timeout: float) -> ServingCluster:
         async with open_client(
             self._addresses, timeout, self._rng, encrypt=self._encrypt
         ) as client:
             epoch = await current_epoch(client)
-            return Outcome(client.cluster.id, epoch, client.cluster.token_base, is_new=False)
+            return ServingCluster(client.cluster.id, epoch, client.cluster.token_base, is_new=False)
 
     def _check_settings(self, standings: Mapping[Address, Standing]) -> None:
-        """Explain why a member would refuse any record of this run, before another stores one."""
+        """Raise :class:`BootstrapError` if a member would refuse every record of this run.
+
+        This comes before any offer, because a member that has stored a record can store no other.
+        """
         for address, standing in standings.items():
             if standing.address != address:
                 raise BootstrapError(
@@ -245,7 +252,11 @@ class Bootstrap:
     # --- Step 2: one record for all ----------------------------------------------------
 
     def _choose_record(self, standings: Mapping[Address, Standing]) -> Founding:
-        """Return the record that some members have, if all can still store it, or a new one."""
+        """Return the record that an earlier run has left on some members, or else a new one.
+
+        Raises:
+            BootstrapError: the earlier record is for other volumes, or for another backup.
+        """
         members = tuple(Member(standings[at].acceptor, at) for at in self._addresses)
         stored = {at: each.record for at, each in standings.items() if each.record is not None}
         if not stored:
@@ -257,7 +268,7 @@ class Bootstrap:
         )
         if others or {*record.members} != {*members}:
             raise BootstrapError(
-                f"an earlier bootstrap cannot be finished, for a volume has changed since; {advice}"
+                f"an earlier bootstrap cannot be finished, because a volume has changed; {advice}"
             )
         if record.checksum != self._checksum:
             began = "without --from, and only a run without it"
@@ -273,13 +284,13 @@ class Bootstrap:
     def _check_stored(self, standing: Standing, record: Founding) -> None:
         if standing.problem:
             raise BootstrapError(
-                f"the member at {standing.address} has failed: {standing.problem}; mend that, and "
+                f"the member at {standing.address} has failed: {standing.problem}; repair it, and "
                 "run this again"
             )
         if standing.record != record:
             raise BootstrapError(
                 f"the member at {standing.address} has changed during the bootstrap; run this "
-                "again to learn how to go on"
+                "again: it finishes the work, or says which volumes to empty"
             )
 
     async def _prepare(self, remote: Remote, record: Founding) -> None:
@@ -311,7 +322,7 @@ class Bootstrap:
             return piece
         raise BackupError("the backup was truncated while it was sent")
 
-    # --- Step 3 ------------------------------------------------------------------------
+    # --- Step 3: launch ----------------------------------------------------------------
 
     async def _launch(self, remote: Remote, record: Founding) -> None:
         """Tell a member to serve. One that misses this learns it from the others."""
@@ -320,7 +331,7 @@ class Bootstrap:
     # --- Requests ----------------------------------------------------------------------
 
     async def _ask(self, remote: Remote, request: FoundingRequest) -> Standing:
-        """Return the reply of a member that must be blank, unless another run has launched it."""
+        """Return a blank member's reply. Raise ``_Launched`` if the member serves already."""
         answer = await self._try(remote, request)
         if isinstance(answer, Greeting):
             raise _Launched
@@ -352,15 +363,18 @@ class _Launched(Exception):  # noqa: N818 - not an error
 
 
 def _exists(cluster: bytes) -> BootstrapError:
+    """Return the error for ``--from``. A cluster does not remember the backup that it came from."""
     return BootstrapError(
-        f"cluster {cluster.hex()} exists already, and nothing was restored; to replace it with the "
-        "backup, stop all its members, and empty all their volumes"
+        f"cluster {cluster.hex()} exists already, and nothing was restored by this run. If an "
+        "earlier `bootstrap --from` made that cluster, its restore is complete: check with "
+        "`paxoskv status`. To discard the cluster and ALL ITS DATA in favour of the backup, stop "
+        "all its members, empty their volumes, start them, and run this again"
     )
 
 
 def _all_blank(answers: Mapping[Address, _Answer]) -> dict[Address, Standing]:
     _check_all_answer(
-        answers, "nothing was changed, because every member must answer that it is blank"
+        answers, "nothing was changed, because every member must answer that its volume is empty"
     )
     standings = {at: each for at, each in answers.items() if isinstance(each, Standing)}
     for address, standing in standings.items():
@@ -370,6 +384,7 @@ def _all_blank(answers: Mapping[Address, _Answer]) -> dict[Address, Standing]:
 
 
 def _check_all_answer(answers: Mapping[Address, _Answer], consequence: str) -> None:
+    """If any answer is an error, raise one whose message begins with ``consequence``."""
     failures = {at: each for at, each in answers.items() if isinstance(each, Exception)}
     if failures:
         is_silence = all(isinstance(each, OSError) for each in failures.values())

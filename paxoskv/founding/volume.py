@@ -1,4 +1,4 @@
-"""The files of a blank member. It can resume after a kill or a power cut at any point.
+"""The files of a blank member, which let it resume after a kill or a power cut at any point.
 
 Everything is built in the folder ``founding``, and nothing outside that folder is ever deleted:
 
@@ -37,7 +37,7 @@ from ..wire.founding import RECORD, Founding
 from ..wire.messages import ID
 
 WORK_FOLDER: Final = "founding"
-"""It is not hidden, so that ``rm -r VOLUME/*`` leaves an empty volume."""
+"""The folder is not hidden, so that ``rm -r VOLUME/*`` leaves an empty volume."""
 
 _WORK_FILES: Final = {"promise", "promise.new", "backup", "building", "prepared", "launched"}
 _PROMISE: Final = Record(lambda *fields: fields, ID, optional(RECORD))
@@ -131,7 +131,8 @@ class DiskVolume:
                     self.received = 0
                     raise BackupError("its copy of the backup does not match the checksum")
                 file.seek(0)
-                # Members must agree on the ids of the proposals, so those are the cluster's.
+                # All members must give the restored values the same proposal ids, so those are
+                # derived from the cluster's id.
                 load = partial(load_backup, _CancellableReader(file, "the backup"), record.cluster)
             with self._building() as directory:
                 init_member(directory, record.identity(self.acceptor), load=load)
@@ -252,14 +253,15 @@ def _check_empty(path: Path) -> None:
 def _move_up(path: Path) -> None:
     """Turn the volume into the data directory that is in ``launched``. This can be repeated."""
     work = path / WORK_FOLDER
-    # First the promise: it must not outlive the launch, to be found in a volume that has voted.
+    # Delete the promise first. If it survived in a volume that has voted, and the other files were
+    # lost, the member could be prepared again under its old id.
     for name in sorted(_WORK_FILES - {"launched", "building", "prepared"}):
         (work / name).unlink(missing_ok=True)
     sync_directory(work)
     launched = work / "launched"
     for entry in sorted(launched.iterdir(), key=lambda each: each.name == IDENTITY_FILE):
         if exists(path / entry.name):
-            raise DirectoryError(f"{entry} cannot move to {path}, which has one of that name")
+            raise DirectoryError(f"{entry} cannot move to {path}, where that name exists")
         entry.rename(path / entry.name)
         sync_directory(path)
     launched.rmdir()

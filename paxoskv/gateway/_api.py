@@ -7,8 +7,8 @@ from functools import partial
 from http import HTTPStatus
 from typing import Final
 
+from .._http import HttpError, Request, Response
 from ..kv import KV
-from ..wire.http import HttpError, Request, Response
 from . import _kv_endpoints, _session_endpoints
 from ._formats import ApiCall, to_number, to_wait, with_index
 from ._keys import KeyOperations
@@ -30,7 +30,7 @@ _SERVICES: Final = "/v1/catalog/services"
 
 _UNSUPPORTED_PARAMETERS: Final = "ns", "partition", "peer", "filter"
 _UNSUPPORTED_HEADERS: Final = "x-consul-namespace", "x-consul-partition"
-"""Ignoring one of these would silently give the client other keys than it has asked for."""
+"""These are refused: ignoring one would silently give the client keys that it did not ask for."""
 
 _LOW_INDEXES: Final = (
     "a client watches a prefix. If it handles only the keys whose ModifyIndex is above the "

@@ -1,4 +1,7 @@
-"""Blocking queries. Equal ones share their reads, their watch, and the body of their response.
+"""Blocking queries: a GET with ``?index=N`` waits until its result no longer has the index N.
+
+Thousands of clients may wait for the same key or prefix. So equal queries share their reads, their
+watch, and the body of their response.
 
 **A query blocks only while the client's index equals the current one.** Any other index, such as
 one from before a restore, is answered at once, unless :mod:`._pacing` delays it. The index of a key
@@ -11,8 +14,8 @@ changes. So the index is a counter of 18 bits, followed by a digest of 32. The c
 the client's own index, and rises by one if the digest differs: a client that sends (7, old digest)
 gets (8, new digest). With probability 2**-32, a change goes unnoticed until the next one.
 
-**That index stays below ``HIGH_INDEX``**, for the reason in :mod:`._keys`. So after 262,143 changes
-the counter returns to 1. Consul's indexes can go back too, and its clients then start again.
+**A listing's index stays below ``HIGH_INDEX``**, for the reason in :mod:`._keys`. So after 262,143
+changes, the counter returns to 1. Clients can cope, because Consul's indexes can go back too.
 
 **No change is missed.** A watch only says when to read again. Every answer comes from a read that
 began after its request arrived, and the watch starts from the versions of that read.
@@ -29,7 +32,7 @@ from typing import Final, Protocol
 import trio
 
 from .._base.tasks import map_concurrently
-from ..wire.http import Response
+from .._http import Response
 from ._pacing import Pacing
 from ._shared_read import SharedRead
 from ._shares import Room, Share
@@ -46,9 +49,9 @@ class Snapshot:
     Attributes:
         state: equal for two reads only if nothing has changed between them.
         response: the answer, without its index.
-        index: maps the client's index, or 0, to the one to answer with.
+        index: maps the client's index, or 0 if it sent none, to the index of the response.
         watches: async functions. When the result may have changed, at least one of them returns.
-        state_bytes: the rough size of a state that can be far larger than the response; else 0.
+        state_bytes: the rough size of ``state`` if that can far exceed the response; otherwise 0.
     """
 
     state: object
@@ -83,7 +86,7 @@ def _is_digest_index(index: int) -> bool:
 
 
 @dataclass
-class _Watch:
+class _SharedWatch:
     """The task that watches one snapshot, and the queries that wait for it."""
 
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
@@ -104,7 +107,7 @@ class _Topic:
 
     def __init__(self, view: View, nursery: trio.Nursery, common: Share) -> None:
         self.users: Counter[Share] = Counter()
-        self.watch: _Watch | None = None
+        self.watch: _SharedWatch | None = None
         self._view = view
         self._nursery = nursery
         self._common = common
@@ -141,14 +144,15 @@ class _Topic:
     async def wait(
         self, seen: Snapshot, deadline: float, hang_up: Callable[[], Awaitable[None]]
     ) -> Snapshot | None:
-        """Return a later snapshot than ``seen``, at the latest by reading at the deadline.
+        """Wait until the view differs from ``seen``, or until the deadline.
 
         Returns:
-            The snapshot; None: ``hang_up`` has returned.
+            The latest snapshot, which at the deadline may still be ``seen``. None if ``hang_up``
+            has returned, which means that the client has gone.
         """
         if seen is self._latest:
             if self.watch is None:
-                self.watch = _Watch()
+                self.watch = _SharedWatch()
                 self._nursery.start_soon(self._run_watch, self.watch, seen)
             watch, waiter = self.watch, trio.CancelScope(deadline=deadline)
             watch.waiters[waiter] = None
@@ -169,7 +173,7 @@ class _Topic:
             for scope in (watch.scope, *watch.waiters):
                 scope.cancel()
 
-    async def _run_watch(self, watch: _Watch, seen: Snapshot) -> None:
+    async def _run_watch(self, watch: _SharedWatch, seen: Snapshot) -> None:
         with watch.scope:
             try:
                 while self.watch is watch:  # a read that finds a change ends the watch

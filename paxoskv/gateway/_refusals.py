@@ -1,4 +1,4 @@
-"""The refusals that several modules share. Clients match some of these texts.
+"""The error responses that several modules share. Clients match some of these texts.
 
 A failure of the cluster is always 500, never 503. Patroni retries a renewal after a 500, but gives
 up its leadership after any other 5xx.
@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from http import HTTPStatus
 
-from ..wire.http import HttpError
+from .._http import HttpError
 
 
 def bad_request(why: str) -> HttpError:
@@ -39,10 +39,10 @@ def failed(why: str) -> HttpError:
 
 
 def contended(advice: str = "") -> HttpError:
-    """Concurrent writes have outlasted the request's attempts."""
+    """The request has used up its attempts, because other clients kept writing its keys."""
     return failed(f"too many concurrent writes; try again{advice}")
 
 
 def unsupported(why: str) -> HttpError:
-    """The request is for a part of Consul that is missing. A 404 would pass for an empty result."""
+    """The gateway lacks this part of Consul. Clients would mistake a 404 for an empty result."""
     return HttpError(HTTPStatus.NOT_IMPLEMENTED, why)

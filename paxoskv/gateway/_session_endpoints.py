@@ -11,7 +11,7 @@ from typing import Any, Final
 
 import trio
 
-from ..wire.http import HttpError, Response
+from .._http import HttpError, Response
 from ._formats import NODE, ApiCall, as_json, to_fields, to_seconds
 from ._queries import Snapshot, digest_index
 from ._refusals import bad_request, denied, failed, unsupported
@@ -26,7 +26,7 @@ _TTLS_PER_LIFE: Final = 2
 """A session lives for twice its TTL, as in Consul. Patroni counts on that, and halves its TTL."""
 
 _NO_DELAY: Final = 0.001  # seconds; Go's client omits a lock-delay of 0, so its users send this
-_LIST_INTERVAL: Final = 1.0  # seconds; a watch of all sessions would wake for every renewal
+_LIST_INTERVAL: Final = 1.0  # seconds between polls; a watch would wake for every renewal
 
 
 def is_session_id(text: str) -> bool:
@@ -35,7 +35,7 @@ def is_session_id(text: str) -> bool:
 
 
 async def own_session(sessions: Sessions, token: Token, id_: str) -> Session | None:
-    """Return a session of a token's name; None: it has ended.
+    """Return a session that belongs to the token's name, or None if the session has ended.
 
     Raises:
         HttpError: the id is malformed, or the session belongs to a token of another name.

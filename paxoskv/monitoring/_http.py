@@ -1,6 +1,6 @@
 """Serves read-only pages to scrapers and probes: one GET or HEAD on each connection.
 
-The server of ``prometheus_client`` cannot serve here. It starts a thread for each connection,
+The server of ``prometheus_client`` is unsuitable. It starts a thread for each connection,
 without a limit or a timeout, and would go on answering while the acceptor's event loop hangs.
 """
 
@@ -13,12 +13,12 @@ from typing import Final, NoReturn, TypeAlias
 
 import trio
 
-from ..wire.http import HttpError, HttpServer, Limits, Request, Response
+from .._http import HttpError, HttpServer, Limits, Request, Response
 
 logger: Final = logging.getLogger(__name__)
 
 MAX_HTTP_CONNECTIONS: Final = 32
-"""For one more, the slowest is closed. So clients that are slow cannot lock out a probe."""
+"""The most connections. To admit another, the slowest is closed, so no probe is locked out."""
 
 HTTP_TIMEOUT: Final = 10.0
 """How long a client may take to send its request, and to read the response, in seconds."""
@@ -26,11 +26,11 @@ HTTP_TIMEOUT: Final = 10.0
 _ACCEPT_INTERVAL: Final = 0.002  # seconds; so a flood of requests leaves the acceptor its CPU time
 
 Pages: TypeAlias = Mapping[str, Callable[[], Response]]
-"""What makes the response for each path."""
+"""For each path, the function that makes its response."""
 
 
 async def serve_pages(listeners: Sequence[trio.SocketListener], pages: Pages) -> NoReturn:
-    """Serve until cancelled. Pages only read, so an error in one leaves no state in doubt."""
+    """Serve until cancelled. Pages change no state, so an error in one does not stop the server."""
 
     async def respond(request: Request) -> Response:
         if request.path not in pages:

@@ -12,10 +12,10 @@ from prometheus_client import CollectorRegistry, ProcessCollector, generate_late
 from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
-from ..wire.http import Response
+from .._http import Response
 
 MAX_PAGE_AGE: Final = 0.5
-"""For so many seconds, scrapes get the same page: making one holds up clients for milliseconds."""
+"""How many seconds a page is reused. Rendering one holds up clients for milliseconds."""
 
 _CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"  # which every scraper reads
 
@@ -27,7 +27,7 @@ class Exposition:
         self._registry = CollectorRegistry()
         for collector in collectors:
             self._registry.register(collector)
-        # Stock dashboards expect `process_*`, and `paxoskv_process_*` is released.
+        # Stock dashboards expect `process_*`; alert rules in use rely on `paxoskv_process_*`.
         for namespace in "", "paxoskv":
             ProcessCollector(namespace=namespace, registry=self._registry)
         self._page = b""

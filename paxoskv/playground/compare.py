@@ -18,13 +18,14 @@ from .network import Network
 from .rules import Broken
 
 
-class Path(NamedTuple):
+class LessonPath(NamedTuple):
     """A lesson, in the order in which a learner has begun it.
 
     Attributes:
         followed: how many of the learner's moves keep to the lesson.
         schedule: those moves, and then the rest of the lesson.
-        ends: the numbers of moves of ``schedule`` after which exactly the first parts are made.
+        ends: the positions in ``schedule`` at which a part of the lesson ends. If the learner has
+            mixed the moves of two parts, the end of the first is missing.
         part: how many parts the followed moves complete.
     """
 
@@ -34,8 +35,13 @@ class Path(NamedTuple):
     part: int
 
 
-def follow(lesson: Lesson, moves: Sequence[str], values: Mapping[str, str], broken: Broken) -> Path:
-    """Return how far some possible moves keep to a lesson, in any harmless order."""
+def follow(
+    lesson: Lesson, moves: Sequence[str], values: Mapping[str, str], broken: Broken
+) -> LessonPath:
+    """Return how far a learner's moves keep to a lesson, in any order that changes no state.
+
+    All of ``moves`` must be possible.
+    """
     network = Network(values, broken)
     events, states = [], {0: _state(network)}
     for move in lesson.moves:
@@ -54,21 +60,23 @@ def follow(lesson: Lesson, moves: Sequence[str], values: Mapping[str, str], brok
         made.append(index)
         network.play(move)
 
-    while True:  # ends at the latest when nothing is made: then the order is the lesson's own
+    # Take back the learner's moves, the last first, until the rest of the lesson can follow them.
+    # That succeeds at the latest when none is left, because the order is then the lesson's own.
+    while True:
         order = [*made, *(index for index in range(len(events)) if index not in made)]
         ends = [end for end in lesson.texts if all(index < end for index in order[:end])]
         expected = {end: states[end] for end in ends}
         schedule = _replay(Network(values, broken), [events[index] for index in order], expected)
         if schedule is not None:
             part = sum({*range(end)} <= {*made} for end in lesson.texts) - 1
-            return Path(len(made), schedule, ends, part)
+            return LessonPath(len(made), schedule, ends, part)
         made.pop()
 
 
 def first_difference(
     moves: Sequence[str], values: Mapping[str, str], broken: Broken
 ) -> tuple[int, str] | None:
-    """Return the index of the first move that a broken rule changes, and its sentence then."""
+    """Return the first move that a broken rule changes: its index, and its sentence if broken."""
     intact, other = Network(values), Network(values, broken)
     for index, move in enumerate(moves):
         if not (intact.play(move) and other.play(move)):

@@ -122,11 +122,11 @@ LESSONS: Final = {
         Each reply reports the acceptor's latest vote: A has voted for {X}, and B has not voted.
         Such a reply is called a Promise; you will soon see why.
         > AX BX XA drop-XC
-        The reports show that no other value is chosen, so X sends an Accept for {X}. A votes for
-        it. The Accept to B is delayed.
+        The simple vote needed all three acceptors, and B has not voted, so nothing is chosen. X
+        sends an Accept for {X}, and A votes for it. The Accept to B is delayed.
         > timeout-Y Y/BC
-        Meanwhile, Y prepares ballot 1Y, which is higher than 1X. Neither B nor C reports a vote for
-        {X}, so Y sends an Accept for {Y}.
+        Meanwhile, Y prepares ballot 1Y. It is higher than 1X, because names break a tie. Neither B
+        nor C reports a vote for {X}, so Y sends an Accept for {Y}.
         > AX
         Here is the danger: X's old Accept is still on its way to B. If B voted for it now, {X}
         would be chosen. Y relies on B's earlier report, and would get {Y} chosen too.

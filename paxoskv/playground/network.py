@@ -61,7 +61,7 @@ class Message:
 
 
 class Step(NamedTuple):
-    """What a move did: an event of some kind at a node, or none if only the network acted."""
+    """What a move did. ``node`` and ``kind`` are None if a message was dropped or duplicated."""
 
     sentence: str
     node: str | None = None
@@ -69,10 +69,13 @@ class Step(NamedTuple):
 
 
 @dataclass
-class Client:
-    """What a real client keeps around a :class:`Proposer`.
+class ProposerNode:
+    """X or Y: a :class:`Proposer`, with the state that a real client would keep beside it.
 
     Attributes:
+        own: the proposal that the node wants to write.
+        ballots: the source of its ballots.
+        proposer: its latest write or read, or None before the start and after a crash.
         request: the request whose replies count, or None if no write or read is running.
         replies: the replies to that request, by acceptor.
         outcome: the latest outcome, or None before the start and after a crash.
@@ -104,7 +107,7 @@ class Network:
         self.quorums = broken.quorums(len(ACCEPTORS))
         self.registers = dict.fromkeys(ACCEPTORS, BLANK)
         self.clients = {
-            name: Client(
+            name: ProposerNode(
                 Proposal(ProposalId(name.encode(), 1), values[name].encode()),
                 Ballots(name.encode()),
             )
@@ -184,8 +187,9 @@ class Network:
     def _crash(self, name: str) -> Step:
         self.down.add(name)
         if client := self.clients.get(name):
-            # It keeps its ballots, which stands in for the new id of a restarted client (R5).
-            self.clients[name] = Client(client.own, client.ballots)
+            # A restarted client must not reuse a ballot (R5). A real one gets a new id for that.
+            # X and Y keep their names, so they remember their ballots instead.
+            self.clients[name] = ProposerNode(client.own, client.ballots)
         else:
             self.registers[name] = self.broken.after_crash(self.registers[name])
         return Step(sentences.crashed(name, bool(client), self.broken), name, "crash")
@@ -218,7 +222,7 @@ class Network:
         """Count an acceptor's latest vote, and return whether it gets a new proposal chosen."""
         vote = self.registers[name].voted
         assert vote is not None
-        self._voters[vote].add(name.encode())  # it counts even if it is replaced or forgotten later
+        self._voters[vote].add(name.encode())  # a vote counts even if it is replaced or forgotten
         votes = dict.fromkeys(self._voters[vote], vote)
         if vote.proposal in self.chosen or not self.quorums.chosen(votes):
             return False

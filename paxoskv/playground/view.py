@@ -16,7 +16,7 @@ from ..paxos.operation import Backoff, Done
 from . import sentences
 from .compare import first_difference, follow
 from .lessons import EXPLOITS, FREE_PLAY, LESSONS, UNLISTED, Lesson
-from .network import ACCEPTORS, PROPOSERS, Client, Message, Network
+from .network import ACCEPTORS, PROPOSERS, Message, Network, ProposerNode
 from .rules import Broken
 
 MAX_MOVES: Final = 500
@@ -158,7 +158,10 @@ def _onward(lesson: Lesson) -> Json | None:
 
 
 def _automatic(network: Network) -> list[str]:
-    """Return the moves that automatic play draws from. It loses nothing, and times out last."""
+    """Return the moves that automatic play picks from at random.
+
+    Automatic play never drops a message, and times a proposer out only if nothing else can happen.
+    """
     clients = network.clients.items()
     starts = [f"write-{k}" for k, each in clients if not each.proposer and k not in network.down]
     timeouts = [f"timeout-{name}" for name, client in clients if client.request]
@@ -184,7 +187,7 @@ def _verdict(network: Network) -> tuple[str, str]:
     return f"{values[0]} is chosen", who
 
 
-def _proposer(client: Client, network: Network) -> Json:
+def _proposer(client: ProposerNode, network: Network) -> Json:
     match client.outcome:
         case Prepare() | Accept() as request:
             progress = sentences.progress(request, client.replies, network.quorums)

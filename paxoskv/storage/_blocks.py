@@ -1,7 +1,8 @@
 """How the SQLite store groups neighbouring rows into blocks, without I/O.
 
-A block is responsible for a range of names, and has all rows in that range. The ranges leave no
-gap. So an intact block proves not only the content of a row, but also that a row does not exist.
+A checksum for each row would detect a changed row, but not a lost one (see :mod:`._sqlite`). So
+each checksum covers a block, which has all rows in a range of names, and the ranges leave no gap.
+An intact block then proves not only the content of a row, but also that a row does not exist.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ from struct import Struct
 from typing import Final, NamedTuple, TypeAlias
 
 BLOCK_BYTES: Final = 1900
-"""A larger block is split, unless it has a single row. Two blocks of this size share a page."""
+"""A larger block is split, unless it has a single row. Two of this size fit in an SQLite page."""
 
 _ROW_BYTES: Final = 8  # what a row takes in a block, besides its name and its content
 
@@ -20,7 +21,7 @@ Content: TypeAlias = bytes | int
 apart, or each read or write of a neighbouring row would have to copy it."""
 
 
-class Block(NamedTuple):
+class RowBlock(NamedTuple):
     """All rows whose names are at least ``first`` and below ``end``. The last block has no end."""
 
     first: bytes
@@ -34,7 +35,7 @@ class Block(NamedTuple):
     def dump(self) -> bytes:
         """Encode the block as a :mod:`struct` format, a colon, and the packed fields.
 
-        CBOR takes several times as long.
+        Encoding it as CBOR would take several times as long.
         """
         fields: list[Content] = [self.first, self.end or b""]
         for row in self.rows.items():
@@ -43,13 +44,13 @@ class Block(NamedTuple):
         return b"%b:%b" % (layout.encode(), Struct(layout).pack(*fields))
 
     @classmethod
-    def load(cls, data: bytes) -> Block:
+    def load(cls, data: bytes) -> RowBlock:
         """Decode the result of :meth:`dump`, which must be intact."""
         layout, _, packed = data.partition(b":")
         fields = iter(Struct(layout).unpack(packed))
         return cls(next(fields), next(fields) or None, dict(zip(fields, fields, strict=True)))
 
-    def split(self) -> Iterator[Block]:
+    def split(self) -> Iterator[RowBlock]:
         """Yield blocks of about equal size, with sorted rows, that replace this one."""
         rows = sorted(self.rows.items())
         sizes = [_ROW_BYTES + len(n) + (0 if isinstance(c, int) else len(c)) for n, c in rows]
@@ -59,7 +60,7 @@ class Block(NamedTuple):
             for at, more in enumerate(sizes):
                 if size and (size >= share or size + more > BLOCK_BYTES):
                     name, _ = rows[at]
-                    yield Block(first, name, dict(rows[begin:at]))
+                    yield RowBlock(first, name, dict(rows[begin:at]))
                     first, begin, size = name, at, 0
                 size += more
-        yield Block(first, self.end, dict(rows[begin:]))
+        yield RowBlock(first, self.end, dict(rows[begin:]))

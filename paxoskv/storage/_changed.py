@@ -1,21 +1,30 @@
-"""The keys that have changed since a checkpoint began, with ordered iteration for scans."""
+"""The dirty keys: those that have changed since the last checkpoint began.
+
+A scan must merge these keys with the stored ones, in order. But a sorted insertion would slow down
+every write, even if nobody scans. So the keys are in a plain dict, and only a scan adds the new
+names to a sorted index.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from itertools import chain, islice
+from itertools import chain, islice, tee
+from typing import Final
 
 from sortedcontainers import SortedList
 
+from ..limits import MAX_KEY_BYTES
 from ..paxos.keyspace import Key
 
+_BEYOND: Final = "\U0010ffff" * MAX_KEY_BYTES  # sorts above the rest of any key
 
-class _Ordered(dict[str, Key]):
+
+class OrderedKeys(dict[str, Key]):
     """A dict of keys that is sorted lazily, when ordered iteration is requested."""
 
     def __init__(self) -> None:
         super().__init__()
-        self._names: SortedList[str] = SortedList()  # sorted index of the earliest insertions
+        self._names: SortedList[str] = SortedList()  # the dict's first len(_names) keys, sorted
 
     def remove(self, name: str) -> None:
         """Remove a key if it is present."""
@@ -23,27 +32,25 @@ class _Ordered(dict[str, Key]):
             self._names.discard(name)
 
     def after(self, prefix: str, after: str) -> Iterator[tuple[str, Key]]:
-        """Yield the keys that begin with ``prefix`` and sort after ``after``, in order."""
+        """Iterate in order over the keys that begin with ``prefix`` and sort after ``after``."""
         self._names.update([*islice(reversed(self), len(self) - len(self._names))])
         start = max(prefix, after)
-        for name in self._names.irange(start, inclusive=(start != after, True)):
-            if not name.startswith(prefix):
-                break
-            yield name, self[name]
+        names, again = tee(self._names.irange(start, prefix + _BEYOND, (start != after, True)))
+        return zip(names, map(self.__getitem__, again), strict=True)
 
 
-class ChangedKeys(_Ordered):
-    """Changed keys. Those that were dead when marked are in ``dead`` instead.
-
-    A key that has changed again since may be in both.
+class ChangedKeys(OrderedKeys):
+    """The dirty keys that are live, by name. :mod:`.keys` defines *live* and *dead*.
 
     Attributes:
+        dead: the keys that were dead when they were marked as changed. A key that has changed again
+            since then may be in both dicts.
         unanimous: for some of the keys, a version that has the vote of every member.
     """
 
     def __init__(self) -> None:
         super().__init__()
-        self.dead = _Ordered()
+        self.dead = OrderedKeys()
         self.unanimous: dict[str, int] = {}
 
     def __bool__(self) -> bool:

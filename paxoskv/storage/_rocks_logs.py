@@ -1,9 +1,13 @@
 """Checks RocksDB's manifest, its list of tables, each time before a store is opened.
 
-The manifest has the format of a log: a sequence of blocks, in which a record is one frame, or
-several frames (first, middle and last). RocksDB takes a frame that extends past the end of the file
-for a torn write, and a frame of zeros for padding. So a flipped bit in a length, or a page of
-zeros, would make RocksDB silently drop tables, and with them promises.
+The manifest has the format of a log: a sequence of blocks, in which a record is one fragment, or
+several (first, middle and last). RocksDB takes a fragment that extends past the end of the file for
+a torn write, and a fragment of zeros for padding. So a flipped bit in a length, or a page of zeros,
+would make RocksDB silently drop tables, and with them promises.
+
+This check accepts a manifest that ends early, but refuses a record that is partly zeros. A power
+cut can leave such a record if the file system lets a file grow before its data is on disk, as ext4
+does with ``data=writeback``. That kind of torn end is therefore treated as damage.
 
 Write-ahead logs have the same format, and get the same check. Only release 0.1.0 wrote to them.
 """
@@ -33,7 +37,7 @@ _ENTRIES: Final = Struct("<QI")  # a record's header: number of its first entry,
 
 
 def check_logs(store: Path) -> None:
-    """Check a store's logs, and let RocksDB flush what its write-ahead logs have to tables.
+    """Check a store's logs. If a write-ahead log has data, let RocksDB flush that to a table.
 
     Raises:
         StoreDamaged: the manifest or a write-ahead log is damaged.
@@ -55,7 +59,7 @@ def _open(store: Path, access: AccessType) -> Rdict:
 
 def _needs_log(store: Path) -> bool:
     """Return whether the write-ahead log may have held data. From format 5 on it is empty."""
-    with closing(_open(store, AccessType.read_only())) as rocks:  # or RocksDB would make a new one
+    with closing(_open(store, AccessType.read_only())) as rocks:  # or RocksDB would make a new log
         row = rocks.get(b"identity")
     if row is None:
         return True
@@ -120,27 +124,27 @@ def _check_log(log: Path, number: int | None, *, numbered: bool) -> tuple[int, i
         if _BLOCK - at % _BLOCK < _HEAD.size:  # padding
             at += _BLOCK - at % _BLOCK
             continue
-        frame = _frame(data, at)
-        if frame is None or (frame.kind in {_FULL, _FIRST}) != (begins is None):
+        fragment = _fragment(data, at)
+        if fragment is None or (fragment.kind in {_FULL, _FIRST}) != (begins is None):
             break
-        begins = (begins or b"") + frame.payload[: _ENTRIES.size]
-        at = frame.end
-        if frame.kind in {_FULL, _LAST}:
+        begins = (begins or b"") + fragment.payload[: _ENTRIES.size]
+        at = fragment.end
+        if fragment.kind in {_FULL, _LAST}:
             if numbered:
                 first, count = _ENTRIES.unpack_from(begins)
                 if number not in {None, first}:
                     raise StoreDamaged(f"{log} is damaged, or the log before: no entry {number}")
                 number = first + count
             begins, end = None, at
-    # Nothing follows a torn record. And if the rest of the file matches the checksum, the record
-    # is whole, and only its length is damaged.
+    # A torn record is the last in its file, so a later record proves damage. So does a checksum
+    # that matches the rest of the file: then the record is whole, and only its length is wrong.
     if at < len(data) and (_goes_on(data, at, number) or _matches(data, at, len(data))):
         raise StoreDamaged(f"{log} is damaged at byte {at}")
     return end, number
 
 
-class _Frame(NamedTuple):
-    """A frame of a log.
+class _Fragment(NamedTuple):
+    """A fragment of a log.
 
     Attributes:
         kind: whether it is a whole record, or which part of one.
@@ -153,15 +157,15 @@ class _Frame(NamedTuple):
     end: int
 
 
-def _frame(data: bytes, at: int) -> _Frame | None:
-    """Return the frame that begins at an offset, or None if there is no valid one."""
+def _fragment(data: bytes, at: int) -> _Fragment | None:
+    """Return the fragment that begins at an offset, or None if there is no valid one."""
     if len(data) - at < _HEAD.size:
         return None
     _, length, kind = _HEAD.unpack_from(data, at)
     end = at + _HEAD.size + length
     if not _FULL <= kind <= _LAST or end > min(len(data), at - at % _BLOCK + _BLOCK):
         return None
-    return _Frame(kind, data[at + _HEAD.size : end], end) if _matches(data, at, end) else None
+    return _Fragment(kind, data[at + _HEAD.size : end], end) if _matches(data, at, end) else None
 
 
 def _goes_on(data: bytes, bad: int, number: int | None) -> bool:
@@ -177,21 +181,21 @@ def _goes_on(data: bytes, bad: int, number: int | None) -> bool:
     """
     block = bad - bad % _BLOCK + _BLOCK
     for at in [*range(block, len(data), _BLOCK), *range(bad, min(block, len(data)))]:
-        frame = _frame(data, at)
-        while frame is not None:
-            if frame.kind in {_FULL, _FIRST}:
-                is_cut = frame.kind == _FIRST and len(frame.payload) < _ENTRIES.size
+        fragment = _fragment(data, at)
+        while fragment is not None:
+            if fragment.kind in {_FULL, _FIRST}:
+                is_cut = fragment.kind == _FIRST and len(fragment.payload) < _ENTRIES.size
                 if number is None or is_cut:
                     return True
-                first = int.from_bytes(frame.payload[:8], "little")
-                if len(frame.payload) > _ENTRIES.size and number < first < number + len(data):
+                first = int.from_bytes(fragment.payload[:8], "little")
+                if len(fragment.payload) > _ENTRIES.size and number < first < number + len(data):
                     return True
-            frame = _frame(data, frame.end)
+            fragment = _fragment(data, fragment.end)
     return False
 
 
 def _matches(data: bytes, at: int, end: int) -> bool:
-    """Return whether the frame at an offset matches its checksum if its payload ends at ``end``."""
+    """Return whether the fragment at ``at`` matches its checksum, supposing it ends at ``end``."""
     if end - at < _HEAD.size:
         return False
     crc = 0xFFFFFFFF

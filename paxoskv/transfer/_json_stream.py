@@ -1,6 +1,7 @@
 """Reads the objects of a JSON file one at a time: those on its lines, or those in its array.
 
-The standard parser does the work, on a buffer that holds little more than one object.
+The file may not fit in memory, so ``json.load`` cannot read it. The standard parser still does the
+work, but on a buffer that holds little more than one object.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ _UNDECODABLE: Final = re.compile("[\udc80-\udcff]")
 _LONG_INTEGER: Final = 'an integer has too many digits; write it as {"$int": "0x…"}, in hexadecimal'
 
 
-class Item(NamedTuple):
+class JsonObject(NamedTuple):
     """An object of the file.
 
     Attributes:
@@ -51,14 +52,14 @@ class LineError(Exception):
         super().__init__(f"line {line}: {reason}")
 
 
-def read_objects(file: IO[bytes]) -> Iterator[Item]:
+def read_objects(file: IO[bytes]) -> Iterator[JsonObject]:
     """Yield the objects of a file in UTF-8, UTF-16 or UTF-32. It may be a pipe.
 
     Raises:
         LineError: the file is not a sequence of objects, or of arrays of objects.
         OSError: it cannot be read.
     """
-    stream = _Stream(file)
+    stream = _UnreadText(file)
     if stream.peek() not in {"{", "[", ""}:
         stream.refuse("JSON (decompress an export first; give a backup to `export --from`)")
     while stream.peek():
@@ -72,7 +73,7 @@ def read_objects(file: IO[bytes]) -> Iterator[Item]:
                 stream.refuse("a comma or ]")
 
 
-class _Stream:
+class _UnreadText:
     """The unread text of a file. All line endings appear as LF."""
 
     def __init__(self, file: IO[bytes]) -> None:
@@ -87,7 +88,7 @@ class _Stream:
         self._text = ""
         self._at = 0  # the index in the text of the next character
         self._line = 1  # the line of that character
-        self._rounded = ""  # see `Item`
+        self._rounded = ""  # see `JsonObject`
         self._append(start)
 
     def peek(self) -> str:
@@ -106,13 +107,13 @@ class _Stream:
         return found
 
     def refuse(self, expected: str) -> NoReturn:
-        """Raise the error for finding something else than what was expected."""
+        """Raise a ``LineError`` that says what was expected here, and what was found instead."""
         if not self.peek():
             raise LineError(self._line, f"the file ends before {expected}; is it truncated?")
         found, _, _ = self._text[self._at : self._at + 40].partition("\n")
         raise LineError(self._line, f"expected {expected}, but found {found!a}")
 
-    def read_object(self, *, in_array: bool) -> Item:
+    def read_object(self, *, in_array: bool) -> JsonObject:
         """Consume the next object."""
         if self.peek() != "{":
             self.refuse("a JSON object")
@@ -131,7 +132,7 @@ class _Stream:
         if undecodable := _UNDECODABLE.search(self._text, self._at, end):
             self._advance(undecodable.start())
             raise LineError(self._line, "it is not UTF-8; save the file as UTF-8")
-        item = Item(fields, self._line, in_array, self._rounded)
+        item = JsonObject(fields, self._line, in_array, self._rounded)
         self._advance(end)
         return item
 
@@ -191,7 +192,11 @@ def _to_dict(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
 
 
 def _is_rounded(digits: str, number: float) -> bool:
-    """Return whether digits differ from both ways in which programs print their float."""
+    """Return whether the float has lost some of the digits.
+
+    Programs print a float either as briefly as possible or with 17 digits. So neither ``0.1`` nor
+    ``0.10000000000000001`` counts as rounded, but ``0.10000000000000000001`` does.
+    """
     try:
         return Decimal(digits) not in {Decimal(repr(number)), Decimal(f"{number:.17g}")}
     except InvalidOperation:  # the exponent is absurd

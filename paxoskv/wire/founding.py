@@ -1,9 +1,10 @@
 """The messages between ``paxoskv bootstrap`` and a blank member. They were added in protocol 9.
 
-A blank member has no cluster yet, so it cannot greet. A client takes any complete frame other than
-a greeting for a server of the wrong kind, and stops waiting for that server. So a blank member
-sends ``BLANK_NOTICE``, a frame that never ends, and soon closes the connection. To a client of any
-release, the member looks down.
+A *blank* member runs ``paxoskv start`` on an empty volume. It has no cluster yet, so it cannot
+greet. Nor can it send an error: a client takes any complete frame other than a greeting for a
+server of the wrong kind, and stops waiting for that server. So a blank member sends
+``BLANK_NOTICE``, a frame that lacks its last byte, and soon closes the connection. To a client of
+any release, the member looks down.
 
 ``bootstrap`` sends its hello without waiting for a greeting, which no other client does. A blank
 member then keeps the connection open, and answers each request with its :class:`Standing`.
@@ -18,7 +19,7 @@ from .._base.strictcbor import NO_TAGS, decode_one, encode_one
 from ..errors import ProtocolError
 from ..limits import MAX_ACCEPTORS, MAX_ENVELOPE_DEPTH, MAX_REASON_LENGTH, MIB
 from .epochs import epoch_array, read_epoch
-from .fields import Item, Record, array_of, binary, many, nested, optional, printable, text
+from .fields import ItemField, Record, array_of, binary, many, nested, optional, printable, text
 from .frames import frame
 from .messages import BOOL, COUNT, ID, VERSION
 
@@ -34,7 +35,7 @@ class Founding(NamedTuple):
 
     Attributes:
         cluster: the id of the cluster.
-        members: the id that each member has drawn, with its address.
+        members: the random id that each member has chosen for itself, with its address.
         token_base: what the cluster's clients add to a version to get a fencing token.
         checksum: the SHA-256 of the backup that the cluster starts with; b"": it starts empty.
         size: the size of that backup, in bytes.
@@ -62,7 +63,7 @@ class Offer(NamedTuple):
 
 
 class Upload(NamedTuple):
-    """A piece of a cluster's backup. A member ignores it unless ``offset`` is where it goes on."""
+    """A piece of a backup. A member ignores it unless it has received exactly ``offset`` bytes."""
 
     cluster: bytes
     offset: int
@@ -82,13 +83,14 @@ class Standing(NamedTuple):
     """The state of a blank member: its reply to every request.
 
     Attributes:
-        acceptor: the id that it has drawn, which is on its volume.
+        acceptor: the random id that it has chosen for itself, and stored on its volume.
         address: its ``--address``.
         listed: its ``--cluster``.
         record: the founding record that it has stored, if any.
         received: how many bytes of that record's backup it has.
         is_prepared: whether its data directory for that record is complete and on disk.
-        problem: why this request has failed, or the preparation since the last :class:`Offer`.
+        problem: why this request has failed, or why preparing the directory has failed since the
+            last :class:`Offer`; otherwise "".
     """
 
     acceptor: bytes
@@ -107,11 +109,11 @@ def _read_address(item: Any) -> Address:
         raise ProtocolError(f"bad address: {error}") from None
 
 
-_ADDRESS: Final = Item(_read_address, str)
-_MEMBERS: Final = Item(
+_ADDRESS: Final = ItemField(_read_address, str)
+_MEMBERS: Final = ItemField(
     lambda item: read_epoch(item).members, lambda all_: epoch_array(Epoch(0, all_))
 )
-_PROBLEM: Final = Item(lambda item: text(item, MAX_REASON_LENGTH), printable)
+_PROBLEM: Final = ItemField(lambda item: text(item, MAX_REASON_LENGTH), printable)
 
 RECORD: Final = nested(Record(Founding, ID, _MEMBERS, VERSION, binary(32), COUNT))
 

@@ -6,7 +6,7 @@ import io
 from typing import NamedTuple
 
 from paxoskv import KV
-from paxoskv.backup.file import BackupEntry, BackupReader, BackupWriter, Guarantee, Summary
+from paxoskv.backup.file import BackupEntry, BackupReader, BackupSummary, BackupWriter, Guarantee
 from paxoskv.backup.online import back_up
 
 CLUSTER = b"c" * 16
@@ -16,7 +16,7 @@ class Contents(NamedTuple):
     """What a backup says: the highest version of each key with its encoded value, and a summary."""
 
     latest: dict[str, tuple[int, bytes | None]]
-    summary: Summary
+    summary: BackupSummary
 
 
 def make(items: list[BackupEntry], token_base: int = 0, cluster: bytes = CLUSTER) -> bytes:

@@ -9,7 +9,7 @@ from hashlib import sha256
 import cbor2
 import pytest
 
-from paxoskv.backup.file import BackupError, Guarantee, Summary, writing
+from paxoskv.backup.file import BackupError, BackupSummary, Guarantee, writing
 from paxoskv.backup.restore import new_token_base
 from paxoskv.backup.token_base import is_restored, token_base_at
 from paxoskv.limits import MAX_ENCODED_VALUE_BYTES, MAX_VERSION
@@ -34,7 +34,7 @@ def test_a_file_of_format_1_is_read():
     data = by_the_specification(HEADER, entries, ["uncertain", ["a"]], ["end", "survivors", 3, 1])
     assert read(data) == (
         {"a": (7, b"\x01"), "gone": (2, None)},
-        Summary(Guarantee.SURVIVORS, 3, 1),
+        BackupSummary(Guarantee.SURVIVORS, 3, 1),
     )
 
 

@@ -13,6 +13,7 @@ import pytest
 from bench import __main__ as cli
 from bench import report
 from bench.duel import documents
+from bench.harness.load import ORDINARY
 from bench.report import blocks, pages, provenance
 from bench.report.sections import SECTIONS
 from bench.systems.paxoskv import PaxosKV
@@ -85,7 +86,7 @@ def test_the_real_page_has_a_place_for_every_figure_and_publishes_each_once(tmp_
     old = (ROOT / pages.PAGE).read_text(encoding="utf-8")
     new = pages.figures(provenance.measurements(tmp_path / "1.json"), old)
     assert re.findall("^## .*", new, re.MULTILINE) == re.findall("^## .*", old, re.MULTILINE)
-    assert {each for each in SECTIONS if not pages.block(each).read(new)} == {"duel"}
+    assert {each for each in SECTIONS if not pages.block(each).read(new)} == {"duel", "fill"}
     assert all(
         each.begin in new for each in (documents.LOOPBACK, documents.DELAYED, documents.MIXED)
     )
@@ -94,6 +95,18 @@ def test_the_real_page_has_a_place_for_every_figure_and_publishes_each_once(tmp_
         r"is killed .*\n\| `set` while one member is down",
         pages.with_headlines("".join(pages.README), MACHINE, recorded()),
     )
+
+
+@pytest.mark.parametrize(
+    "workload", [each for each in SECTIONS if each not in ("wrappers", "stored")]
+)
+def test_the_real_page_has_only_rows_that_are_generated(workload: str, tmp_path: Path) -> None:
+    def labels(page: str) -> set[str]:
+        return {*re.findall(r"^\| (.*?) \|", pages.block(workload).read(page) or "", re.MULTILINE)}
+
+    report.save(tmp_path / "1.json", MACHINE, of(workload))
+    generated = pages.figures(provenance.measurements(tmp_path / "1.json"), "")
+    assert labels((ROOT / pages.PAGE).read_text(encoding="utf-8")) <= labels(generated)
 
 
 def test_the_published_loads_alone_give_the_same_page(tmp_path: Path) -> None:
@@ -145,7 +158,7 @@ def test_one_ordinary_call_is_not_the_whole_workload(
     planned = set()
 
     def plan(*arguments: Any, real: Any = WORKLOADS["ordinary"]) -> list[Made]:
-        planned.update(load.operation for load in real(*arguments)[0].loads)
+        planned.update(load.operation for part in real(*arguments) for load in part.loads)
         return [Made(records)]
 
     records = of("ordinary")
@@ -153,7 +166,7 @@ def test_one_ordinary_call_is_not_the_whole_workload(
     monkeypatch.setattr(cli, "describe", lambda: MACHINE)
     monkeypatch.setitem(WORKLOADS, "ordinary", plan)
     assert bench("quick", "--only", only).exit_code == 0
-    assert len(planned) == (5 if complete else 1)
+    assert len(planned) == (len(ORDINARY) if complete else 1)
     (found,) = provenance.measurements(*readme.parent.glob("*.json"))
     assert found.complete == complete
 
@@ -173,6 +186,11 @@ def test_an_old_or_short_result_gets_a_warning(
     report.save(good, MACHINE, 3 * of("lock", median=8.0))
     assert "warning" not in bench("readme", "--result", str(bad), "--result", str(good)).stderr
     assert "| 8.0 ms" in page.read_text()
+
+
+@pytest.mark.parametrize(("others", "is_said"), [(None, False), (5.4, False), (11.0, True)])
+def test_a_busy_machine_is_admitted(others: float | None, is_said: bool) -> None:
+    assert ("Other processes used" in provenance.source("command", 3, others)) == is_said
 
 
 def test_a_run_without_a_call_gets_a_warning(readme: Path, tmp_path: Path) -> None:
@@ -206,6 +224,20 @@ def test_the_machine_is_named_once_and_older_figures_keep_theirs(page: Path) -> 
     assert blocks.with_figures(text, {restart: "4"}, larger).count("Measured on") == 1
 
 
+def test_figures_of_an_earlier_release_name_it_and_the_page_lists_its_machine(page: Path) -> None:
+    lock, restart = pages.block("lock"), pages.block("restart")
+    first, second = {**MACHINE, "paxoskv": "1.0"}, {**MACHINE, "paxoskv": "1.1", "cores": "64"}
+    text = blocks.with_figures(page.read_text(), {lock: "1", restart: "2"}, first)
+    for _ in range(2):
+        text = blocks.with_figures(text, {lock: "3"}, second)
+        assert re.findall(r"on (\d+) cores", blocks.MACHINE.read(text)) == ["64", "2"]
+        assert restart.read(text) == "2\n\nMeasured on release 1.0."
+        assert (lock.read(text), blocks.outdated(text)) == ("3", ["restart"])
+    ambiguous = blocks.with_figures(text, {lock: "4"}, {**first, "cores": "8"})
+    assert restart.read(ambiguous).startswith("2\n\nMeasured on 2 cores")
+    assert blocks.with_figures(text, {restart: "4"}, second).count("Measured on") == 1
+
+
 def test_no_document_is_written_after_an_error(readme: Path, tmp_path: Path) -> None:
     assert "measure first: python -m bench full\n" in bench("readme").stderr
     report.save(tmp_path / "1.json", MACHINE, 3 * of("lock"))
@@ -237,6 +269,6 @@ def test_results_of_earlier_releases_are_read(tmp_path: Path) -> None:
     page = pages.figures(provenance.measurements(path), "")
     assert "| `set` of a new key | 1.5 ms |  |  | 0.50 ms |" in page
     assert "| `set` of a new key | 7.0/s |" in page
-    assert "| get, trio, one caller | 370 | 0 |" in page
+    assert "| get, trio, one caller | 370 |\n" in page
     report.save(path, *report.load(path))
     assert json.loads(path.read_text())["records"][-1] == records[-1]

@@ -145,7 +145,7 @@ def test_output_that_cannot_be_written_is_no_bug() -> None:
         done = start(*COMMAND, "--help", stdout=full, stderr=subprocess.PIPE)
     assert done.returncode == 6
     assert done.stderr.decode().strip() == (
-        "paxoskv: cannot go on: No space left on device; what was asked may be done all the same"
+        "paxoskv: cannot go on: No space left on device; the command may still have taken effect"
     )
 
 

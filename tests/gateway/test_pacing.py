@@ -10,11 +10,11 @@ import trio
 from trio.testing import MockClock
 
 from paxoskv._base.tasks import background_nursery
+from paxoskv._http import Response
 from paxoskv.gateway._pacing import Pacing
 from paxoskv.gateway._queries import Queries, Snapshot, digest_index
 from paxoskv.gateway._shares import Share, Shares
 from paxoskv.gateway.limits import MAX_PACED_QUERIES
-from paxoskv.wire.http import Response
 
 MODIFY_INDEX = 5
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import shutil
 from collections.abc import AsyncIterator
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from pathlib import Path
 
 import trio
@@ -19,6 +19,8 @@ from .tools import Security, run
 
 SIZE = 400 * MIB
 """The size of a volume. XFS needs at least 300 MiB."""
+
+_BLOCK = 4096
 
 
 class Volume:
@@ -52,8 +54,13 @@ class Volume:
     def fill(self, leave: int = 0) -> None:
         """Take all free space but so many bytes."""
         with (self.path / "filler").open("ab") as filler:
-            size = shutil.disk_usage(self.path).free - leave
-            os.posix_fallocate(filler.fileno(), filler.tell(), size)
+            # A running acceptor may take a block after the free space was measured. So the last
+            # mebibyte is taken block by block.
+            bulk = shutil.disk_usage(self.path).free - leave - MIB
+            os.posix_fallocate(filler.fileno(), filler.tell(), max(bulk, _BLOCK))
+            with suppress(OSError):  # if the acceptor has taken the very last block
+                while shutil.disk_usage(self.path).free > leave:
+                    os.posix_fallocate(filler.fileno(), filler.seek(0, os.SEEK_END), _BLOCK)
 
     def make_room(self) -> None:
         (self.path / "filler").unlink()

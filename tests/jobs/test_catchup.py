@@ -23,9 +23,16 @@ from paxoskv.limits import (
     MIN_CATCH_UP_INTERVAL,
 )
 from paxoskv.paxos.messages import Commit, Instance, Proposal, ProposalId
-from paxoskv.paxos.operation import Latest
+from paxoskv.paxos.operation import Known, Latest, to_known
 from paxoskv.storage.keys import Memory
 from tests.acceptor.serving import IDENTITY
+
+ClientPage = tuple[dict[str, Known], str | None]
+
+
+def flat(page: dict[str, Latest]) -> dict[str, Known]:
+    """Return keys with their latest versions as ``Client.page`` returns them."""
+    return {key: to_known(*latest) for key, latest in page.items()}
 
 
 async def test_r8_who_was_away_learns_the_versions_between_as_well() -> None:
@@ -33,8 +40,8 @@ async def test_r8_who_was_away_learns_the_versions_between_as_well() -> None:
     versions = [Latest(ver, Proposal(ProposalId(b"m" * 16, ver + 1), b"x")) for ver in range(5)]
 
     class Others:
-        async def page(self, prefix: str, after: str) -> tuple[dict[str, Latest], str | None]:
-            return {"foo": versions[4]}, None
+        async def page(self, prefix: str, after: str, limit: int) -> ClientPage:
+            return flat({"foo": versions[4]}), None
 
         async def find(self, key: str, below: int) -> Latest:
             assert key == "foo"
@@ -72,8 +79,8 @@ async def test_r12_the_versions_of_one_key_are_read_no_faster_and_no_more_than_t
     asked = 0
 
     class Others:
-        async def page(self, prefix: str, after: str) -> tuple[dict[str, Latest], str | None]:
-            return {"foo": chosen(99, large)}, None
+        async def page(self, prefix: str, after: str, limit: int) -> ClientPage:
+            return flat({"foo": chosen(99, large)}), None
 
         async def find(self, key: str, below: int) -> Latest:
             nonlocal asked
@@ -101,8 +108,8 @@ async def test_what_was_learned_in_part_is_learned_in_full_the_next_time() -> No
     fails = True
 
     class Others:
-        async def page(self, prefix: str, after: str) -> tuple[dict[str, Latest], str | None]:
-            return {"foo": chosen(4)}, None
+        async def page(self, prefix: str, after: str, limit: int) -> ClientPage:
+            return flat({"foo": chosen(4)}), None
 
         async def find(self, key: str, below: int) -> Latest:
             if below == 2 and fails:
@@ -123,8 +130,8 @@ async def test_the_latest_is_learned_last(monkeypatch: pytest.MonkeyPatch) -> No
     monkeypatch.setattr(_learner, "CATCH_UP_BATCH", 2)
 
     class Others:
-        async def page(self, prefix: str, after: str) -> tuple[dict[str, Latest], str | None]:
-            return {"foo": chosen(4)}, None
+        async def page(self, prefix: str, after: str, limit: int) -> ClientPage:
+            return flat({"foo": chosen(4)}), None
 
         async def find(self, key: str, below: int) -> Latest | None:
             return chosen(below - 1) if below else None
@@ -154,11 +161,11 @@ async def test_where_a_page_cannot_be_read_it_goes_on_from_there(
     asked: list[str] = []
 
     class Others:
-        async def page(self, prefix: str, after: str) -> tuple[dict[str, Latest], str | None]:
+        async def page(self, prefix: str, after: str, limit: int) -> ClientPage:
             asked.append(after)
             if asked == ["", "a"]:
                 raise Unavailable("nobody is there")
-            return {(after or "0") + "a": chosen(0)}, {"": "a", "a": "b", "b": None}[after]
+            return flat({(after or "0") + "a": chosen(0)}), {"": "a", "a": "b", "b": None}[after]
 
     host = Host(IDENTITY, Memory())
     learner = CatchUp(host, Others())  # type: ignore[arg-type]
@@ -179,7 +186,7 @@ async def test_a_missed_key_is_looked_up_between_two_pages_of_all_keys(
     pages = 0
 
     class Others:
-        async def page(self, prefix: str, after: str) -> tuple[dict[str, Latest], str | None]:
+        async def page(self, prefix: str, after: str, limit: int) -> ClientPage:
             nonlocal pages
             pages += 1
             host.acceptor.handle(Commit(Instance("missed", 0), ProposalId(b"m" * 16, 1), None))
@@ -236,7 +243,7 @@ async def test_r12_the_keys_are_not_gone_through_without_end(
         async def read(self, key: str, ver: int) -> None:
             await trio.sleep(ABSENCE_THRESHOLD + 1 if slow else 0.001)
 
-        async def page(self, prefix: str, after: str) -> tuple[dict[str, Latest], str | None]:
+        async def page(self, prefix: str, after: str, limit: int) -> ClientPage:
             nonlocal passes
             passes += 1
             return {}, None
@@ -358,9 +365,9 @@ async def test_r12_all_keys_are_gone_through_no_faster_than_the_limit_says(
     ]
 
     class Others:
-        async def page(self, prefix: str, after: str) -> tuple[dict[str, Latest], str | None]:
+        async def page(self, prefix: str, after: str, limit: int) -> ClientPage:
             await trio.sleep(0.01)  # this is a part of the pause, and does not come on top of it
-            return pages.pop(), "more" if pages else None
+            return flat(pages.pop()), "more" if pages else None
 
     host = Host(IDENTITY, Memory())
     began = trio.current_time()
@@ -375,8 +382,8 @@ async def test_one_bad_key_stops_no_other(
     """Two proposals for one version would be a fault of some client or acceptor."""
 
     class Others:
-        async def page(self, prefix: str, after: str) -> tuple[dict[str, Latest], str | None]:
-            return {key: chosen(1) for key in ("bar", "foo", "qux")}, None
+        async def page(self, prefix: str, after: str, limit: int) -> ClientPage:
+            return flat({key: chosen(1) for key in ("bar", "foo", "qux")}), None
 
         async def find(self, key: str, below: int) -> Latest:
             return chosen(0)
@@ -421,8 +428,8 @@ async def test_r12_without_a_reason_the_keys_are_gone_through_slowly(
     large = chosen(0, bytes(MIB))
 
     class Others:
-        async def page(self, prefix: str, after: str) -> tuple[dict[str, Latest], str | None]:
-            return {"foo": large}, after + "x" if len(after) < 100 else None
+        async def page(self, prefix: str, after: str, limit: int) -> ClientPage:
+            return flat({"foo": large}), after + "x" if len(after) < 100 else None
 
     async def seconds() -> float:
         began = trio.current_time()

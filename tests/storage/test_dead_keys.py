@@ -5,12 +5,13 @@ from __future__ import annotations
 from contextlib import closing
 from pathlib import Path
 from random import Random
+from unittest.mock import Mock
 
 import cbor2
 import pytest
 
 from paxoskv.paxos.keyspace import Acceptor
-from paxoskv.paxos.messages import Ballot, Commit, Instance, Prepare, Proposal, ProposalId
+from paxoskv.paxos.messages import Ballot, Commit, Instance, Prepare, Proposal, ProposalId, Scan
 from paxoskv.storage.engines import create_store, open_store
 from paxoskv.storage.keys import Keys
 from paxoskv.storage.migration import migrate
@@ -31,7 +32,7 @@ def write(keys: Keys, names: list[str], value: bytes | None) -> None:
 
 def visited(keys: Keys) -> list[str]:
     """Return the keys that a live scan has to look at."""
-    return [name for name, _ in keys.live("", "")]
+    return [name for name, *_ in keys.scan("", "", live=True)]
 
 
 def summaries(rows: Rows) -> list[str]:
@@ -118,3 +119,18 @@ def test_compaction_frees_the_space_of_deleted_rows(tmp_path: Path) -> None:
         assert database.size() < 500_000
         assert [*database.rows(b"")] == [(b"kept", b"x")]
         assert [*database.rows(b"a", b"kept")] == []
+
+
+@pytest.mark.parametrize("value", [b"new", None])
+def test_a_scan_does_not_read_the_outdated_values_of_dirty_keys(value: bytes | None) -> None:
+    rows = new_rows()
+    keys = Keys(rows)
+    write(keys, NAMES, bytes(2_000))
+    checkpoint_all(keys, 1)
+    counted = Mock(wraps=rows)
+    keys = Keys(counted)
+    write(keys, NAMES, value)
+    counted.get.reset_mock()
+    page = Acceptor(keys).handle(Scan("", "", columns=True))
+    assert list(page.values) == [value] * len(NAMES)
+    counted.get.assert_not_called()

@@ -5,9 +5,11 @@ from __future__ import annotations
 import resource
 import shutil
 import sys
+import time
 from pathlib import Path
 
 import pytest
+import trio
 
 from bench.harness.cluster import acceptor_processes, start_acceptor
 from paxoskv import Entry, open_kv
@@ -20,6 +22,7 @@ def size_and_second(file: Path) -> tuple[int, int]:
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("engine")
 @pytest.mark.parametrize("disk", ["working", "full"])
 async def test_r10_a_second_pass_misses_no_vote(disk: str, tmp_path: Path) -> None:
     if disk == "full" and sys.platform != "linux":
@@ -28,6 +31,9 @@ async def test_r10_a_second_pass_misses_no_vote(disk: str, tmp_path: Path) -> No
         old, new = acceptors[0].directory, tmp_path / "copy"
         async with open_kv([acceptors[0].address]) as kv:
             await kv.put("foo", "old")
+            await trio.sleep(1.02 - time.time() % 1)  # so that the stop comes in the same second
+            for file in old.rglob("*"):  # as if a checkpoint had just ended
+                file.touch()
             shutil.copytree(old, new)
             await kv.put("foo", "acknowledged")
         # As if the first pass and the last write had come in the same second.

@@ -59,7 +59,7 @@ function times(view, causes, labels) {
       after(result[causes.get(index)?.sent], 1);
       if (labels[index].length) {
         const letters = Math.max(...labels[index].map(({ text }) => text.length));
-        const half = ((letters + 1) * LETTER) / 2 / UNIT.least;
+        const half = ((letters + 2) * LETTER) / 2 / UNIT.least;
         labelled[node] = after(labelled[node], half) + half;
       }
       last[node] = now;

@@ -1,5 +1,18 @@
 """Real processes under everything that can happen to them, and a check of what clients saw.
 
+Each seed draws its features, such as TLS, asyncio clients, locks, backups, gateways and wiped
+volumes. ``--help`` lists them, and ``--with`` and ``--without`` force one. A run checks that:
+
+- the history is linearizable, locks are mutually exclusive, and a semaphore has at most ``n``
+  holders;
+- no process exits unexpectedly, and an old copy of a member's directory is refused;
+- watches and mirrors catch up and leak nothing, and every TTL expires;
+- over HTTP, a lock never has two holders, no ``cas`` is lost, no listing is torn, and no blocking
+  query misses a change;
+- each backup contains every write that was acknowledged before it began;
+- a repeated import writes each key once, and never replaces a value with a TTL;
+- every member eventually learns every key.
+
 :mod:`.features` is what a run combines. :mod:`.proxy` is the network, :mod:`.machines` the
 processes: an :mod:`.acceptor` or a :mod:`.client`. :mod:`.workload` is what a client calls,
 :mod:`.holder` what it holds, :mod:`.watcher` what it watches; :mod:`.adapters` gives it the sync or

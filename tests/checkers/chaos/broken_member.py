@@ -36,15 +36,15 @@ def _join_without_a_quorum() -> None:
         await client.cluster.known()
         return client.cluster.epoch
 
-    async def join_any(self: blank.BlankMember) -> None:
+    async def join_any(self: blank.BlankServer) -> None:
         for address in self._listed:
             if not isinstance(await self._greeting(address), str):
                 self._listed = (address,)  # a client believes its only seed
                 break
         await join(self)
 
-    join = blank.BlankMember._join
-    blank.BlankMember._join, blank.current_epoch = join_any, broken
+    join = blank.BlankServer._join
+    blank.BlankServer._join, blank.current_epoch = join_any, broken
 
 
 BREAKS = {

@@ -14,7 +14,7 @@ import trio
 from paxoskv import KV
 from paxoskv.links.link import Link
 from paxoskv.paxos.messages import Chosen, Compacted, Instance, Read
-from paxoskv.paxos.operation import Latest
+from paxoskv.paxos.operation import VERSION
 from tests.checkers.linearizability.history import Event, Operation
 
 from .keys import FOREIGN, UNRECORDED
@@ -77,7 +77,7 @@ async def unlearned(kv: KV, patience: float = PATIENCE) -> list[str]:
     while after is not None:
         page, after = await client.page("", after)
         latest += [
-            Instance(key, each.ver) for key, each in page.items() if isinstance(each, Latest)
+            Instance(key, each[VERSION]) for key, each in page.items() if isinstance(each, tuple)
         ]
     left = [(link, instance) for link in cluster.members() for instance in latest]
 

@@ -1,7 +1,9 @@
 """The planted bugs that the check against the spec finds by itself, with the other checks off.
 
-The remaining ones break what the spec does not cover, or show too rarely for a cheap search.
-``docs/proof.md`` sums this up.
+It finds all wrong promises, votes, proposals and quorums (R2 to R4), and most bugs of R5 and R13.
+Of R1 and R8 to R10, it finds those that soon lead to a forbidden message; of R6, only the one that
+takes a single vote for chosen; of R7, R11 and R12, none. The remaining bugs break what the spec
+does not cover, or show too rarely for a cheap search.
 """
 
 from __future__ import annotations
@@ -32,13 +34,16 @@ IN_SCHEDULES = [
     "r4 nothing obliges",
     "r4 the lowest ballot counts",
     "r4 a majority is enough at ballot 0",
+    "r4 one implicit promise is enough",
     "r5 calls of one client use the same ballots",
     "r5 proposals of one client have the same id",
     "r6 a single vote is believed",
     "r8 a commit goes by the version alone",
     "r8 unusual answers to calls that left make no exception",
+    "r8 one vote in phase 2 is enough for a commit",
     "r9 the floor is forgotten",
     "r13 1 frames of earlier epochs are answered",
+    "r13 1 implicit promises outlive their epoch",
     "r13 2 each mover insists on its own list",
     "r13 3 a majority of the old list is enough",
     "r13 3 a majority of the new list is enough",
@@ -63,6 +68,7 @@ IN_SIMULATIONS = [
     "r3_two_proposals_get_a_vote_at_one_ballot",
     "r4_nothing_obliges",
     "r4_one_acceptor_is_a_quorum",
+    "r4_one_implicit_promise_is_enough",
     "r4_a_majority_is_enough_at_ballot_0",
     "r5_a_client_keeps_its_id_when_it_starts_anew",
     "r9_the_floor_is_not_stored",

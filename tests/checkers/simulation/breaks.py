@@ -181,6 +181,9 @@ def r4_one_acceptor_is_a_quorum(right: Any) -> object:
 _shared("r4 a majority is enough at ballot 0")
 
 
+_shared("r4 one implicit promise is enough", "kill", "power cut")
+
+
 _shared("r5 proposals of one client have the same id")
 
 
@@ -440,7 +443,7 @@ def r13_5_void_votes_count(right: Any) -> object:
     return broken
 
 
-@_breaks(Round, "leave")
+@_breaks(Round, "leave", "lost connections")
 def r13_6_a_put_is_given_up_when_its_epoch_ends(right: Any) -> object:
     def broken(self: Round, *args: object) -> object:
         steps = right(self, *args)

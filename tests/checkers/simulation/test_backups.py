@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from paxoskv.backup.online import _Snapshot
+from paxoskv.backup.online import _SnapshotAttempt
 
 from .conftest import Search
 from .run import simulate
@@ -24,11 +24,11 @@ def test_backups_are_made_while_things_fail() -> None:
 
 @pytest.mark.slow
 def test_a_backup_that_overlooks_votes_is_caught(search: Search) -> None:
-    async def skip(self: _Snapshot, keys: list[str]) -> None:
+    async def skip(self: _SnapshotAttempt, keys: list[str]) -> None:
         pass
 
     def find(seed: int) -> list[str]:
-        with replaced(_Snapshot, "_copy_keys", skip):
+        with replaced(_SnapshotAttempt, "_copy_keys", skip):
             violations = simulate(seed, 4.0, work="calls+backups", brief=True).violations
         return [each for each in violations if "chosen before it began" in each]
 

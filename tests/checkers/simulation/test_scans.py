@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 
 import pytest
 
 from paxoskv.members import compaction
 from paxoskv.members._copier import commit_frames
-from paxoskv.paxos.messages import Commit, Copy, Request
-from paxoskv.paxos.scanner import Scanner
+from paxoskv.paxos import scanner
+from paxoskv.paxos.acceptor import Register
+from paxoskv.paxos.keyspace import Key, Scanned
+from paxoskv.paxos.messages import ColumnPage, Commit, Copy, Page, Request
+from paxoskv.paxos.scanner import Comparison, Scanner, compare
 
 from . import clients
 from .conftest import Search
@@ -33,6 +36,24 @@ def _trust_omissions(*_: object) -> bool:
     return True
 
 
+def _take_votes_for_chosen(key: Key, name: str) -> Scanned:
+    """Put a key into the columns of a page although its top has only a vote."""
+    kept = key.registers.get(key.top)
+    if kept is None or isinstance(kept, Register):
+        return name, key
+    return name, key.top, kept[0], kept[1], kept[2]
+
+
+def _overlook_undecided_keys(pages: Mapping[bytes, Page | ColumnPage]) -> Comparison:
+    """Compare only the columns of the pages."""
+    return compare(
+        {
+            acceptor: page._replace(undecided=()) if isinstance(page, ColumnPage) else page
+            for acceptor, page in pages.items()
+        }
+    )
+
+
 def _drop_without_commits(floors: Iterable[tuple[str, Copy]]) -> Iterator[list[Request]]:
     for requests in commit_frames(floors):
         yield [each for each in requests if not isinstance(each, Commit)]
@@ -49,6 +70,8 @@ def test_nothing_is_wrong(work: str) -> None:
     ("owner", "name", "broken", "compactions"),
     [
         (Scanner, "_is_complete", _trust_omissions, 0),  # they would spread the tombstones
+        (Key, "scanned", _take_votes_for_chosen, 0),
+        (scanner, "compare", _overlook_undecided_keys, 0),
         (compaction, "commit_frames", _drop_without_commits, 1),
     ],
 )

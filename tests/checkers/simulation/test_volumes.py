@@ -11,7 +11,7 @@ import pytest
 
 from paxoskv._base.identity import Epoch, Identity, Member
 from paxoskv.founding import replacement
-from paxoskv.founding.blank import BlankMember
+from paxoskv.founding.blank import BlankServer
 from paxoskv.founding.bootstrap import Bootstrap
 from paxoskv.founding.replacement import Replacement
 from paxoskv.members import _reconfigure
@@ -62,19 +62,19 @@ def a_newcomer_takes_the_id_of_its_predecessor(patch: pytest.MonkeyPatch) -> Non
 
 
 def a_member_serves_once_it_is_prepared(patch: pytest.MonkeyPatch) -> None:
-    look = BlankMember._look_for_cluster
+    look = BlankServer._look_for_cluster
 
-    async def broken(self: BlankMember) -> None:
+    async def broken(self: BlankServer) -> None:
         if self._volume.record:
             self._launch(self._volume.record.cluster)
         await look(self)
 
-    patch.setattr(BlankMember, "_look_for_cluster", broken)
+    patch.setattr(BlankServer, "_look_for_cluster", broken)
 
 
 def any_list_is_accepted(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Bootstrap, "_check_settings", lambda *_: None)
-    patch.setattr(BlankMember, "_may_store", lambda self, _: self._volume.record is None)
+    patch.setattr(BlankServer, "_may_store", lambda self, _: self._volume.record is None)
 
 
 def a_newcomer_asks_nobody_whether_it_is_reached(patch: pytest.MonkeyPatch) -> None:

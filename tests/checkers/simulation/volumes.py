@@ -21,7 +21,7 @@ from paxoskv._base.identity import Address, Epoch, Identity, Member, parse_addre
 from paxoskv.backup.file import BackupReader, BackupWriter, Guarantee
 from paxoskv.backup.restore import load_backup
 from paxoskv.errors import DirectoryError, StoreError
-from paxoskv.founding.blank import BlankMember
+from paxoskv.founding.blank import BlankServer
 from paxoskv.founding.bootstrap import Backup, Bootstrap, BootstrapError
 from paxoskv.founding.replacement import Replacement
 from paxoskv.jobs.background import JOBS, Job
@@ -80,7 +80,7 @@ class Node(Machine):
         listener = self._network.listen(Address(self.name, PORT))
         while not self.has_directory:
             try:
-                await BlankMember(self, self.address, self._site.listed, self._rng).run([listener])
+                await BlankServer(self, self.address, self._site.listed, self._rng).run([listener])
             except DirectoryError:  # it exits, and is started again
                 await trio.sleep(1.0)
         await super()._run(scope, listener)

@@ -19,9 +19,7 @@ from trio.testing import wait_all_tasks_blocked
 
 from bench.harness.certificates import certify, make_ca
 from paxoskv._base.identity import Address
-from paxoskv.server.listening import closed_at_the_end, listen
-from paxoskv.wire.certificates import https_context
-from paxoskv.wire.http import (
+from paxoskv._http import (
     MAX_HEAD_BYTES,
     HttpServer,
     Limits,
@@ -29,6 +27,8 @@ from paxoskv.wire.http import (
     Response,
     is_loopback_name,
 )
+from paxoskv.server.listening import closed_at_the_end, listen
+from paxoskv.wire.certificates import https_context
 
 LIMITS = Limits(connections=2, body_bytes=10, timeout=1000, idle_timeout=1000)
 LARGE = bytes(range(256)) * 40_000 + b"the end"

@@ -45,7 +45,7 @@ class Head(NamedTuple):
     length: int | None
 
 
-class _Client(Protocol):
+class _RequestSource(Protocol):
     """What a request needs from its connection."""
 
     peer: str
@@ -61,15 +61,15 @@ class Request:
     Attributes:
         method: such as ``GET``.
         path: decoded once and never normalized.
-        query: the first value of each parameter; empty if it has none.
-        headers: the last value of each, by its name in lower case.
+        query: the first value of each parameter; "" for one without a value, such as ``?raw``.
+        headers: the last value of each header, by its name in lower case.
         host: the host and port that the client has asked for; empty if it has named none.
         peer: the client's IP address.
         length: of the body; None: it is chunked.
-        until_sent: is closed when the response is sent or abandoned.
+        until_sent: takes the handler's cleanup, which runs once the response is sent or abandoned.
     """
 
-    def __init__(self, head: Head, connection: _Client, until_sent: ExitStack) -> None:
+    def __init__(self, head: Head, connection: _RequestSource, until_sent: ExitStack) -> None:
         self._connection = connection
         self.until_sent = until_sent
         self.peer = connection.peer

@@ -24,8 +24,8 @@ import trio
 from trio.testing import wait_all_tasks_blocked
 
 from paxoskv._base.identity import Address
+from paxoskv._http import MAX_HEAD_BYTES, HttpServer, Limits, Request, Response
 from paxoskv.server.listening import closed_at_the_end, listen
-from paxoskv.wire.http import MAX_HEAD_BYTES, HttpServer, Limits, Request, Response
 
 from ..tiers import sizes
 

@@ -12,24 +12,24 @@ from typing import Final, NoReturn
 
 import trio
 
-from ..._base.throttled_log import ThrottledLog
-from ...errors import ProtocolError
-from ._connection import Connection, Limits
+from .._base.throttled_log import ThrottledLog
+from ..errors import ProtocolError
+from ._connection import HttpConnection, Limits
 from ._messages import Handler, HttpError, Request, Response
 
 _ACCEPT_BACKOFF: Final = 0.1  # seconds, after an error such as a shortage of file descriptors
 _ACCEPT_BATCH: Final = 64  # connections in one pass of the event loop
 
 _LOST: Final = trio.BrokenResourceError, trio.ClosedResourceError, OSError, ProtocolError
-"""How a connection can fail. The last is a failure of its TLS handshake."""
+"""The errors of a broken connection. ``ProtocolError`` is a failed TLS handshake."""
 
 
 class HttpServer:
     """Serves the requests of each connection one after another.
 
     Args:
-        handler: answers them.
-        limits: what clients are granted.
+        handler: answers a request.
+        limits: the limits on connections, bodies and waiting.
         logger: takes the errors, and warnings about connections that cannot be served.
         tls: the context for HTTPS; None: plain HTTP.
     """
@@ -48,8 +48,8 @@ class HttpServer:
         self._bugs = ThrottledLog(logger, logging.ERROR)
         self._tls = tls
         self._accepting = trio.CancelScope()
-        self._open: set[Connection] = set()
-        self._waiting: dict[Connection, None] = {}  # for their clients; the longest wait first
+        self._open: set[HttpConnection] = set()
+        self._waiting: dict[HttpConnection, None] = {}  # for their clients; the longest wait first
 
     @property
     def connections(self) -> int:
@@ -90,19 +90,19 @@ class HttpServer:
         with tcp.socket, suppress(*_LOST):  # closes the socket, unless a connection has taken it
             if self._accepting.cancel_called or not self._make_room():
                 return
-            connection = Connection(tcp, self._limits, self._waiting)
+            connection = HttpConnection(tcp, self._limits, self._waiting)
             self._open.add(connection)
             try:
                 await connection.serve(self._respond, self._tls)
             except _LOST:
                 pass
-            except Exception as error:  # noqa: BLE001 - an acceptor must outlive its metrics
+            except Exception as error:  # noqa: BLE001 - a bug here must not stop an acceptor
                 self._bugs.log("closed an HTTP connection after an unexpected error", error)
             finally:
                 self._open.discard(connection)
 
     def _make_room(self) -> bool:
-        """Return whether one more connection fits, if need be in place of a waiting one."""
+        """Close a waiting connection if all are in use. Return whether a new one fits."""
         most = self._limits.connections
         if len(self._open) >= most:
             closed = "the one that has waited longest" if self._waiting else "a new one"
@@ -125,10 +125,10 @@ class HttpServer:
 
 
 def _accept_queued(listener: trio.SocketListener) -> Iterator[trio.SocketStream]:
-    """Accept some connections that are waiting already.
+    """Accept a batch of the connections that are already in the listener's queue.
 
-    trio accepts one in each pass of the event loop. Passes are long on a busy server, so a client
-    would wait for seconds behind the many connections of another.
+    trio accepts one connection in each pass of the event loop. Passes are long on a busy server, so
+    a client would wait for seconds if another client had just opened many connections.
     """
     borrowed = socket.socket(fileno=listener.socket.fileno())
     try:

@@ -1,0 +1,71 @@
+"""Hedged requests: ask one quorum first, and the other acceptors only if that quorum is late.
+
+A round usually asks every acceptor at once, so that a slow one delays nothing. For most requests,
+the replies beyond the quorum cost little. But for a page of a scan, each acceptor reads and sends
+up to a thousand keys. With three members, asking only two saves a third of their CPU time.
+
+The price is a delay if one of the two hangs. For example, with a delay of 20 ms, A and B are asked
+at once, and C after 20 ms. No request is withdrawn or repeated, and any quorum ends the round. So
+if A and B are merely sending a large page over a slow network, hedging delays nothing. C is asked
+early if any link changes its state, because A or B may be gone.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import NamedTuple
+
+import trio
+
+from ..links.cluster import Cluster
+from ..links.link import Link
+from ..links.pending import Frame, Pending
+from ..paxos.messages import AcceptorId
+from ..paxos.quorums import Quorums
+from .fanout import Count, FanOut
+
+
+class Hedge(NamedTuple):
+    """Whom to ask first, and when to ask the others.
+
+    Attributes:
+        first: the acceptors that are asked at once.
+        quorums: those of the epoch in which these acceptors are a quorum.
+        delay: after how many seconds, at the latest, the others are asked.
+    """
+
+    first: frozenset[AcceptorId]
+    quorums: Quorums
+    delay: float
+
+    def suits(self, cluster: Cluster) -> bool:
+        """Return whether the first acceptors are still a quorum, and are likely to respond."""
+        return self.quorums is cluster.quorums and all(
+            cluster.links[acceptor].responsive for acceptor in self.first
+        )
+
+
+class HedgedFanOut(FanOut):
+    """One frame, sent to a quorum at once, and to the other acceptors after a delay."""
+
+    __slots__ = ("_ask_all", "_hedge")
+
+    def __init__(self, frame: Frame, links: Mapping[AcceptorId, Link], hedge: Hedge) -> None:
+        self._frame, self.links, self._hedge = frame, links, hedge
+        self._ask_all = trio.Event()
+        self.outstanding = {
+            acceptor: link.ask(frame) if acceptor in hedge.first else Pending(frame, waits=False)
+            for acceptor, link in links.items()
+        }
+
+    def ask_all(self) -> None:
+        """End the delay now."""
+        self._ask_all.set()
+
+    @trio.lowlevel.enable_ki_protection
+    async def _wait_for(self, acceptor: AcceptorId, count: Count) -> None:
+        if acceptor not in self._hedge.first:
+            with trio.move_on_after(self._hedge.delay):
+                await self._ask_all.wait()
+            self.outstanding[acceptor] = self.links[acceptor].ask(self._frame)
+        await super()._wait_for(acceptor, count)
