@@ -95,9 +95,9 @@ async def test_it_follows_while_any_of_its_blocks_runs(
     api: Any, paxoskv_cluster: LocalCluster
 ) -> None:
     async with using(api.connect(paxoskv_cluster.addresses, timeout=30)) as kv:
+        await result(kv.put("foo", 0))  # first, because a mirror of `sync` starts to load at once
         mirror = kv.mirror("")
         for val in range(3):
-            await result(kv.put("foo", val))
             async with using(mirror):
                 assert mirror == {"foo": val}
                 async with using(mirror):
@@ -106,6 +106,7 @@ async def test_it_follows_while_any_of_its_blocks_runs(
                 assert await result(mirror.wait(30, after=seen))
             with pytest.raises(trio.ClosedResourceError):
                 await result(mirror.wait(30))
+            await result(kv.put("foo", val + 1))
 
 
 def test_a_logging_filter_may_read_a_mirror_that_is_not_loaded(
