@@ -7,8 +7,11 @@ and if its reader is too slow.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Final
+
+import trio
 
 from .._base.tasks import map_concurrently
 from ..limits import MAX_VOTE_LOG_PAGE
@@ -42,18 +45,25 @@ class VoteLogReader:
         self._on_votes = on_votes
         self._on_gap = on_gap
         self._positions: dict[AcceptorId, Trace] = {}  # the request for each log's next page
+        self._read_at = -math.inf  # when the latest read ended
 
     def continue_after(self, acceptor: AcceptorId, page: Traced) -> None:
         """Let the next read of a log begin where a page has ended."""
         self._positions[acceptor] = Trace(page.incarnation, page.offset)
 
-    async def read(self, acceptors: Iterable[AcceptorId]) -> None:
+    async def read(self, acceptors: Iterable[AcceptorId], *, every: float = 0.0) -> None:
         """Read some logs to their ends, concurrently. If this is cancelled, no vote is skipped.
+
+        Args:
+            acceptors: whose logs to read.
+            every: do nothing if the latest read ended less than this many seconds ago.
 
         Raises:
             Exception: the first error of ``ask`` or of a callback.
         """
-        await map_concurrently(self._read_log, acceptors)
+        if trio.current_time() - self._read_at >= every:
+            await map_concurrently(self._read_log, acceptors)
+            self._read_at = trio.current_time()
 
     async def _read_log(self, acceptor: AcceptorId) -> None:
         while True:

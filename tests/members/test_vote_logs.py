@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+import trio
 
 from paxoskv.acceptor._vote_log import VoteLog
 from paxoskv.limits import MAX_VOTE_LOG_PAGE
@@ -65,3 +66,13 @@ async def test_a_log_that_gives_no_reply_keeps_its_position(logs: Logs) -> None:
     logs.down.clear()
     await logs.reader.read(logs.of)
     assert (logs.gaps, logs.found) == ([], [Instance("key", 0)])
+
+
+@pytest.mark.usefixtures("autojump_clock")
+async def test_a_periodic_read_counts_from_the_latest_read_of_any_kind(logs: Logs) -> None:
+    requests = []
+    for every in (3, 3, 0, 3, 3, 3):
+        await logs.reader.read([b"a"], every=every)
+        requests.append(logs.requests)
+        await trio.sleep(1)
+    assert requests == [1, 1, 2, 2, 2, 3]
