@@ -18,7 +18,7 @@ EXAMPLES = """
 import time, pytest
 from tests import tiers
 
-tiers.TIERS["quick"] = tiers.TIERS["quick"]._replace(aim=0.03)
+tiers.TIERS["quick"] = tiers.TIERS["quick"]._replace(aim=0.09 / tiers.MARGIN)  # it fails at 0.09 s
 
 def burn():
     until = time.process_time() + 0.15

@@ -293,6 +293,11 @@ def test_the_default_strategies_run_without_etcd_and_fill_the_documents(
 EQUAL_VALUES = """
 import trio
 from bench.duel import proposer
+
+async def first_version_only(self):  # or it may be dropped before the other proposer begins
+    return await (self.set() if not self.winners else trio.sleep(0.01))
+
+proposer.STRATEGIES["fast"] = proposer.STRATEGIES["fast"]._replace(call=first_version_only)
 proposer.Proposer._value = lambda self: "0 0"
 trio.run(proposer.serve)
 """

@@ -12,10 +12,14 @@ from paxoskv import LeaseLost, aio
 from paxoskv.sync import LocalCluster
 
 
+async def wait_for_cancellation() -> None:
+    await asyncio.sleep(30)
+    pytest.fail("the task was not cancelled")
+
+
 async def swallow_cancellation() -> None:
     with suppress(asyncio.CancelledError):
-        await asyncio.sleep(30)
-        pytest.fail("the task was not cancelled")
+        await wait_for_cancellation()
 
 
 @asynccontextmanager
@@ -24,8 +28,9 @@ async def lost_lock(cluster: LocalCluster) -> AsyncIterator[aio.KV]:
     async with aio.open_kv(cluster.addresses) as kv:
         with pytest.raises(LeaseLost):  # noqa: PT012
             async with kv.lock("leader", ttl=1):
-                await kv.delete("leader")
-                await swallow_cancellation()
+                with suppress(asyncio.CancelledError):  # which may come before `delete` returns
+                    await kv.delete("leader")
+                    await wait_for_cancellation()
                 yield kv
         assert await kv.get("foo") is None
 

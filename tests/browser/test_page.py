@@ -11,7 +11,7 @@ from itertools import pairwise
 from pathlib import Path
 
 import pytest
-from playwright.sync_api import Browser, Page, expect, sync_playwright
+from playwright.sync_api import Browser, ConsoleMessage, Page, expect, sync_playwright
 
 from paxoskv.playground.lessons import EXPLOITS, LESSONS
 
@@ -58,7 +58,15 @@ def page(browser: Browser, url: str) -> Iterator[Page]:
     page = browser.new_page(reduced_motion="reduce")
     problems: list[object] = []
     page.on("pageerror", lambda error: problems.append(error))
-    page.on("console", lambda line: "/replay" in line.location["url"] or problems.append(line.text))
+
+    def note(line: ConsoleMessage) -> None:
+        where = line.location["url"]
+        # The icon loads late, perhaps after a test has stopped a server of its own.
+        is_late_icon = where.endswith("/icon.svg") and not where.startswith(url)
+        if "/replay" not in where and not is_late_icon:
+            problems.append(line.text)
+
+    page.on("console", note)
     visit(page, url)
     yield page
     page.close()

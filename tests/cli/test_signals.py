@@ -39,9 +39,9 @@ def test_ctrl_c_ends_a_command_silently(command: list[str], silent: socket.socke
         stderr=subprocess.STDOUT,
         env=environment(silent),
     ) as process:
-        silent.accept()[0].close()
-        process.send_signal(signal.SIGINT)
-        output, _ = process.communicate(timeout=30)
+        with silent.accept()[0]:  # if the connection were closed, `status` would have its result
+            process.send_signal(signal.SIGINT)
+            output, _ = process.communicate(timeout=30)
         assert not output.strip()
         assert process.returncode == -signal.SIGINT, "a shell shows this as 130"
 
