@@ -109,6 +109,20 @@ async def test_it_follows_while_any_of_its_blocks_runs(
             await result(kv.put("foo", val + 1))
 
 
+@both
+@in_asyncio
+async def test_a_block_right_after_another_has_the_writes_of_that_one(
+    api: Any, paxoskv_cluster: LocalCluster
+) -> None:
+    async with using(api.connect(paxoskv_cluster.addresses, timeout=30)) as kv:
+        await result(kv.put("foo", 0))
+        mirror = kv.mirror("")
+        for val in range(10):
+            async with using(mirror):
+                assert mirror == {"foo": val}
+                await result(kv.put("foo", val + 1))
+
+
 def test_a_logging_filter_may_read_a_mirror_that_is_not_loaded(
     paxoskv_cluster: LocalCluster,
 ) -> None:
