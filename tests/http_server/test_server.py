@@ -253,7 +253,10 @@ async def test_a_client_that_asks_is_told_to_send_its_body() -> None:
 )
 async def test_a_slow_client_is_dropped(data: bytes, start: bytes) -> None:
     async with open_site(LIMITS._replace(timeout=0.05)) as site:
-        assert (await read(await site.send(data)))[:12] == start
+        client = socket.create_connection(site.address)
+        client.sendall(data)  # no await comes first, so the server has not started its timer
+        async with trio.SocketStream(trio.socket.from_stdlib_socket(client)) as stream:
+            assert (await read(stream))[:12] == start
 
 
 async def test_only_a_connection_that_waits_for_its_client_makes_room(caplog) -> None:

@@ -13,7 +13,7 @@ import pytest
 import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
-from paxoskv._base.identity import Address
+from paxoskv._base.identity import Address, parse_address
 from paxoskv.limits import CONNECT_TIMEOUT
 from paxoskv.links._dial import Dialer
 from paxoskv.links._names import LOOK_UP_INTERVAL, why
@@ -201,9 +201,10 @@ def no_thread(*_: object, **__: object) -> None:
     raise RuntimeError("can't start new thread")
 
 
-async def test_why_nothing_answers(names: Names, monkeypatch: pytest.MonkeyPatch) -> None:
-    with socket.create_server((LOCAL, 0)) as server:
-        free = Address(*server.getsockname())
+async def test_why_nothing_answers(
+    names: Names, nobody: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    free = parse_address(nobody)
     assert await reason(free) == "connection refused"
     # On macOS, the errors of look-ups have the numbers of other errors.
     names.known["nobody"] = socket.gaierror(errno.ENOEXEC, "Name not known")
