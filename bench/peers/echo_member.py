@@ -6,6 +6,7 @@ import os
 import selectors
 import socket
 import sys
+from contextlib import suppress
 from pathlib import Path
 
 RECEIVE_BYTES = 1 << 18
@@ -44,7 +45,9 @@ def main(directory: str) -> None:
             file.write(to_disk)
             os.fdatasync(file.fileno())
         for connection, data in answers:
-            connection.sendall(data)
+            # A client waits only for a majority, so it may have left before this member replies.
+            with suppress(ConnectionError):
+                connection.sendall(data)
 
 
 if __name__ == "__main__":
