@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator
 from random import Random
 
 import trio
@@ -10,10 +10,8 @@ import trio
 from paxoskv._base.identity import Address, Identity
 from paxoskv.acceptor import _commits
 from paxoskv.acceptor.host import Host
-from paxoskv.errors import StoreDamaged, StoreError
-from paxoskv.jobs.attestation import Attestation
-from paxoskv.jobs.background import JOBS, Background, Job
-from paxoskv.server.server import Server
+from paxoskv.errors import DirectoryError, StoreDamaged, StoreError
+from paxoskv.member import RunningMember, start_member
 
 from .disk import Disk, Killed
 from .network import Listener, Network
@@ -40,12 +38,16 @@ class Machine:
         address, name: the address of the acceptor, and the name of the machine in the network.
         identity, disk: the arguments.
         host: the acceptor, once it was started.
+        running: the member, once it answers clients.
+        joins: whether it runs as under ``paxoskv start``.
         is_old_copy: whether its disk was replaced with an old copy, so that it may be refused.
         refusals: how often it was refused. Unlike ``paxoskv serve``, it may be started again.
         began_at: its ``position`` at its last start.
     """
 
     host: Host
+    running: RunningMember | None = None
+    joins = False
 
     def __init__(
         self,
@@ -122,29 +124,24 @@ class Machine:
         if scope.cancel_called:
             return
         listener = listener or self._network.listen(Address(self.name, self.address.port))
-        async with trio.open_nursery() as nursery:
-            attestation = Attestation(self.host, self._rng)
-            await nursery.start(Server(self.host).serve, [listener])
-            await nursery.start(self._refuse_if_old, attestation)
-            background = Background(self.host, self._jobs(), self._rng)
-            nursery.start_soon(background.run)
-            if self.host.membership.is_removed:
-                await background.removed.wait()
+        try:
+            async with trio.open_nursery() as nursery:
+                self.running = await start_member(
+                    nursery, self.host, [listener], self._refuse, joins=self.joins, rng=self._rng
+                )
+        except* DirectoryError:
+            if not scope.cancel_called:
+                if not self.host.membership.is_removed:
+                    raise
                 self.crash(power=False)
 
-    def _jobs(self) -> Sequence[Job]:
-        return JOBS
-
-    async def _refuse_if_old(
-        self, attestation: Attestation, task_status: trio.TaskStatus[None]
-    ) -> None:
-        witness = await attestation.run(task_status)
+    def _refuse(self, witness: Address) -> DirectoryError:
         self._network.trace.note(self.name, "is refused by", witness)
         self.refusals += 1
         if not self.is_old_copy:
             self._violated(f"{self} is refused, but has forgotten nothing; {witness} says so")
         self.crash(power=False)
-        await trio.sleep_forever()
+        return DirectoryError("the directory is an old copy")
 
     @property
     def position(self) -> int:

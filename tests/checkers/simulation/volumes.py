@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from hashlib import sha256
 from io import BytesIO
@@ -24,7 +24,6 @@ from paxoskv.errors import DirectoryError, StoreError
 from paxoskv.founding.blank import BlankServer
 from paxoskv.founding.bootstrap import Backup, Bootstrap, BootstrapError
 from paxoskv.founding.replacement import Replacement
-from paxoskv.jobs.background import JOBS, Job
 from paxoskv.paxos.messages import Instance, Proposal, ProposalId
 from paxoskv.storage.keys import Keys
 from paxoskv.values import encode_value
@@ -58,6 +57,8 @@ class Node(Machine):
         owed: the keys that were acknowledged before the volume was there.
     """
 
+    joins = True
+
     def __init__(self, site: Volumes, name: str, address: Address) -> None:
         rng, observer = Random(site.rng.random()), site.observer
         nobody = Identity(b"", b"", (Member(b"", address),))
@@ -69,14 +70,13 @@ class Node(Machine):
         self.record: Founding | None = None
         self.is_prepared = self.has_directory = self.was_ready = False
         self.owed = [*site.acknowledged]
-        self.replacement: Replacement | None = None
         self._backup = b""
         self._site = site
 
     # --- the process -------------------------------------------------------------------
 
     async def _run(self, scope: trio.CancelScope, listener: Listener | None = None) -> None:
-        self.replacement = None
+        self.running = None
         listener = self._network.listen(Address(self.name, PORT))
         while not self.has_directory:
             try:
@@ -85,9 +85,9 @@ class Node(Machine):
                 await trio.sleep(1.0)
         await super()._run(scope, listener)
 
-    def _jobs(self) -> Sequence[Job]:
-        self.replacement = Replacement(self.host)
-        return [*JOBS, self.replacement.run]
+    @property
+    def replacement(self) -> Replacement | None:
+        return self.running.replacement if self.running else None
 
     def open(self) -> bool:
         return self.has_directory and super().open()

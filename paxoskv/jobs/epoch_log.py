@@ -11,9 +11,9 @@ import trio
 from .._base.identity import Epoch, addresses_of
 from ..acceptor.host import Host
 from ..errors import DirectoryError, StoreError
-from ..jobs.background import Background
+from .background import Background
 
-logger: Final = logging.getLogger(f"{__package__}._acceptor")  # all of `serve` logs under one name
+logger: Final = logging.getLogger("paxoskv.cli._acceptor")  # all of `serve` logs under one name
 
 
 async def report_epochs(host: Host, background: Background) -> None:
