@@ -3,6 +3,7 @@
 Read the modules in this order:
 
 - :mod:`.file`: the format, and how a file is replaced atomically.
+- :mod:`.streams`: backups in pipes.
 - :mod:`.online`: a backup of a running cluster.
 - :mod:`.survivors`: a backup from the surviving data directories of a cluster.
 - :mod:`.restore`: the data directories of a new cluster, from a backup.

@@ -1,6 +1,6 @@
 """What a backup contains, without restoring it.
 
-Both functions verify the whole file first. They raise ``BackupError`` as :class:`.BackupReader`
+All functions verify the whole file first. They raise ``BackupError`` as :class:`.BackupReader`
 does, and ``TableError`` as :func:`.open_table` does.
 """
 
@@ -64,3 +64,17 @@ def live_entries(reader: BackupReader, prefix: str) -> Iterator[Iterator[Entry]]
             table.add((key, ver, value) for key, ver, value in batch if key.startswith(prefix))
             progress.advance(len(batch))
         yield (to_entry(*each) for each in table.values())
+
+
+def has_live_key(reader: BackupReader, prefix: str) -> bool:
+    """Read a backup to its end, and return whether any key with a prefix has a value.
+
+    This needs no temporary file, but keeps the names of those keys in memory.
+    """
+    latest: dict[str, tuple[int, bool]] = {}
+    for batch in reader.batches():
+        for key, ver, value in batch:
+            if key.startswith(prefix):
+                version = ver, value is not None
+                latest[key] = max(version, latest.get(key, version))
+    return any(is_live for _, is_live in latest.values())

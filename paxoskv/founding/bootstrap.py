@@ -7,13 +7,10 @@ work of one that was interrupted.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager, suppress
-from hashlib import file_digest, sha256
-from io import BufferedReader, BytesIO
-from pathlib import Path
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import ExitStack, suppress
 from random import Random
-from typing import Final, NamedTuple, TypeAlias
+from typing import IO, Final, NamedTuple, TypeAlias
 
 import trio
 
@@ -61,37 +58,18 @@ class Backup(NamedTuple):
         header, summary: what the file says of itself.
     """
 
-    file: BufferedReader | BytesIO
+    file: IO[bytes]
     checksum: bytes
     size: int
     header: Header
     summary: BackupSummary
 
     @classmethod
-    def check(cls, file: BufferedReader | BytesIO, name: str) -> Backup:
+    def check(cls, file: IO[bytes], name: str) -> Backup:
         """Verify a seekable file. The errors are those of :class:`.BackupReader`."""
         reader = BackupReader(file, name)
         summary, size = reader.verify(), file.tell()
-        file.seek(0)
-        checksum = file_digest(file, sha256).digest()
-        return cls(file, checksum, size, reader.header, summary)
-
-
-@contextmanager
-def open_backup(path: Path) -> Iterator[Backup]:
-    """Verify a backup, and keep it open: a nightly job may replace the file meanwhile.
-
-    Raises:
-        BackupError: it cannot be read more than once, or as :class:`.BackupReader`.
-    """
-    try:
-        file = path.open("rb")
-    except OSError as error:
-        raise BackupError(f"cannot read {path}: {error.strerror}") from None
-    with file:
-        if not file.seekable():
-            raise BackupError(f"{path} is read once for each member, so it cannot be a pipe")
-        yield Backup.check(file, str(path))
+        return cls(file, reader.checksum(), size, reader.header, summary)
 
 
 class ServingCluster(NamedTuple):

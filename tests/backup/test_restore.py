@@ -156,5 +156,5 @@ def test_a_backup_needs_a_source_and_a_place(tmp_path):
         ([f"{tmp_path}/new/.", "--from", "old"], 2, "names a directory"),
         (["-", "--from", "old"], 2, "cannot go to standard output"),
     ]:
-        done = command("backup", *args)
+        done = command("backup", *args, terminal="utf-8")
         assert (done.code, said in done.error) == (code, True)
