@@ -191,7 +191,7 @@ class Queries:
     def __init__(self, nursery: trio.Nursery) -> None:
         self._nursery = nursery
         self._topics: dict[View, _Topic] = {}
-        self._common = Share("", Room(0, "buffers"))  # only its turns are used
+        self._common = Share("", Room(0, "buffers"))  # only its slots are used
         self._pacing = Pacing()
         self._is_stopping = False
 

@@ -54,13 +54,13 @@ async def create(sessions: Sessions, call: ApiCall) -> Response:
         raise denied("a token that may write no key cannot have sessions")
     given = call.json()
     settings = _to_settings(call.token.name, {} if given is None else to_fields(given))
-    async with call.turn():
+    async with call.slot():
         return as_json({"ID": await sessions.create(settings)})
 
 
 async def renew(sessions: Sessions, call: ApiCall, id_: str) -> Response:
     """Answer ``renew``."""
-    async with call.turn():
+    async with call.slot():
         session = await own_session(sessions, call.token, id_)
         if session is None or not await sessions.renew(session):
             raise HttpError(HTTPStatus.NOT_FOUND, f"Session id '{id_}' not found")
@@ -69,7 +69,7 @@ async def renew(sessions: Sessions, call: ApiCall, id_: str) -> Response:
 
 async def destroy(sessions: Sessions, call: ApiCall, id_: str) -> Response:
     """Answer ``destroy``."""
-    async with call.turn():
+    async with call.slot():
         await own_session(sessions, call.token, id_)
         await sessions.destroy(id_)
     return as_json(True)
@@ -85,7 +85,7 @@ class InfoView:
 
     async def read(self, share: Share, previous: Snapshot | None) -> Snapshot:
         """See :class:`.View`."""
-        async with share.turn:
+        async with share.slot:
             session = await self.sessions.get(self.id)
         own = [session] if session and session.owner == self.owner else []
         response = as_json([*map(_show, own)])
@@ -102,7 +102,7 @@ class ListView:
 
     async def read(self, share: Share, previous: Snapshot | None) -> Snapshot:
         """See :class:`.View`."""
-        async with share.turn:
+        async with share.slot:
             response = as_json([*map(_show, await self.sessions.owned_by(self.owner))])
         poll = partial(trio.sleep, _LIST_INTERVAL)
         return Snapshot(response, response, digest_index(response.body), [poll])

@@ -6,8 +6,8 @@ finds some. A request beyond that is refused at once.
 
 **Processor time** needs another rule. The event loop serves all tasks alike, so a client with a
 thousand connections would get a thousand times as much time as a client with one. So each client
-has at most ``MAX_TURNS`` operations in progress, and one long listing or recursive delete. Its
-other requests wait for their *turn*.
+has at most ``MAX_SLOTS`` operations in progress, and one long listing or recursive delete. Its
+other requests wait for a free slot.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ import trio
 
 from ..limits import KIB
 from ._refusals import failed, too_many
-from .limits import BLOCKING_FRACTION, MAX_BUFFERED_BYTES, MAX_QUEUE_TIME, MAX_TURNS
+from .limits import BLOCKING_FRACTION, MAX_BUFFERED_BYTES, MAX_QUEUE_TIME, MAX_SLOTS
 
 _SMALL_BYTES: Final = 16 * KIB  # smaller bodies are not counted: the connection limit bounds them
 _UNCOUNTED: Final = nullcontext()
@@ -64,8 +64,8 @@ class Room:
 class ConcurrencyLimit:
     """A semaphore with a bounded wait. Unlike trio's, it does not yield while it is free."""
 
-    def __init__(self, turns: int) -> None:
-        self._semaphore = trio.Semaphore(turns)
+    def __init__(self, slots: int) -> None:
+        self._semaphore = trio.Semaphore(slots)
 
     async def __aenter__(self) -> None:
         if self._semaphore.value:
@@ -84,13 +84,13 @@ class Share:
     """What one client has in progress.
 
     Attributes:
-        turn: a request holds this during an operation in the cluster.
-        bulk_turn: a request holds this instead if its operation reads or writes many keys.
+        slot: a request holds this during an operation in the cluster.
+        bulk_slot: a request holds this instead if its operation reads or writes many keys.
     """
 
     def __init__(self, client: str, buffers: Room) -> None:
-        self.turn = ConcurrencyLimit(MAX_TURNS)
-        self.bulk_turn = ConcurrencyLimit(1)
+        self.slot = ConcurrencyLimit(MAX_SLOTS)
+        self.bulk_slot = ConcurrencyLimit(1)
         self._client = client
         self._buffers = buffers
         self._users: Counter[int] = Counter()
