@@ -14,6 +14,7 @@ from ._formats import ApiCall, to_number, to_wait, with_index
 from ._keys import KeyOperations
 from ._kv_endpoints import KeyView, Store
 from ._listings import Listings
+from ._misspelled import check_endpoint
 from ._node_endpoints import ServicesView, fixed_answers
 from ._queries import Queries, View
 from ._refusals import bad_request, denied, failed, unsupported
@@ -80,6 +81,8 @@ class Api:
             HttpError: it is refused.
             PaxosKVError: the cluster has failed, or a key is too long.
         """
+        if not request.path.startswith(_KV):
+            check_endpoint(request.path)
         token = await self._authenticate(request)
         self._check_scope(request)
         client, until_sent = token.name or request.peer, request.until_sent

@@ -5,13 +5,15 @@ that without knowing. The gateway must not redirect: ``/app/port`` is a key of i
 ``DELETE /v1/kv//?recurse`` would delete everything. But a plain 404 would let the program run on
 its defaults, or save an empty backup.
 
-So a request that **finds nothing, where the cleaned path has keys**, gets 400. Every other request
-means what it says, and a PUT still creates ``/app/port``. Only keys that the token may read count,
+So a request that **finds nothing, where the cleaned path has keys**, gets 400. So does a write that
+would take a second lock beside the cleaned key: see :func:`is_claim`. Every other request means
+what it says, and a plain PUT still creates ``/app/port``. Only keys that the token may read count,
 so the 400 reveals nothing.
 """
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from http import HTTPStatus
 
@@ -32,6 +34,26 @@ def cleaned(key: str) -> str:
         elif each not in {"", "."}:
             folders.append(each)
     return "/".join([*folders, name])
+
+
+def is_claim(key: str, query: Mapping[str, str]) -> bool:
+    """Return whether a PUT must not create a key if the key's cleaned form exists.
+
+    The success of an ``acquire`` or a ``cas`` tells a client that it has won against all others.
+    That is false if it says ``app//lock``, and the others say ``app/lock``. The exception is a
+    ``cas`` of a key that merely begins with a slash: programs create ``/x`` beside ``x`` that way.
+    """
+    return "acquire" in query or ("cas" in query and key != f"/{cleaned(key)}")
+
+
+def check_endpoint(path: str) -> None:
+    """Raise ``HttpError`` if a path that names no key needs cleaning, as ``//v1/kv/a`` does."""
+    relative = path.removeprefix("/")
+    if cleaned(relative) != relative:
+        raise bad_request(
+            "this path has a doubled slash or a dot segment, and paxoskv does not redirect as "
+            "Consul does; if the gateway's URL ends with a slash, remove that slash"
+        )
 
 
 async def require_empty(intended: View, share: Share) -> Snapshot:

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import pytest
+import trio
 
 from paxoskv.gateway._misspelled import cleaned
 
-from .site import open_site
+from .site import open_site, read_reply
 
 MISSES = [
     "GET kv//app/port",
@@ -74,3 +75,25 @@ async def test_the_refusal_reveals_no_key_that_the_token_may_not_read() -> None:
         for line in ("GET kv//app/port", "GET kv//?keys", "DELETE kv//?recurse"):
             assert (await stranger(line)).status in {200, 404}
         assert (await owner("GET kv//app/?recurse")).status == 400
+
+
+async def test_a_misspelled_lock_gets_no_second_holder() -> None:
+    async with open_site() as site:
+        http = site.http
+        first, second = await http.session(), await http.session()
+        assert await http.does(f"PUT kv/app/lock?acquire={first}")
+        claims = [f"{key}?acquire={second}" for key in ("app//lock", "/app/lock", "app/./lock")]
+        for claim in (*claims, "app//lock?cas=0", "//app/lock?cas=0"):
+            reply = await http(f"PUT kv/{claim}")
+            assert (reply.status, b"doubled slash" in reply.body) == (400, True), claim
+        assert [*(await http("GET kv/?recurse")).values] == ["app/lock"]
+        assert await http.does(f"PUT kv/app//other?acquire={second}")
+
+
+@pytest.mark.parametrize("path", ["//v1/kv/a", "/v1//kv/a", "//v1/status/leader", "/./v1/txn"])
+async def test_a_slash_too_many_before_the_key_is_named(path: str) -> None:
+    async with open_site(anonymous=False) as site:
+        stream = await trio.open_tcp_stream("127.0.0.1", site.http.port)
+        await stream.send_all(f"GET {path} HTTP/1.0\r\n\r\n".encode())
+        reply = await read_reply(stream)
+        assert (reply.status, b"doubled slash" in reply.body) == (400, True)

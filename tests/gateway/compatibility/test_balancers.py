@@ -92,7 +92,7 @@ class FakeGateway:
                     else:
                         if path != "/v1/status/leader":
                             self.seen.append((method, path.removeprefix("/v1/"), body))
-                        if path == "/v1/kv/crash":
+                        if path.startswith("/v1/kv/crash"):
                             return
                         response = h11.Response(status_code=200, headers=[("Content-Length", "0")])
                         await stream.send_all(http.send(response) + http.send(h11.EndOfMessage()))
@@ -133,6 +133,16 @@ async def test_requests_arrive_once_and_unchanged_while_a_gateway_is_down(
             assert (await front.call(*sent[-1])).status == 200
             await trio.sleep(0.1)
     assert fake.seen == sent
+
+
+async def test_no_token_is_logged_when_a_gateway_fails(
+    balancer: str, https: Files, nursery: trio.Nursery
+) -> None:
+    gateways = [await FakeGateway().listen(nursery, https) for _ in range(2)]
+    async with balancing(balancer, gateways, https) as front:
+        with suppress(ConnectionError):
+            assert (await front.call("GET", "kv/crash?token=SECRET")).status == 500
+    assert "SECRET" not in (https.cert.parent / "balancer").read_text()
 
 
 async def create_keys(front: Endpoint, prefix: str, answers: Counter[bytes]) -> None:
