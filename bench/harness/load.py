@@ -31,6 +31,8 @@ Ordinary = Literal[
     "put-shared",
     "scan-10k-disk",
     "scan-limit-10-disk",
+    "put-dict",
+    "get-many-100",
 ]
 """The calls that `ordinary` makes, with one caller in each process:
 
@@ -43,12 +45,19 @@ Ordinary = Literal[
 - ``put-shared``: put to a random one of 100 keys that all callers share, so their caches are stale.
 - ``scan-10k-disk``, ``scan-limit-10-disk``: the same scans, of keys that were written twice, in
   members that were restarted since.
+- ``put-dict``: put a nested dict of 9 KB, which changes each time, to one of 100 keys; in etcd, as
+  JSON.
+- ``get-many-100``: read 100 of the 10,000 keys, which the client has not cached; in etcd, by a
+  transaction.
 """
 
 ORDINARY: tuple[Ordinary, ...] = get_args(Ordinary)
 
 FROM_DISK: tuple[Ordinary, ...] = "scan-10k-disk", "scan-limit-10-disk"
 """The calls whose keys are written twice, and are then only in the members' stores."""
+
+READING: tuple[Ordinary, ...] = "scan-10k", "scan-limit-10", "get-many-100", *FROM_DISK
+"""The calls that read the 10,000 stored keys."""
 
 Operation = Literal["set", "put", "get", "first", "overwrite", "job", "duel", "lock", Ordinary]
 """What a call does:

@@ -7,12 +7,13 @@ from __future__ import annotations
 
 import time
 from array import array
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextlib import AbstractAsyncContextManager
 from itertools import count
 from random import Random
 from typing import Final, Protocol
 
-from .load import FROM_DISK, Load
+from .load import FROM_DISK, READING, Load
 
 STORED: Final = 10_000
 """How many keys there are to scan."""
@@ -28,6 +29,20 @@ KEYS_PER_SAMPLE: Final = 250
 
 SHARED: Final = 100
 """How many keys the callers of ``put-shared`` share."""
+
+MANY: Final = 100
+"""How many keys ``get-many-100`` reads at once."""
+
+DOCUMENT: Final[dict[str, object]] = {
+    f"s{n}": {
+        "name": f"service-{n}",
+        "port": 8000 + n,
+        "tags": ["a", "blue"],
+        "limits": {"cpu": 0.5, "on": True},
+    }
+    for n in range(140)
+}
+"""What ``put-dict`` writes, together with a serial number."""
 
 WRITE_INTERVAL: Final = 0.125
 """Seconds between the writes of ``watch-1``. A quicker write would carry the commit notice of the
@@ -45,6 +60,15 @@ class Store(Protocol):
 
     async def put(self, key: str, value: bytes) -> None:
         """Write a key."""
+
+    async def put_dict(self, key: str, value: dict[str, object]) -> None:
+        """Encode a dict, and write it."""
+
+    def uncached(self) -> AbstractAsyncContextManager[Store]:
+        """Return a client that has no key in its cache, for an ``async with`` block."""
+
+    async def get_many(self, keys: Sequence[str]) -> int:
+        """Read several keys at once. Return how many have a value."""
 
     async def create(self, key: str, value: bytes) -> None:
         """Write a key by compare-and-set. It must not exist."""
@@ -80,7 +104,7 @@ class Caller:
     async def prepare(self) -> None:
         """Connect, and write what the calls expect, unless an earlier load has done so."""
         is_filled = await self._store.page(STORED - 2)
-        if self._load.operation.startswith("scan") and not is_filled:
+        if self._load.operation in READING and not is_filled:
             for _ in range(2 if self._load.operation in FROM_DISK else 1):
                 await self._store.fill((stored(number), self._value()) for number in range(STORED))
         if self._load.operation == "put-shared":  # now all are cached, and soon stale
@@ -104,6 +128,12 @@ class Caller:
                 await self._repeat(
                     lambda: store.put(f"shared/{self._rng.randrange(SHARED)}", self._value()), end
                 )
+            case "put-dict":
+                numbers = count()
+                await self._repeat(lambda: self._put_dict(next(numbers)), end)
+            case "get-many-100":
+                while time.time() < end:
+                    await self._get_all(end)
             case "scan-limit-10" | "scan-limit-10-disk":
                 await self._repeat(self._page, end)
             case "scan-10k" | "scan-10k-disk":
@@ -126,6 +156,21 @@ class Caller:
         while (began := time.time()) < end:
             await call()
             self._sample(began)
+
+    async def _put_dict(self, number: int) -> None:
+        key = f"{self._load.name}/{number % SHARED}"
+        await self._store.put_dict(key, DOCUMENT | {"serial": number})
+
+    async def _get_all(self, end: float) -> None:
+        """Read each stored key once, unless the time ends first."""
+        async with self._store.uncached() as store:
+            for first in range(0, STORED, MANY):
+                if (began := time.time()) >= end:
+                    return
+                found = await store.get_many([stored(first + each) for each in range(MANY)])
+                if found != MANY:
+                    raise RuntimeError(f"a read of {MANY} keys has found {found}")
+                self._sample(began)
 
     async def _page(self) -> None:
         if (found := await self._store.page(self._rng.randrange(STORED - LIMIT))) != LIMIT:

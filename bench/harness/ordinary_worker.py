@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import sys
 from array import array
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from contextlib import asynccontextmanager
 from typing import Final
 
 import trio
@@ -47,6 +48,17 @@ class PaxosKVStore:
 
     async def put(self, key: str, value: bytes) -> None:
         await self._kv.put(key, value)
+
+    async def put_dict(self, key: str, value: dict[str, object]) -> None:
+        await self._kv.put(key, value)
+
+    @asynccontextmanager
+    async def uncached(self) -> AsyncIterator[PaxosKVStore]:
+        async with open_kv(self._addresses, timeout=TIMEOUT) as other:
+            yield PaxosKVStore(other, self._addresses)
+
+    async def get_many(self, keys: Sequence[str]) -> int:
+        return len(await self._kv.get_many(keys))
 
     async def create(self, key: str, value: bytes) -> None:
         await self._kv.set(key, 0, value, exclusive=True)

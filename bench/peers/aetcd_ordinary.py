@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import sys
 from array import array
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import nullcontext
 from itertools import islice
 from typing import Any
 
@@ -31,6 +33,17 @@ class EtcdStore:
 
     async def put(self, key: str, value: bytes) -> None:
         await self._client.put(key.encode(), value)
+
+    async def put_dict(self, key: str, value: dict[str, object]) -> None:
+        await self.put(key, json.dumps(value).encode())
+
+    def uncached(self) -> nullcontext[EtcdStore]:
+        return nullcontext(self)  # aetcd has no cache
+
+    async def get_many(self, keys: Sequence[str]) -> int:
+        gets = [self._client.transactions.get(key.encode()) for key in keys]
+        _, found = await self._client.transaction([], gets, [])
+        return sum(map(len, found))
 
     async def create(self, key: str, value: bytes) -> None:
         name, operations = key.encode(), self._client.transactions

@@ -24,6 +24,8 @@ README: Final = Block(
 )
 """The headline figures of the README."""
 
+_RANGES: Final = "`python -m bench headlines`"
+
 
 def block(workload: str) -> Block:
     """Return the place of a workload in the page of figures."""
@@ -73,26 +75,55 @@ def comparisons(machine: dict[str, str], records: Sequence[Record]) -> str:
     return "\n\n".join(filter(None, [*tables, text]))
 
 
+def with_ranges(readme: str, machine: dict[str, str], runs: Sequence[Sequence[Record]]) -> str:
+    """Return the README with the figures of several separate runs.
+
+    Raises:
+        ValueError: the README has no place for them, or a run lacks a row.
+    """
+    _headlines_of(readme)
+    method = (
+        f"Figures are medians, and ratios are the range over {len(runs)} runs of {_RANGES}, spread "
+        f"over at least an hour ([all figures]({PAGE}))."
+    )
+    tables = [
+        "\n".join([*heading(title), *(line.row_of_runs(runs) for line in lines)])
+        for title, lines in HEADLINES.items()
+    ]
+    return README.write(readme, "\n\n".join([_introduction(machine, method), *tables]))
+
+
 def with_headlines(readme: str, machine: dict[str, str], records: Sequence[Record]) -> str:
-    """Return the README with new figures. A row without records is kept as it is.
+    """Return the README with the figures of one run. A row without records is kept as it is.
+
+    One run never replaces the ranges of several.
 
     Raises:
         ValueError: the README has no place for them.
     """
-    old = README.read(readme)
-    if old is None:
-        raise ValueError(README.missing("the README"))
-    paragraphs = [
-        paragraph(
-            f"Beside {PEER}: three members and their clients on one machine with "
-            f"{machine['cores']} cores, values of 100 bytes, synced to disk. "
-            f"Latencies are medians ([all figures, each with its command]({PAGE}))."
-        )
-    ]
+    old = _headlines_of(readme)
+    if _RANGES in old:
+        return readme
+    method = f"Latencies are medians ([all figures, each with its command]({PAGE}))."
+    paragraphs = [_introduction(machine, method)]
     for title, lines in HEADLINES.items():
         if rows := [text for line in lines if (text := line.row(records) or _kept(line.name, old))]:
             paragraphs.append("\n".join([*heading(title), *rows]))
     return README.write(readme, "\n\n".join(paragraphs))
+
+
+def _headlines_of(readme: str) -> str:
+    text = README.read(readme)
+    if text is None:
+        raise ValueError(README.missing("the README"))
+    return text
+
+
+def _introduction(machine: dict[str, str], method: str) -> str:
+    return paragraph(
+        f"Beside {PEER}: three members and their clients on one machine with "
+        f"{machine['cores']} cores, values of 100 bytes, synced to disk. {method}"
+    )
 
 
 def _kept(name: str, old: str) -> str:

@@ -162,6 +162,8 @@ SECTIONS: Final = {
             "CPU time: clients + members": [
                 _ordinary("exclusive", "compare-and-set of a new key"),
                 _ordinary("put-shared", "`put` with a stale cache"),
+                _ordinary("put-dict", "`put` of a 9 KB dict; etcd: as JSON"),
+                _ordinary("get-many-100", "`get_many` of 100 uncached keys"),
                 _ordinary("scan-limit-10", "`scan` for 10 keys"),
                 _ordinary("scan-limit-10-disk", "written twice, from disk"),
                 _ordinary("scan-10k", "`scan` of 10,000 keys, per key"),
@@ -261,7 +263,9 @@ HEADLINES: Final = {
         for name, line in {
             "`put` of one key, 16 processes": _process("overwrite", THROUGHPUT),
             "`set` of a new key, 16 processes": _process("set", THROUGHPUT),
+            "the same `set` with `paxoskv.sync`": _process("set", THROUGHPUT, "sync"),
             "`get` of a cached key, 16 processes": _process("get", THROUGHPUT),
+            "the same `get` with `paxoskv.sync`": _process("get", THROUGHPUT, "sync"),
             "`set` of a new key, 64 callers in 1 process, sustained": _sustained("", THROUGHPUT),
         }.items()
     ],

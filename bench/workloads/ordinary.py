@@ -18,7 +18,7 @@ from typing import Final
 
 import trio
 
-from ..harness.load import FROM_DISK, Client, Load, Ordinary, run
+from ..harness.load import FROM_DISK, READING, Client, Load, Ordinary, run
 from ..harness.ordinary import KEYS_PER_SAMPLE
 from ..harness.usage import cpu_time
 from ..systems import Cluster, System
@@ -71,10 +71,10 @@ class Costs(Interleaved):
         )
 
     async def _take_turns(self, clusters: Sequence[tuple[System, Cluster]], emit: Emit) -> None:
-        # A scan's client writes the keys if they are missing. Let that happen now, unmeasured.
+        # A reading client writes the keys if they are missing. Let that happen now, unmeasured.
         for system, cluster in clusters:
             for load in self.loads:
-                if load.operation.startswith("scan") and supports(system, load):
+                if load.operation in READING and supports(system, load):
                     await run(cluster, replace(load, seconds=0, warm_up=0))
                     if load.operation in FROM_DISK:
                         await cluster.restart()

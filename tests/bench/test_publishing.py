@@ -11,13 +11,15 @@ from typing import Any
 import pytest
 
 from bench import __main__ as cli
-from bench import report
+from bench import headlines, report
 from bench.duel import documents
 from bench.harness.load import ORDINARY
 from bench.report import blocks, pages, provenance
-from bench.report.sections import SECTIONS
+from bench.report.sections import HEADLINES, SECTIONS
+from bench.systems.etcd import Etcd
 from bench.systems.paxoskv import PaxosKV
 from bench.workloads import WORKLOADS, Scale
+from bench.workloads.interleaved import Interleaved, supports
 
 from .test_bench import MACHINE, bench, of, recorded
 
@@ -272,3 +274,61 @@ def test_results_of_earlier_releases_are_read(tmp_path: Path) -> None:
     assert "| get, trio, one caller | 370 |\n" in page
     report.save(path, *report.load(path))
     assert json.loads(path.read_text())["records"][-1] == records[-1]
+
+
+def save_headline_run(results: Path, time: str, handoff: float) -> None:
+    """Save a run in which etcd's lock handoff takes 4 ms."""
+    records = [
+        {**each, "median": handoff} if each["system"] == "paxoskv" else each
+        for each in recorded()
+        if each["workload"] in headlines.NAMES
+    ]
+    (results / "headlines").mkdir(exist_ok=True)
+    report.save(results / f"headlines/20260101-{time}.json", MACHINE, records)
+
+
+@pytest.mark.parametrize(
+    ("handoffs", "cells"),
+    [
+        ((2.0, 1.0, 3.0), "2.0 ms | 4.0 ms | 1.3 to 4.0x faster"),
+        ((8.0, 8.0, 8.0), "8.0 ms | 4.0 ms | 2.0x slower"),
+        ((2.0, 2.0, 4.8), "2.0 ms | 4.0 ms | similar: 0.50 to 1.2x"),
+        ((4.1, 6.0, 8.0), "6.0 ms | 4.0 ms | similar: 1.0 to 2.0x"),
+    ],
+)
+def test_the_readme_says_faster_or_slower_only_if_every_run_does(
+    handoffs: tuple[float, ...], cells: str, readme: Path, tmp_path: Path
+) -> None:
+    for time, handoff in zip(("100000", "103000", "110000"), handoffs, strict=True):
+        save_headline_run(tmp_path, time, handoff)
+    assert bench("headlines", "--publish").exit_code == 0
+    text = readme.read_text()
+    assert f"| lock handoff, 8 processes | {cells} |" in text
+    assert pages.with_headlines(text, MACHINE, recorded()) == text, "one run replaces no range"
+
+
+@pytest.mark.parametrize("times", [(), ("100000", "120000"), ("100000", "103000", "105959")])
+def test_the_readme_needs_three_runs_over_an_hour(
+    times: tuple[str, ...], readme: Path, tmp_path: Path
+) -> None:
+    for time in times:
+        save_headline_run(tmp_path, time, 2.0)
+    assert "spread over at least an hour" in bench("headlines", "--publish").stderr
+    assert "stale" in readme.read_text()
+
+
+def test_a_headline_run_has_the_loads_of_every_row(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("bench.workloads.aetcd_missing", str)
+    systems = [PaxosKV(), Etcd()]
+    records = [
+        {**part.describe(load), "system": system.name, "rate": 1.0, "median": 1.0}
+        for name in headlines.NAMES
+        for part in headlines.plan(name, headlines.SCALE, systems)
+        if isinstance(part, Interleaved)
+        for load in part.loads
+        for system in systems
+        if supports(system, load)
+    ]
+    lines = [line for each in HEADLINES.values() for line in each]
+    assert len(records) <= 2 * len(lines)
+    assert all(line.row_of_runs([records + of("stalls") + of("failover")]) for line in lines)
