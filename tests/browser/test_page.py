@@ -67,7 +67,7 @@ def page(browser: Browser, url: str) -> Iterator[Page]:
             problems.append(line.text)
 
     page.on("console", note)
-    visit(page, url)
+    visit(page, f"{url}#free")
     yield page
     page.close()
     assert not problems
@@ -136,6 +136,15 @@ def test_the_first_lesson_begins_with_one_proposer_and_one_acceptor(page: Page) 
     for names in "XA", "XA", "XA", "XABC", "XABCY":
         expect(page.locator(".name:visible")).to_have_text([*names])
         press(page, "Next")
+
+
+def test_a_plain_url_opens_the_first_lesson_and_free_play_has_its_own(page: Page, url: str) -> None:
+    visit(page, url)
+    expect(page.get_by_role("heading", name="Why Paxos?")).to_be_visible()
+    page.get_by_role("link", name="Free play").click()
+    expect(page.get_by_role("heading", name="Free play")).to_be_visible()
+    visit(page, page.url)
+    expect(page.get_by_role("heading", name="Free play")).to_be_visible()
 
 
 def test_each_promise_shows_the_vote_that_it_reports(page: Page, url: str) -> None:

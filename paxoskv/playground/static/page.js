@@ -4,6 +4,8 @@ import { LANES, draw, highlight } from "./diagram.js";
 
 const MOVE_MS = 900; // between two moves of automatic play
 const READING_MS = 3000; // after a part of a lesson
+const FIRST_LESSON = "lesson=why"; // for a URL that names no situation
+const FREE_PLAY = "free"; // the name in a URL of the empty situation: no lesson, and no moves
 
 const $ = (selector, parent = document) => parent.querySelector(selector);
 const clone = (template) => $(template).content.firstElementChild.cloneNode(true);
@@ -42,7 +44,7 @@ async function load(fragment, record) {
     problem = "The server does not answer. Run “paxoskv playground” again; no move is lost.";
   }
   if (answer) {
-    if (record) history[record](null, "", `#${fragment}`);
+    if (record) history[record](null, "", `#${fragment || FREE_PLAY}`);
     situation = new URLSearchParams(fragment);
     render(answer);
   } else if (!view && fragment) {
@@ -77,6 +79,11 @@ function make({ move, message, prefix }) {
 function open(fragment, record) {
   playing = false;
   return load(fragment, record);
+}
+
+function situationOf(url) {
+  const fragment = new URL(url).hash.slice(1);
+  return fragment === FREE_PLAY ? "" : fragment || FIRST_LESSON;
 }
 
 // --- lessons and automatic play ------------------------------------------------------------
@@ -180,7 +187,8 @@ function showLatest(firstNew = Infinity) {
 function buildMenu({ lessons, rules }) {
   const links = [["", "Free play"], ...Object.entries(lessons)];
   for (const [name, title] of links) {
-    const link = Object.assign(element("a", title), { href: name ? `#lesson=${name}` : "#" });
+    const href = name ? `#lesson=${name}` : `#${FREE_PLAY}`;
+    const link = Object.assign(element("a", title), { href });
     $("#lessons").append(link);
   }
   for (const [name, title] of Object.entries(rules)) $("#rules").add(new Option(title, name));
@@ -338,7 +346,7 @@ document.onkeydown = (event) => {
 };
 
 window.onhashchange = ({ newURL }) => {
-  enqueue(() => open(new URL(newURL).hash.slice(1), "replaceState"));
+  enqueue(() => open(situationOf(newURL), "replaceState"));
 };
 new ResizeObserver(() => view && showLatest()).observe($("#history"));
-enqueue(() => open(location.hash.slice(1)));
+enqueue(() => open(situationOf(location.href)));
