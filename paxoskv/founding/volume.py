@@ -16,7 +16,7 @@ import fcntl
 import os
 import shutil
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import partial
 from hashlib import file_digest, sha256
 from pathlib import Path
@@ -30,6 +30,7 @@ from ..backup.file import BackupEntry, BackupError, BackupReader
 from ..backup.restore import load_backup
 from ..errors import DirectoryError, ProtocolError, StoreError
 from ..limits import MAX_ENVELOPE_DEPTH
+from ..storage.binding import DirectoryReplacedError, OpenDirectory
 from ..storage.directory import IDENTITY_FILE, init_member
 from ..storage.files import exists, sync_all, sync_directory
 from ..wire.fields import Record, optional
@@ -42,6 +43,10 @@ WORK_FOLDER: Final = "founding"
 _WORK_FILES: Final = {"promise", "promise.new", "backup", "building", "prepared", "launched"}
 _PROMISE: Final = Record(lambda *fields: fields, ID, optional(RECORD))
 _CHECKSUM_BYTES: Final = sha256().digest_size
+
+
+class VolumeNotEmptyError(DirectoryError):
+    """The volume of a blank member has files that the member has not made."""
 
 
 class Volume(Protocol):
@@ -82,9 +87,11 @@ class Volume(Protocol):
 class DiskVolume:
     """A :class:`Volume` in a directory, which :func:`hold_volume` has locked."""
 
-    def __init__(self, path: Path) -> None:
-        self._path = path
-        self._work = path / WORK_FOLDER
+    def __init__(self, opened: OpenDirectory) -> None:
+        self._opened = opened
+        self._path = opened.bound
+        self._work = self._path / WORK_FOLDER
+        self._is_launched = False
         self.acceptor: bytes | None = None
         self.record: Founding | None = None
         with suppress(FileNotFoundError):
@@ -147,16 +154,42 @@ class DiskVolume:
     def join(self, identity: Identity, epoch: Epoch) -> None:
         """See :meth:`Volume.join`."""
         with _reporting(self._path):
+            _check_empty(self._path)
             self._make_work_folder()
             with self._building() as directory:
                 init_member(directory, identity, joins=epoch)
         self._launch("building")
 
+    def has_other_files(self) -> bool:
+        """Return whether files have appeared in the volume. An error is no proof: False."""
+        try:
+            with suppress(OSError):
+                _check_empty(self._path)
+        except VolumeNotEmptyError:
+            return not self._is_launched
+        return False
+
+    def check_path(self) -> None:
+        """Check that no other directory is at the volume's path. This may run in another thread.
+
+        Raises:
+            DirectoryReplacedError: the process must exit, so that its restart finds that directory.
+        """
+        try:
+            self._opened.check_path()
+        except DirectoryReplacedError:
+            raise DirectoryReplacedError(
+                f"{self._path} now leads to another directory, in which nothing was changed. This "
+                "member has no data yet; start it again, and it uses that directory"
+            ) from None
+
     def _launch(self, name: str) -> None:
+        self.check_path()
         with _reporting(self._path):
             _check_empty(self._path)  # somebody may have copied a data directory here meanwhile
             self._rename(name, "launched")
             _move_up(self._path)
+        self._is_launched = True
 
     def _make_work_folder(self) -> None:
         self._work.mkdir(0o700, exist_ok=True)
@@ -201,10 +234,9 @@ def hold_volume(path: Path) -> Iterator[DiskVolume | None]:
         with _reporting(path):
             if not exists(path):
                 path.mkdir(0o700, parents=True, exist_ok=True)
-            descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
-            held.callback(os.close, descriptor)
-            _lock(path, descriptor)
-            volume = _inspect(path)
+            opened = held.enter_context(closing(OpenDirectory(path)))
+            _lock(path, opened.descriptor)
+            volume = _inspect(opened)
         yield volume
 
 
@@ -218,7 +250,8 @@ def _lock(path: Path, descriptor: int) -> None:
             ) from None
 
 
-def _inspect(path: Path) -> DiskVolume | None:
+def _inspect(opened: OpenDirectory) -> DiskVolume | None:
+    path = opened.bound
     work = path / WORK_FOLDER
     if work.is_dir():
         sync_directory(work)  # a killed process may have left a rename that is not on disk (R1)
@@ -231,7 +264,7 @@ def _inspect(path: Path) -> DiskVolume | None:
     _check_empty(path)
     if not os.access(path, os.W_OK | os.X_OK):
         raise DirectoryError(f"cannot write to {path}; check its owner, and how it is mounted")
-    return DiskVolume(path)
+    return DiskVolume(opened)
 
 
 def _check_empty(path: Path) -> None:
@@ -244,7 +277,7 @@ def _check_empty(path: Path) -> None:
         advice = "check the path and the mount; or to start a new member here, empty it"
         if (path / "1" / IDENTITY_FILE).exists():
             advice = f"start {path / '1'}, or another directory in it"
-        raise DirectoryError(
+        raise VolumeNotEmptyError(
             f"{path} is neither empty nor a member's directory, and nothing was changed: it has "
             f"{names}; {advice}"
         )

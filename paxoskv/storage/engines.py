@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from ..errors import DirectoryError, StoreError
+from .binding import with_user_paths
 from .files import exists
 from .rows import SQLITE_FILE, Row, Rows, no_store
 
@@ -23,6 +24,9 @@ if TYPE_CHECKING:
 
 ENGINE_VARIABLE: Final = "PAXOSKV_ENGINE"
 """The environment variable that chooses the engine of new stores: ``rocksdb`` or ``sqlite``."""
+
+OLDEST_SQLITE: Final = 3, 24
+"""The first version with ``ON CONFLICT DO UPDATE``."""
 
 _REPLACE: Final = (
     ". Or, if all other members are up, replace this one: `paxoskv start` or `paxoskv join` in an "
@@ -79,7 +83,7 @@ def engine_of(path: Path) -> Engine | None:
             return Engine.SQLITE
         return Engine.ROCKSDB if exists(path / "CURRENT") else None
     except OSError as error:
-        raise StoreError(f"{path} cannot be used: {error}") from None
+        raise StoreError(f"{path} cannot be used: {with_user_paths(error)}") from None
 
 
 def create_store(path: Path, rows: Iterable[Row]) -> None:
@@ -103,7 +107,7 @@ def open_store(path: Path) -> Rows:
     engine = engine_of(path)
     if engine is None:
         raise no_store(path)
-    return _database(engine, str(path), _REPLACE).open(path)
+    return _database(engine, f"{path}", _REPLACE).open(path)
 
 
 def _database(
@@ -118,6 +122,13 @@ def _database(
         from . import _rocks
 
         return _rocks.Database
+    import sqlite3
+
+    if sqlite3.sqlite_version_info < OLDEST_SQLITE:
+        raise DirectoryError(
+            f"{store} needs SQLite {'.'.join(map(str, OLDEST_SQLITE))} or later, and this Python "
+            f"has {sqlite3.sqlite_version}; use a Python with a newer SQLite{alternative}"
+        )
     from . import _sqlite
 
     return _sqlite.Database

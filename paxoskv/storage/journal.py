@@ -258,6 +258,10 @@ class Journal:
         if self._failure:
             raise StoreError(self._failure)
 
+    def deleted_file(self) -> Path | None:
+        """Return a file that was provably deleted, if any. This may run in another thread."""
+        return next((file.path for file in (self._file, self._other) if file.is_deleted()), None)
+
     def close(self) -> None:
         """Close the files. This must not run concurrently with :meth:`sync`."""
         for file in (self._file, self._other):

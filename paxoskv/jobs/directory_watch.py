@@ -1,0 +1,100 @@
+"""Notices that a running member's directory was replaced at its path, or its files were deleted.
+
+Neither makes a write fail, because the member works through open descriptors. But a restart would
+not find what the member acknowledges from then on.
+
+- If the path leads to another directory, the data is intact. The member exits, and says where.
+- If files were deleted, they exist only while the process has them open. The member refuses all
+  requests, but exits only once the others are known to have a quorum, and with it all the data.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from random import Random
+from typing import Final, NoReturn
+
+import trio
+
+from .._base.tasks import unwrapped
+from ..acceptor.host import Host
+from ..client.client import open_client
+from ..errors import DirectoryError, PaxosKVError
+from ..limits import DEFAULT_TIMEOUT, DIRECTORY_CHECK_INTERVAL
+from ..storage.disk import FilesDeletedError
+from ..wire.tls import ClientHandshake
+from .catchup import probe
+
+GRACE: Final = 3.0
+"""Seconds between two answers of a quorum, before a member without files relies on that quorum. The
+same script may have deleted the files of the other members, and they need time to notice."""
+
+
+async def watch_directory(
+    host: Host, check: Callable[[], None], encrypt: ClientHandshake | None = None
+) -> NoReturn:
+    """Keep checking a member's directory until cancelled.
+
+    Args:
+        check: :meth:`.Directory.check`.
+        encrypt: encrypts connections to the members; None means no encryption.
+
+    Raises:
+        DirectoryError: the member must exit.
+    """
+    with unwrapped():
+        async with trio.open_nursery() as nursery:
+            deleted = await nursery.start(refuse_once_deleted, host, check)
+            await _wait_for_other_quorum(host, encrypt)
+            nursery.cancel_scope.cancel()
+    raise DirectoryError(
+        f"{deleted.file} was deleted or replaced. The others have a quorum without this member; "
+        "to replace it, run `paxoskv start` on an empty directory"
+    )
+
+
+async def refuse_once_deleted(
+    host: Host,
+    check: Callable[[], None],
+    task_status: trio.TaskStatus[FilesDeletedError] = trio.TASK_STATUS_IGNORED,
+) -> NoReturn:
+    """Make a member refuse all requests once files of it are deleted. This runs until cancelled.
+
+    The task counts as started at that moment. It goes on, because the host may just be reopening
+    its storage after another failure, and would then serve again.
+
+    Raises:
+        DirectoryError: the member's path leads to another directory.
+    """
+    while True:
+        try:
+            await keep_checking(check)
+        except FilesDeletedError as error:
+            host.fail(error)
+            task_status.started(error)
+            task_status = trio.TASK_STATUS_IGNORED
+
+
+async def keep_checking(check: Callable[[], None]) -> NoReturn:
+    """Repeat a check until it raises. It runs in a thread, because a ``stat`` may hang."""
+    limiter = trio.CapacityLimiter(1)  # DNS lookups may exhaust trio's default limiter
+    while True:
+        await trio.sleep(DIRECTORY_CHECK_INTERVAL)
+        with suppress(RuntimeError):  # the system has no thread left
+            await trio.to_thread.run_sync(check, abandon_on_cancel=True, limiter=limiter)
+
+
+async def _wait_for_other_quorum(host: Host, encrypt: ClientHandshake | None) -> None:
+    """Return once a quorum keeps answering. This member refuses requests, so it is not counted."""
+    rng, pinned = Random(), (host.identity.cluster, host.membership.epoch)  # noqa: S311 - jitter
+    async with open_client(
+        host.addresses, DEFAULT_TIMEOUT, rng, encrypt=encrypt, pinned=pinned
+    ) as client:
+        while True:
+            with suppress(PaxosKVError):
+                await probe(client)
+                await trio.sleep(GRACE)
+                await probe(client)
+                return
+            await trio.sleep(DIRECTORY_CHECK_INTERVAL)
