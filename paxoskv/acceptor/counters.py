@@ -21,6 +21,7 @@ class Reason(StrEnum):
 
     DISK = "disk"
     PROTOCOL = "protocol"  # a failed TLS handshake, too
+    DENIED = "denied"  # a limited certificate has exceeded its rights
     STALLED = "stalled"
     CONNECTION_LIMIT = "connection_limit"
     MEMORY_LIMIT = "memory_limit"

@@ -38,6 +38,11 @@ def zero_of(epoch: int) -> int:
     return _start(epoch // 2)
 
 
+def era_start(n: int) -> int:
+    """Return the number of ballot 0 in the era to which a ballot belongs."""
+    return n - n % ERA_BALLOTS if n >= FIRST_ERA_BALLOTS else 0
+
+
 def is_last(n: int) -> bool:
     """Return whether a ballot is the last of its era."""
     return n + 1 >= FIRST_ERA_BALLOTS and (n + 1) % ERA_BALLOTS == 0

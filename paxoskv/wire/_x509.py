@@ -1,7 +1,7 @@
 """Reads the name and the dates of a certificate (RFC 5280, section 4.1).
 
 :mod:`ssl` decodes only CAs and verified peers, so it cannot tell when a gateway's own certificate
-expires, and ``cryptography`` is optional. This is for warnings and metrics, not authentication.
+expires, and ``cryptography`` is optional. This is for expiry and warnings, not authentication.
 """
 
 from __future__ import annotations
