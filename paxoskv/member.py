@@ -24,6 +24,7 @@ from ._base.identity import Address
 from .acceptor.host import Host
 from .errors import DirectoryError
 from .founding.replacement import Replacement
+from .founding.settings import ClusterCheck
 from .jobs.attestation import Attestation
 from .jobs.background import JOBS, Background
 from .jobs.epoch_log import report_epochs
@@ -51,6 +52,7 @@ async def start_member(
     refuse: Callable[[Address], DirectoryError],
     *,
     joins: bool = False,
+    listed: Sequence[Address] = (),
     connections: int = MAX_CONNECTIONS,
     tls: Certificates | None = None,
     http_listeners: Sequence[trio.SocketListener] = (),
@@ -66,6 +68,7 @@ async def start_member(
         refuse: see :func:`refuse_if_old`.
         joins: whether an acceptor that is not a member yet takes the place of the member that had
             its address, as under ``paxoskv start``.
+        listed: the addresses in ``--cluster`` of ``paxoskv start``, which are checked.
         connections: the maximum number of connections from clients and members.
         tls: the member's certificates; None: it serves without TLS.
         http_listeners: the sockets on which it serves metrics and health checks, if any.
@@ -87,6 +90,8 @@ async def start_member(
     background = Background(host, jobs, rng, encrypt=encrypt)
     nursery.start_soon(report_epochs, host, background)
     await nursery.start(refuse_if_old, refuse, attestation)
+    if listed:
+        await nursery.start(ClusterCheck(host, listed, encrypt).run)
     nursery.start_soon(background.run)
     return RunningMember(address, replacement)
 

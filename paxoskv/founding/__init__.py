@@ -48,5 +48,6 @@ Read the modules in this order:
 - :mod:`.blank`: a blank member, until it has a data directory
 - :mod:`.bootstrap`: the coordinator of a founding
 - :mod:`.replacement`: how a newcomer replaces its predecessor
+- :mod:`.settings`: notices an ``--address`` or ``--cluster`` that does not fit the directory
 - :mod:`.volume`: the files of a blank member, which survive a kill at any point
 """

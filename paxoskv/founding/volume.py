@@ -24,6 +24,7 @@ from typing import Final, Protocol
 
 import trio
 
+from .._advice import WHEN_READY
 from .._base.identity import Epoch, Identity
 from .._base.strictcbor import NO_TAGS, decode_one, encode_one
 from ..backup.file import BackupEntry, BackupError, BackupReader
@@ -274,7 +275,10 @@ def _check_empty(path: Path) -> None:
         others.remove(WORK_FOLDER)
     if others:
         names = ", ".join(sorted(others)[:5]) + (", ..." if len(others) > 5 else "")
-        advice = "check the path and the mount; or to start a new member here, empty it"
+        advice = (
+            "check the path and the mount; or to start a new member here, empty it. If these may "
+            f"be a member's files, do so {WHEN_READY}"
+        )
         if (path / "1" / IDENTITY_FILE).exists():
             advice = f"start {path / '1'}, or another directory in it"
         raise VolumeNotEmptyError(

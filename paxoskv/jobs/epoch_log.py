@@ -8,6 +8,7 @@ from typing import Final
 
 import trio
 
+from .._advice import REPLACE_MEMBER, WHEN_READY
 from .._base.identity import Epoch, addresses_of
 from ..acceptor.host import Host
 from ..errors import DirectoryError, StoreError
@@ -43,7 +44,7 @@ async def report_epochs(host: Host, background: Background) -> None:
             witnessed = True
             logger.info("the members %s", _describe(membership.epoch))
         elif witnessed:
-            logger.warning("%s", _removal_message(membership.epoch))
+            logger.warning("%s", _removal_message(host))
         else:
             removed_while_down.set()
 
@@ -54,7 +55,7 @@ async def report_epochs(host: Host, background: Background) -> None:
     await background.removed.wait()
     with suppress(StoreError):  # on failure, it learns of its removal again at the next start
         await host.durable()
-    raise DirectoryError(_removal_message(host.membership.epoch))
+    raise DirectoryError(_removal_message(host))
 
 
 def _describe(epoch: Epoch) -> str:
@@ -65,8 +66,21 @@ def _describe(epoch: Epoch) -> str:
     )
 
 
-def _removal_message(epoch: Epoch) -> str:
+def _removal_message(host: Host) -> str:
+    """Say who has taken the place of a removed acceptor, and how to get a member back there."""
+    me, epoch = host.identity, host.membership.epoch
+    removal = (
+        f"this acceptor, {me.acceptor.hex()}, was removed from its cluster, whose members "
+        f"{_describe(epoch)}; it serves no requests"
+    )
+    successors = [id_ for id_, address in epoch.coming or epoch.members if address == me.address]
+    if not successors:
+        return (
+            f"{removal}. Stop it, and empty its directory, but {WHEN_READY}. To have a member here "
+            f"again, then run `paxoskv start`, and `paxoskv members --add {me.address}`"
+        )
     return (
-        f"this acceptor was removed from its cluster, whose members {_describe(epoch)}; it serves "
-        "no requests, and its directory can be deleted once `paxoskv members` no longer lists it"
+        f"{removal}. It was replaced by acceptor {successors[0].hex()}, which started at "
+        f"{me.address} on another directory, perhaps while this volume was not mounted. If that "
+        f"is the right directory, serve it. Otherwise stop this process, and {REPLACE_MEMBER}"
     )

@@ -14,6 +14,7 @@ from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from .._advice import WHEN_READY
 from ..errors import DirectoryError, StoreError
 from .binding import with_user_paths
 from .files import exists
@@ -29,8 +30,7 @@ OLDEST_SQLITE: Final = 3, 24
 """The first version with ``ON CONFLICT DO UPDATE``."""
 
 _REPLACE: Final = (
-    ". Or, if all other members are up, replace this one: `paxoskv start` or `paxoskv join` in an "
-    "empty directory"
+    f". Or, {WHEN_READY}, replace this one: `paxoskv start` or `paxoskv join` in an empty directory"
 )
 
 

@@ -38,6 +38,7 @@ from struct import Struct
 from typing import Final, NamedTuple
 from zlib import crc32
 
+from .._advice import REPLACE_MEMBER
 from ..errors import DirectoryError, StoreDamaged, StoreError
 from ..limits import JOURNAL_FILE_BYTES, MAX_RECORD_BYTES, MIN_JOURNAL_FILL
 from .files import File, exists, sync_directory
@@ -275,7 +276,7 @@ def _open(path: Path) -> File:
     except FileNotFoundError:
         raise DirectoryError(
             f"{path} is gone, and with it what its acceptor promised last; "
-            "leave it stopped: the others go on without it"
+            f"leave it stopped: the others go on without it. Then {REPLACE_MEMBER}"
         ) from None
     except OSError as error:
         raise StoreError(f"{path} cannot be opened: {error.strerror}") from None

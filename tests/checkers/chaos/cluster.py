@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shutil
 from collections.abc import AsyncIterator, Iterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
@@ -91,13 +92,14 @@ class Cluster:
         init_cluster(self._scratch / "cluster", [Address(*proxy.address) for proxy in proxies])
         await self._start(*map(self._make, proxies))
 
-    async def replace(self, old: Acceptor, *, is_lost: bool) -> None:
+    async def replace(self, old: Acceptor, *, is_lost: bool, abandons: bool = False) -> None:
         """Replace a member as an operator would. Each command is repeated until it succeeds.
 
         Args:
             old: the member.
             is_lost: whether it has lost its disk, and the newcomer takes its address. Otherwise
                 it stays, to show clients the way.
+            abandons: whether a change that has begun is left to the members if the command dies.
 
         Raises:
             RuntimeError: the newcomer did not start, or a command failed as it should not.
@@ -108,9 +110,22 @@ class Cluster:
             await old.scrap()
         await self._start(new)
         old.is_leaving = True
-        await self._insist("members", "--add", new.address, "--remove", old.address)
+        change = "members", "--add", new.address, "--remove", old.address
+        while not await self.command.run(*change, *self.client_options()):
+            if abandons and b"has begun" in self.command.said:
+                await self._until_added(new)
+                break
         self.acceptors.remove(old)
         self.addresses.remove(old.address)
+
+    async def _until_added(self, new: Acceptor) -> None:
+        """Wait until a majority has logged a stable epoch with a new member."""
+        entered = re.compile(rf"the members are \S*{re.escape(new.address)}\b")
+        while True:
+            logs = [each.log.read_text(errors="replace") for each in self.acceptors]
+            if 2 * sum(bool(entered.search(log)) for log in logs) >= len(logs):
+                return
+            await trio.sleep(0.5)
 
     async def serve_initial_copy(self, member: Acceptor) -> bool:
         """Serve what ``init`` or ``join`` had made for a member. Return whether that is refused.

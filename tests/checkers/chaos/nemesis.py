@@ -346,7 +346,7 @@ class _Members(_Trouble):
     def __init__(self, nemesis: Nemesis) -> None:
         super().__init__(nemesis)
         self._is_stuck = False
-        self.add(Feature.RECONFIGURATION, self.replace)
+        self.add(Feature.RECONFIGURATION, self.replace, self.abandon_change)
         self.add(Feature.STRAYS, self.stray)
         if len(nemesis.acceptors) > 2:
             self.add(Feature.RECONFIGURATION, self.lost_disk, self.old_copy)
@@ -381,6 +381,10 @@ class _Members(_Trouble):
 
     async def replace(self) -> None:
         await self._replace(is_lost=False)
+
+    async def abandon_change(self) -> None:
+        """Kill the command in its joint epoch, and let the members finish the change."""
+        await self._replace(is_lost=False, abandons=True)
 
     async def lost_disk(self) -> None:
         await self._replace(is_lost=True)
@@ -440,17 +444,20 @@ class _Members(_Trouble):
                 )
             nursery.cancel_scope.cancel()
 
-    async def _replace(self, *, is_lost: bool) -> None:
+    async def _replace(self, *, is_lost: bool, abandons: bool = False) -> None:
         cluster = self.nemesis.cluster
         if self._is_stuck:
             return
         async with trio.open_nursery() as nursery:
-            if words := self.rng.choice([b"", b"", b"preparing", b"has begun"]):
+            moments = [b"has begun"] if abandons else [b"", b"", b"preparing", b"has begun"]
+            if words := self.rng.choice(moments):
                 nursery.start_soon(self._kill_at, words)
             nursery.start_soon(self._make_way)
             nursery.start_soon(self._give_up, nursery.cancel_scope, "a member is never replaced")
             try:
-                await cluster.replace(self.rng.choice(cluster.acceptors), is_lost=is_lost)
+                await cluster.replace(
+                    self.rng.choice(cluster.acceptors), is_lost=is_lost, abandons=abandons
+                )
             except RuntimeError as error:
                 self.nemesis.problems.append(str(error))
                 self._is_stuck = True  # in the middle of a change

@@ -1,4 +1,7 @@
-"""Those who change the members, again and again. Their clients are killed, and they repeat."""
+"""Those who change the members, again and again.
+
+Their clients are killed. They then repeat the change, or leave it to the members.
+"""
 
 from __future__ import annotations
 
@@ -139,7 +142,19 @@ class Operators:
                 life.cancel_scope.cancel()
             if not any(plan):
                 return
+            if is_wild and rng.random() < 0.5:
+                await self._abandon(host)
             await trio.sleep(rng.choice((0.05, 0.05, 1.0)))
+
+    async def _abandon(self, host: str) -> None:
+        """If a change is chosen and not over, do nothing until others have finished it."""
+        last = max(self._epochs)
+        if self._epochs.latest.number < last:
+            self.trouble = "it was abandoned"
+            self._network.trace.note(host, "abandons the change")
+            while self._epochs.latest.number < last:
+                await self._epochs.moves.park()
+            self.done["abandoned"] += 1
 
     async def _kill(self, host: str, life: trio.CancelScope) -> None:
         """Kill a client, mostly just when it has proposed or begun an epoch, or a little later."""

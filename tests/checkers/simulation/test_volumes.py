@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import re
 from collections import Counter
 from collections.abc import Callable
@@ -14,6 +15,7 @@ from paxoskv.founding import replacement
 from paxoskv.founding.blank import BlankServer
 from paxoskv.founding.bootstrap import Bootstrap
 from paxoskv.founding.replacement import Replacement
+from paxoskv.jobs import abandoned
 from paxoskv.members import _reconfigure
 from tests.tiers import sample
 
@@ -99,6 +101,7 @@ def a_replacement_is_not_resumed(patch: pytest.MonkeyPatch) -> None:
             await attempt(self, rng)
 
     patch.setattr(Replacement, "_attempt", broken)
+    patch.setattr(abandoned, "ABANDONED_AFTER", math.inf)  # or the other members would resume it
 
 
 def a_newcomer_is_ready_in_the_joint_epoch(patch: pytest.MonkeyPatch) -> None:
