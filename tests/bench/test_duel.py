@@ -24,7 +24,7 @@ from click.testing import Result as Done
 import paxoskv
 from bench import __main__ as cli
 from bench import report
-from bench.duel import documents, measure, table, trace
+from bench.duel import counter, documents, measure, table, trace
 from bench.duel.diagram import diagram
 from bench.duel.measure import Plan, Result, medians, summarize
 from bench.duel.plot import plot
@@ -288,6 +288,31 @@ def test_the_default_strategies_run_without_etcd_and_fill_the_documents(
     assert re.fullmatch(
         r"before\n.*\n\n2 proposers, .*\n\n(\|.*\n){6}\n.*\nafter\n", front.read_text()
     )
+
+
+@pytest.mark.slow
+def test_the_duel_of_add_publishes_its_table(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    if missing := Etcd().missing():
+        pytest.skip(missing)
+    monkeypatch.setattr(pages, "ROOT", tmp_path)
+    page = tmp_path / pages.PAGE
+    page.parent.mkdir()
+    page.write_text((ROOT / pages.PAGE).read_text())
+    done = CliRunner().invoke(cli.main, command := "add --processes 2 --seconds 0.2 --docs")
+    assert done.exit_code == 0, done.output
+    published = counter.PLACE.read(page.read_text())
+    assert f"`python -m bench {command}`" in published
+    rows = re.findall(r"^\| (\w+) \| 2 \| (\d+) ", published, re.MULTILINE)
+    assert rows == [("add", "1"), ("etcd", "1"), ("add", "64"), ("etcd", "64")]
+
+
+def test_two_callers_of_one_process_must_not_get_the_same_total() -> None:
+    job = Job([], "add", "key", 0, 2.0, 0.0, callers=2)
+    assert summarize(PLAN, [job], [Tally(0, 2, 1, [1, 1], [(1, 0), (2, 0)])], 0).decisions == 2
+    with pytest.raises(measure.DuelError, match="two callers"):
+        summarize(PLAN, [job], [Tally(0, 2, 1, [1, 1], [(2, 0), (2, 0)])], 0)
 
 
 EQUAL_VALUES = """

@@ -26,6 +26,7 @@ type job struct {
 	Proposer  int64
 	Seconds   float64
 	Grace     float64
+	Callers   int
 }
 
 type tally struct {
@@ -37,32 +38,50 @@ type tally struct {
 }
 
 // propose makes one compare-and-set for a version, counted from 0. It returns the version that it
-// has learned about and its winner: if it loses, the same transaction reads the latest one.
-func propose(ctx context.Context, client *clientv3.Client, j job, ver int64) (int64, int64, error) {
+// has learned about, its winner, and whether this call has won. If it loses, the same transaction
+// reads the latest version.
+func propose(ctx context.Context, client *clientv3.Client, j job, ver int64) (int64, int64, bool, error) {
 	value := fmt.Sprintf("%-*s", valueBytes, fmt.Sprint(j.Proposer, ver))
 	done, err := client.Txn(ctx).
 		If(clientv3.Compare(clientv3.Version(j.Key), "=", ver)).
 		Then(clientv3.OpPut(j.Key, value)).
 		Else(clientv3.OpGet(j.Key)).Commit()
 	if err != nil || done.Succeeded {
-		return ver, j.Proposer, err
+		return ver, j.Proposer, true, err
 	}
 	latest := done.Responses[0].GetResponseRange().Kvs[0]
 	var winner int64
 	_, err = fmt.Sscan(string(latest.Value), &winner)
-	return latest.Version - 1, winner, err
+	return latest.Version - 1, winner, false, err
 }
 
+// compete runs the callers of a job, and sums up their tallies.
 func compete(client *clientv3.Client, j job) tally {
+	sum := tally{Began: sinceEpoch(), Latencies: []float64{}, Winners: [][2]int64{}}
+	tallies := make(chan tally)
+	for i := 0; i < j.Callers; i++ {
+		go func() { tallies <- keepProposing(client, j) }()
+	}
+	for i := 0; i < j.Callers; i++ {
+		t := <-tallies
+		sum.Rounds += t.Rounds
+		sum.Latencies = append(sum.Latencies, t.Latencies...)
+		sum.Winners = append(sum.Winners, t.Winners...)
+	}
+	sum.Ended = sinceEpoch()
+	return sum
+}
+
+func keepProposing(client *clientv3.Client, j job) tally {
 	lastWin := time.Now()
 	end := lastWin.Add(time.Duration(j.Seconds * float64(time.Second)))
 	ctx, cancel := context.WithDeadline(
 		context.Background(), end.Add(time.Duration(j.Grace*float64(time.Second))))
 	defer cancel()
-	t := tally{Began: sinceEpoch(), Latencies: []float64{}, Winners: [][2]int64{}}
+	var t tally
 	for next := int64(0); time.Now().Before(end); {
 		t.Rounds++
-		ver, winner, err := propose(ctx, client, j, next)
+		ver, winner, won, err := propose(ctx, client, j, next)
 		if err != nil {
 			if time.Now().Before(end) {
 				fail(err)
@@ -70,14 +89,13 @@ func compete(client *clientv3.Client, j job) tally {
 			break
 		}
 		t.Winners = append(t.Winners, [2]int64{ver, winner})
-		if winner == j.Proposer {
+		if won {
 			now := time.Now()
 			t.Latencies = append(t.Latencies, now.Sub(lastWin).Seconds())
 			lastWin = now
 		}
 		next = ver + 1
 	}
-	t.Ended = sinceEpoch()
 	return t
 }
 

@@ -1,0 +1,97 @@
+"""``python -m bench add``: the duel for a counter, with one caller in each process and with many.
+
+paxoskv's callers use ``add``. Each of etcd's runs a compare-and-set loop, as etcd has no such call.
+A total counts as a version does in the other duels: the run fails if two callers got the same one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+import click
+
+from ..harness.progress import say
+from ..report import Column, head, pages, row
+from ..report.blocks import Block, paragraph, with_figures
+from ..report.machine import describe
+from ..report.provenance import MIN_RUNS, command_line, source
+from ..systems.etcd import Etcd
+from .command import MAX_PROPOSERS, MAX_SECONDS, explained, number, run_until_signal
+from .measure import ETCD, Plan, Result, measure, other_cpu_percent
+from .proposer import ADD
+
+CALLERS: Final = 1, 64
+"""How many callers each process has."""
+
+PLACE: Final = Block(
+    "<!-- duel of add: written by `python -m bench add --docs` -->\n", "<!-- end of duel -->\n"
+)
+
+_COLUMNS: Final = (
+    Column("decisions_per_second", "additions/s"),
+    Column("rounds_per_second", "rounds/s"),
+    Column("median_ms", "median ms", 1),
+    Column("p99_ms", "p99 ms", 1),
+)
+
+
+@click.command()
+@click.option(
+    "--processes",
+    type=click.IntRange(1, MAX_PROPOSERS),
+    default=4,
+    show_default=True,
+    help="How many processes compete, each with a client of its own.",
+)
+@click.option(
+    "--seconds",
+    type=click.FloatRange(0.01, MAX_SECONDS),
+    default=3.0,
+    show_default=True,
+    callback=number,
+    help="How long each line of the table is measured.",
+)
+@click.option("--docs", is_flag=True, help=f"Write the medians of {MIN_RUNS} runs to {pages.PAGE}.")
+def add(processes: int, seconds: float, docs: bool) -> None:
+    """Measure one counter under contention: `add`, and etcd's compare-and-set loop."""
+    page, missing = pages.ROOT / pages.PAGE, Etcd().missing()
+    if docs and (missing or PLACE.read(page.read_text(encoding="utf-8")) is None):
+        raise click.ClickException(missing or PLACE.missing(pages.PAGE))
+    if missing:
+        say(missing)
+    strategies, runs = [ADD] if missing else [ADD, ETCD], MIN_RUNS if docs else 1
+    results: dict[int, list[Result]] = {callers: [] for callers in CALLERS}
+
+    async def run() -> None:
+        for callers, own in results.items():
+            plan = Plan(
+                [processes], strategies, 3, seconds, 1, 0, repetitions=runs, callers=callers
+            )
+            await measure(plan, own.append)
+
+    with explained():
+        if stopped_by := run_until_signal(run):
+            raise SystemExit(128 + stopped_by)
+    click.echo(table(results))
+    if docs:
+        others = other_cpu_percent([each for own in results.values() for each in own])
+        text = f"{table(results)}\n\n{paragraph(source(command_line(), runs, others))}"
+        new = with_figures(page.read_text(encoding="utf-8"), {PLACE: text}, describe())
+        page.write_text(new, encoding="utf-8")
+        say(f"wrote {page}")
+
+
+def table(results: Mapping[int, Sequence[Result]]) -> str:
+    """Return the results for each number of callers, with two significant digits."""
+
+    def cell(result: Result, column: Column) -> str:
+        value = getattr(result, column.field)
+        return "-" if value is None else column.show(value, published=True)
+
+    lines = head(["strategy", "processes", "callers in each", *(each.heading for each in _COLUMNS)])
+    for callers, own in results.items():
+        for each in own:
+            figures = [cell(each, column) for column in _COLUMNS]
+            lines.append(row([each.strategy, str(each.proposers), str(callers), *figures]))
+    return "\n".join(lines)
