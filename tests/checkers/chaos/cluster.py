@@ -70,9 +70,9 @@ class Cluster:
         startup = median(acceptor.startup for acceptor in self.acceptors)
         return min(max(1.0, startup / STARTUP), MAX_SLOWNESS)
 
-    def open_kv(self) -> AbstractAsyncContextManager[KV]:
+    def open_kv(self, timeout: float = PATIENCE) -> AbstractAsyncContextManager[KV]:
         """Open a patient client. No stray may run meanwhile."""
-        return open_kv(self.addresses, timeout=PATIENCE, ssl_context=self.tls.context())
+        return open_kv(self.addresses, timeout=timeout, ssl_context=self.tls.context())
 
     def client_options(self) -> list[str]:
         """Return the options with which a command reaches the present members."""

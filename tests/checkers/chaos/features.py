@@ -30,6 +30,7 @@ class Feature(StrEnum):
     TRANSFERS = "transfers"  # import and export
     GATEWAYS = "gateways"  # HTTP clients use two gateways, which are killed and stopped
     VOLUMES = "volumes"  # members run by `start`, are bootstrapped, and lose their volumes
+    TENANTS = "tenants"  # views call `add`, `children` and `delete_prefix`
 
 
 Features = frozenset[Feature]

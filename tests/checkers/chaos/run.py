@@ -10,6 +10,7 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
+from random import Random
 
 import trio
 
@@ -36,6 +37,7 @@ from .nemesis import Nemesis
 from .reader import read_all
 from .scraper import scrape
 from .strays import SHARED
+from .tenants import Tenants
 from .transfers import transfer
 from .volumes import check_halt
 
@@ -95,6 +97,7 @@ async def run(
     problems: list[str] = []
     faults: Counter[str] = Counter()
     http: Counter[str] = Counter()
+    steps: Counter[str] = Counter()
     recovery = 0.0
     async with (
         _until_signal() as interrupted,
@@ -132,10 +135,15 @@ async def run(
                     talk.start_soon(scrape, cluster.made, problems)
                 if Feature.TRANSFERS in features:
                     talk.start_soon(transfer, cluster, seed, problems)
+                if Feature.TENANTS in features:
+                    tenants = Tenants(Random(f"{seed} tenants"), problems.append, steps)
+                    talk.start_soon(tenants.run, cluster.open_kv, MARKER)
                 await nemesis.run(seconds, exhaustive=exhaustive)
                 talk.cancel_scope.cancel()
             problems += nemesis.problems + gateways.check()
             http = gateways.clients.done
+            if steps:
+                say("tenants: " + ", ".join(f"{count} {what}" for what, count in steps.items()))
             say("all is healed")
             healed = trio.current_time()
             await _all(caller.finish for caller in callers)
