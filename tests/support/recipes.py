@@ -1,0 +1,26 @@
+"""Loads the recipes from the manual, so that tests run the very code that readers copy."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import trio
+
+import paxoskv
+
+RECIPES_PAGE = (Path(__file__).parents[2] / "docs/recipes.md").read_text(encoding="utf-8")
+
+
+def recipe(name: str) -> Callable[..., Any]:
+    """Return the function of a recipe, which is short."""
+    found = re.search(
+        rf"^```python\n(async def {name}\(.*?)^```", RECIPES_PAGE, re.MULTILINE | re.DOTALL
+    )
+    assert found is not None
+    assert found[1].count("\n") < 20
+    names: dict[str, Any] = {"paxoskv": paxoskv, "trio": trio}
+    exec(found[1], names)
+    return names[name]  # type: ignore[no-any-return]
