@@ -15,6 +15,7 @@ from paxoskv.paxos.messages import MEMBERS
 from paxoskv.values import to_entry
 from tests.checkers.chaos.holder import LOCK, Holder
 from tests.checkers.chaos.keys import PERMITS, SEMAPHORE
+from tests.checkers.chaos.tenants import NAMESPACE
 from tests.checkers.linearizability.history import Event
 from tests.checkers.linearizability.holds import (
     Version,
@@ -131,7 +132,7 @@ class Holders:
         """Return what is wrong, once all that the holders left behind must have expired."""
         keys: dict[str, list[Version]] = {}
         for (key, ver), chosen in sorted(observer.chosen.items()):
-            if key == MEMBERS:
+            if key == MEMBERS or key.startswith(NAMESPACE):
                 continue
             queue = to_entry(key, ver, chosen.proposal.value).val or []
             keys.setdefault(key, []).append(Version(chosen.time, queue))
