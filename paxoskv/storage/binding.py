@@ -10,6 +10,7 @@ Linux resolves to the open directory itself. Without ``/proc``, as on macOS, onl
 
 from __future__ import annotations
 
+import logging
 import os
 import re
 from contextlib import suppress
@@ -17,7 +18,9 @@ from pathlib import Path, PosixPath
 from typing import Final
 
 from ..errors import DirectoryError
-from .files import is_deleted, leads_elsewhere
+from .files import exists, is_deleted, leads_elsewhere
+
+logger: Final = logging.getLogger(__name__)
 
 DESCRIPTORS: Final = "/proc/self/fd"
 
@@ -63,6 +66,7 @@ class OpenDirectory:
         self.path = self.bound = path
         self._absolute = path.absolute()  # a mount over the working directory must be noticed too
         self._resolved = os.path.realpath(path)
+        self._is_missing = False
         self.descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
         bound = BoundPath(DESCRIPTORS, str(self.descriptor))
         if self._is_at(str(bound)):
@@ -84,9 +88,19 @@ class OpenDirectory:
                 f"{self._whereabouts()}"
             )
 
+    def warn_if_missing(self) -> None:
+        """Warn once if the path leads nowhere, as after an empty volume was mounted above it."""
+        with suppress(OSError):
+            was_missing, self._is_missing = self._is_missing, not exists(self._absolute)
+            if self._is_missing and not was_missing:
+                logger.warning(
+                    "goes on, but a restart would not find %s. %s", self.path, self._whereabouts()
+                )
+
     def _whereabouts(self) -> str:
         try:
-            now, status = str(self.bound.readlink()), os.fstat(self.descriptor)
+            now = str(Path(DESCRIPTORS, str(self.descriptor)).readlink())
+            status = os.fstat(self.descriptor)
         except OSError:
             return "This member's data is in the directory that was there before: put that back"
         if self._is_at(now):

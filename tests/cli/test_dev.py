@@ -16,6 +16,7 @@ from typing import NamedTuple
 import pytest
 
 from paxoskv.storage.directory import hold_directory
+from tests.support.directories import delete, put_at
 
 from .shell import command
 
@@ -123,3 +124,17 @@ def test_what_it_refuses(tmp_path: Path) -> None:
         (remote / "1").rename(local / "2")
         assert "acceptor 2 of this cluster" in refusal(local, *taken)
     assert command("dev", str(tmp_path / "new"), "--port", "65534").code == 2
+
+
+@pytest.mark.processes
+def test_it_outlasts_a_deleted_member_but_not_a_mount_over_its_directory(tmp_path: Path) -> None:
+    with dev("data", "--port", "0", cwd=tmp_path) as running:
+        delete(tmp_path / "data/1")
+        assert any("was deleted" in line for line in running.process.stdout)
+        cluster = "--cluster", ",".join(running.addresses), "--timeout", "60"
+        assert command("put", "k", "1", *cluster).code == 0
+        (tmp_path / "volume").mkdir()
+        put_at(tmp_path / "data", tmp_path / "volume")
+        assert running.process.wait(60) == 6
+        assert "data now leads to another directory" in running.process.stdout.read()
+    assert [*(tmp_path / "data").iterdir()] == []

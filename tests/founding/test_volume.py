@@ -20,6 +20,9 @@ from paxoskv.founding.volume import hold_volume
 from paxoskv.storage.directory import hold_directory, init_cluster
 from paxoskv.values import encode_value
 from paxoskv.wire.founding import Founding
+from tests.storage.conftest import engine  # noqa: F401 - a fixture
+from tests.support.directories import fingerprint, put_at
+from tests.support.syncs import recorded_steps
 
 ME, *_ = new_cluster([Address(name, 1) for name in "abc"])
 NEWCOMER = new_cluster([ME.address])[0]._replace(cluster=ME.cluster)
@@ -151,3 +154,69 @@ async def test_a_backup_with_another_checksum_is_discarded(tmp_path: Path) -> No
         with pytest.raises(BackupError, match="does not match"):
             await volume.prepare()
         assert (volume.received, volume.is_prepared) == (0, False)
+
+
+only_linux = pytest.mark.skipif(sys.platform != "linux", reason="only Linux can bind a path")
+
+
+@only_linux
+def test_r1_a_promise_is_on_disk_before_it_is_told(tmp_path: Path) -> None:
+    with hold_volume(tmp_path) as volume, recorded_steps(tmp_path) as steps:
+        volume.promise(ME.acceptor, None)
+    assert steps == [
+        "sync .",
+        "sync founding/promise.new",
+        "rename to founding/promise",
+        "sync founding",
+    ]
+    with recorded_steps(tmp_path) as steps, hold_volume(tmp_path):
+        assert steps == ["sync founding"], "a kill may have come before the last sync"
+
+
+@only_linux
+async def test_r10_each_step_of_a_launch_is_on_disk_before_the_next(tmp_path: Path) -> None:
+    with recorded_steps(tmp_path) as steps:
+        await trio.to_thread.run_sync(found, tmp_path)
+    assert steps[steps.index("rename to founding/prepared") + 1 :] == [
+        *("sync founding", "delete founding/backup"),
+        *("rename to founding/launched", "sync founding"),
+        *("delete founding/promise", "sync founding"),
+        *("rename to store", "sync ."),
+        *("rename to acceptor.toml", "sync ."),
+        *("delete founding/launched", "delete founding", "sync ."),
+    ]
+
+
+@only_linux
+@pytest.mark.usefixtures("engine")
+async def test_r10_another_directory_at_the_path_is_left_alone(tmp_path: Path) -> None:
+    path, (other,) = tmp_path / "volume", init_cluster(tmp_path / "cluster", [ME.address])
+    before = fingerprint(other)
+    with hold_volume(path) as volume:
+        put_at(path, other)
+        volume.promise(ME.acceptor, RECORD)
+        volume.append(BACKUP)
+        await volume.prepare()
+        with pytest.raises(DirectoryError, match=f"^{path} now leads to another directory"):
+            volume.launch()
+    assert fingerprint(path) == before
+
+
+async def test_r10_a_launch_never_mixes_its_files_with_others(tmp_path: Path) -> None:
+    with hold_volume(tmp_path) as volume:
+        volume.promise(ME.acceptor, RECORD)
+        volume.append(BACKUP)
+        await volume.prepare()
+        (tmp_path / "acceptor.toml").write_text("of another member")
+        with pytest.raises(DirectoryError, match="neither empty"):
+            volume.launch()
+    (tmp_path / "founding/prepared").rename(tmp_path / "founding/launched")  # as after a kill
+    with pytest.raises(DirectoryError, match="where that name exists"):
+        found(tmp_path)
+    assert (tmp_path / "acceptor.toml").read_text() == "of another member"
+
+
+def test_r10_a_prepared_directory_does_not_count_without_its_record(tmp_path: Path) -> None:
+    (tmp_path / "founding/prepared").mkdir(parents=True)
+    with hold_volume(tmp_path) as volume:
+        assert not volume.is_prepared

@@ -73,3 +73,12 @@ def test_the_command_for_free_threaded_builds_installs_all_other_dependencies():
     named = {re.split("[<>=]", each)[0] for each in shlex.split(line)[2:]}
     of_trio = {"sortedcontainers", "outcome", "idna"}
     assert named | of_trio == {each.split()[0] for each in needed} - {"rocksdict"}
+
+
+@pytest.mark.parametrize(("minor", "code"), [(23, 6), (24, 0)])
+def test_an_sqlite_that_is_too_old_is_refused(tmp_path, monkeypatch, minor, code):
+    monkeypatch.setattr("sqlite3.sqlite_version_info", (3, minor, 0))
+    monkeypatch.setattr("sqlite3.sqlite_version", f"3.{minor}.0")
+    done = init(tmp_path / "new", PAXOSKV_ENGINE="sqlite")
+    assert (done.code, (tmp_path / "new").exists()) == (code, not code)
+    assert ("needs SQLite 3.24 or later, and this Python has 3.23.0" in done.error) == bool(code)

@@ -6,6 +6,7 @@ volumes. ``--help`` lists them, and ``--with`` and ``--without`` force one. A ru
 - the history is linearizable, locks are mutually exclusive, and a semaphore has at most ``n``
   holders;
 - no process exits unexpectedly, and an old copy of a member's directory is refused;
+- a member leaves alone a volume that is mounted over its directory;
 - watches and mirrors catch up and leak nothing, and every TTL expires;
 - over HTTP, a lock never has two holders, no ``cas`` is lost, no listing is torn, and no blocking
   query misses a change;

@@ -19,6 +19,7 @@ from pathlib import Path
 import trio
 
 from paxoskv._base.identity import Address
+from tests.support.directories import fingerprint, put_at
 
 from .client import IDLE, READY, Spec
 from .proxy import Proxy
@@ -167,7 +168,7 @@ class Acceptor(Machine):
         self.proxy = proxy
         self._limit = resource.RLIM_INFINITY
         self.address = "{}:{}".format(*proxy.address)
-        self.is_leaving = self._is_scrapped = False
+        self.is_leaving = self._is_scrapped = self._is_hidden = False
         self._starting = trio.Lock()
         self.startup = 0.0
 
@@ -189,6 +190,25 @@ class Acceptor(Machine):
         shutil.rmtree(self.directory)
         shutil.rmtree(self.initial, ignore_errors=True)
         self.directory.mkdir()
+
+    async def mount_late(self) -> None:
+        """Put another volume at its path until it has exited. The volume must stay unchanged."""
+        volume = self.directory.with_suffix(".volume")
+        (volume / "store").mkdir(parents=True)
+        for name in "000001.sst", "rows.sqlite-wal":  # an engine would delete these as obsolete
+            (volume / "store" / name).write_text("of another member")
+        before, self._is_hidden = fingerprint(volume), True
+        hidden = put_at(self.directory, volume)
+        try:
+            if not await self._until(self._ended.is_set):
+                self.problems.append(f"{self.log.stem} does not notice a late mount")
+                await self.kill()
+            if fingerprint(self.directory) != before:
+                self.problems.append(f"{self.log.stem} has changed another volume")
+        finally:
+            self.proxy.port, self._is_hidden = 0, False
+            shutil.rmtree(self.directory)
+            hidden.rename(self.directory)
 
     @property
     def initial(self) -> Path:
@@ -240,7 +260,8 @@ class Acceptor(Machine):
         return self.is_leaving and b"was removed" in said
 
     def _may_end(self, code: int, said: bytearray) -> bool:
-        return code == REFUSED and self._left(said)
+        has_noticed = self._is_hidden and b"now leads to another directory" in said
+        return code == REFUSED and (has_noticed or self._left(said))
 
     def fill_disk(self) -> None:
         """Let none of its files grow any more, as on a full disk."""

@@ -348,10 +348,17 @@ class _Members(_Trouble):
         self._is_stuck = False
         self.add(Feature.RECONFIGURATION, self.replace, self.abandon_change)
         self.add(Feature.STRAYS, self.stray)
+        self.faults.append(self.late_mount)
         if len(nemesis.acceptors) > 2:
             self.add(Feature.RECONFIGURATION, self.lost_disk, self.old_copy)
             self.add(Feature.VOLUMES, self.wipe, self.wipe_during_replacement)
             self.add(Feature.STRAYS, self.stray_majority)
+
+    async def late_mount(self) -> None:
+        async with self.nemesis.processes:
+            victim = self.rng.choice(self.nemesis.acceptors)
+            await victim.mount_late()
+            await self.nemesis.start(victim)
 
     async def stray(self) -> None:
         await self._strays(1)

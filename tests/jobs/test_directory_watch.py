@@ -1,0 +1,117 @@
+"""What a member does when its files are deleted, or its path leads to another directory."""
+
+from __future__ import annotations
+
+import threading
+from contextlib import asynccontextmanager
+from unittest.mock import Mock
+
+import pytest
+import trio
+
+from bench.harness.cluster import free_addresses
+from paxoskv import Unavailable, open_kv
+from paxoskv._base.identity import Address
+from paxoskv.acceptor.host import Host
+from paxoskv.errors import DirectoryError
+from paxoskv.jobs import directory_watch
+from paxoskv.jobs.directory_watch import keep_checking, watch_directory
+from paxoskv.server.listening import listen
+from paxoskv.server.server import Server
+from paxoskv.storage.directory import hold_directory, init_cluster
+from tests.support.directories import delete, put_at, use_small_journals
+from tests.support.waiting import eventually
+
+
+@pytest.fixture(autouse=True)
+def _quickly(monkeypatch):
+    use_small_journals(monkeypatch)
+    monkeypatch.setattr(directory_watch, "DIRECTORY_CHECK_INTERVAL", 0.05)
+    monkeypatch.setattr(directory_watch, "GRACE", 0.1)
+
+
+class Member:
+    """A member in this process. ``exit`` is the error with which it has ended, or ""."""
+
+    def __init__(self, path):
+        self.path, self.exit = path, ""
+
+    async def run(self, task_status):
+        with hold_directory(self.path) as held:
+            self.host = Host(held.identity, held.disk())
+            async with trio.open_nursery() as nursery:
+                await nursery.start(Server(self.host).serve, await listen(held.identity.address))
+                task_status.started()
+                try:
+                    await watch_directory(self.host, held.check)
+                except DirectoryError as error:
+                    self.exit = str(error)
+                nursery.cancel_scope.cancel()
+
+    async def delete(self):
+        delete(self.path)
+        self.path.mkdir()
+        await eventually(lambda: self.host.is_refusing, 0.01)
+
+
+@asynccontextmanager
+async def three_members(base):
+    addresses = [Address(*each) for each in free_addresses(3)]
+    members = [*map(Member, init_cluster(base / "cluster", addresses))]
+    async with trio.open_nursery() as nursery:
+        for member in members:
+            await nursery.start(member.run)
+        yield [*map(str, addresses)], *members
+        nursery.cancel_scope.cancel()
+
+
+async def test_r1_a_member_without_files_exits_only_if_the_others_have_a_quorum(tmp_path):
+    async with three_members(tmp_path) as (addresses, a, b, c):
+        await a.delete()
+        await eventually(lambda: a.exit, 0.01)
+        assert "The others have a quorum" in a.exit
+        async with open_kv(addresses, timeout=60) as kv:
+            await kv.put("key", 1)
+        await b.delete()
+        async with open_kv(addresses, timeout=1) as kv:
+            with pytest.raises(Unavailable):
+                await kv.put("key", 2)
+        assert (b.exit, c.exit, c.host.is_refusing) == ("", "", False)
+
+
+async def test_members_that_have_not_noticed_their_loss_yet_are_no_quorum(tmp_path, monkeypatch):
+    probe, has_answered = directory_watch.probe, trio.Event()
+
+    async def probe_and_lose_the_quorum(client):
+        await probe(client)
+        await b.delete()
+        has_answered.set()
+
+    monkeypatch.setattr(directory_watch, "probe", probe_and_lose_the_quorum)
+    async with three_members(tmp_path) as (_, a, b, _):
+        await a.delete()
+        await has_answered.wait()
+        await trio.sleep(0.5)
+        assert (a.exit, b.exit) == ("", "")
+
+
+async def test_r10_each_member_exits_when_its_path_leads_elsewhere(tmp_path):
+    async with three_members(tmp_path) as (_, *members):
+        for member in members:
+            (tmp_path / "volume").mkdir()
+            put_at(member.path, tmp_path / "volume")
+            await eventually(lambda: member.exit, 0.01)  # noqa: B023
+            assert "now leads to another directory" in member.exit
+    assert [file for member in members for file in member.path.iterdir()] == []
+
+
+async def test_a_check_that_hangs_holds_nothing_up():
+    is_over = threading.Event()
+    check = Mock(side_effect=is_over.wait)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(keep_checking, check)
+        await eventually(lambda: check.called)
+        await trio.sleep(0.2)
+        nursery.cancel_scope.cancel()
+    is_over.set()
+    assert check.call_count == 1
