@@ -17,6 +17,7 @@ from typing import Final, NoReturn
 
 import trio
 
+from .._advice import REPLACE_MEMBER
 from .._base.tasks import unwrapped
 from ..acceptor.host import Host
 from ..client.client import open_client
@@ -50,7 +51,7 @@ async def watch_directory(
             nursery.cancel_scope.cancel()
     raise DirectoryError(
         f"{deleted.file} was deleted or replaced. The others have a quorum without this member; "
-        "to replace it, run `paxoskv start` on an empty directory"
+        f"{REPLACE_MEMBER}"
     )
 
 

@@ -68,10 +68,11 @@ def test_blank_members_get_their_volumes_late(site: Site, tmp_path: Path) -> Non
 
 
 def test_deleted_members_are_replaced_or_their_files_rescued(site: Site, tmp_path: Path) -> None:
-    a, *_ = site.nodes
+    a, *others = site.nodes
     delete(a.volume)
     assert a.process.wait(DEADLINE) == 6
-    assert "`paxoskv start` on an empty directory" in a.log
+    assert "replace the member: empty its directory" in a.log
+    until(lambda: all(node.is_ready() for node in others))
     site.environment["PAXOSKV_ENGINE"] = "sqlite"
     a.start()
     until(lambda: all(node.is_ready() for node in site.nodes))

@@ -9,9 +9,11 @@ from contextlib import closing
 import pytest
 
 from paxoskv._base.identity import Address
+from paxoskv.storage._upgrade import upgrade
 from paxoskv.storage.directory import hold_directory, init_cluster
 from paxoskv.storage.engines import Engine, create_store, open_store
 from paxoskv.storage.journal import Journal
+from paxoskv.storage.records import owner_row
 from tests.conftest import needs_rocksdict
 from tests.support.directories import use_small_journals
 from tests.support.syncs import recorded_steps
@@ -126,3 +128,23 @@ def test_r1_a_flush_of_rocksdb_writes_a_table_and_on_macos_empties_the_cache(pat
         rows.flush()
         assert any(b"flushed row" in table.read_bytes() for table in path.glob("store/*.sst"))
         assert steps == ["sync store"]
+
+
+@needs_rocksdict
+@pytest.mark.parametrize("engine", [Engine.ROCKSDB], indirect=True)
+def test_r10_an_identity_row_is_flushed_at_once(path, tmp_path, monkeypatch):
+    """The flush that RocksDB makes when it closes is not relied on."""
+    with hold_directory(path) as held, closing(open_store(path / "store")) as rows:
+        rows.write([(b"identity", owner_row(held.identity, 5))])
+    flush, flushed = type(rows).flush, []
+
+    def flush_and_record(store):
+        flushed.extend(store.get([b"identity"]))
+        flush(store)
+
+    monkeypatch.setattr(type(rows), "flush", flush_and_record)
+    upgrade(path, held.identity)
+    assert flushed.pop() == owner_row(held.identity, 6)
+    init_cluster(tmp_path / "restored", [A, B], load=lambda _: None)
+    first, second, copy_of_first = flushed
+    assert first != second == copy_of_first

@@ -1,0 +1,81 @@
+"""The parts of a data directory must all belong to the same acceptor (R10)."""
+
+from __future__ import annotations
+
+from contextlib import closing
+
+import pytest
+
+from paxoskv._base.identity import Address, new_cluster, new_id
+from paxoskv.errors import DirectoryError, StoreDamaged
+from paxoskv.storage.directory import IDENTITY_FILE, hold_directory, init_member, init_newcomer
+from paxoskv.storage.disk import STORE, Disk
+from paxoskv.storage.engines import open_store
+from paxoskv.storage.history import History
+from paxoskv.storage.records import owner_row
+from tests.support.directories import use_small_journals
+
+ME, OTHER = new_cluster([Address("a", 1), Address("b", 1)])
+
+
+@pytest.fixture
+def path(tmp_path, monkeypatch):
+    use_small_journals(monkeypatch)
+    init_member(tmp_path / "member", ME)
+    return tmp_path / "member"
+
+
+def test_r10_a_store_is_refused_if_any_part_of_the_identity_differs(path):
+    for identity, message in [
+        (OTHER, "store of another acceptor"),
+        (ME._replace(cluster=new_id()), "store of another acceptor"),
+        (ME._replace(members=ME.members[:1]), "of other members"),
+        (ME._replace(token_base=5), "token_base = 0"),
+    ]:
+        with closing(Disk(path, identity)) as disk, pytest.raises(DirectoryError, match=message):
+            disk.open()
+
+
+def test_r10_a_store_without_a_known_identity_row_is_refused(path):
+    for row, error, message in [
+        (None, StoreDamaged, "does not say whose it is"),
+        (owner_row(ME, 20), DirectoryError, "another release"),
+    ]:
+        with closing(open_store(path / STORE)) as rows:
+            rows.write([(b"identity", row)])
+        with closing(Disk(path, ME)) as disk, pytest.raises(error, match=message):
+            disk.open()
+
+
+def test_r10_the_ids_in_the_settings_are_checked(path):
+    text = (path / IDENTITY_FILE).read_text()
+    for old, new in (ME.cluster, ME.cluster[1:]), (ME.acceptor, new_id()):
+        (path / IDENTITY_FILE).write_text(text.replace(old.hex(), new.hex(), 1))
+        with pytest.raises(DirectoryError, match="is damaged"), hold_directory(path, sync=False):
+            pass
+
+
+def test_r10_the_journal_of_another_acceptor_is_never_replayed(path, tmp_path):
+    init_member(tmp_path / "other", OTHER)
+    with closing(Disk(path, ME)) as own, closing(Disk(tmp_path / "other", OTHER)) as other:
+        own.open()
+        _, journal = other.open()
+        assert [*journal.replay(0)] == []
+        journal.rotate()
+        journal.add(b"a vote of the other acceptor")
+        journal.sync()
+    for file in tmp_path.glob("other/journal-?"):
+        file.replace(path / file.name)
+    with closing(Disk(path, ME)) as own:
+        assert [*own.open()[1].replay(0)] == []
+
+
+def test_r10_a_newcomer_gets_a_new_id_at_the_address_of_a_member(tmp_path):
+    init_newcomer(tmp_path, ME.address, ME.cluster, ME.first_epoch)
+    with hold_directory(tmp_path, sync=False) as held:
+        assert held.identity.acceptor not in ME.first_epoch.all_members
+
+
+@pytest.mark.parametrize("issuer", [OTHER, ME._replace(cluster=bytes(16))], ids=["id", "cluster"])
+def test_r10_an_attestation_of_another_identity_is_no_evidence(issuer):
+    assert not History(ME, None, new_id(), 0).lacks(History(issuer, None, new_id(), 9).attest())
