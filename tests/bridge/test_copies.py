@@ -138,6 +138,22 @@ def test_a_duplicate_works_or_says_what_to_do(api: Any, how: str) -> None:
 
 
 @each_api
+def test_a_copy_of_a_mirror_keeps_its_values(api: Any) -> None:
+    async def test() -> None:
+        async with AsyncExitStack() as stack:
+            found = await objects(api, stack)
+            (kv, _), (mirror, _) = found["client"], found["mirror"]
+            before = copy.copy(mirror)
+            await result(kv.put("a/1", 2))
+            assert await result(mirror.wait(30, after=before.revision))
+            with pytest.raises(trio.ClosedResourceError):
+                await result(before.wait(30))
+            assert (before, mirror) == ({"a/1": 1}, {"a/1": 2})
+
+    on(api, test)
+
+
+@each_api
 def test_entering_again_works_or_says_what_to_do(api: Any) -> None:
     async def test() -> None:
         async with AsyncExitStack() as stack:

@@ -185,6 +185,53 @@ def test_only_a_child_with_an_open_mirror_starts_by_itself(paxoskv_cluster: Loca
 
 
 @pytest.mark.processes
+def test_a_child_that_closes_its_mirrors_has_one_thread(paxoskv_cluster: LocalCluster) -> None:
+    script = """
+        from paxoskv import sync
+        kv = sync.connect(timeout=30)
+        kv.put("flag", 1)
+        flags, others = kv.mirror("flag"), kv.namespaced("other/").mirror("")
+        assert flags == {"flag": 1}
+
+        def threads():
+            if sys.platform == "linux":
+                return len(os.listdir("/proc/self/task"))
+            return threading.active_count()
+
+        def at_once():
+            flags.close()
+            assert threads() > 1
+            others.close()
+            assert flags == {"flag": 1}
+            assert threads() == 1
+            assert kv.get("flag").val == 1
+
+        def after_a_read():
+            assert flags["flag"] == 1
+            at_once()
+
+        def after_their_own_start():
+            until(lambda: "paxoskv" in [each.name for each in threading.enumerate()])
+            at_once()
+
+        def with_their_client():
+            kv.close()
+            assert threads() == 1
+
+        def under_a_lock():
+            with kv.lock("lock", ttl=60):
+                flags.close()
+                others.close()
+                assert threads() == 2
+
+        cases = at_once, after_a_read, after_their_own_start, with_their_client, under_a_lock
+        for child in [*map(fork, cases)]:
+            join(child)
+    """
+    assert run(script, paxoskv_cluster.addresses) == ""
+
+
+@pytest.mark.processes
 def test_a_child_catches_up_with_what_it_has_inherited(paxoskv_cluster: LocalCluster) -> None:
     script = """
         from paxoskv import sync
