@@ -32,16 +32,20 @@ class Hedge(NamedTuple):
         first: the acceptors that are asked at once.
         quorums: those of the epoch in which these acceptors are a quorum.
         delay: after how many seconds, at the latest, the others are asked.
+        is_strict: whether a reply from the others would be costly, and not just superfluous. The
+            request then gets a frame of its own, and the hedge holds until a link has failed.
     """
 
     first: frozenset[AcceptorId]
     quorums: Quorums
     delay: float
+    is_strict: bool = False
 
     def suits(self, cluster: Cluster) -> bool:
         """Return whether the first acceptors are still a quorum, and are likely to respond."""
+        links = (cluster.links[acceptor] for acceptor in self.first)
         return self.quorums is cluster.quorums and all(
-            cluster.links[acceptor].responsive for acceptor in self.first
+            not link.failed if self.is_strict else link.responsive for link in links
         )
 
 
@@ -58,9 +62,10 @@ class HedgedFanOut(FanOut):
             for acceptor, link in links.items()
         }
 
-    def ask_all(self) -> None:
-        """End the delay now."""
-        self._ask_all.set()
+    def links_changed(self, cluster: Cluster) -> None:
+        """End the delay now, because the first quorum may be gone. A strict hedge checks that."""
+        if not (self._hedge.is_strict and self._hedge.suits(cluster)):
+            self._ask_all.set()
 
     @trio.lowlevel.enable_ki_protection
     async def _wait_for(self, acceptor: AcceptorId, count: Count) -> None:
