@@ -23,6 +23,9 @@ from .volumes import become_ready
 
 Fault = Callable[[], Awaitable[None]]
 
+COPYING = b"copies the keys that it lacks"
+"""What a newcomer logs when it votes, and begins its copy."""
+
 REPLACING = 15.0
 """Seconds after which clients are stopped until a member is replaced. On a busy machine, the copy
 to the newcomer may take minutes to catch up with them."""
@@ -352,6 +355,7 @@ class _Members(_Trouble):
         if len(nemesis.acceptors) > 2:
             self.add(Feature.RECONFIGURATION, self.lost_disk, self.old_copy)
             self.add(Feature.VOLUMES, self.wipe, self.wipe_during_replacement)
+            self.add(Feature.VOLUMES, self.kill_during_copy, self.wipe_during_copy)
             self.add(Feature.STRAYS, self.stray_majority)
 
     async def late_mount(self) -> None:
@@ -402,17 +406,24 @@ class _Members(_Trouble):
     async def wipe_during_replacement(self) -> None:
         await self._wipe(self.rng.choice([b"joins", b"preparing", b"has begun"]), again=True)
 
-    async def _wipe(self, words: bytes, *, again: bool) -> None:
+    async def kill_during_copy(self) -> None:
+        await self._wipe(COPYING, again=False)
+
+    async def wipe_during_copy(self) -> None:
+        await self._wipe(b"", again=False, another=True)
+
+    async def _wipe(self, words: bytes, *, again: bool, another: bool = False) -> None:
         """Wipe a minority, and wait until each member has replaced itself.
 
         Args:
             words: what the first of them says just before it is killed; b"": it is not.
             again: whether it then loses its volume once more.
+            another: whether one member is wiped, and a second while the first copies the keys.
         """
         nemesis = self.nemesis
         if self._is_stuck:
             return
-        count = self.rng.randint(1, (len(nemesis.acceptors) - 1) // 2)
+        count = 1 if another else self.rng.randint(1, (len(nemesis.acceptors) - 1) // 2)
         first, *_ = victims = self.rng.sample(nemesis.acceptors, count)
         self._is_stuck = True  # unless this gets to its end
         async with trio.open_nursery() as nursery:
@@ -424,10 +435,16 @@ class _Members(_Trouble):
                     await victim.wipe()
                 await nemesis.start(*victims)
                 if words:
-                    with trio.move_on_after(REPLACING):  # another member may do all the work
+                    # Another member may make the change, but each newcomer copies by itself.
+                    with trio.move_on_after(math.inf if words == COPYING else REPLACING):
                         await first.says(words)
                     await (first.wipe() if again else first.kill())
                     await nemesis.start(first)
+                if another and await first.says(b"has replaced") and await first.says(COPYING):
+                    second = self.rng.choice([each for each in nemesis.acceptors if each != first])
+                    victims.append(second)
+                    await second.wipe()
+                    await nemesis.start(second)
                 for victim in victims:
                     await victim.says(b": recovered ")
             self._is_stuck = not await become_ready(victims)

@@ -17,6 +17,7 @@ from paxoskv.founding.bootstrap import Bootstrap
 from paxoskv.founding.replacement import Replacement
 from paxoskv.jobs import abandoned
 from paxoskv.members import _reconfigure
+from paxoskv.storage.keys import Keys
 from tests.tiers import sample
 
 from .conftest import Search
@@ -41,7 +42,7 @@ def test_a_seed(work: str) -> None:
 def test_r10_volumes_are_wiped_at_every_stage() -> None:
     wanted = {"wiped during a bootstrap", "wiped during a replacement", "wiped several"}
     wanted |= {"killed bootstrap", "emptied on advice", "replaced", "recovered", "halted"}
-    wanted |= {"killed during a replacement"}
+    wanted |= {"killed during a replacement", "killed during a copy", "wiped another during a copy"}
     seen: Counter[str] = Counter()
     for seed in range(MAX_SEEDS):
         report = simulate(seed, work="volumes+restore" if seed % 4 == 3 else "volumes")
@@ -108,6 +109,10 @@ def a_newcomer_is_ready_in_the_joint_epoch(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Replacement, "problem", lambda _: None)
 
 
+def a_restart_makes_a_newcomer_filled(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(Keys, "write_filled", lambda *_, **__: None)
+
+
 def a_founding_is_not_resumed(patch: pytest.MonkeyPatch) -> None:
     choose = Bootstrap._choose_record
 
@@ -128,6 +133,7 @@ def a_founding_is_not_resumed(patch: pytest.MonkeyPatch) -> None:
         (a_newcomer_is_added_beside_its_predecessor, "other addresses"),
         (a_replacement_is_not_resumed, "never become ready"),
         (a_newcomer_is_ready_in_the_joint_epoch, "is ready, but|a majority was always ready"),
+        (a_restart_makes_a_newcomer_filled, "is ready, but lacks"),
         (a_founding_is_not_resumed, "makes no cluster"),
     ],
 )

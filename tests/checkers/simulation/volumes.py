@@ -103,6 +103,12 @@ class Node(Machine):
         is_running = self._scope is not None and self.replacement is not None
         return is_running and self.host.membership.is_member and not self.replacement.problem()
 
+    @property
+    def is_copying(self) -> bool:
+        """Whether this process has replaced a member, and is not filled yet."""
+        has_replaced = self._scope is not None and self.replacement and self.replacement.count
+        return bool(has_replaced) and not self.host.is_filled
+
     # --- the volume --------------------------------------------------------------------
 
     @property
@@ -228,6 +234,7 @@ class Volumes:
                 nursery.start_soon(self._operate, host)
             nursery.start_soon(self._write)
             nursery.start_soon(self._wipe_often, seconds)
+            nursery.start_soon(self._interrupt_copies)
             with trio.move_on_after(rng.choice((0.0, seconds / 3, seconds / 3))):
                 while not self._founded:  # noqa: ASYNC110 - other faults would often prevent that
                     await trio.sleep(0.1)
@@ -312,6 +319,34 @@ class Volumes:
                 for node in self._nodes
             )
             await self._wipe([node.name for node in victims])
+
+    async def _interrupt_copies(self) -> None:
+        """While a newcomer votes but is not filled, kill it, or wipe another member, or both.
+
+        The newcomer counts by then, so the cluster must survive that.
+        """
+        rng, seen = Random(self.rng.random()), set()
+        while True:
+            await trio.sleep(0.02)
+            node = next(
+                (each for each in self._nodes if each.is_copying and each not in seen), None
+            )
+            if node is None:
+                continue
+            seen.add(node)
+            with trio.move_on_after(rng.choice((0.0, 1.5, 1.5))), suppress(StoreError):
+                while node.is_copying and all(node.host.known(key) < 0 for key in node.owed):  # noqa: ASYNC110
+                    await trio.sleep(0.005)
+            if not node.is_copying:
+                continue
+            if rng.random() < 0.5:
+                self._seen["killed during a copy"] += 1
+                node.crash(power=rng.random() < 0.5)
+                self._nursery.start_soon(node.start, self._nursery)
+            others = [each for each in self._nodes if each is not node]
+            if rng.random() < 0.5 and len(others) > 1 and all(each.was_ready for each in others):
+                self._seen["wiped another during a copy"] += 1
+                await self._wipe([rng.choice(others).name])
 
     async def _wipe(self, names: list[str]) -> None:
         nodes = [self.cluster.machines[name] for name in names]
