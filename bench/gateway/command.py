@@ -2,21 +2,18 @@
 
 from __future__ import annotations
 
-import signal
-import subprocess
+from functools import partial
 from shutil import which
 from typing import Final
 
 import click
-import trio
-
-from paxoskv._base.tasks import unwrapped
 
 from ..harness.progress import say
+from ..harness.running import run_until_signal
 from ..report import pages
 from ..report.machine import describe
 from .documents import PLACE, table, with_table
-from .measure import Plan, Samples, measure
+from .measure import Plan, measure
 from .servers import consul_version
 
 SMOKE: Final = Plan(runs=1, seconds=1, keys=10, queries=10)
@@ -42,30 +39,10 @@ def gateway(smoke: bool, docs: bool) -> None:
     if not has_consul:
         say("Consul is skipped: `consul` is not on the PATH")
     plan = SMOKE if smoke else Plan()
-    try:
-        with unwrapped():
-            samples = trio.run(_until_signal, plan, has_consul)
-    except trio.TooSlowError:
-        raise click.ClickException("a server took too long; is the machine busy?") from None
-    except (RuntimeError, OSError, subprocess.CalledProcessError) as error:
-        raise click.ClickException(str(error)) from None
+    samples = run_until_signal(partial(measure, plan, with_consul=has_consul))
     click.echo(table(plan, samples))
     if docs:
         old = page.read_text(encoding="utf-8")
         new = with_table(old, plan, samples, describe(), consul_version())
         page.write_text(new, encoding="utf-8")
         say(f"wrote {page}")
-
-
-async def _until_signal(plan: Plan, with_consul: bool) -> Samples:
-    """Measure, unless a signal ends the servers and then the program."""
-
-    async def stop() -> None:
-        raise SystemExit(128 + await anext(signals))
-
-    with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM, signal.SIGHUP) as signals:
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(stop)
-            samples = await measure(plan, with_consul=with_consul)
-            nursery.cancel_scope.cancel()
-    return samples

@@ -59,6 +59,7 @@ class EtcdCluster(Processes):
         self.client_urls = client_urls
         self._certificates = certificates
         self._leader = 0  # as leader() last found it
+        self._ids: list[int] = []  # of the members, likewise
 
     def client(self, load: Load) -> list[str]:
         """Return the command of the client in Go, or of the one in Python."""
@@ -83,8 +84,8 @@ class EtcdCluster(Processes):
                 if len(statuses) == len(self._urls) and all(each["leader"] for each in statuses):
                     break
                 await trio.sleep(0.1)
-        ids = [each["header"]["member_id"] for each in statuses]
-        self._leader = ids.index(statuses[0]["leader"])
+        self._ids = [each["header"]["member_id"] for each in statuses]
+        self._leader = self._ids.index(statuses[0]["leader"])
         return self._leader
 
     async def restart(self) -> None:
@@ -97,22 +98,51 @@ class EtcdCluster(Processes):
             self.processes[number] = await start_process(command, self._log)
         await self.leader()
 
+    async def replace_follower(self) -> float:
+        """Wipe a follower, and replace it. Return the seconds until the new one serves reads."""
+        leader = [self._urls[await self.leader()]]
+        number = (self._leader + 1) % len(self._urls)
+        old, id_ = self.processes[number], self._ids[number]
+        command = cast("list[str]", old.args)
+        options = dict(each.split("=", 1) for each in command if "=" in each)
+        old.kill()
+        await old.wait()
+        shutil.rmtree(options["--data-dir"])
+        began = trio.current_time()
+        peer = f"--peer-urls={options['--initial-advertise-peer-urls']}"
+        for words in ("remove", f"{id_:x}"), ("add", options["--name"], peer):
+            done = await self._control(leader, "member", *words)
+            if done.returncode:
+                raise RuntimeError(done.stderr.decode())
+        command = [*command, "--initial-cluster-state=existing"]
+        new = self.processes[number] = await start_process(command, self._log)
+        read = "get", "any", "--command-timeout=0.2s"
+        while (await self._control([self._urls[number]], *read)).returncode:
+            if new.poll() is not None:
+                raise RuntimeError(f"the new member has ended: {self._log.read_text()[-500:]}")
+        return trio.current_time() - began
+
     async def _statuses(self) -> list[dict[str, Any]]:
         """Return the statuses of the members that answer, in order."""
-        done = await trio.run_process(
+        # A call that meets a member before it listens would try it again after 1 s.
+        words = "endpoint", "status", "--write-out=json", "--command-timeout=0.5s"
+        done = await self._control(self._urls, *words)
+        return [each["Status"] for each in json.loads(done.stdout or "[]")]
+
+    async def _control(self, urls: list[str], *words: str) -> subprocess.CompletedProcess[bytes]:
+        """Run ``etcdctl`` against some members."""
+        return await trio.run_process(
             [
                 "etcdctl",
-                f"--endpoints={','.join(self._urls)}",
+                f"--endpoints={','.join(urls)}",
                 *_tls_options(self._certificates, "--cacert", "--cert", "--key"),
-                # A call that meets a member before it listens would try it again after 1 s.
-                *("endpoint", "status", "--write-out=json", "--command-timeout=0.5s"),
+                *words,
             ],
             env={**os.environ, "ETCDCTL_API": "3"},
             check=False,
             capture_stdout=True,
             capture_stderr=True,
         )
-        return [each["Status"] for each in json.loads(done.stdout or "[]")]
 
 
 class Etcd:
@@ -126,8 +156,8 @@ class Etcd:
 
     def missing(self) -> str:
         """Return what is missing. This builds the client if it can."""
-        if not (shutil.which("etcd") and shutil.which("etcdctl")):
-            return "etcd is skipped: apt-get install etcd-server etcd-client"
+        if missing := servers_missing():
+            return missing
         if _is_built():
             return ""
         if not shutil.which("go") or not (GOPATH / "src/go.etcd.io/etcd/clientv3").exists():
@@ -202,6 +232,12 @@ def _tls_options(directory: Path | None, ca: str, cert: str, key: str) -> list[s
     """Return the three options, each with its file; none without a directory."""
     files = {ca: CA, cert: CERT, key: KEY}
     return [f"{option}={directory / name}" for option, name in files.items()] if directory else []
+
+
+def servers_missing() -> str:
+    """Return how to install etcd and etcdctl; "" if they are installed."""
+    is_installed = shutil.which("etcd") and shutil.which("etcdctl")
+    return "" if is_installed else "etcd is skipped: apt-get install etcd-server etcd-client"
 
 
 def aetcd_missing() -> str:
