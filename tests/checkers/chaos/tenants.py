@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, suppress
+from functools import partial
 from random import Random
 
 import trio
@@ -66,6 +67,15 @@ class Ledger:
             self._violated(f"an addition to {self.key} counts twice, or has failed: {extra:#x}")
 
 
+async def _is_marked(kv: KV, marker: str | None) -> bool:
+    """Return whether a client has reached the right cluster. Connecting may take several tries."""
+    with trio.move_on_after(5):
+        while True:
+            with suppress(Unavailable):
+                return marker is None or await kv.get(marker) is not None
+    return False
+
+
 class Tenants:
     """Two clients with several callers each, all through views with one namespace.
 
@@ -91,14 +101,16 @@ class Tenants:
             await trio.sleep(self._rng.uniform(0.0, 0.3))
             with suppress(Unavailable, WrongCluster):
                 async with connect(5.0) as patient, connect(self._rng.choice((0.1, 0.5))) as hasty:
-                    if marker is None or (await patient.get(marker) and await hasty.get(marker)):
-                        await map_concurrently(self._count, [patient, hasty] * 3)
+                    await map_concurrently(partial(self._count, marker), [patient, hasty] * 3)
+                    if await _is_marked(patient, marker):
                         await self._clear(patient.namespaced(NAMESPACE))
             if self._ledger.additions > MAX_ADDITIONS:
                 self._done["counters"] += 1
                 self._ledger = Ledger(f"counter{self._done['counters']}", self._violated)
 
-    async def _count(self, client: KV) -> None:
+    async def _count(self, marker: str | None, client: KV) -> None:
+        if not await _is_marked(client, marker):
+            return
         for _ in range(6):
             await trio.sleep(self._rng.choice((0.0, 0.0, 0.05)))
             with trio.move_on_after(self._rng.choice((0.005, 5, 5, 5, 5))), suppress(Compacted):
