@@ -10,6 +10,7 @@ volumes. ``--help`` lists them, and ``--with`` and ``--without`` force one. A ru
 - watches and mirrors catch up and leak nothing, and every TTL expires;
 - over HTTP, a lock never has two holders, no ``cas`` is lost, no listing is torn, and no blocking
   query misses a change;
+- a read-only client is part of that history, and is denied every write;
 - each backup contains every write that was acknowledged before it began;
 - a repeated import writes each key once, and never replaces a value with a TTL;
 - no `add` is lost or counts twice, and `delete_prefix` deletes no value with a TTL;

@@ -58,7 +58,7 @@ class Backups:
         cluster = self._cluster
         for number in count():
             file, began = self._scratch / f"{number}.backup", time.monotonic()
-            is_made = await self.command.run("backup", str(file), *cluster.client_options())
+            is_made = await self.command.run("backup", str(file), *cluster.client_options("reader"))
             # A new client rightly takes the other cluster if that answers at most addresses.
             if is_made and _cluster_of(file) == self._id:
                 self.made[file] = began

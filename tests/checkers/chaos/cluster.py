@@ -53,7 +53,8 @@ class Cluster:
         self.addresses: list[str] = []
         self.made: list[Acceptor] = []
         self.command = Command(scratch / "members.log", nursery)
-        self.tls = Tls.create(scratch / "tls") if Feature.TLS in features else Tls()
+        rights = Feature.RIGHTS in features
+        self.tls = Tls.create(scratch / "tls", rights=rights) if Feature.TLS in features else Tls()
         self.strays = Strays(scratch, self.tls, nursery)
         self._scratch = scratch
         self._features = features
@@ -74,9 +75,9 @@ class Cluster:
         """Open a patient client. No stray may run meanwhile."""
         return open_kv(self.addresses, timeout=timeout, ssl_context=self.tls.context())
 
-    def client_options(self) -> list[str]:
+    def client_options(self, role: str = "client") -> list[str]:
         """Return the options with which a command reaches the present members."""
-        return ["--cluster", ",".join(self.addresses), *self.tls.options("client")]
+        return ["--cluster", ",".join(self.addresses), *self.tls.options(role)]
 
     async def init(self, count: int) -> None:
         """Make the first members, and start them."""

@@ -31,6 +31,7 @@ class Feature(StrEnum):
     GATEWAYS = "gateways"  # HTTP clients use two gateways, which are killed and stopped
     VOLUMES = "volumes"  # members run by `start`, are bootstrapped, and lose their volumes
     TENANTS = "tenants"  # views call `add`, `children` and `delete_prefix`
+    RIGHTS = "rights"  # with TLS: most clients, the backups and the gateways are limited
 
 
 Features = frozenset[Feature]

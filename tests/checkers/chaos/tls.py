@@ -1,4 +1,4 @@
-"""The certificates of a run: one CA, and one each for all acceptors, all clients, and HTTPS."""
+"""The certificates of a run: full ones for acceptors, clients and HTTPS, and limited ones."""
 
 from __future__ import annotations
 
@@ -7,6 +7,16 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from bench.harness.certificates import certify, make_ca
+from paxoskv._base.rights import Rights
+
+from .keys import HTTP, UNRECORDED
+
+LIMITED = {
+    "application": Rights(("",), ("e", "g", "hot", "warm", UNRECORDED)),
+    "reader": Rights(("",)),
+    "gateway": Rights((".gateway/tokens/",), (HTTP, ".gateway/sessions/", ".gateway/shadows/")),
+}
+"""The rights of each role. Without the feature, these certificates are full ones."""
 
 
 @dataclass(frozen=True)
@@ -16,12 +26,18 @@ class Tls:
     directory: Path | None = None
 
     @classmethod
-    def create(cls, directory: Path) -> Tls:
+    def create(cls, directory: Path, *, rights: bool = False) -> Tls:
         """Issue the certificates."""
         directory.mkdir()
         ca = make_ca(directory, "ca")
         for name in ("acceptor", "client", "https"):
             certify(ca, name)
+        client_ca = make_ca(directory, "client-ca")
+        for name, granted in LIMITED.items():
+            if rights:
+                certify(client_ca, name, address=",".join(f"URI:{uri}" for uri in granted.uris()))
+            else:
+                certify(ca, name)
         make_ca(directory, "spare")
         return cls(directory)
 
@@ -34,16 +50,18 @@ class Tls:
         new.replace(ca)
 
     def options(self, name: str) -> list[str]:
-        """Return the command-line options of an "acceptor" or a "client"."""
+        """Return the command-line options of an "acceptor", a "client", or a limited role."""
         if self.directory is None:
             return []
         files = {"ca": "ca.pem", "cert": f"{name}.pem", "key": f"{name}.key"}
+        if name == "acceptor":
+            files["client-ca"] = "client-ca.pem"
         return [f"--{option}={self.directory / file}" for option, file in files.items()]
 
-    def context(self) -> ssl.SSLContext | None:
+    def context(self, name: str = "client") -> ssl.SSLContext | None:
         """Return the ``ssl_context`` of a client."""
         if self.directory is None:
             return None
         context = ssl.create_default_context(cafile=self.directory / "ca.pem")
-        context.load_cert_chain(self.directory / "client.pem", self.directory / "client.key")
+        context.load_cert_chain(self.directory / f"{name}.pem", self.directory / f"{name}.key")
         return context

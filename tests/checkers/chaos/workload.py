@@ -14,7 +14,7 @@ from typing import Any
 
 import trio
 
-from paxoskv import KV, Compacted, Entry, Unavailable, VersionTaken
+from paxoskv import KV, Compacted, Denied, Entry, Unavailable, VersionTaken
 from tests.checkers.linearizability.history import Outcome, Recorder
 
 from .keys import UNRECORDED
@@ -33,6 +33,9 @@ CALLS = {
 
 CALLS_WITH_CREATE = CALLS | {"create": 5, "delete": 4, "get_many": 2}
 """Only a key that is deleted often can be created often."""
+
+READS = {"get": 3, "get_ver": 3, "latest": 3, "get_many": 1, "history": 1, "scan": 1}
+"""The calls of a client that may not write."""
 
 CANCELLED = 0.03
 """How many of the calls are cancelled early."""
@@ -186,7 +189,7 @@ class Workload:
 
     async def _compact(self, key: str) -> None:
         """Compact a key or all keys. This writes no version, so it is in no history."""
-        with trio.move_on_after(COMPACT_PATIENCE), suppress(Unavailable, *self.tolerated):
+        with trio.move_on_after(COMPACT_PATIENCE), suppress(Unavailable, Denied, *self.tolerated):
             await self.kv.compact(self._rng.choice([key, ""]))
 
     async def _call(

@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 from paxoskv.errors import ProtocolError
+from paxoskv.paxos import ballots
 from tests.checkers.simulation import breaks as simulated
 from tests.checkers.simulation.observer import NOT_IN_SPEC, Observer
 from tests.checkers.simulation.run import simulate
@@ -37,6 +38,7 @@ IN_SCHEDULES = [
     "r4 one implicit promise is enough",
     "r5 calls of one client use the same ballots",
     "r5 proposals of one client have the same id",
+    "r5 a leap is not remembered",
     "r6 a single vote is believed",
     "r8 a commit goes by the version alone",
     "r8 unusual answers to calls that left make no exception",
@@ -103,6 +105,8 @@ def test_a_bug_in_the_algorithm_is_found(name, monkeypatch):
             return True
         return False
 
+    if "leap" in name:
+        monkeypatch.setattr(ballots, "MAX_STEP", 1)
     monkeypatch.setattr(schedules, "check_beliefs", ignore)
     monkeypatch.setattr(schedules, "check_result", ignore)
     with monkeypatch.context() as broken:
