@@ -25,7 +25,7 @@ from .clusters import BILLING, certified, guarded, limited
 
 
 @pytest.fixture(autouse=True)
-def _clock(autojump_clock, monkeypatch):
+def _leases_on_trios_clock(monkeypatch):
     monkeypatch.setattr(leases, "now", trio.current_time)
 
 
@@ -73,7 +73,7 @@ KEYS = "billing/k", "config/k", "other/k"
 
 
 @pytest.mark.parametrize("name", CALLS)
-async def test_a_call_works_or_is_denied_at_once(name):
+async def test_a_call_works_or_is_denied_at_once(autojump_clock, name):
     allowed = KEYS[: 2 if name in READS else 1 if name in WRITES else 0]
     async with guarded(1) as (members, admin):
         for key in KEYS:
@@ -97,7 +97,7 @@ async def test_a_call_works_or_is_denied_at_once(name):
         assert not any(members[0].host.counters.refusals.values())
 
 
-async def test_a_denial_shows_the_full_key_and_survives_pickling():
+async def test_a_denial_shows_the_full_key_and_survives_pickling(autojump_clock):
     async with guarded(1) as (members, _), limited(members, namespace="other/") as kv:
         with pytest.raises(Denied) as raised:
             await kv.put("k", 1)
@@ -107,7 +107,7 @@ async def test_a_denial_shows_the_full_key_and_survives_pickling():
 
 
 @pytest.mark.parametrize("wait", [0, 60])
-async def test_a_reader_does_not_wait_for_a_lock_that_it_could_never_take(wait):
+async def test_a_reader_does_not_wait_for_a_lock_that_it_could_never_take(autojump_clock, wait):
     async with (
         guarded(1) as (members, admin),
         admin.lock("config/lock"),
@@ -119,7 +119,7 @@ async def test_a_reader_does_not_wait_for_a_lock_that_it_could_never_take(wait):
                 await enter(block)
 
 
-async def test_a_semaphore_needs_its_waiting_list_before_it_is_busy():
+async def test_a_semaphore_needs_its_waiting_list_before_it_is_busy(autojump_clock):
     async with guarded(1) as (members, _), limited(members, Rights(("",), ("jobs/",))) as kv:
         with pytest.raises(Denied, match="may not write 'jobs#waiters-2'"):
             await enter(kv.semaphore("jobs", 2))
@@ -148,7 +148,7 @@ async def leave_votes(voters, key, ballot=FAST, val="new"):
     [([0], FAST, False), ([0, 1, 2], FAST, True), ([1, 2], Ballot(1, STRANGER), True)],
 )
 async def test_r6_a_reader_meets_an_unfinished_write_while_a_member_is_down(
-    read, voters, ballot, is_chosen
+    autojump_clock, read, voters, ballot, is_chosen
 ):
     async with guarded() as (members, admin):
         await admin.put("config/k", "old")
@@ -162,7 +162,7 @@ async def test_r6_a_reader_meets_an_unfinished_write_while_a_member_is_down(
         assert [SETTLE, "config/k", 1] in members[0].requests
 
 
-async def test_r6_nothing_chosen_is_not_remembered_for_a_later_reader():
+async def test_r6_nothing_chosen_is_not_remembered_for_a_later_reader(autojump_clock):
     async with guarded() as (members, _), limited(members) as kv:
         await leave_votes(members[:1], "config/k")
         members[2].stop()
@@ -173,7 +173,7 @@ async def test_r6_nothing_chosen_is_not_remembered_for_a_later_reader():
         assert (await kv.get("config/k", 1)).val == "later"
 
 
-async def test_a_slow_settle_does_not_look_like_a_dead_member():
+async def test_a_slow_settle_does_not_look_like_a_dead_member(autojump_clock):
     async with guarded() as (members, _), limited(members, timeout=30) as kv:
         await leave_votes(members[1:], "config/k", Ballot(1, STRANGER))
         members[2].stop()
@@ -184,7 +184,7 @@ async def test_a_slow_settle_does_not_look_like_a_dead_member():
 
 
 @pytest.mark.parametrize("voter_fails", [False, True])
-async def test_a_read_only_backup_is_a_snapshot(voter_fails):
+async def test_a_read_only_backup_is_a_snapshot(autojump_clock, voter_fails):
     async def fail():
         await eventually(lambda: [SETTLE, "k", 1] in members[0].requests, 0.0001)
         members[0].stop()
@@ -202,7 +202,7 @@ async def test_a_read_only_backup_is_a_snapshot(voter_fails):
     assert contents.latest == {"k": (0, encode_value("old"))}
 
 
-async def test_r5_the_last_ballot_on_one_key_leaves_ballots_for_the_others():
+async def test_r5_the_last_ballot_on_one_key_leaves_ballots_for_the_others(autojump_clock):
     async with guarded() as (members, admin):
         members[2].stop()
         for key, n in ("billing/k", ballots_of(0).stop - 2), ("config/k", 2**45):
@@ -216,7 +216,7 @@ async def test_r5_the_last_ballot_on_one_key_leaves_ballots_for_the_others():
 # --- Rights that change under an open client ---------------------------------------------
 
 
-async def test_rights_shrink_and_grow_under_an_open_client():
+async def test_rights_shrink_and_grow_under_an_open_client(autojump_clock):
     async def fails(error, call, *arguments):
         with pytest.raises(error) as raised:
             await call(*arguments)
