@@ -119,6 +119,14 @@ async def test_a_reader_does_not_wait_for_a_lock_that_it_could_never_take(autoju
                 await enter(block)
 
 
+async def test_a_deletion_needs_the_whole_prefix(autojump_clock):
+    async with guarded(1) as (members, admin), limited(members, Rights(("",), ("a/1",))) as kv:
+        written = [await admin.put(key, 1) for key in ("a/1", "a/2")]
+        with pytest.raises(Denied, match=r"^delete_prefix 'a/': .* may not write 'a/';"):
+            await kv.delete_prefix("a/")
+        assert [each async for each in admin.scan()] == written
+
+
 async def test_a_semaphore_needs_its_waiting_list_before_it_is_busy(autojump_clock):
     async with guarded(1) as (members, _), limited(members, Rights(("",), ("jobs/",))) as kv:
         with pytest.raises(Denied, match="may not write 'jobs#waiters-2'"):
