@@ -9,7 +9,8 @@ RUN python3 -m venv /opt/paxoskv && /opt/paxoskv/bin/pip install --no-cache-dir 
 FROM ${BASE}
 COPY --from=build /opt/paxoskv /opt/paxoskv
 # A new Docker volume gets the owner of its mount point.
-RUN install -d -o 10001 -g 10001 /data /tls && ln -s /opt/paxoskv/bin/paxoskv /usr/local/bin/
+RUN install -d -o 10001 -g 10001 /data /tls /backup-tls \
+    && ln -s /opt/paxoskv/bin/paxoskv /usr/local/bin/
 USER 10001:10001
 ENV PAXOSKV_LISTEN=0.0.0.0:3331 PAXOSKV_METRICS=0.0.0.0:9331
 CMD ["paxoskv", "start", "/data"]

@@ -1,5 +1,5 @@
-# Three members and two gateways, in any namespace. See docs/containers.md for the image, the
-# secrets and `paxoskv bootstrap`. Nothing here is reachable from outside Kubernetes.
+# Three members, two gateways and a nightly backup, in any namespace. See docs/containers.md for the
+# image, the secrets and `paxoskv bootstrap`. Nothing here is reachable from outside Kubernetes.
 apiVersion: v1
 kind: Service
 metadata: {name: kv}
@@ -56,8 +56,10 @@ spec:
             - {name: PAXOSKV_CA, value: /tls/ca.crt}
             - {name: PAXOSKV_CERT, value: /tls/tls.crt}
             - {name: PAXOSKV_KEY, value: /tls/tls.key}
+            - {name: PAXOSKV_CLIENT_CA, value: /client-ca/client-ca.pem}
           ports: [{name: paxos, containerPort: 3331}, {name: metrics, containerPort: 9331}]
-          resources: {requests: {cpu: 500m, memory: 512Mi}}
+          # Caches and buffers grow under load. At 128 MiB, a member is killed again and again.
+          resources: {requests: {cpu: 500m, memory: 512Mi}, limits: {memory: 1Gi}}
           securityContext:
             readOnlyRootFilesystem: true
             allowPrivilegeEscalation: false
@@ -68,11 +70,13 @@ spec:
           readinessProbe: {httpGet: {path: /readyz, port: metrics}, periodSeconds: 2, timeoutSeconds: 2}
           volumeMounts:
             - {name: data, mountPath: /data}
-            - {name: tmp, mountPath: /tmp}  # for `import` and `inspect`
+            - {name: tmp, mountPath: /tmp}  # for `import`, and for backups
             - {name: tls, mountPath: /tls, readOnly: true}  # a subPath would never be renewed
+            - {name: client-ca, mountPath: /client-ca, readOnly: true}
       volumes:
         - {name: tmp, emptyDir: {}}
         - {name: tls, secret: {secretName: kv-tls, defaultMode: 0440}}
+        - {name: client-ca, secret: {secretName: kv-client-ca, defaultMode: 0440}}
   volumeClaimTemplates:
     - metadata: {name: data}
       spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 8Gi}}}
@@ -140,3 +144,64 @@ spec:
       volumes:
         - {name: tls, secret: {secretName: kv-tls, defaultMode: 0440}}
         - {name: https, secret: {secretName: kv-https, defaultMode: 0440}}
+---
+# Choose a storage class that does not fail together with the members' volumes.
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata: {name: kv-backups}
+spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 32Gi}}}
+---
+apiVersion: batch/v1
+kind: CronJob
+metadata: {name: kv-backup}
+spec:
+  schedule: "0 2 * * *"
+  concurrencyPolicy: Forbid
+  jobTemplate:
+    spec:
+      activeDeadlineSeconds: 21600  # a job that hangs must not block the next night's
+      template:
+        metadata: {labels: {app: kv-backup}}
+        spec:
+          restartPolicy: Never
+          enableServiceLinks: false
+          automountServiceAccountToken: false
+          securityContext:
+            runAsNonRoot: true
+            runAsUser: 10001
+            runAsGroup: 10001
+            fsGroup: 10001
+            seccompProfile: {type: RuntimeDefault}
+          containers:
+            - name: backup
+              image: localhost/paxoskv:latest
+              command: [sh, -ec]
+              args:
+                - |
+                  cd /backups
+                  find . -maxdepth 1 -name '.paxoskv-backup-*.partial' -mtime +0 -delete
+                  new=$(date +%FT%H%M%S).backup
+                  paxoskv backup "$new" --timeout 60
+                  find . -maxdepth 1 -name '*.backup' -mtime +14 | while read -r old; do
+                      if paxoskv inspect "$new" --supersedes "$old"; then rm "$old"; fi
+                  done
+              env:
+                - {name: NS, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
+                - name: PAXOSKV_CLUSTER
+                  value: kv-0.kv.$(NS).svc:3331,kv-1.kv.$(NS).svc:3331,kv-2.kv.$(NS).svc:3331
+                - {name: PAXOSKV_CA, value: /tls/ca.pem}
+                - {name: PAXOSKV_CERT, value: /tls/backup.pem}
+                - {name: PAXOSKV_KEY, value: /tls/backup.key}
+              resources: {requests: {cpu: 250m, memory: 256Mi}, limits: {memory: 1Gi}}
+              securityContext:
+                readOnlyRootFilesystem: true
+                allowPrivilegeEscalation: false
+                capabilities: {drop: [ALL]}
+              volumeMounts:
+                - {name: backups, mountPath: /backups}
+                - {name: tmp, mountPath: /tmp}
+                - {name: tls, mountPath: /tls, readOnly: true}
+          volumes:
+            - {name: backups, persistentVolumeClaim: {claimName: kv-backups}}
+            - {name: tmp, emptyDir: {}}
+            - {name: tls, secret: {secretName: kv-backup-tls, defaultMode: 0440}}

@@ -8,10 +8,13 @@ from base64 import b64decode
 from collections.abc import Iterator
 from contextlib import contextmanager
 from itertools import count
+from pathlib import Path
+from subprocess import CompletedProcess
 
 import pytest
 
 from bench.harness.cluster import free_addresses
+from tests.backup.files import read
 
 from .tools import (
     ROOT,
@@ -57,10 +60,30 @@ class Project:
         filters = [f"--filter=label=com.docker.compose.{k}={v}" for k, v in labels.items()]
         return run("docker", "ps", "--all", "--quiet", *filters)
 
-    def follow_the_manual(self) -> None:
-        script = block("containers.md", "docker compose up") + 'echo " $TOKEN"'
+    def script(self, containing: str) -> str:
+        """Return a block of the manual, with this project's program and port."""
+        script = block("containers.md", containing)
         script = script.replace("docker compose", " ".join(self.program))
-        script = script.replace(":8500", f":{self.port}")
+        return script.replace(":8500", f":{self.port}")
+
+    def follow(self, containing: str, folder: Path) -> CompletedProcess[str]:
+        done = attempt("bash", "-ec", self.script(containing), cwd=folder, env=self.environment)
+        print(done.stdout, done.stderr)  # for the report of a test that fails
+        return done
+
+    def paxoskv(self, service: str, *words: str) -> CompletedProcess[str]:
+        """Run a command in a new container of a service."""
+        start = *self.program, "run", "--rm", "-T", "--no-deps", service
+        return attempt(*start, "paxoskv", *words, "--timeout=120", env=self.environment)
+
+    def back_up(self, folder: Path) -> Path:
+        assert self.follow("> kv.partial", folder).returncode == 0
+        (file,) = folder.iterdir()
+        assert file.stat().st_mode & 0o777 == 0o600
+        return file
+
+    def follow_the_manual(self) -> None:
+        script = self.script("export COMPOSE_FILE") + 'echo " $TOKEN"'
         shown = run("bash", "-ec", script, cwd=ROOT, env=self.environment)
         *_, answer, self.token = shown.split()
         assert answer == "true"
@@ -70,11 +93,11 @@ class Project:
             container = self.container(each)
             until(lambda it=container: probe(it, "/readyz") == 200, f"{each} is ready")
 
-    def members(self) -> dict[str, str]:
+    def members(self, number: int = 3) -> dict[str, str]:
         """Return the ids of the members, by host."""
         listed = run("docker", "exec", self.container("gateway"), "paxoskv", "members")
         rows = [*map(json.loads, listed.splitlines())]
-        assert [each["state"] for each in rows] == ["member"] * 3
+        assert [each["state"] for each in rows] == ["member"] * number
         return {each["address"].partition(":")[0]: each["acceptor"] for each in rows}
 
     def wipe(self, *services: str) -> None:
@@ -135,6 +158,7 @@ def project(base: str, image: str) -> Iterator[Project]:
     finally:
         logs = project.compose("logs", "--no-color")
         print(logs)  # for the report of a test that fails
+        project.environment["COMPOSE_PROFILES"] = "five,app"
         project.compose("down", "--volumes", "--rmi", "local", "--timeout", "1")
     assert "Traceback" not in logs
 
@@ -147,15 +171,17 @@ def check_confinement(project: Project) -> None:
         bindings = (found["HostConfig"]["PortBindings"] or {}).values()
         published = [each["HostIp"] for port in bindings for each in port]
         assert published == (["127.0.0.1"] if service == "gateway" else [])
+        assert found["HostConfig"]["Memory"] == (2**30 if service in MEMBERS else 0)
     assert "ca.key" not in run("docker", "exec", project.container("kv-0"), "ls", "/tls")
     assert http("127.0.0.1", project.port, "/v1/kv/app/color")[0] == 403
 
 
-def test_a_kill_a_wiped_volume_and_a_restart_of_each(project: Project) -> None:
+def test_a_kill_a_wiped_volume_and_a_restart_of_each(project: Project, tmp_path: Path) -> None:
     check_confinement(project)
     with project.writing():
         run("docker", "kill", project.container("kv-1"))
         project.wait_for_writes()
+        assert "app/color" in read(project.back_up(tmp_path).read_bytes()).latest
         run("docker", "start", project.container("kv-1"))
         project.wait_until_ready("kv-1")
         project.replace("kv-0")
@@ -167,6 +193,9 @@ def test_a_kill_a_wiped_volume_and_a_restart_of_each(project: Project) -> None:
             project.wait_until_ready(service)
     first = project.container("kv-0")
     until(lambda: inspect(first)["State"]["Health"]["Status"] == "healthy", "kv-0 is healthy")
+    _, *check = inspect(first)["Config"]["Healthcheck"]["Test"]
+    proxied = "docker", "exec", "--env=http_proxy=http://127.0.0.1:1", "--env=no_proxy=", first
+    until(lambda: attempt(*proxied, *check).returncode == 0, "the health check ignores a proxy")
 
 
 def test_long_every_volume_is_lost_in_turn_and_then_two_at_once(project: Project) -> None:
@@ -190,3 +219,41 @@ def test_long_every_volume_is_lost_in_turn_and_then_two_at_once(project: Project
     for service in MEMBERS:
         container = project.container(service)
         assert (probe(container, "/livez"), probe(container, "/readyz")) == (200, 503)
+
+
+def test_long_an_application_a_backup_and_a_restore(project: Project, tmp_path: Path) -> None:
+    assert project.follow("put app/size", tmp_path).returncode == 0
+    for service in "app", "backup":
+        files = project.compose("run", "--rm", "-T", "--no-deps", service, "ls", "/tls")
+        assert files.split() == [f"{service}.key", f"{service}.pem", "ca.pem"]
+        denied = project.paxoskv(service, "put", "other", "1")
+        assert (denied.returncode, "may not write" in denied.stderr) == (6, True)
+
+    data, members = project.back_up(tmp_path).read_bytes(), project.members()
+    assert project.paxoskv("app", "put", "app/size", "4").returncode == 0
+    (file := tmp_path / "2026-03-01.backup").write_bytes(data[:-1])
+    assert project.follow("bootstrap --from", tmp_path).returncode == 6
+    assert project.members() == members
+
+    file.write_bytes(data)
+    restored = project.follow("bootstrap --from", tmp_path)
+    assert (restored.returncode, "longest TTL" in restored.stderr) == (0, True)
+    project.wait_until_ready(*MEMBERS, "gateway")
+    assert project.paxoskv("app", "get", "--raw", "app/size").stdout == "3"
+    answer = http("127.0.0.1", project.port, "/v1/kv/app/color?raw", token=project.token)
+    assert answer == (200, b"green")
+
+
+def test_long_five_members_and_three_again(project: Project, tmp_path: Path) -> None:
+    three, usual = project.members(), project.environment
+    _, *exported = project.script("members --add").splitlines()[0].split()
+    with project.writing():
+        assert project.follow("members --add", tmp_path).returncode == 0
+        project.environment = usual | dict(each.split("=") for each in exported)
+        project.wait_until_ready(*MEMBERS, "kv-3", "kv-4", "gateway")
+        assert project.members(5).items() > three.items()
+        project.wait_for_writes()
+        assert project.follow("members --remove", tmp_path).returncode == 0
+        project.environment = usual
+        project.wait_until_ready(*MEMBERS, "gateway")
+    assert project.members() == three

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import json
+import os
 import re
 import secrets
+import shutil
 import subprocess
 import sys
 from base64 import b64decode
@@ -155,7 +157,7 @@ def run_in_docker(kubernetes: ControlPlane, pod: dict[str, Any], image: str, net
     if "subdomain" in spec:
         options += [f"--network-alias={spec['hostname']}.{spec['subdomain']}.prod.svc"]
     variables: dict[str, str] = {}
-    for each in container["env"]:
+    for each in container.get("env", ()):
         if "valueFrom" in each:
             value = metadata[each["valueFrom"]["fieldRef"]["fieldPath"].removeprefix("metadata.")]
         else:
@@ -164,20 +166,58 @@ def run_in_docker(kubernetes: ControlPlane, pod: dict[str, Any], image: str, net
         options += [f"--env={each['name']}={value}"]
     volumes = {each["name"]: each for each in spec["volumes"]}
     for mount in container["volumeMounts"]:
-        folder = kubernetes.folder / metadata["name"] / mount["name"]
-        folder.mkdir(parents=True)
+        claim = volumes[mount["name"]].get("persistentVolumeClaim", {}).get("claimName")
+        folder = kubernetes.folder / (claim or f"{metadata['name']}-{mount['name']}")
+        folder.mkdir(exist_ok=True)
         if secret := volumes[mount["name"]].get("secret"):
             for name, data in kubernetes.get("secret", secret["secretName"])["data"].items():
                 (folder / name).write_bytes(b64decode(data))
                 (folder / name).chmod(secret["defaultMode"])
         else:
-            (folder / "lost+found").mkdir(0o700)
+            (folder / "lost+found").mkdir(0o700, exist_ok=True)
         run("chgrp", "--recursive", user["fsGroup"], folder)  # root remains the owner
         folder.chmod(0o2775)
         options += [f"--volume={folder}:{mount['mountPath']}"]
     command = [*container["command"], *container.get("args", ())]
     start = "docker", "run", "--detach", f"--network={network}", f"--label={network}"
     return run(*start, *options, image, *command)
+
+
+def dry_run(kubernetes: ControlPlane, *what: str) -> dict[str, Any]:
+    """Return an object as the API server would create it."""
+    options = "--dry-run=server", "--warnings-as-errors", "--output=json"
+    return json.loads(kubernetes.kubectl("create", *what, *options))
+
+
+def backup_pods(kubernetes: ControlPlane) -> list[dict[str, Any]]:
+    """Return the pod of the CronJob, and the pod that reads its backups."""
+    job = dry_run(kubernetes, "job", "tonight", "--from=cronjob/kv-backup")
+    reader = dry_run(kubernetes, f"--filename={ROOT}/docs/deploy/kubernetes-backups.yaml")
+    return [{**job["spec"]["template"], "metadata": job["metadata"]}, reader]
+
+
+def test_every_secret_and_claim_of_a_pod_exists(kubernetes: ControlPlane) -> None:
+    existing = kubernetes.kubectl("get", "secrets,pvc", "--output=name").split()
+    for pod in (*kubernetes.pods(), *backup_pods(kubernetes)):
+        for volume in pod["spec"]["volumes"]:
+            if secret := volume.get("secret"):
+                assert f"secret/{secret['secretName']}" in existing
+            if claim := volume.get("persistentVolumeClaim"):
+                assert f"persistentvolumeclaim/{claim['claimName']}" in existing
+
+
+def back_up_twice(kubernetes: ControlPlane, image: str, network: str) -> Path:
+    """Run the nightly job twice, weeks apart, and fetch the backup that it has kept."""
+    job, reader = backup_pods(kubernetes)
+    assert run("docker", "wait", run_in_docker(kubernetes, job, image, network)) == "0"
+    (old,) = kubernetes.folder.glob("kv-backups/*.backup")
+    os.utime(old.rename(old.with_stem("old")), (0, 0))
+    assert run("docker", "wait", run_in_docker(kubernetes, job, image, network)) == "0"
+    (new,) = kubernetes.folder.glob("kv-backups/*.backup")
+    reading = run_in_docker(kubernetes, reader, image, network)
+    fetched = kubernetes.folder / "kv.backup"
+    run("sh", "-c", f"docker exec {reading} cat /backups/{new.name} > {fetched}")
+    return fetched
 
 
 def test_long_the_commands_of_the_pods_make_a_cluster(kubernetes: ControlPlane, image: str) -> None:
@@ -199,3 +239,15 @@ def test_long_the_commands_of_the_pods_make_a_cluster(kubernetes: ControlPlane, 
         command = block("containers.md", "exec kv-0").partition(" -- ")[2]
         run("docker", "exec", running["kv-0"], *command.split())
         wait_for("readinessProbe", 200)
+
+        run("docker", "exec", running["kv-0"], "paxoskv", "put", "k", "1", "--timeout=120")
+        backup = back_up_twice(kubernetes, image, network)
+        run("docker", "rm", "--force", *running.values())
+        for volume in kubernetes.folder.glob("data-kv-*"):
+            shutil.rmtree(volume)
+        running = {name: run_in_docker(kubernetes, pods[name], image, network) for name in pods}
+        wait_for("livenessProbe", 200)
+        with backup.open("rb") as file:
+            run("docker", "exec", "-i", running["kv-0"], *command.split(), "--from=-", stdin=file)
+        wait_for("readinessProbe", 200)
+        assert run("docker", "exec", running["kv-1"], "paxoskv", "get", "--raw", "k") == "1"

@@ -55,7 +55,9 @@ def test_long_a_tls_cluster_with_a_gateway(tmp_path: Path) -> None:
         shell(admin, block("operations.md", "cert ./https"))
         script = block("operations.md", "NAME=kv-0")
         members = [
-            set_up(each, f"tls/{each}.*", script.replace("NAME=kv-0", f"NAME={each}"))
+            set_up(
+                each, f"tls/client-ca.pem tls/{each}.*", script.replace("NAME=kv-0", f"NAME={each}")
+            )
             for each in MEMBERS
         ]
         files = "tls/gateway.* https/gateway.*"
