@@ -26,7 +26,7 @@ PAUSE = 2.0
 
 
 class Backups:
-    """Runs ``paxoskv backup`` again and again.
+    """Runs ``paxoskv backup`` again and again, every other time to standard output.
 
     Attributes:
         command: its process.
@@ -58,7 +58,7 @@ class Backups:
         cluster = self._cluster
         for number in count():
             file, began = self._scratch / f"{number}.backup", time.monotonic()
-            is_made = await self.command.run("backup", str(file), *cluster.client_options("reader"))
+            is_made = await self._back_up(file, is_redirected=number % 2 == 0)
             # A new client rightly takes the other cluster if that answers at most addresses.
             if is_made and _cluster_of(file) == self._id:
                 self.made[file] = began
@@ -66,6 +66,13 @@ class Backups:
                 await self._healed.wait()
             if self._healed.is_set() and self.made:
                 return
+
+    async def _back_up(self, file: Path, *, is_redirected: bool) -> bool:
+        options = self._cluster.client_options("reader")
+        if not is_redirected:
+            return await self.command.run("backup", str(file), *options)
+        with file.open("wb") as output:
+            return await self.command.run("backup", "-", *options, stdout=output.fileno())
 
     def check(self, history: list[Operation]) -> list[str]:
         """Return what is wrong with the files."""

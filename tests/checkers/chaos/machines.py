@@ -109,12 +109,12 @@ class Machine:
         """Return whether it is right that the process has ended like this, without a kill."""
         raise NotImplementedError
 
-    async def _open(self, command: list[str]) -> None:
+    async def _open(self, command: list[str], stdout: int = subprocess.DEVNULL) -> None:
         # Shielded, so that no process begins that this object does not know.
         with trio.CancelScope(shield=True):
             process = await trio.lowlevel.open_process(
                 [sys.executable, "-m", *command],
-                stdout=subprocess.DEVNULL,
+                stdout=stdout,
                 stderr=subprocess.PIPE,
                 cwd=ROOT,
             )
@@ -335,13 +335,13 @@ class Client(Machine):
 class Command(Machine):
     """A ``paxoskv`` command that ends by itself."""
 
-    async def run(self, *args: str) -> bool:
+    async def run(self, *args: str, stdout: int = subprocess.DEVNULL) -> bool:
         """Run it. Return False if it was killed, or if too few acceptors have answered.
 
         Raises:
             RuntimeError: it failed otherwise; the message is what it said.
         """
-        await self._open(["paxoskv", *args])
+        await self._open(["paxoskv", *args], stdout)
         await self._ended.wait()
         code = self.process.returncode
         if code not in {0, UNAVAILABLE, REFUSED, -signal.SIGKILL}:
