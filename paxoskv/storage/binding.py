@@ -52,6 +52,10 @@ def with_user_paths(source: object) -> str:
 class OpenDirectory:
     """A directory that stays the same, whatever happens at its path. The caller must close it.
 
+    Args:
+        path: where it is now.
+        name: what messages about its files call it instead, if it is a temporary copy.
+
     Attributes:
         path: the path by which it was opened, for messages.
         descriptor: its file descriptor.
@@ -62,7 +66,7 @@ class OpenDirectory:
         OSError: it cannot be opened.
     """
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, name: Path | None = None) -> None:
         self.path = self.bound = path
         self._absolute = path.absolute()  # a mount over the working directory must be noticed too
         self._resolved = os.path.realpath(path)
@@ -70,7 +74,7 @@ class OpenDirectory:
         self.descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
         bound = BoundPath(DESCRIPTORS, str(self.descriptor))
         if self._is_at(str(bound)):
-            self.bound, _names[str(bound)] = bound, f"{path}"
+            self.bound, _names[str(bound)] = bound, f"{name or path}"
 
     def is_deleted(self) -> bool:
         """Return whether there is proof that the directory was deleted or replaced."""
