@@ -39,8 +39,8 @@ ATTEMPTS: Final = 4
 """How many attempts must fail before a member warns. The others may be starting too."""
 
 _START_OVER: Final = (
-    "this directory has never been a member's, so it may be emptied. Empty it, and run `paxoskv "
-    f"start` again; if `paxoskv members --add` was run for it, then {WHEN_READY}"
+    "this directory has never voted, so it may be emptied. Empty it, and run `paxoskv start` "
+    f"again. If its cluster may have added it meanwhile, do so {WHEN_READY}"
 )
 
 

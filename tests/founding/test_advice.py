@@ -137,6 +137,38 @@ def test_a_slip_in_editing(site: Site, node: Node) -> None:
     assert_healthy(site)
 
 
+@pytest.mark.slow
+def test_settings_that_were_changed(site: Site, node: Node) -> None:
+    node.start(PAXOSKV_KEY="")
+    says(node, "all three, or none")
+    node.kill()
+    file = node.volume / "acceptor.toml"
+    text = re.sub(r"token_base = \d+", "token_base = 7", file.read_text())
+    file.write_text(f"keep = 3\n{text}")
+    assert "line 1: there is no setting keep; take it out" in refusal(node)
+    file.write_text(text)
+    line = re.search("must have the line (.*)", refusal(node))[1]
+    file.write_text(text.replace("token_base = 7", line))
+    node.start()
+    assert_healthy(site)
+
+
+@pytest.mark.slow
+def test_the_wrong_level_and_the_wrong_store(site: Site, node: Node, tmp_path: Path) -> None:
+    assert command("init", str(tmp_path / "other"), node.address).code == 0
+    saved = node.volume.rename(tmp_path / "saved")
+    node.volume.mkdir()
+    inner = saved.rename(node.volume / "1")
+    own_store = (inner / "store").rename(tmp_path / "store")
+    (tmp_path / "other/1/store").rename(inner / "store")
+    node.volume = Path(re.search(r"start (\S+), or another directory in it", refusal(node))[1])
+    assert "put back the one that was here" in refusal(node)
+    shutil.rmtree(inner / "store")
+    own_store.rename(inner / "store")
+    node.start()
+    assert_healthy(site)
+
+
 def test_files_are_copied_in_while_no_acceptor_answers(site: Site, node: Node, tmp_path) -> None:
     saved = node.volume.rename(tmp_path / "saved")
     node.start("--cluster", node.address)
@@ -166,7 +198,7 @@ HARM: dict[str, tuple[Callable[[Path], object], str]] = {
     "old copy": (lambda path: (path / "refused").touch(), REPLACE),
     "served from memory": (lambda path: (path / MEMORY_MARK).touch(), REPLACE),
     "other files": (lambda path: (path / "acceptor.toml").unlink(), "empty it.*members are ready"),
-    "damaged promise": (damage_promise, r"never served: empty \S+kv-2, and start it again"),
+    "damaged promise": (damage_promise, r"never served: empty \S+, and start it again"),
 }
 
 

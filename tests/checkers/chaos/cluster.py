@@ -120,7 +120,7 @@ class Cluster:
         self.addresses.remove(old.address)
 
     async def _until_added(self, new: Acceptor) -> None:
-        """Wait until a majority has logged a stable epoch with a new member."""
+        """Wait until half of the acceptors have logged a stable epoch with a new member."""
         entered = re.compile(rf"the members are \S*{re.escape(new.address)}\b")
         while True:
             logs = [each.log.read_text(errors="replace") for each in self.acceptors]
