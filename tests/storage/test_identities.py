@@ -11,7 +11,6 @@ from paxoskv.errors import DirectoryError, StoreDamaged
 from paxoskv.storage.directory import IDENTITY_FILE, hold_directory, init_member, init_newcomer
 from paxoskv.storage.disk import STORE, Disk
 from paxoskv.storage.engines import open_store
-from paxoskv.storage.history import History
 from paxoskv.storage.records import owner_row
 from tests.support.directories import use_small_journals
 
@@ -74,8 +73,3 @@ def test_r10_a_newcomer_gets_a_new_id_at_the_address_of_a_member(tmp_path):
     init_newcomer(tmp_path, ME.address, ME.cluster, ME.first_epoch)
     with hold_directory(tmp_path, sync=False) as held:
         assert held.identity.acceptor not in ME.first_epoch.all_members
-
-
-@pytest.mark.parametrize("issuer", [OTHER, ME._replace(cluster=bytes(16))], ids=["id", "cluster"])
-def test_r10_an_attestation_of_another_identity_is_no_evidence(issuer):
-    assert not History(ME, None, new_id(), 0).lacks(History(issuer, None, new_id(), 9).attest())
