@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import ssl
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager
 from contextvars import ContextVar
 from pathlib import Path
@@ -17,7 +17,7 @@ from paxoskv._base.identity import Address, new_cluster
 from paxoskv._base.rights import Rights
 from paxoskv._base.tasks import background_nursery
 from paxoskv.acceptor.host import Host
-from paxoskv.jobs.background import Background
+from paxoskv.jobs.background import Background, Job
 from paxoskv.jobs.settling import settle
 from paxoskv.server.server import Server
 from paxoskv.storage.keys import Memory
@@ -56,12 +56,14 @@ def certified(rights: Callable[[], Rights | None]) -> Iterator[None]:
 
 
 @asynccontextmanager
-async def guarded(n: int = 3) -> AsyncIterator[tuple[list[Member], KV]]:
+async def guarded(
+    n: int = 3, jobs: Sequence[Job] = (settle,)
+) -> AsyncIterator[tuple[list[Member], KV]]:
     """Run members that enforce rights and serve Settle, and a client with a full certificate."""
     async with network(n) as members, background_nursery() as nursery:
         for number, member in enumerate(members):
             member.serve = Server(member.host, encrypt=_handshake).handle
-            nursery.start_soon(Background(member.host, [settle], Random(number)).run)
+            nursery.start_soon(Background(member.host, jobs, Random(number)).run)
         async with open_kv([each.address for each in members]) as admin:
             await trio.sleep(0.1)
             yield members, admin
