@@ -237,3 +237,17 @@ def test_releasing_a_lost_lock_does_not_free_another_thread(start: Start, releas
         assert not rival.acquire(blocking=False)
         assert third.submit(lock.release).result()
     assert rival.acquire(blocking=False)
+
+
+def test_groups_and_locks_come_back_after_a_purge(
+    start: Start, paxoskv_cluster: LocalCluster
+) -> None:
+    one = start(b"one", 60)
+    with open_kv(paxoskv_cluster.addresses, timeout=60) as kv:
+        for _ in range(2):
+            with one.get_lock(b"lock"):
+                one.join_group_create(b"group")
+                assert one.get_members(b"group").get() == {b"one"}
+            one.leave_group(b"group").get()
+            one.delete_group(b"group").get()
+            assert kv.purge("tooz", enable=True) == 3

@@ -15,6 +15,7 @@ Read the modules in this order:
 - :mod:`.watches`, :mod:`._feed`: watches on keys and on prefixes
 - :mod:`._expiring`: the timers of values with a ttl
 - :mod:`._vote_log`, :mod:`._log_server`: what reconfiguration, backup and catch-up read
+- :mod:`._purging`: the requests that a purge holds back or rules out
 - :mod:`._upkeep`: compacts the store
 - :mod:`.counters`: numbers for monitoring
 """

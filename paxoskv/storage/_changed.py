@@ -33,9 +33,12 @@ class OrderedKeys(dict[str, Key]):
 
     def after(self, prefix: str, after: str) -> Iterator[tuple[str, Key]]:
         """Iterate in order over the keys that begin with ``prefix`` and sort after ``after``."""
+        return self.between(max(prefix, after + "\0"), prefix + _BEYOND)
+
+    def between(self, start: str, end: str) -> Iterator[tuple[str, Key]]:
+        """Iterate in order over the keys from ``start`` on and below ``end``."""
         self._names.update([*islice(reversed(self), len(self) - len(self._names))])
-        start = max(prefix, after)
-        names, again = tee(self._names.irange(start, prefix + _BEYOND, (start != after, True)))
+        names, again = tee(self._names.irange(start, end, (True, False)))
         return zip(names, map(self.__getitem__, again), strict=True)
 
 

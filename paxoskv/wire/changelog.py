@@ -11,6 +11,7 @@ from typing import Final
 
 from ..errors import ProtocolError
 from ..limits import MAX_KEY_BYTES, MAX_VERSION
+from ..paxos.messages import PURGES
 
 _END: Final = b"\xff"
 
@@ -33,7 +34,7 @@ def decode_entries(block: bytes) -> dict[str, int]:
     except ValueError:
         raise ProtocolError("an entry of a change log is a key and a version") from None
     tops = entries.values() or [0]
-    is_too_long = max(map(len, keys), default=0) > MAX_KEY_BYTES
+    is_too_long = max(map(len, {*keys} - {PURGES.encode()}), default=0) > MAX_KEY_BYTES
     if rest or is_too_long or min(tops) < 0 or max(tops) > MAX_VERSION:
         raise ProtocolError("an entry of a change log is incomplete or out of range")
     return entries

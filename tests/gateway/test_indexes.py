@@ -107,3 +107,13 @@ async def test_the_flag_and_its_warning_concern_only_the_token_base_0(
             await http(f"GET kv/?recurse&index={index}")
         assert caplog.text.count("--high-indexes") == warnings
         assert await http.does("PUT kv/a?cas=2") == (not base)
+
+
+async def test_an_index_is_not_reused_after_a_purge() -> None:
+    async with open_site() as site:
+        assert await site.http.does("PUT kv/p/a?cas=0", b"old")
+        before = (await site.http("GET kv/p/a")).index
+        assert await site.http.does("DELETE kv/p/a")
+        assert await site.kv.purge("p/", enable=True) == 1
+        assert await site.http.does("PUT kv/p/a?cas=0", b"new")
+        assert not await site.http.does(f"PUT kv/p/a?cas={before}", b"late")

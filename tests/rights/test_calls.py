@@ -16,6 +16,7 @@ from paxoskv.paxos.ballots import MAX_STEP
 from paxoskv.paxos.eras import ballots_of
 from paxoskv.paxos.messages import FAST, Accept, Ballot, Instance, Prepare, Proposal, ProposalId
 from paxoskv.paxos.requests import PREPARE, SETTLE
+from paxoskv.status import cluster_status
 from paxoskv.values import encode_value
 from tests.backup.files import Recording
 from tests.support.network import STRANGER
@@ -66,6 +67,7 @@ WRITES = {
 }
 MANAGING = {
     "compact": lambda kv, key: kv.compact(key),
+    "purge": lambda kv, key: kv.purge(key, enable=True),
     "change_members": lambda kv, _: kv.change_members(add=["elsewhere:1"]),
 }
 CALLS = READS | WRITES | MANAGING
@@ -260,3 +262,14 @@ async def test_rights_shrink_and_grow_under_an_open_client(autojump_clock):
                 members[0].cut()
                 await trio.sleep(1)
                 assert (await kv.put("other/k", 2)).ver == 2
+
+
+async def test_a_limited_client_works_under_a_purged_prefix_but_is_not_told_of_it(autojump_clock):
+    async with guarded() as (members, admin), limited(members) as kv:
+        await kv.delete("billing/k", 0)
+        assert await admin.purge("billing/", enable=True) == 1
+        assert (await kv.create("billing/k", 0)).ver == 2
+        with certified(lambda: Rights(read=("",))):
+            status = await cluster_status([members[0].address], 1)
+        assert (status.available, status.purged) == (True, ())
+        assert not any(members[0].host.counters.refusals.values())

@@ -15,6 +15,7 @@ volumes. ``--help`` lists them, and ``--with`` and ``--without`` force one. A ru
 - each backup contains every write that was acknowledged before it began;
 - a repeated import writes each key once, and never replaces a value with a TTL;
 - no `add` is lost or counts twice, and `delete_prefix` deletes no value with a TTL;
+- purges lose no live key, bring no deleted one back, and let no version be used twice;
 - every member eventually learns every key.
 
 :mod:`.features` is what a run combines. :mod:`.proxy` is the network, :mod:`.machines` the

@@ -32,6 +32,7 @@ class Feature(StrEnum):
     VOLUMES = "volumes"  # members run by `start`, are bootstrapped, and lose their volumes
     TENANTS = "tenants"  # views call `add`, `children` and `delete_prefix`
     RIGHTS = "rights"  # with TLS: most clients, the backups and the gateways are limited
+    PURGES = "purges"
 
 
 Features = frozenset[Feature]

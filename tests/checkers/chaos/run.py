@@ -34,6 +34,7 @@ from .gateways import Gateways
 from .keys import MARKER, PERMITS, SEMAPHORE
 from .machines import Client, ending
 from .nemesis import Nemesis
+from .purges import Purges
 from .reader import read_all
 from .scraper import scrape
 from .strays import SHARED
@@ -108,6 +109,8 @@ async def run(
         await _write_permanent(scratch, cluster)
         callers = _clients(scratch, cluster, clients, features, seed)
         backups = Backups(scratch, cluster)
+        rng = Random(f"{seed} purges")
+        purges = Purges(rng, cluster.open_kv, problems.append, steps, marker=MARKER)
         gateways = Gateways(scratch, cluster, features, seed)
         async with ending([*callers, backups.command]):
             await _all(
@@ -138,12 +141,14 @@ async def run(
                 if Feature.TENANTS in features:
                     tenants = Tenants(Random(f"{seed} tenants"), problems.append, steps)
                     talk.start_soon(tenants.run, cluster.open_kv, MARKER)
+                if Feature.PURGES in features:
+                    talk.start_soon(purges.run)
                 await nemesis.run(seconds, exhaustive=exhaustive)
                 talk.cancel_scope.cancel()
             problems += nemesis.problems + gateways.check()
             http = gateways.clients.done
             if steps:
-                say("tenants: " + ", ".join(f"{count} {what}" for what, count in steps.items()))
+                say("besides: " + ", ".join(f"{count} {what}" for what, count in steps.items()))
             say("all is healed")
             healed = trio.current_time()
             await _all(caller.finish for caller in callers)
@@ -153,6 +158,8 @@ async def run(
             if Feature.METRICS in features:
                 problems += await checks.unready(cluster.acceptors)
             await _all(caller.close for caller in callers)
+        if Feature.PURGES in features:
+            await purges.finish()
         problems += await _last_reader(scratch, cluster)
         if Feature.VOLUMES in features and acceptors > 1 and not problems:
             options = cluster.client_options()

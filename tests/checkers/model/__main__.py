@@ -11,6 +11,7 @@ from tests.paxos.schedules import run
 from .configs import LARGE, SMALL
 from .explore import explore
 from .locks import SCENES, explore_locks
+from .purging import LARGE_SCENARIOS, SCENARIOS, explore_purging
 
 
 @click.command()
@@ -62,6 +63,11 @@ def main(only: str | None, states: int, faults: int, schedules: int) -> None:
             if violation is not None:
                 wrong = True
                 click.echo(violation)
+    for name, scenario in (SCENARIOS | LARGE_SCENARIOS).items():
+        if only is None or only in f"purging: {name}":
+            seen, violation = explore_purging(scenario)
+            click.echo(f"purging: {name}: {violation or f'all {len(seen)} states'}")
+            wrong |= violation is not None
     if only is None or only in "random schedules":
         run(schedules, changes=True)
         click.echo(f"random schedules: {schedules}, with changes of the members")

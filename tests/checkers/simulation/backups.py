@@ -10,12 +10,13 @@ import trio
 
 from paxoskv import Unavailable
 from paxoskv.backup.file import Guarantee
-from paxoskv.paxos.messages import MEMBERS, NO_TOP, Instance
+from paxoskv.paxos.messages import NO_TOP, Instance
+from paxoskv.paxos.purging import PURGED
 from tests.backup.files import Contents, Recording
 
 from .cluster import Cluster
 from .network import Network
-from .observer import Observer
+from .observer import RESERVED, Observer
 from .processes import HERE
 
 HOST = "b1"
@@ -53,10 +54,11 @@ def _check(
             yield f"has version {ver} of {key!r} with a value that is not chosen"
         elif key not in uncertain:
             moment = max(moment, chosen.order)
+    purged = dict(sorted(at for at, each in observer.chosen.items() if each.proposal == PURGED))
     is_snapshot = contents.summary.guarantee is Guarantee.SNAPSHOT
     for (key, ver), chosen in observer.chosen.items():
-        has, _ = contents.latest.get(key, (NO_TOP, None))
-        if key == MEMBERS or ver <= has:
+        has, _ = contents.latest.get(key, (purged.get(key, NO_TOP), None))
+        if key in RESERVED or ver <= has or chosen.proposal == PURGED:
             continue
         if chosen.order < began:
             yield f"lacks {chosen}, which was chosen before it began"

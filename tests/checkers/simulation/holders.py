@@ -11,10 +11,10 @@ import trio
 
 from paxoskv import KV, open_kv
 from paxoskv.limits import LEASE_BYTES
-from paxoskv.paxos.messages import MEMBERS
 from paxoskv.values import to_entry
 from tests.checkers.chaos.holder import LOCK, Holder
 from tests.checkers.chaos.keys import PERMITS, SEMAPHORE
+from tests.checkers.chaos.purges import JOBS
 from tests.checkers.chaos.tenants import NAMESPACE
 from tests.checkers.linearizability.history import Event
 from tests.checkers.linearizability.holds import (
@@ -27,7 +27,7 @@ from tests.checkers.linearizability.holds import (
 
 from .cluster import Cluster
 from .network import Network
-from .observer import Observer
+from .observer import RESERVED, Observer
 from .processes import HERE, Processes
 
 TTLS = 0.5, 1.0, 3.0
@@ -132,10 +132,12 @@ class Holders:
         """Return what is wrong, once all that the holders left behind must have expired."""
         keys: dict[str, list[Version]] = {}
         for (key, ver), chosen in sorted(observer.chosen.items()):
-            if key == MEMBERS or key.startswith(NAMESPACE):
+            if key in RESERVED or key.startswith((JOBS, NAMESPACE)):
                 continue
             queue = to_entry(key, ver, chosen.proposal.value).val or []
-            keys.setdefault(key, []).append(Version(chosen.time, queue))
+            versions = keys.setdefault(key, [])
+            skipped = ver - len(versions)  # by a purge
+            versions += [Version(chosen.time, queue)] * (skipped + 1)
         found = holds(self.events)
         return [
             *check_holds(found),

@@ -8,10 +8,11 @@ from contextlib import suppress
 from contextvars import copy_context
 
 from paxoskv import KV, Mirror, Unavailable
-from paxoskv.paxos.messages import MEMBERS, Instance
+from paxoskv.paxos.messages import Instance
 from paxoskv.values import to_entry
 from tests.checkers.chaos.mirror import Progress, entries
 
+from .observer import RESERVED
 from .watchers import Watcher
 
 MAX_AGE = 10.0
@@ -51,7 +52,7 @@ class MirrorWatcher(Watcher):
         """Yield each key that the mirror holds in an older state than it had at a moment."""
         held, due, deleted = entries(mirror), {}, {}
         for (key, ver), chosen in sorted(self._observer.chosen.items()):
-            if key != MEMBERS and chosen.order < before:
+            if key not in RESERVED and chosen.order < before:
                 due[key] = ver
             if chosen.proposal.value is None:
                 deleted[key] = ver

@@ -54,6 +54,7 @@ class Nemesis:
         strays: starts acceptors of another cluster.
         nursery: where acceptors run that are started again.
         faults: which of the ``FAULTS`` there are; None: the seed decides.
+        is_rare: whether to leave times without any fault.
     """
 
     def __init__(
@@ -67,6 +68,8 @@ class Nemesis:
         strays: Strays,
         nursery: trio.Nursery,
         faults: Sequence[str] | None = None,
+        *,
+        is_rare: bool = False,
     ) -> None:
         self._clock = clock
         self._rng = rng
@@ -78,7 +81,9 @@ class Nemesis:
         self._nursery = nursery
         kinds = [each for each in FAULTS if rng.random() < 0.6] if faults is None else faults
         self._kinds = [getattr(self, "_" + kind.replace(" ", "_")) for kind in kinds]
-        self._every = rng.choice((0.1, 0.3, 1.0))  # seconds between faults
+        self._every = rng.choice(
+            (1.0, 2.0) if is_rare else (0.1, 0.3, 1.0)
+        )  # seconds between faults
         self._length = rng.choice((0.1, 0.5, 2.0))  # seconds that one lasts
         self._numbers = count()  # of strangers
         self._mends: dict[Mend, str] = {}

@@ -63,11 +63,11 @@ class Operators:
         self._epochs = epochs
         self._nursery = nursery
 
-    async def run(self, until: float) -> None:
-        """Begin changes until a time, and finish the last one."""
+    async def run(self, until: float, rest: float = 0.0) -> None:
+        """Begin changes until a time, each after ``rest`` seconds or more. Finish the last one."""
         pause = self._rng.choice((0.03, 0.1, 0.3)) * until
         for _ in range(MAX_CHANGES):
-            await trio.sleep(self._rng.uniform(0, 2 * pause))
+            await trio.sleep(rest + self._rng.uniform(0, 2 * pause))
             await self._change(until)
             if trio.current_time() >= until:
                 return

@@ -10,12 +10,12 @@ import trio
 
 from paxoskv import KV, Entry, Unavailable
 from paxoskv.limits import SILENCE_TIMEOUT, WATCH_POLL_INTERVAL
-from paxoskv.paxos.messages import MEMBERS, Instance
+from paxoskv.paxos.messages import Instance
 from paxoskv.values import to_entry
 
 from .cluster import Cluster
 from .network import Network
-from .observer import Observer
+from .observer import RESERVED, Observer
 from .processes import HERE
 
 SETTLED = WATCH_POLL_INTERVAL + SILENCE_TIMEOUT + 3.0
@@ -121,7 +121,7 @@ class Watcher:
         """Return what is wrong, also that a newest version was not seen."""
         for key, ver in dict(sorted(self._observer.chosen)).items():
             seen = self._seen.get(key)
-            is_watched = key != MEMBERS and self._key in {key, None}
+            is_watched = key not in RESERVED and self._key in {key, None}
             if not is_watched or (seen is not None and seen.ver == ver):
                 continue
             deleted = self._observer.chosen[Instance(key, ver)].proposal.value is None
