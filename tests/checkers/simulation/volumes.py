@@ -229,12 +229,12 @@ class Volumes:
             await self._mount(IMPOSTOR, victim)
             await self._mount(UNLISTED, Address(UNLISTED, PORT))
         self._nursery.start_soon(self._check_always)
+        self._nursery.start_soon(self._interrupt_copies)
         async with trio.open_nursery() as nursery:
             for host in OPERATORS:
                 nursery.start_soon(self._operate, host)
             nursery.start_soon(self._write)
             nursery.start_soon(self._wipe_often, seconds)
-            nursery.start_soon(self._interrupt_copies)
             with trio.move_on_after(rng.choice((0.0, seconds / 3, seconds / 3))):
                 while not self._founded:  # noqa: ASYNC110 - other faults would often prevent that
                     await trio.sleep(0.1)
@@ -323,10 +323,11 @@ class Volumes:
     async def _interrupt_copies(self) -> None:
         """While a newcomer votes but is not filled, kill it, or wipe another member, or both.
 
-        The newcomer counts by then, so the cluster must survive that.
+        The newcomer counts by then, so the cluster must survive that. Most copies run after the
+        other faults have ended, so this goes on until it has hit two newcomers.
         """
         rng, seen = Random(self.rng.random()), set()
-        while True:
+        while len(seen) < 2:
             await trio.sleep(0.02)
             node = next(
                 (each for each in self._nodes if each.is_copying and each not in seen), None
@@ -334,17 +335,21 @@ class Volumes:
             if node is None:
                 continue
             seen.add(node)
-            with trio.move_on_after(rng.choice((0.0, 1.5, 1.5))), suppress(StoreError):
+            with (
+                trio.move_on_after(rng.choice((0.0, 1.5)) if node.owed else 0),
+                suppress(StoreError),
+            ):
                 while node.is_copying and all(node.host.known(key) < 0 for key in node.owed):  # noqa: ASYNC110
                     await trio.sleep(0.005)
             if not node.is_copying:
                 continue
-            if rng.random() < 0.5:
+            kills, wipes = rng.choice([(True, False), (False, True), (True, True)])
+            if kills:
                 self._seen["killed during a copy"] += 1
                 node.crash(power=rng.random() < 0.5)
                 self._nursery.start_soon(node.start, self._nursery)
             others = [each for each in self._nodes if each is not node]
-            if rng.random() < 0.5 and len(others) > 1 and all(each.was_ready for each in others):
+            if wipes and len(others) > 1 and all(each.was_ready for each in others):
                 self._seen["wiped another during a copy"] += 1
                 await self._wipe([rng.choice(others).name])
 
