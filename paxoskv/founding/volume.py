@@ -171,11 +171,19 @@ class DiskVolume:
         return False
 
     def check_path(self) -> None:
-        """Check that no other directory is at the volume's path. This may run in another thread.
+        """Check that the volume is still at its path. This may run in another thread.
+
+        Unlike a member that serves, a blank one also exits if its path leads nowhere. Otherwise
+        it would build its data directory where no restart finds it, such as under a later mount.
 
         Raises:
-            DirectoryReplacedError: the process must exit, so that its restart finds that directory.
+            DirectoryError: the process must exit, so that its restart uses what is at the path.
         """
+        if self._opened.is_missing():
+            raise DirectoryError(
+                f"{self._path} was deleted, moved, or hidden by a mount. This member has no data "
+                "yet; start it again, and it uses the directory at that path, or creates one"
+            )
         try:
             self._opened.check_path()
         except DirectoryReplacedError:

@@ -92,14 +92,19 @@ class OpenDirectory:
                 f"{self._whereabouts()}"
             )
 
-    def warn_if_missing(self) -> None:
-        """Warn once if the path leads nowhere, as after an empty volume was mounted above it."""
+    def is_missing(self) -> bool:
+        """Return whether the path leads nowhere, as after an empty volume was mounted above it."""
         with suppress(OSError):
-            was_missing, self._is_missing = self._is_missing, not exists(self._absolute)
-            if self._is_missing and not was_missing:
-                logger.warning(
-                    "goes on, but a restart would not find %s. %s", self.path, self._whereabouts()
-                )
+            return not exists(self._absolute)
+        return False
+
+    def warn_if_missing(self) -> None:
+        """Warn once if the path leads nowhere."""
+        was_missing, self._is_missing = self._is_missing, self.is_missing()
+        if self._is_missing and not was_missing:
+            logger.warning(
+                "goes on, but a restart would not find %s. %s", self.path, self._whereabouts()
+            )
 
     def _whereabouts(self) -> str:
         try:

@@ -220,3 +220,21 @@ def test_r10_a_prepared_directory_does_not_count_without_its_record(tmp_path: Pa
     (tmp_path / "founding/prepared").mkdir(parents=True)
     with hold_volume(tmp_path) as volume:
         assert not volume.is_prepared
+
+
+@pytest.mark.parametrize("event", ["deleted", "a mount over its parent"])
+def test_a_blank_member_builds_nothing_that_a_restart_would_miss(
+    tmp_path: Path, event: str
+) -> None:
+    path = tmp_path / "parent/volume"
+    with hold_volume(path) as volume:
+        if event == "deleted":
+            path.rmdir()
+        else:
+            (tmp_path / "empty").mkdir()
+            put_at(path.parent, tmp_path / "empty")
+        for step in volume.check_path, volume.launch:
+            with pytest.raises(DirectoryError, match=f"^{path} was deleted, .* start it again"):
+                step()
+    with hold_volume(path) as volume:
+        volume.check_path()
