@@ -20,6 +20,7 @@ import trio
 from .._base.logs import BackgroundLogger
 from ..acceptor.host import Host
 from ..client.client import Client
+from ..errors import Unavailable
 from ..limits import DEFAULT_TIMEOUT
 from ..members import finish_change
 from ..paxos.messages import MEMBERS, Commit, Instance, Proposal
@@ -33,6 +34,12 @@ ABANDONED_AFTER: Final = DEFAULT_TIMEOUT
 CHECK_INTERVAL: Final = 1.0
 """The most seconds between two checks. Each member also waits this much longer than the one before
 it in the list, so that they do not all take over at once."""
+
+_WAY_OUT: Final = (
+    "A change cannot be taken back, and the members are not ready until it ends. If too many of "
+    "those acceptors are lost for good, stop all members, and move the keys to a new cluster with "
+    "`paxoskv backup FILE --from DIRECTORY` and `paxoskv bootstrap --from FILE`"
+)
 
 
 async def finish_abandoned(host: Host, client: Client, rng: Random) -> NoReturn:
@@ -51,7 +58,10 @@ async def finish_abandoned(host: Host, client: Client, rng: Random) -> NoReturn:
         before, place = progress(), old_members.index(host.identity.acceptor)
         await trio.sleep(ABANDONED_AFTER + place * CHECK_INTERVAL)
         if progress() == before:
-            await finish_change(client)
+            try:
+                await finish_change(client)
+            except Unavailable as error:
+                raise Unavailable(f"{error.reason}. {_WAY_OUT}") from None
             logger.warning("has finished a change of the members that was abandoned")
 
     await repeat(step, CHECK_INTERVAL, "finish the change of the members", logger, rng)

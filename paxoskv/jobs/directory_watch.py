@@ -6,6 +6,8 @@ not find what the member acknowledges from then on.
 - If the path leads to another directory, the data is intact. The member exits, and says where.
 - If files were deleted, they exist only while the process has them open. The member refuses all
   requests, but exits only once the others are known to have a quorum, and with it all the data.
+  An exit is as final as emptying the directory, so the same care applies: only filled members
+  count, and no reconfiguration may be unfinished, because it may need this member's votes.
 """
 
 from __future__ import annotations
@@ -18,12 +20,14 @@ from typing import Final, NoReturn
 import trio
 
 from .._advice import REPLACE_MEMBER
-from .._base.tasks import unwrapped
+from .._base.tasks import map_concurrently, unwrapped
 from ..acceptor.host import Host
-from ..client.client import open_client
+from ..client.client import Client, open_client
 from ..errors import DirectoryError, PaxosKVError
 from ..limits import DEFAULT_TIMEOUT, DIRECTORY_CHECK_INTERVAL
+from ..paxos.messages import MEMBERS, AcceptorId
 from ..storage.disk import FilesDeletedError
+from ..wire.messages import PROTOCOL_10, AskFilled, Filled
 from ..wire.tls import ClientHandshake
 from .catchup import probe
 
@@ -96,6 +100,36 @@ async def _wait_for_other_quorum(host: Host, encrypt: ClientHandshake | None) ->
             with suppress(PaxosKVError):
                 await probe(client)
                 await trio.sleep(GRACE)
-                await probe(client)
-                return
+                if await _has_filled_quorum(client):
+                    return
             await trio.sleep(DIRECTORY_CHECK_INTERVAL)
+
+
+async def _has_filled_quorum(client: Client) -> bool:
+    """Return whether a quorum of filled members answers, and no reconfiguration is chosen.
+
+    Raises:
+        PaxosKVError: no quorum answers.
+    """
+    cluster = client.cluster
+    epoch, links = cluster.epoch, dict(cluster.links)
+    filled: list[AcceptorId] = []
+
+    async def ask(member: AcceptorId) -> None:
+        link = links[member]
+        if link.up and link.protocol < PROTOCOL_10:  # such a member got the keys before it joined
+            filled.append(member)
+            return
+        response = await cluster.ask(
+            link,
+            [AskFilled()],
+            epoch.number,
+            timeout=client.timeout,
+            should_give_up=lambda: not link.up,
+        )
+        if response.last_reply == Filled(is_filled=True):
+            filled.append(member)
+
+    await map_concurrently(ask, [*links])
+    is_stable = not epoch.coming and await client.read(MEMBERS, epoch.number) is None
+    return is_stable and cluster.epoch == epoch and cluster.quorums.reached(filled)

@@ -19,6 +19,8 @@ from paxoskv.jobs.directory_watch import keep_checking, watch_directory
 from paxoskv.server.listening import listen
 from paxoskv.server.server import Server
 from paxoskv.storage.directory import hold_directory, init_cluster
+from paxoskv.storage.disk import FilesDeletedError
+from tests.members.lettered import abandon, at, lettered_cluster
 from tests.support.directories import delete, put_at, use_small_journals
 from tests.support.waiting import eventually
 
@@ -93,6 +95,48 @@ async def test_members_that_have_not_noticed_their_loss_yet_are_no_quorum(tmp_pa
         await has_answered.wait()
         await trio.sleep(0.5)
         assert (a.exit, b.exit) == ("", "")
+
+
+@asynccontextmanager
+async def staying_without_files(host, monkeypatch):
+    """Check that a member without files stays until the block has run, and exits afterwards."""
+    has_exited = trio.Event()
+
+    async def find_deleted(_):  # without a thread, beside which the simulated clock would jump
+        await trio.sleep(1)
+        raise FilesDeletedError("journal-1")
+
+    async def watch():
+        with pytest.raises(DirectoryError, match="The others have a quorum"):
+            await watch_directory(host, Mock())
+        has_exited.set()
+
+    monkeypatch.setattr(directory_watch, "keep_checking", find_deleted)
+    with trio.fail_after(120):
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(watch)
+            await trio.sleep(15)
+            assert not has_exited.is_set()
+            yield
+
+
+async def test_a_member_without_files_stays_until_a_quorum_is_filled(autojump_clock, monkeypatch):
+    async with lettered_cluster() as nodes:
+        await nodes.change("abc", "abd")
+        async with staying_without_files(nodes["a"].host, monkeypatch):
+            await nodes["d"].host.mark_filled()
+
+
+async def test_r13_a_member_without_files_stays_while_a_change_needs_it(
+    autojump_clock, monkeypatch
+):
+    async with lettered_cluster() as nodes:
+        await abandon(nodes, "abd", has_begun=False)
+        nodes.stop("d")
+        async with staying_without_files(nodes["a"].host, monkeypatch), open_kv(at("bc")) as kv:
+            nodes["d"].start()
+            await kv.change_members(add=at("d"), remove=at("c"))
+            await nodes["d"].host.mark_filled()
 
 
 async def test_r10_each_member_exits_when_its_path_leads_elsewhere(tmp_path):
