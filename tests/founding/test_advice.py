@@ -5,6 +5,7 @@ Each test quotes the advice, and then follows it. Most share one cluster, becaus
 
 from __future__ import annotations
 
+import os
 import re
 import shutil
 import socket
@@ -21,6 +22,7 @@ from paxoskv.founding.volume import hold_volume
 from paxoskv.storage.directory import MEMORY_MARK
 from paxoskv.wire.founding import Founding
 from tests.cli.shell import command
+from tests.conftest import needs_rocksdict
 from tests.support.waiting import until
 from tests.tiers import sample
 
@@ -39,9 +41,9 @@ def says(node: Node, pattern: str) -> re.Match[str]:
     return found
 
 
-def refusal(node: Node, *options: str, code: int = 6) -> str:
+def refusal(node: Node, *options: str, code: int = 6, **variables: str) -> str:
     """Start a node that must exit, and return its last line."""
-    node.start(*options)
+    node.start(*options, **variables)
     assert node.process.wait(DEADLINE) == code, node.log
     return node.log.splitlines()[-1]
 
@@ -117,6 +119,7 @@ def test_wrong_options(site: Site, node: Node) -> None:
     assert not re.search("--cluster|WITHOUT TLS", node.log)
 
 
+@pytest.mark.slow
 def test_the_directory_or_the_port_is_in_use(site: Site, node: Node) -> None:
     with hold_volume(node.volume):
         assert "stop that one first" in refusal(node)
@@ -169,6 +172,7 @@ def test_the_wrong_level_and_the_wrong_store(site: Site, node: Node, tmp_path: P
     assert_healthy(site)
 
 
+@pytest.mark.slow
 def test_files_are_copied_in_while_no_acceptor_answers(site: Site, node: Node, tmp_path) -> None:
     saved = node.volume.rename(tmp_path / "saved")
     node.start("--cluster", node.address)
@@ -177,6 +181,29 @@ def test_files_are_copied_in_while_no_acceptor_answers(site: Site, node: Node, t
         entry.rename(node.volume / entry.name)
     says(node, "restart this member once they have all been copied")
     node.kill()
+    node.start()
+    assert_healthy(site)
+
+
+@pytest.mark.slow
+def test_the_format_of_another_release(site: Site, node: Node, tmp_path: Path) -> None:
+    """A release that reads only other formats stands in for an older one."""
+    (tmp_path / "sitecustomize.py").write_text(
+        "from paxoskv.storage import directory\ndirectory.FORMAT = directory.SQLITE_FORMAT = 0\n"
+    )
+    assert refusal(node, PYTHONPATH=str(tmp_path)).endswith("run the release that made it")
+    node.start()
+    assert_healthy(site)
+
+
+@pytest.mark.slow
+def test_bad_certificates(site: Site, node: Node) -> None:
+    folder = Path(site.environment["PAXOSKV_CA"]).parent
+    assert command("cert", str(folder), "kv.example").code == 0
+    cert, key = f"--cert={folder}/kv.example.pem", f"--key={folder}/kv.example.key"
+    assert "no certificate and its key" in refusal(node, cert, code=2)
+    assert "issue one with that address" in refusal(node, cert, key, code=2)
+    assert command("cert", str(folder), "127.0.0.1").code == 0
     node.start()
     assert_healthy(site)
 
@@ -202,12 +229,46 @@ HARM: dict[str, tuple[Callable[[Path], object], str]] = {
 }
 
 
-@pytest.mark.parametrize("harm", sample(HARM, ["damaged journal", "old copy", "other files"]))
+@pytest.mark.parametrize("harm", sample(HARM, ["old copy"]))
 def test_a_directory_that_cannot_serve(site: Site, node: Node, harm: str) -> None:
     do, advice = HARM[harm]
     do(node.volume)
     assert re.search(advice, refusal(node))
     empty_and_start(site, node)
+    assert_healthy(site)
+
+
+@pytest.mark.slow
+def test_an_unwritable_directory(site: Site, node: Node, monkeypatch) -> None:
+    if os.geteuid() == 0:
+        if not shutil.which("setpriv"):
+            pytest.skip("without setpriv, root may write anywhere")
+        drop = "--bounding-set=-dac_override", "--inh-caps=-dac_override"
+        monkeypatch.setattr(node, "program", ["setpriv", *drop, *node.program])
+    node.wipe()
+    node.volume.chmod(0o500)
+    assert refusal(node).endswith("check its owner, and how it is mounted")
+    node.volume.chmod(0o700)
+    node.start()
+    assert_healthy(site)
+
+
+@pytest.mark.slow
+@needs_rocksdict
+def test_a_missing_engine(site: Site, node: Node, tmp_path: Path) -> None:
+    (tmp_path / "rocksdict.py").write_text("raise ModuleNotFoundError('no rocksdict')")
+    without = {"PYTHONPATH": str(tmp_path), "PAXOSKV_ENGINE": ""}
+    node.wipe()
+    advice = "install the package rocksdict"
+    assert advice in refusal(node, **without | {"PAXOSKV_ENGINE": "rocksdb"})
+    node.start(PAXOSKV_ENGINE="rocksdb")
+    assert_healthy(site)
+    node.kill()
+    assert re.search(
+        f"{advice}.* Or, .*`paxoskv start`.* empty directory", refusal(node, **without)
+    )
+    node.wipe()
+    node.start(**without)
     assert_healthy(site)
 
 
@@ -267,6 +328,7 @@ def test_a_corrected_cluster(site: Site, node: Node, paxoskv_cluster) -> None:
     assert_healthy(site)
 
 
+@pytest.mark.slow
 def test_no_quorum_and_then_a_wrong_port(site: Site, node: Node) -> None:
     site.nodes[0].kill()
     node.wipe()
@@ -279,6 +341,7 @@ def test_no_quorum_and_then_a_wrong_port(site: Site, node: Node) -> None:
     assert_healthy(site)
 
 
+@pytest.mark.slow
 def test_a_lost_majority(site: Site, node: Node, tmp_path: Path) -> None:
     survivor, second, _ = site.nodes
     second.wipe()
