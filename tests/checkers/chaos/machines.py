@@ -19,7 +19,7 @@ from pathlib import Path
 import trio
 
 from paxoskv._base.identity import Address
-from tests.support.directories import fingerprint, put_at
+from tests.support.directories import delete, fingerprint, put_at
 
 from .client import IDLE, READY, Spec
 from .proxy import Proxy
@@ -168,7 +168,7 @@ class Acceptor(Machine):
         self.proxy = proxy
         self._limit = resource.RLIM_INFINITY
         self.address = "{}:{}".format(*proxy.address)
-        self.is_leaving = self._is_scrapped = self._is_hidden = False
+        self.is_leaving = self._is_scrapped = self._is_hidden = self._is_deleted = False
         self._starting = trio.Lock()
         self.startup = 0.0
 
@@ -190,6 +190,16 @@ class Acceptor(Machine):
         shutil.rmtree(self.directory)
         shutil.rmtree(self.initial, ignore_errors=True)
         self.directory.mkdir()
+
+    async def delete_files(self) -> None:
+        """Empty its volume while it runs, and wait until it has exited because of that."""
+        self._is_deleted = True
+        try:
+            delete(self.directory)
+            self.directory.mkdir()
+            await self._ended.wait()
+        finally:
+            self.proxy.port, self._is_deleted = 0, False
 
     async def mount_late(self) -> None:
         """Put another volume at its path until it has exited. The volume must stay unchanged."""
@@ -261,6 +271,7 @@ class Acceptor(Machine):
 
     def _may_end(self, code: int, said: bytearray) -> bool:
         has_noticed = self._is_hidden and b"now leads to another directory" in said
+        has_noticed |= self._is_deleted and b"The others have a quorum" in said
         return code == REFUSED and (has_noticed or self._left(said))
 
     def fill_disk(self) -> None:

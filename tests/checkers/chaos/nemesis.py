@@ -356,6 +356,7 @@ class _Members(_Trouble):
             self.add(Feature.RECONFIGURATION, self.lost_disk, self.old_copy)
             self.add(Feature.VOLUMES, self.wipe, self.wipe_during_replacement)
             self.add(Feature.VOLUMES, self.kill_during_copy, self.wipe_during_copy)
+            self.add(Feature.VOLUMES, self.deleted_files)
             self.add(Feature.STRAYS, self.stray_majority)
 
     async def late_mount(self) -> None:
@@ -412,13 +413,19 @@ class _Members(_Trouble):
     async def wipe_during_copy(self) -> None:
         await self._wipe(b"", again=False, another=True)
 
-    async def _wipe(self, words: bytes, *, again: bool, another: bool = False) -> None:
+    async def deleted_files(self) -> None:
+        await self._wipe(b"", again=False, running=True)
+
+    async def _wipe(
+        self, words: bytes, *, again: bool, another: bool = False, running: bool = False
+    ) -> None:
         """Wipe a minority, and wait until each member has replaced itself.
 
         Args:
             words: what the first of them says just before it is killed; b"": it is not.
             again: whether it then loses its volume once more.
             another: whether one member is wiped, and a second while the first copies the keys.
+            running: whether the first loses its files while it runs, and must exit by itself.
         """
         nemesis = self.nemesis
         if self._is_stuck:
@@ -431,6 +438,9 @@ class _Members(_Trouble):
             nursery.start_soon(self._give_up, nursery.cancel_scope, "a member stays unready")
             # A blank member exits if its disk is full, so it is spared such faults.
             async with nemesis.processes:
+                # A member that is still reopening its storage after a full disk would exit at once.
+                if running and await become_ready([first]):
+                    await first.delete_files()
                 for victim in victims:
                     await victim.wipe()
                 await nemesis.start(*victims)

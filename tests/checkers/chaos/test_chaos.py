@@ -52,7 +52,7 @@ async def test_all_features_together_survive_every_fault(tmp_path: Path) -> None
     assert said[-1] == "all is healed"
     faults = {"kill", "drop", "close client", "replace", "lost disk", "stray", "stray majority"}
     faults |= {"old copy", "kill gateway", "stop gateway", "wipe", "wipe during replacement"}
-    faults |= {"abandon change", "late mount"}
+    faults |= {"abandon change", "late mount", "deleted files"}
     faults |= {"kill during copy", "wipe during copy"}
     assert faults <= result.faults.keys(), report
     assert len(result.history) > 100, report

@@ -107,6 +107,10 @@ class Machine:
         self._is_scrapped = True
         self.crash(power=power)
 
+    def put_back(self) -> None:
+        """Undo :meth:`scrap`, so that the machine may be started again."""
+        self._is_scrapped = False
+
     async def _live(self, scope: trio.CancelScope) -> None:
         HERE.set(self.name)
         DISK.set(self.disk)

@@ -53,6 +53,17 @@ def test_r10_volumes_are_wiped_at_every_stage() -> None:
     pytest.fail(f"the runs covered only {seen}")
 
 
+@pytest.mark.slow
+def test_r13_a_volume_is_mounted_while_its_member_is_being_replaced(search: Search) -> None:
+    def find(seed: int) -> bool:
+        report = simulate(seed, 8.0, FAULTS, "volumes+mounts")
+        assert not report.violations
+        wanted = "mounted during a change", "replaced while not mounted", "recovered"
+        return all(report.outcomes[each] for each in wanted)
+
+    search(MAX_SEEDS, find)
+
+
 def a_newcomer_takes_the_id_of_its_predecessor(patch: pytest.MonkeyPatch) -> None:
     join = Node.join
 

@@ -168,6 +168,7 @@ class Volumes:
         nursery: where members run.
         seen: counts what a run is meant to cover.
         restores: whether the cluster starts with a backup.
+        mounts: whether one member's volume is mounted late, instead of any being wiped.
 
     Attributes:
         listed: the addresses of the members.
@@ -188,6 +189,7 @@ class Volumes:
         seen: Counter[str],
         *,
         restores: bool,
+        mounts: bool = False,
     ) -> None:
         self.rng, self.cluster, self.network, self.observer = rng, cluster, network, observer
         self.listed = [Address(f"a{n + 1}", PORT) for n in range(rng.choice((1, 2, 3, 3, 3, 3, 5)))]
@@ -199,6 +201,8 @@ class Volumes:
         self._backup = _backup() if restores else None
         self._founded: Founding | None = None
         self._wiped: set[bytes] = set()  # the ids that were on wiped volumes
+        self._mounts = mounts
+        self._unmounted: set[bytes] = set()  # the ids that were on volumes that came late
         self._spared: set[Node] = set()  # by `_interrupt_replacement`, from now on
         self._is_reckless = rng.random() < 0.3  # whether a majority may be wiped
         self._may_halt = False  # whether that may have happened
@@ -229,12 +233,18 @@ class Volumes:
             await self._mount(IMPOSTOR, victim)
             await self._mount(UNLISTED, Address(UNLISTED, PORT))
         self._nursery.start_soon(self._check_always)
-        self._nursery.start_soon(self._interrupt_copies)
+        if not self._mounts:  # a mount may hide the newcomer, so no other member can be spared
+            self._nursery.start_soon(self._interrupt_copies)
         async with trio.open_nursery() as nursery:
             for host in OPERATORS:
                 nursery.start_soon(self._operate, host)
             nursery.start_soon(self._write)
-            nursery.start_soon(self._wipe_often, seconds)
+            if self._mounts:
+                late = rng.choice(self.listed).host
+                nursery.start_soon(self._mount_late, late)
+                self._nursery.start_soon(self._empty_when_replaced, late)
+            else:
+                nursery.start_soon(self._wipe_often, seconds)
             with trio.move_on_after(rng.choice((0.0, seconds / 3, seconds / 3))):
                 while not self._founded:  # noqa: ASYNC110 - other faults would often prevent that
                     await trio.sleep(0.1)
@@ -353,6 +363,50 @@ class Volumes:
                 self._seen["wiped another during a copy"] += 1
                 await self._wipe([rng.choice(others).name])
 
+    async def _mount_late(self, name: str) -> None:
+        """Start a member without its volume, which comes back at some step of its replacement.
+
+        The newcomer then exits, and its directory stays hidden under the mount for good.
+        """
+        rng, machines = Random(self.rng.random()), self.cluster.machines
+        while len(self.listed) > 1:
+            await trio.sleep(rng.uniform(0, 0.5))
+            if not all(node.is_ready for node in self._nodes):
+                continue
+            own = machines[name]
+            self._unmounted.add(own.identity.acceptor)
+            own.scrap(power=rng.random() < 0.5)
+            try:
+                await self._mount(name, own.address)
+                with trio.move_on_after(4.0):
+                    for _ in range(rng.randint(1, 5)):
+                        await self.moments.park()
+            finally:
+                self.network.trace.note(name, "gets its volume late")
+                self._seen["mounted late"] += 1
+                self._seen["mounted during a change"] += self._is_changing()
+                self._wiped.add(machines[name].identity.acceptor)
+                machines[name].scrap(power=False)
+                machines[name] = own
+                own.put_back()
+                self._nursery.start_soon(own.start, self._nursery)
+
+    async def _empty_when_replaced(self, name: str) -> None:
+        """Follow the advice of a member that finds itself replaced."""
+        while True:
+            await trio.sleep(0.5)
+            node = self.cluster.machines[name]
+            if (
+                hasattr(node, "host")
+                and node.host.membership.is_removed
+                and not self._is_changing()
+            ):
+                self._seen["replaced while not mounted"] += 1
+                await self._wipe([name])
+
+    def _is_changing(self) -> bool:
+        return any(node.is_ready and node.host.is_reconfiguring() for node in self._nodes)
+
     async def _wipe(self, names: list[str]) -> None:
         nodes = [self.cluster.machines[name] for name in names]
         for node in nodes:
@@ -411,7 +465,10 @@ class Volumes:
             return
         if sorted(each.address for each in epoch.coming) != self.listed:
             self.observer.violated(f"the members have other addresses in {epoch}")
-        if not dict(epoch.members).keys() - dict(epoch.coming).keys() <= self._wiped:
+        if (
+            not dict(epoch.members).keys() - dict(epoch.coming).keys()
+            <= self._wiped | self._unmounted
+        ):
             self.observer.violated(f"a member that has its volume is evicted in {epoch}")
 
     def _has_quorum(self) -> bool:
@@ -421,6 +478,9 @@ class Volumes:
         epoch = max(epochs, key=lambda each: each.number, default=Epoch(0, self._founded.members))
         lists = [each for each in (epoch.members, epoch.coming) if each]
         return all(2 * len(dict(each).keys() - self._wiped) > len(each) for each in lists)
+
+    def _is_settled(self) -> bool:
+        return all(node.is_ready for node in self._nodes) and not self._is_changing()
 
     async def _check_end(self) -> None:
         """Check that all members recover with all keys; or after too many wipes, that all halts."""
@@ -433,7 +493,7 @@ class Volumes:
             return
         with trio.move_on_after(6 * PATIENCE):
             await trio.sleep(3.0)
-            while self._has_quorum() and not all(node.is_ready for node in self._nodes):  # noqa: ASYNC110
+            while self._has_quorum() and not self._is_settled():  # noqa: ASYNC110
                 await trio.sleep(0.5)
         if self._has_quorum():
             await self._check_recovery()
@@ -444,6 +504,8 @@ class Volumes:
         self._seen["recovered"] += 1
         if waiting := [node.name for node in self._nodes if not node.is_ready]:
             self.observer.violated(f"{waiting} never become ready")
+        if self._is_changing():
+            self.observer.violated("a change of the members is never finished")
         if await self._bootstrap(self.listed, 10.0) == bool(self._backup):
             self.observer.violated("a bootstrap takes the cluster wrongly")
         HERE.set(WRITER)
