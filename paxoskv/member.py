@@ -1,9 +1,9 @@
 """The tasks of a running member, and the order in which they start.
 
 A member's directory may be an old copy, and then the member must neither vote nor act (rule R10).
-Only the other members can prove that, and they may be starting too. So the order matters:
+Only the other members can expose an old copy, and they may be starting too. So the order matters:
 
-1. The gate closes, which holds the requests of clients back.
+1. Creating the attestation closes the host's *gate*: the requests of clients now wait.
 2. The server starts, so that members can question each other.
 3. The attestation asks the other members, and opens the gate.
 4. The background jobs start.

@@ -49,7 +49,8 @@ class HttpServer:
         self._tls = tls
         self._accepting = trio.CancelScope()
         self._open: set[HttpConnection] = set()
-        self._waiting: dict[HttpConnection, None] = {}  # for their clients; the longest wait first
+        # The connections that wait for their clients. The first has waited longest.
+        self._waiting: dict[HttpConnection, None] = {}
 
     @property
     def connections(self) -> int:

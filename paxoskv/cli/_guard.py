@@ -272,7 +272,7 @@ def _processes() -> Iterator[tuple[_Process, bool, int]]:
         output, _ = ps.communicate()
         for line in output.splitlines():
             process, state, parent, started = line.split(maxsplit=3)
-            if int(process) != ps.pid:  # or there would always be one more to kill
+            if int(process) != ps.pid:  # `ps` lists itself, and would count as a survivor
                 yield _Process(int(process), started), not state.startswith(("Z", "X")), int(parent)
         return
     for file in Path("/proc").glob("[0-9]*/stat"):

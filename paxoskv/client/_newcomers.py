@@ -30,7 +30,8 @@ class Newcomers:
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
-        self._next_question: dict[AcceptorId, float] = {}  # infinite for a filled member
+        # When to ask each member again, on trio's clock. A filled member is never asked again.
+        self._next_question: dict[AcceptorId, float] = {}
         self._avoided: dict[AcceptorId, float] = {}  # until when, on trio's clock
 
     async def find(self, members: Collection[AcceptorId], timeout: float) -> bool:

@@ -7,8 +7,8 @@ member is, and where the others are. That hides two mistakes:
 - ``--cluster`` is out of date. That shows only after the loss of the volume: the member then finds
   nobody, and ``bootstrap`` could found a second cluster.
 
-A newcomer never starts over by itself. It may have been added while it was down, and a quorum may
-need it.
+A newcomer reports a wrong option, but never empties its own directory. The cluster may have added
+the newcomer while it was down, and a quorum may need it.
 """
 
 from __future__ import annotations
@@ -88,7 +88,8 @@ class ClusterCheck:
         """Check now, and after each reconfiguration, until cancelled.
 
         For a newcomer, the task counts as started after the first attempt, so that the newcomer
-        does not begin to replace a member of the wrong cluster. A member never waits, nor stops.
+        does not begin to replace a member of the wrong cluster. For an acceptor that is already a
+        member, the task starts at once, and only warns.
 
         Raises:
             DirectoryError: no epoch has listed the acceptor, and another cluster answers instead.
@@ -148,7 +149,7 @@ class ClusterCheck:
         return greeting.acceptor in self._host.membership.epoch.all_members
 
     async def _greetings(self) -> list[Greeting]:
-        """Return the greetings of other acceptors at the listed addresses, up to a member's."""
+        """Collect the greetings of other acceptors at the listed addresses. Stop at a member's."""
         greetings: list[Greeting] = []
 
         async def greet(address: Address) -> None:

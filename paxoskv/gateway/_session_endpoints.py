@@ -124,7 +124,7 @@ def _to_settings(owner: str, given: Mapping[str, Any]) -> Session:
         between = f"{MIN_SESSION_TTL:g}s and {MAX_SESSION_TTL:g}s"
         raise failed(f"Invalid Session TTL: it must be between {between}")
     delay = given.get("lockdelay", "15s")
-    if type(delay) in {int, float}:  # Consul takes a small number for seconds
+    if type(delay) in {int, float}:  # for Consul, small numbers are seconds, others nanoseconds
         delay = f"{delay}{'s' if delay < 1000 else 'ns'}"
     delay = min(to_seconds(delay, "LockDelay"), MAX_LOCK_DELAY)
     return Session(

@@ -4,10 +4,10 @@ A reconfiguration that is chosen cannot be taken back, and no other can begin be
 then, the cluster tolerates fewer failures than it seems to. For example, a newcomer N begins to
 replace C and dies, and C comes back. A, B and C all run, but a quorum needs two of A, B and N.
 
-Any client may finish a reconfiguration, even beside another (R13). A member does so by the usual
-steps, which change nothing unless a majority of each list answers. So the timing here only saves
-work: a coordinator keeps asking the old members for their keys, and one of them takes over when
-those requests have stopped. Its own requests then hold the other members back.
+Any client may finish a reconfiguration, even while another client does (R13). A member takes the
+usual steps, which change nothing unless a majority of each list answers. So the timing here only
+saves work. A live coordinator keeps asking the old members for their keys. When those requests
+stop, one old member takes over. The others then see its requests, and keep waiting.
 """
 
 from __future__ import annotations

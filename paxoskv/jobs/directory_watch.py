@@ -66,8 +66,8 @@ async def refuse_once_deleted(
 ) -> NoReturn:
     """Make a member refuse all requests once files of it are deleted. This runs until cancelled.
 
-    The task counts as started at that moment. It goes on, because the host may just be reopening
-    its storage after another failure, and would then serve again.
+    The task counts as started at that moment. It keeps checking and failing the host, which may
+    just be reopening its storage after another failure, and would then serve again.
 
     Raises:
         DirectoryError: the member's path leads to another directory.

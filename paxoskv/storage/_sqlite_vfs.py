@@ -5,7 +5,7 @@ path, at which another volume may be mounted. It later opens and deletes its log
 
 Links are resolved by one method of SQLite's interface to the system, the VFS. This wraps that
 method, so that it leaves bound paths alone. The module ``sqlite3`` has no function for that, but
-the structure is part of SQLite's stable C interface, as ``sqlite3_vfs``. A copy under a new name
+the structure is part of SQLite's stable C interface, as ``sqlite3_vfs``. A renamed copy of the VFS
 would not do, because SQLite recognizes ``unix-excl`` by its name.
 """
 

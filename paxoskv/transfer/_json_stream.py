@@ -125,7 +125,8 @@ class _UnreadText:
             except json.JSONDecodeError as error:
                 self._read_rest(error, in_array=in_array)
             except ValueError as error:
-                is_long = "int_max_str_digits" in str(error)  # it advises a Python programmer
+                # Python's message for a long integer has advice that only a programmer can follow.
+                is_long = "int_max_str_digits" in str(error)
                 raise LineError(self._line, _LONG_INTEGER if is_long else error) from None
             except RecursionError:
                 raise LineError(self._line, "the value is nested too deeply") from None
