@@ -273,3 +273,18 @@ async def test_a_limited_client_works_under_a_purged_prefix_but_is_not_told_of_i
             status = await cluster_status([members[0].address], 1)
         assert (status.available, status.purged) == (True, ())
         assert not any(members[0].host.counters.refusals.values())
+
+
+async def test_rights_that_the_connections_for_renewals_learn_hold_for_all_calls(autojump_clock):
+    rights = BILLING
+    async with guarded() as (members, _):
+        with certified(lambda: rights):
+            async with open_kv([members[0].address]) as kv:
+                await kv.get("config/k")
+                rights = Rights(write=("",))
+                async with kv.lock("billing/lock", ttl=1):
+                    await trio.sleep(2)
+                with certified(lambda: None):
+                    await leave_votes(members[1:], "config/k", Ballot(1, STRANGER))
+                members[2].stop()
+                assert (await kv.get("config/k")).val == "new"
