@@ -20,9 +20,8 @@ from bench.harness.cluster import acceptor_processes, start_acceptor
 from paxoskv.sync import LocalCluster, open_kv
 
 from .bridge import scripts
-from .bridge.interrupts import Interrupts
-from .bridge.test_interrupts import ctrl_c as press_ctrl_c
-from .bridge.test_interrupts import raised, returns
+from .bridge.interrupts import Interrupts, raised, returns
+from .bridge.interrupts import ctrl_c as press_ctrl_c
 from .conftest import needs_openssl
 
 coordination = pytest.importorskip("tooz.coordination")

@@ -12,8 +12,7 @@ from paxoskv.acceptor.host import Host
 from paxoskv.limits import QUICK_FLUSH
 from paxoskv.storage.journal import Journal
 
-from .serving import IDENTITY, SlowDisk
-from .test_fsync_before_reply import vote
+from .serving import IDENTITY, SlowDisk, vote
 
 
 async def test_a_slow_disk_syncs_in_a_thread_until_one_sync_is_quick(

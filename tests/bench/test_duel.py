@@ -38,7 +38,7 @@ from paxoskv.limits import DEFAULT_KEEP
 from paxoskv.paxos.messages import Accept, Prepare
 from tests.conftest import needs_rocksdict
 
-from .test_bench import MACHINE
+from .results import MACHINE
 
 ROOT = Path(__file__).parents[2]
 SVG = "{http://www.w3.org/2000/svg}"

@@ -21,7 +21,7 @@ from bench.systems.paxoskv import PaxosKV
 from bench.workloads import WORKLOADS, Scale
 from bench.workloads.interleaved import Interleaved, supports
 
-from .test_bench import MACHINE, bench, of, recorded
+from .results import MACHINE, bench, of, recorded
 
 ROOT = Path(__file__).parents[2]
 

@@ -9,11 +9,13 @@ from __future__ import annotations
 import dis
 import gc
 import sys
+import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE, CO_GENERATOR
 from random import Random
 from types import FrameType
+from typing import NoReturn
 
 _SUSPENDS = CO_GENERATOR | CO_COROUTINE | CO_ASYNC_GENERATOR
 
@@ -125,3 +127,33 @@ def _wraps_ours(frame: FrameType) -> bool:
     generator = getattr(frame.f_locals.get("self"), "gen", None)
     code = getattr(generator, "gi_code", None) or getattr(generator, "ag_code", None)
     return code is not None and code.co_filename.startswith(sys.modules["paxoskv"].__path__[0])
+
+
+PATIENCE = 60
+
+
+def ctrl_c(_: FrameType) -> NoReturn:
+    raise KeyboardInterrupt
+
+
+@contextmanager
+def raised(interrupts: Interrupts, kind: type[BaseException] = KeyboardInterrupt) -> Iterator[None]:
+    """Check that a block raises the interrupt itself if it was interrupted, and else nothing."""
+    try:
+        yield
+    except kind:
+        assert interrupts.at
+    except BaseException as error:
+        error.add_note(f"interrupted at {interrupts.at}")
+        raise
+    else:
+        assert not interrupts.at, "the interrupt was lost"
+
+
+def returns(function: Callable[[], object], at: str) -> None:
+    """Check that a function returns in another thread, whatever the timeout of the client does."""
+    done: list[object] = []
+    thread = threading.Thread(target=lambda: done.append(function()), daemon=True)
+    thread.start()
+    thread.join(PATIENCE)
+    assert done, f"it hangs after an interrupt at {at}"

@@ -7,7 +7,6 @@ import gc
 import signal
 import threading
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager
 from datetime import UTC, datetime
 from types import FrameType
 from typing import Any, NoReturn
@@ -20,9 +19,8 @@ from paxoskv.values import decode_value, encode_value
 from paxoskv.wire.frames import encode_requests
 from tests.tiers import sizes
 
-from .interrupts import AlarmError, Interrupts
+from .interrupts import PATIENCE, AlarmError, Interrupts, ctrl_c, raised, returns
 
-PATIENCE = 60
 TTL = 600  # so only a lock that was freed is free
 
 # An interrupt between making a coroutine and awaiting it is harmless.
@@ -36,10 +34,6 @@ class Rows(list[Any]):
 VALUE = {"a": [1, Rows([2**80]), datetime(2020, 1, 2, tzinfo=UTC)]}
 
 
-def ctrl_c(_: FrameType) -> NoReturn:
-    raise KeyboardInterrupt
-
-
 def alarm(_: FrameType) -> NoReturn:
     raise AlarmError
 
@@ -51,33 +45,10 @@ def sigint(frame: FrameType) -> None:
     handler(signal.SIGINT, frame)
 
 
-@contextmanager
-def raised(interrupts: Interrupts, kind: type[BaseException] = KeyboardInterrupt) -> Iterator[None]:
-    """Check that a block raises the interrupt itself if it was interrupted, and else nothing."""
-    try:
-        yield
-    except kind:
-        assert interrupts.at
-    except BaseException as error:
-        error.add_note(f"interrupted at {interrupts.at}")
-        raise
-    else:
-        assert not interrupts.at, "the interrupt was lost"
-
-
 def collect(interrupts: Interrupts) -> None:
     """End a block that ``contextlib`` was entering or leaving. Only the garbage collector can."""
     if "GeneratorContextManager" in interrupts.at:
         gc.collect()
-
-
-def returns(function: Callable[[], object], at: str) -> None:
-    """Check that a function returns in another thread, whatever the timeout of the client does."""
-    done: list[object] = []
-    thread = threading.Thread(target=lambda: done.append(function()), daemon=True)
-    thread.start()
-    thread.join(PATIENCE)
-    assert done, f"it hangs after an interrupt at {at}"
 
 
 @pytest.fixture(scope="module")

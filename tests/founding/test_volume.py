@@ -7,34 +7,25 @@ import shutil
 import sys
 from collections.abc import Callable
 from hashlib import sha256
-from io import BytesIO
 from pathlib import Path
 
 import pytest
 import trio
 
 from paxoskv._base.identity import Address, new_cluster
-from paxoskv.backup.file import BackupError, BackupWriter, Guarantee
+from paxoskv.backup.file import BackupError
 from paxoskv.errors import DirectoryError
 from paxoskv.founding.volume import hold_volume
 from paxoskv.storage.directory import hold_directory, init_cluster
-from paxoskv.values import encode_value
 from paxoskv.wire.founding import Founding
 from tests.storage.conftest import engine  # noqa: F401 - a fixture
 from tests.support.directories import fingerprint, put_at
 from tests.support.syncs import recorded_steps
 
+from .backups import backup_of
+
 ME, *_ = new_cluster([Address(name, 1) for name in "abc"])
 NEWCOMER = new_cluster([ME.address])[0]._replace(cluster=ME.cluster)
-
-
-def backup_of(value: object) -> bytes:
-    file = BytesIO()
-    writer = BackupWriter(file)
-    writer.begin(bytes(16), 0)
-    writer.add("key", 3, encode_value(value))
-    writer.finish(Guarantee.SNAPSHOT)
-    return file.getvalue()
 
 
 BACKUP = backup_of("value")

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import re
 import shutil
 import signal
@@ -10,8 +9,7 @@ import socket
 import ssl
 import subprocess
 import sys
-from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing
 from http.client import HTTPConnection, HTTPSConnection
 from pathlib import Path
 
@@ -21,32 +19,9 @@ import trio
 from bench.harness.certificates import certify, install, make_ca
 from paxoskv import sync
 
+from ..cli.documents import blocks, run
 from ..cli.shell import command
-from ..cli.test_documents import blocks, run
-
-
-@contextmanager
-def running(*arguments: str, **environment: str) -> Iterator[subprocess.Popen[str]]:
-    with subprocess.Popen(
-        [sys.executable, "-m", "paxoskv", *arguments],
-        stdout=subprocess.PIPE,
-        stderr=subprocess.STDOUT,
-        text=True,
-        env=os.environ | environment,
-    ) as process:
-        try:
-            yield process
-        finally:
-            process.kill()
-
-
-def rest_of_line(process: subprocess.Popen[str], words: str) -> str:
-    seen = ""
-    for line in process.stdout:
-        seen += line
-        if words in line:
-            return line.partition(words)[2].strip()
-    pytest.fail(seen)
+from .process import rest_of_line, running
 
 
 def ask(connection: HTTPConnection, method: str, path: str, **headers: str) -> tuple[int, bytes]:

@@ -7,7 +7,7 @@ import socket
 import sys
 import threading
 from collections.abc import Iterator
-from typing import Any, Final
+from typing import Final
 
 import pytest
 import trio
@@ -19,45 +19,9 @@ from paxoskv.links._dial import Dialer
 from paxoskv.links._names import LOOK_UP_INTERVAL, why
 from paxoskv.wire.stream import Stream
 
+from .resolver import Names
+
 LOCAL: Final = "127.0.0.1"
-
-
-class Names:
-    """Look-ups that the test answers. Numeric addresses are read as always.
-
-    Attributes:
-        known: the addresses of each name, or the error that its look-up ends with.
-        asked: the names that were looked up.
-        answering: while it is not set, look-ups hang.
-    """
-
-    def __init__(self) -> None:
-        self.known: dict[str, list[str] | Exception] = {}
-        self.asked: list[str] = []
-        self.answering = threading.Event()
-        self.answering.set()
-        self._read = socket.getaddrinfo
-
-    def getaddrinfo(self, host: Any, port: Any, **options: Any) -> list[Any]:
-        if options.get("flags", 0) & socket.AI_NUMERICHOST:
-            return self._read(host, port, **options)
-        name = host.decode()
-        self.asked.append(name)
-        self.thread = threading.current_thread()
-        assert self.answering.wait(30)
-        found = self.known[name]
-        if isinstance(found, Exception):
-            raise found
-        options["flags"] = socket.AI_NUMERICHOST
-        return [each for text in found for each in self._read(text, port, **options)]
-
-
-@pytest.fixture
-def names(monkeypatch: pytest.MonkeyPatch) -> Iterator[Names]:
-    names = Names()
-    monkeypatch.setattr(socket, "getaddrinfo", names.getaddrinfo)
-    yield names
-    names.answering.set()
 
 
 @pytest.fixture

@@ -17,8 +17,7 @@ from paxoskv.storage.keys import Keys
 from paxoskv.storage.migration import migrate
 from paxoskv.storage.records import COUNT, DEAD, JOURNAL, MIGRATED, SUMMARY
 
-from .disks import PAGE, Disk, Rows
-from .test_keys import ME, checkpoint_all, new_rows
+from .disks import ME, PAGE, Disk, Rows, checkpoint_all, new_rows
 
 NAMES = [f"jobs/{number:02}" for number in range(40)]
 

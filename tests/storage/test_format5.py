@@ -17,7 +17,7 @@ from paxoskv.storage._upgrade import upgrade
 
 from .format5 import unpack
 from .format5.make import SMALL_JOURNAL, remembered
-from .test_upgrade import crash_states, identity_of, put_back, served
+from .old_directories import crash_states, identity_of, put_back, served
 
 
 @pytest.fixture

@@ -1,0 +1,3 @@
+"""The fixtures of this folder."""
+
+from .resolver import names  # noqa: F401
