@@ -70,6 +70,7 @@ def successes(results: list[Any], refusal: type[Exception]) -> int:
     return count
 
 
+@pytest.mark.heavy
 def test_of_equal_calls_at_once_only_one_succeeds(start: Start) -> None:
     twins = [start(b"same", timeout=60) for _ in range(3)]
     for number in range(10):
@@ -163,6 +164,7 @@ def test_who_is_interrupted_waits_no_more(start: Start, paxoskv_cluster: LocalCl
     assert one.acquire(timeout=5)
 
 
+@pytest.mark.heavy
 def test_a_coordinator_goes_on_wherever_a_lock_is_interrupted(start: Start) -> None:
     one = start(b"one", timeout=60)
     for number in (interrupts := Interrupts(press_ctrl_c)):

@@ -374,6 +374,7 @@ def by_cbor2_alone(data: bytes) -> bytes | None:
     return None
 
 
+@pytest.mark.heavy
 @given(mutated() | st.binary(max_size=20))
 @example(b"\x00\x00")
 @example(b"\xa1\xc2\x41\x01\x00")

@@ -264,6 +264,7 @@ def test_only_the_far_proposers_have_the_delay(tmp_path: Path) -> None:
     assert title.endswith("50 ms on the links of 1 of the proposers")
 
 
+@pytest.mark.heavy
 @needs_rocksdict
 def test_the_default_strategies_run_without_etcd_and_fill_the_documents(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch

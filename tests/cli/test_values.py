@@ -15,6 +15,7 @@ from .shell import Done, command
 NOBODY = "--cluster", "127.0.0.1:1"
 
 
+@pytest.mark.heavy
 def test_json_if_it_is_json(paxoskv_cluster: LocalCluster) -> None:
     values = {
         "-5": -5,

@@ -78,6 +78,7 @@ def copies_at_each_step(work: Callable[[Path], None], base: Path) -> list[Path]:
     return [*copies.values(), volume]
 
 
+@pytest.mark.heavy
 @pytest.mark.cpu(4)
 @pytest.mark.parametrize(
     ("work", "identity"), [(found, RECORD.identity(ME.acceptor)), (join, NEWCOMER)]

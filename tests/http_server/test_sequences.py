@@ -212,6 +212,7 @@ async def compare(seeds: range) -> None:
             nursery.cancel_scope.cancel()
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("seeds", sizes(300, 20_000))
 async def test_the_server_does_what_a_plain_h11_server_would(seeds: int, caplog) -> None:
     await compare(range(seeds))

@@ -62,6 +62,7 @@ async def open_site() -> AsyncIterator[Site]:
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("kills", sizes(3, 20))
 async def test_readers_share_writers_exclude_and_nobody_starves(
     kills: int, autojump_clock: MockClock

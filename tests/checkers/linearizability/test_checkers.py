@@ -43,6 +43,7 @@ def test_both_accept_good_histories() -> None:
         assert search(history), seed
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("corruption", ALL.values(), ids=ALL.keys())
 def test_both_reject_broken_histories(corruption: Corruption) -> None:
     broken = 0
@@ -56,6 +57,7 @@ def test_both_reject_broken_histories(corruption: Corruption) -> None:
     assert broken > SEEDS / 10
 
 
+@pytest.mark.heavy
 @given(st.integers(0), st.booleans())
 @settings(max_examples=300)
 def test_what_an_order_allows_is_never_rejected(seed: int, gaps: bool) -> None:
@@ -65,6 +67,7 @@ def test_what_an_order_allows_is_never_rejected(seed: int, gaps: bool) -> None:
         assert check(history) == []
 
 
+@pytest.mark.heavy
 def test_what_no_order_allows_is_hardly_ever_accepted() -> None:
     missed = seen = 0
     for seed in range(SEEDS * 2):
@@ -77,6 +80,7 @@ def test_what_no_order_allows_is_hardly_ever_accepted() -> None:
     assert missed <= seen / 50, "only those are missed that an unseen tombstone might explain"
 
 
+@pytest.mark.heavy
 def test_a_long_history_takes_as_long_as_to_sort_it() -> None:
     calls = [call for call in CALLS if call != "history"]  # these would be long themselves
     history = Model(Random(1), calls=calls).run(clients=8, steps=40_000)

@@ -13,6 +13,7 @@ from .seams import replaced
 SEEDS = range(2, 50)
 
 
+@pytest.mark.heavy
 def test_backups_are_made_while_things_fail() -> None:
     for seed in SEEDS:
         report = simulate(seed, 4.0, work="calls+backups", brief=True)

@@ -71,6 +71,7 @@ async def hold_during(transfer: Transfer, world: World) -> str:
         return str(caught.value)
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("name", TRANSFERS)
 def test_no_lease_is_lost_and_no_member_is_blamed(name: str) -> None:
     timeout = run(0, partial(hold_during, TRANSFERS[name]))
