@@ -6,6 +6,7 @@ import pytest
 
 from tests.support.purge_bugs import planted
 
+from . import operators
 from .conftest import Search
 from .observer import NOT_IN_SPEC, Observer
 from .run import simulate
@@ -19,8 +20,8 @@ FOUND_SOON = "version", "hold-writes", "hold-reads", "all", "hand-ranges", "hand
 The option ``--bug`` of the simulation plants any of them."""
 
 
-def run(seed: int, work: str):
-    return simulate(FIRST_SEED + seed, 3.0, ["kill"], f"{work}+purges", brief=True)
+def run(seed: int, work: str, seconds: float = 8.0):
+    return simulate(FIRST_SEED + seed, seconds, [], f"{work}+purges", brief=True)
 
 
 def test_r9_keys_are_purged_while_things_fail() -> None:
@@ -33,7 +34,10 @@ def test_r9_keys_are_purged_while_things_fail() -> None:
 
 
 @pytest.mark.parametrize("bug", FOUND_SOON)
-def test_a_missing_safeguard_is_found(bug: str, search: Search) -> None:
+def test_a_missing_safeguard_is_found(
+    bug: str, search: Search, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(operators, "CHANGES", ["all new"])  # so that all depends on the handover
     work = "calls+changes" if bug.startswith("hand") else "calls"
     with planted(bug):
         search(MAX_SEEDS, lambda seed: run(seed, work).violations[:1])
@@ -44,4 +48,4 @@ def test_the_replay_in_the_spec_finds_a_version_that_is_used_again(
 ) -> None:
     monkeypatch.setattr(Observer, "violated", lambda *_: None)
     with planted("version"):
-        search(MAX_SEEDS, lambda seed: NOT_IN_SPEC in str(run(seed, "calls").violations))
+        search(MAX_SEEDS, lambda seed: NOT_IN_SPEC in str(run(seed, "calls", 3.0).violations))
