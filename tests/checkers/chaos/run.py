@@ -55,6 +55,7 @@ class Result:
         history: the calls of the clients and of the last reader.
         holds: the blocks that held a lock, or kept a value.
         http: how many steps of each kind the clients of the gateways have completed.
+        steps: the same for the other features, such as the tenants' additions.
         faults: how often there was each fault.
         recovery: seconds from the healing to the last client's goodbye.
         interrupted: whether a signal ended it early.
@@ -64,6 +65,7 @@ class Result:
     history: list[Operation]
     holds: list[Hold]
     http: Mapping[str, int]
+    steps: Mapping[str, int]
     faults: Mapping[str, int]
     recovery: float
     interrupted: bool
@@ -174,7 +176,7 @@ async def run(
         problems += check_holds(held)
         problems += check_permits(held, SEMAPHORE, PERMITS)
         problems += backups.check(history)
-    return Result(problems, history, held, http, faults, recovery, interrupted.is_set())
+    return Result(problems, history, held, http, steps, faults, recovery, interrupted.is_set())
 
 
 @asynccontextmanager

@@ -61,6 +61,7 @@ async def test_all_features_together_survive_every_fault(tmp_path: Path) -> None
     assert any(hold.key.startswith(SEMAPHORE) for hold in result.holds), report
     assert len({hold.who for hold in result.holds}) > 1, report
     assert result.http.keys() >= {"hold", "add", "list", "change"}, report
+    assert result.steps["added"], report
 
 
 @pytest.mark.slow
