@@ -47,10 +47,18 @@ class Siblings:
             self._open[is_large] = self._original.open_sibling()
         return self._open[is_large]
 
-    async def connect(self, size: int) -> None:
-        """Open the sibling for a lease, and wait until it has connected or seems unable to."""
+    async def connect(self, size: int, slack: float) -> None:
+        """Open the sibling for a lease, and wait until it has connected or seems unable to.
+
+        A new connection may hang for longer than a lease lasts, for example if DNS is down. So the
+        wait ends after ``slack`` seconds, unless the original's connections are too busy to help.
+        """
+        cluster = self.open(size).cluster
         with trio.move_on_after(self._original.timeout):
-            await self.open(size).cluster.wait_while_connecting()
+            with trio.move_on_after(slack):
+                await cluster.wait_while_connecting()
+            if self._original.cluster.transfers(()):
+                await cluster.wait_while_connecting()
 
     def choose(self, size: int) -> Client:
         """Return the client for the next call of a lease."""

@@ -48,15 +48,16 @@ async def test_r5_both_connections_draw_from_the_same_counters() -> None:
         assert len({ballot for _, _, _, ballot, *_ in accepts}) == len(accepts) > 10
 
 
+@pytest.mark.parametrize("ttl", [1, 10])
 @pytest.mark.parametrize("how", ["refused", "never greeted"])
-async def test_a_lease_needs_no_new_connection(how: str) -> None:
+async def test_a_lease_needs_no_new_connection(how: str, ttl: float) -> None:
     async def refuse() -> None:
         raise refused()
 
     async with (
         network() as members,
         open_kv([members[0].address], timeout=math.inf) as kv,
-        kv.keep("kept", 1) as held,
+        kv.keep("kept", 1, ttl=ttl) as held,
     ):
         for member in members:
             if how == "refused":
