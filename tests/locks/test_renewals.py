@@ -19,11 +19,11 @@ from tests.support.network import in_memory, network, refused
 
 
 @pytest.fixture(autouse=True)
-def simulated_time(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
+def simulated_time(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(leases, "now", trio.current_time)
 
 
-async def test_only_a_client_that_renews_has_a_second_connection() -> None:
+async def test_only_a_client_that_renews_has_a_second_connection(autojump_clock: MockClock) -> None:
     async with network() as members, open_kv([members[0].address]) as kv:
         async with kv.lock("brief"):
             await trio.sleep(1)
@@ -35,7 +35,7 @@ async def test_only_a_client_that_renews_has_a_second_connection() -> None:
         assert [len(each.tried) for each in members] == [2, 2, 2]
 
 
-async def test_r5_both_connections_draw_from_the_same_counters() -> None:
+async def test_r5_both_connections_draw_from_the_same_counters(autojump_clock: MockClock) -> None:
     async with network() as members, open_kv([members[0].address], fast=False) as kv:
         async with kv.lock("lock"):
             for number in range(5):
@@ -50,7 +50,9 @@ async def test_r5_both_connections_draw_from_the_same_counters() -> None:
 
 @pytest.mark.parametrize("ttl", [1, 10])
 @pytest.mark.parametrize("how", ["refused", "never greeted"])
-async def test_a_lease_needs_no_new_connection(how: str, ttl: float) -> None:
+async def test_a_lease_needs_no_new_connection(
+    autojump_clock: MockClock, how: str, ttl: float
+) -> None:
     async def refuse() -> None:
         raise refused()
 
@@ -69,7 +71,7 @@ async def test_a_lease_needs_no_new_connection(how: str, ttl: float) -> None:
         assert not held.lost
 
 
-async def test_renewals_find_members_behind_mapped_ports() -> None:
+async def test_renewals_find_members_behind_mapped_ports(autojump_clock: MockClock) -> None:
     identities = new_cluster([Address("inside", port) for port in (1, 2, 3)])
     async with in_memory() as net:
         members = [net.run(each, at=Address("outside", each.address.port)) for each in identities]
@@ -96,7 +98,9 @@ async def loss_after(kv: KV, fault: Callable[[], Awaitable[object]]) -> str:
 @pytest.mark.parametrize(
     ("how", "why"), [("stop", "connection refused"), ("freeze", "greet|silent")]
 )
-async def test_a_loss_names_the_members_that_failed(how: str, why: str, timeout: float) -> None:
+async def test_a_loss_names_the_members_that_failed(
+    autojump_clock: MockClock, how: str, why: str, timeout: float
+) -> None:
     async def fail() -> None:
         for member in members[1:]:
             getattr(member, how)()
@@ -117,7 +121,7 @@ async def test_a_loss_names_a_pause_or_another_write(autojump_clock: MockClock) 
         assert "this process was paused" in await loss_after(kv, pause)
 
 
-async def test_a_full_semaphore_is_not_called_a_lock() -> None:
+async def test_a_full_semaphore_is_not_called_a_lock(autojump_clock: MockClock) -> None:
     async with expiring() as (_, kv), kv.semaphore("s", 2), kv.semaphore("s", 2):
         with pytest.raises(LockTimeout, match=r"semaphore 's' for 1 s; .* 's/0' to 's/1'"):
             await kv.semaphore("s", 2, wait=1).acquisition().acquire()
