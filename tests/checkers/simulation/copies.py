@@ -134,7 +134,9 @@ class Copies:
         """Return a copy of a disk, once the other members know that it is outdated."""
         await trio.sleep(STORED)
         if kind.startswith("stopped"):
-            self._stop(machine)
+            # A power cut could swallow a reply. The witness would then wait for its connection to
+            # time out, and learn of the next start too late.
+            machine.crash(power=False)
         image = machine.disk.initial if kind == "initial directory" else machine.disk.image()
         await self._start(machine)
         if "without" not in kind:
