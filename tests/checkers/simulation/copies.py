@@ -134,11 +134,12 @@ class Copies:
         """Return a copy of a disk, once the other members know that it is outdated."""
         await trio.sleep(STORED)
         if kind.startswith("stopped"):
-            # A power cut could swallow a reply. The witness would then wait for its connection to
-            # time out, and learn of the next start too late.
-            machine.crash(power=False)
+            self._stop(machine)
         image = machine.disk.initial if kind == "initial directory" else machine.disk.image()
         await self._start(machine)
+        # The stop may have swallowed a reply. The witness would then wait for its connection to
+        # time out, and learn of this start too late.
+        self._network.keep_alive()
         if "without" not in kind:
             await trio.sleep(0.5)
             position = machine.position
