@@ -224,8 +224,22 @@ def test_a_child_that_closes_its_mirrors_has_one_thread(paxoskv_cluster: LocalCl
                 others.close()
                 assert threads() == 2
 
+        def beside_a_first_call():
+            def call_after_the_check(frame, event, _):
+                if (frame.f_code.co_name, event) == ("is_needed", "return"):
+                    sys.setprofile(None)
+                    kv.get("flag")
+
+            assert flags["flag"] == 1
+            flags.close()
+            sys.setprofile(call_after_the_check)
+            others.close()
+            assert threads() > 1
+            kv.close()
+            until(lambda: threads() == 1)
+
         cases = at_once, after_a_read, after_their_own_start, with_their_client, under_a_lock
-        for child in [*map(fork, cases)]:
+        for child in [*map(fork, cases), fork(beside_a_first_call)]:
             join(child)
     """
     assert run(script, paxoskv_cluster.addresses) == ""
