@@ -113,6 +113,7 @@ async def run(
         backups = Backups(scratch, cluster)
         rng = Random(f"{seed} purges")
         purges = Purges(rng, cluster.open_kv, problems.append, steps, marker=MARKER)
+        tenants = Tenants(Random(f"{seed} tenants"), problems.append, steps)
         gateways = Gateways(scratch, cluster, features, seed)
         async with ending([*callers, backups.command]):
             await _all(
@@ -141,7 +142,6 @@ async def run(
                 if Feature.TRANSFERS in features:
                     talk.start_soon(transfer, cluster, seed, problems)
                 if Feature.TENANTS in features:
-                    tenants = Tenants(Random(f"{seed} tenants"), problems.append, steps)
                     talk.start_soon(tenants.run, cluster.open_kv, MARKER)
                 if Feature.PURGES in features:
                     talk.start_soon(purges.run)
@@ -160,6 +160,9 @@ async def run(
             if Feature.METRICS in features:
                 problems += await checks.unready(cluster.acceptors)
             await _all(caller.close for caller in callers)
+        if Feature.TENANTS in features:
+            async with cluster.open_kv() as kv:
+                await tenants.finish(kv)
         if Feature.PURGES in features:
             await purges.finish()
         problems += await _last_reader(scratch, cluster)

@@ -108,6 +108,10 @@ class Tenants:
                 self._done["counters"] += 1
                 self._ledger = Ledger(f"counter{self._done['counters']}", self._violated)
 
+    async def finish(self, kv: KV) -> None:
+        """Once all is healed, add once more. The total must include all that has counted."""
+        await self._add(kv.namespaced(NAMESPACE), self._ledger)
+
     async def _count(self, marker: str | None, client: KV) -> None:
         if not await _is_marked(client, marker):
             return

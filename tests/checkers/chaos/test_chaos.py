@@ -31,6 +31,7 @@ async def test_a_short_run(tmp_path: Path) -> None:
     assert not result.problems, report
     assert result.faults, report
     assert result.history, report
+    assert result.steps["added"], report
 
 
 @needs_openssl
@@ -61,7 +62,7 @@ async def test_all_features_together_survive_every_fault(tmp_path: Path) -> None
     assert any(hold.key.startswith(SEMAPHORE) for hold in result.holds), report
     assert len({hold.who for hold in result.holds}) > 1, report
     assert result.http.keys() >= {"hold", "add", "list", "change"}, report
-    assert result.steps["added"], report
+    assert result.steps["added"] > 1, report  # one is made after the faults
 
 
 @pytest.mark.slow
