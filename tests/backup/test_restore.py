@@ -12,7 +12,7 @@ import pytest
 import trio
 
 from bench.harness.cluster import PAXOSKV, free_addresses, start_acceptor
-from paxoskv import Compacted, DirectoryError, Entry, open_kv, open_local_cluster
+from paxoskv import Compacted, DirectoryError, Entry, PurgeRefused, open_kv, open_local_cluster
 from paxoskv.backup import file as file_format
 from paxoskv.limits import MAX_VALUE_BYTES
 from paxoskv.storage.directory import hold_directory
@@ -42,6 +42,27 @@ async def serving(directory):
 async def token(addresses, name):
     async with open_kv(addresses, timeout=60) as kv, kv.lock(name, ttl=60) as held:
         return held.token
+
+
+@pytest.mark.processes
+async def test_purged_keys_begin_at_0_again_and_their_tokens_still_rise(tmp_path):
+    addresses = [str(each) for each in free_addresses(1)]
+    async with open_local_cluster() as old, open_kv(old.addresses, timeout=60) as kv:
+        await kv.delete("j/gone", 1000)
+        assert await kv.purge("j/", enable=True) == 1
+        live, before = await kv.create("j/live", 0), await token(old.addresses, "j/lock")
+        assert min(live.ver, before) > 1000
+        assert await kv.purge("j/") == 1
+        await run("backup", tmp_path / "file", "--timeout", 60, cluster=old.addresses)
+
+    await run("restore", tmp_path / "file", tmp_path / "new", *addresses)
+    async with serving(tmp_path / "new/1"), open_kv(addresses, timeout=60) as kv:
+        assert await kv.get("j/live") == live
+        assert await kv.set("j/gone", 0, "back") == Entry("j/gone", 0, "back")
+        assert await kv.latest("j/lock") is None
+        assert await token(addresses, "j/lock") > before
+        with pytest.raises(PurgeRefused):
+            await kv.purge("j/")
 
 
 @pytest.mark.processes
