@@ -19,10 +19,10 @@ from ._params import PREFIX
 @click.option("--dry-run", is_flag=True, help="Only count the keys, and change nothing.")
 @with_client
 def purge(prefix: str, enable: bool, dry_run: bool, client: ClientOptions) -> None:
-    """Forget the deleted and expired keys that begin with PREFIX, with their old values.
+    """Forget the deleted and expired keys with a prefix.
 
-    Live keys do not change, versions are never reused, and clients keep working. Run it from a
-    timer. It may be killed or repeated at any time.
+    Their old values go too. Live keys do not change, versions are never reused, and clients keep
+    working. Run it from a timer. It may be killed or repeated at any time.
 
     The first run needs --enable, which only a restore undoes. From then on, an unused key with
     PREFIX reads as deleted, so `set KEY 0` fails there: use `create`. Releases before 0.6.0 can

@@ -21,6 +21,7 @@ def test_the_command(paxoskv_cluster):
     assert "purged" not in run("status").json[0]
     assert run("purge", "jobs/", "--enable")[:2] == (0, b"purged 1 deleted key\n")
     assert run("purge", "jobs/")[:2] == (0, b"purged 0 deleted keys\n")
+    assert "not enabled for this prefix, but for 'jobs/'." in run("purge", "jobs").error
     assert run("status").json[0]["purged"] == ["jobs/"]
     assert b"purging is enabled for 'jobs/'" in run("status", terminal="utf-8").output
     done = run("set", "jobs/1", "0", "x")
@@ -38,3 +39,7 @@ def test_threads_and_asyncio(paxoskv_cluster):
         for key in "ab":
             kv.delete(key, 0)
         assert kv.purge("a", enable=True) == asyncio.run(purge()) == 1
+
+
+def test_the_list_of_commands_shows_its_whole_summary():
+    assert b"Forget the deleted and expired keys with a prefix.\n" in command("--help").output
