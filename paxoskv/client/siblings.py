@@ -10,8 +10,9 @@ the original are one client. They share the id, and therefore also the counters 
 frames (rule R5). Their requests may overtake each other, as requests may after any reconnect.
 
 A sibling costs one more connection to each member. It is opened only when a lease will soon be
-renewed, so a client that only waits for locks, or holds them briefly, has none. It then stays until
-the client closes. The values of ``keep`` may be large too, so large ones have a second sibling.
+renewed, or its key is written while it is held. So a client that only waits for locks, or holds
+them briefly, usually has none. A sibling stays until the client closes. Kept values may be large
+themselves, so large ones have a second sibling.
 
 New connections can fail while old ones work: the client's certificate may have expired, or the
 process may have no descriptor left. Leases then use the original's connections.
