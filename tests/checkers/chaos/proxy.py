@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 from contextlib import suppress
 from enum import Enum
 from random import Random
@@ -107,7 +108,25 @@ class Proxy:
         return host, port
 
     async def run(self) -> None:
-        await trio.serve_listeners(self._handle, [self._listener])
+        """Accept all waiting connections in each pass of the event loop.
+
+        With one per pass, a busy proxy falls behind for good: clients give up and connect again,
+        and the queue holds only connections that were abandoned long ago.
+        """
+
+        async def serve(accepted: socket.socket) -> None:
+            with trio.socket.from_stdlib_socket(accepted) as outside:
+                await self._handle(trio.SocketStream(outside))
+
+        listening = self._listener.socket
+        with listening, socket.fromfd(listening.fileno(), listening.family, listening.type) as raw:
+            raw.setblocking(False)
+            async with trio.open_nursery() as nursery:
+                while True:
+                    await trio.lowlevel.wait_readable(listening)
+                    with suppress(BlockingIOError, ConnectionAbortedError):
+                        while True:
+                            nursery.start_soon(serve, raw.accept()[0])
 
     def cut(self) -> None:
         """Break all connections, and let no new one through."""
