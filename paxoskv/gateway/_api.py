@@ -14,7 +14,7 @@ from ._formats import ApiCall, to_number, to_wait, with_index
 from ._keys import KeyOperations
 from ._kv_endpoints import KeyView, Store
 from ._listings import Listings
-from ._misspelled import check_endpoint
+from ._misspelled import check_endpoint, cleaned
 from ._node_endpoints import ServicesView, fixed_answers
 from ._queries import Queries, View
 from ._refusals import bad_request, denied, failed, unsupported
@@ -37,6 +37,10 @@ _LOW_INDEXES: Final = (
     "a client watches a prefix. If it handles only the keys whose ModifyIndex is above the "
     "listing's index, it misses every change. For such clients, stop all gateways and start all "
     "with `paxoskv gateway --high-indexes`; see docs/gateway.md"
+)
+_MISSPELLED_LOCK: Final = (
+    "a client locks %r, which Consul would redirect to %r. Here they are two locks, and each can "
+    "have a holder; correct the client's path. Further such locks are not logged"
 )
 
 
@@ -73,6 +77,7 @@ class Api:
         self._datacenter = datacenter
         self._fixed_answers = fixed_answers(datacenter)
         self._should_warn = not base and not high_indexes  # until the first blocking listing
+        self._has_warned_of_lock = False
 
     async def respond(self, request: Request) -> Response:
         """Answer a request.
@@ -139,7 +144,9 @@ class Api:
                     self._warn_of_low_indexes(call.request)
                     return await self._query(call, view)
                 case "PUT":
-                    return await _kv_endpoints.put(store, call, key)
+                    response = await _kv_endpoints.put(store, call, key)
+                    self._warn_of_misspelled_lock(call.request, key)
+                    return response
                 case "DELETE":
                     return await _kv_endpoints.delete(store, call, key)
             raise _not_allowed("GET, PUT, DELETE")
@@ -177,6 +184,12 @@ class Api:
         if self._should_warn and may_block(request) and _kv_endpoints.is_listing(request.query):
             self._should_warn = False
             logger.warning(_LOW_INDEXES)
+
+    def _warn_of_misspelled_lock(self, request: Request, key: str) -> None:
+        """Warn now, because a later lock on the cleaned key cannot find this spelling."""
+        if "acquire" in request.query and not self._has_warned_of_lock and cleaned(key) != key:
+            self._has_warned_of_lock = True
+            logger.warning(_MISSPELLED_LOCK, key, cleaned(key))
 
     async def _query(self, call: ApiCall, view: View) -> Response:
         request = call.request

@@ -90,6 +90,16 @@ async def test_a_misspelled_lock_gets_no_second_holder() -> None:
         assert await http.does(f"PUT kv/app//other?acquire={second}")
 
 
+async def test_the_first_misspelled_lock_is_logged(caplog) -> None:
+    async with open_site() as site:
+        session = await site.http.session()
+        assert await site.http.does("PUT kv/app//value")
+        for key in ("app/right", "app//first", "app//second"):
+            assert await site.http.does(f"PUT kv/{key}?acquire={session}")
+    [warning] = [each for each in caplog.messages if "two locks" in each]
+    assert "locks 'app//first', which Consul would redirect to 'app/first'" in warning
+
+
 @pytest.mark.parametrize("path", ["//v1/kv/a", "/v1//kv/a", "//v1/status/leader", "/./v1/txn"])
 async def test_a_slash_too_many_before_the_key_is_named(path: str) -> None:
     async with open_site(anonymous=False) as site:
