@@ -12,12 +12,13 @@ from typing import Final
 import click
 
 from ..harness.progress import say
+from ..harness.running import run_until_signal
 from ..report import Column, head, pages, row
 from ..report.blocks import Block, paragraph, with_figures
 from ..report.machine import describe
 from ..report.provenance import MIN_RUNS, command_line, source
 from ..systems.etcd import Etcd
-from .command import MAX_PROPOSERS, MAX_SECONDS, explained, number, run_until_signal
+from .command import MAX_PROPOSERS, MAX_SECONDS, explained, number
 from .measure import ETCD, Plan, Result, measure, other_cpu_percent
 from .proposer import ADD
 
@@ -71,8 +72,7 @@ def add(processes: int, seconds: float, docs: bool) -> None:
             await measure(plan, own.append)
 
     with explained():
-        if stopped_by := run_until_signal(run):
-            raise SystemExit(128 + stopped_by)
+        run_until_signal(run)
     click.echo(table(results))
     if docs:
         others = other_cpu_percent([each for own in results.values() for each in own])

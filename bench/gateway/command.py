@@ -9,7 +9,7 @@ from typing import Final
 import click
 
 from ..harness.progress import say
-from ..harness.running import run_until_signal
+from ..harness.running import run_measurement
 from ..report import pages
 from ..report.machine import describe
 from .documents import PLACE, table, with_table
@@ -39,7 +39,7 @@ def gateway(smoke: bool, docs: bool) -> None:
     if not has_consul:
         say("Consul is skipped: `consul` is not on the PATH")
     plan = SMOKE if smoke else Plan()
-    samples = run_until_signal(partial(measure, plan, with_consul=has_consul))
+    samples = run_measurement(partial(measure, plan, with_consul=has_consul))
     click.echo(table(plan, samples))
     if docs:
         old = page.read_text(encoding="utf-8")
