@@ -6,8 +6,7 @@ from typing import Final
 
 import pytest
 
-from tests.checkers.simulation.test_locks import FOUND as SIMULATED
-from tests.locks.breaks import BREAKS
+from tests.locks.breaks import BREAKS, SIMULATED
 from tests.tiers import sample
 
 from .locks import SCENES, explore_locks

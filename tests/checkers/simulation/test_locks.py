@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from paxoskv.jobs.catchup import CatchUp
-from tests.locks.breaks import BREAKS
+from tests.locks.breaks import BREAKS, SIMULATED
 
 from . import holders
 from .conftest import Search
@@ -14,13 +14,6 @@ from .run import simulate
 
 MAX_SEEDS = 60
 """Within how many seeds each break is found."""
-
-FOUND = {
-    "a restart forgets what expires": (["kill"], "it never expires"),
-    "votes of dead owners are not settled": (["one way"], "it never expires"),
-    "who joins copies the lease bytes but not the ttl": (["stop"], "two holders"),
-}
-"""For some breaks, the faults that make them show, and what is wrong. The model has the others."""
 
 
 @pytest.mark.slow
@@ -53,7 +46,7 @@ async def _learn_nothing(self: CatchUp) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", FOUND)
+@pytest.mark.parametrize("name", SIMULATED)
 def test_what_is_broken_is_found(
     name: str, monkeypatch: pytest.MonkeyPatch, search: Search
 ) -> None:
@@ -61,7 +54,7 @@ def test_what_is_broken_is_found(
         violations = simulate(seed, 5.0, faults, "locks").violations
         return [each for each in violations if each.startswith(wrong)]
 
-    faults, wrong = FOUND[name]
+    faults, wrong = SIMULATED[name]
     BREAKS[name].apply(monkeypatch)
     if "not settled" in name:  # catch-up would settle these votes too, and hide the bug
         monkeypatch.setattr(CatchUp, "learn_all", _learn_nothing)
