@@ -12,7 +12,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from paxoskv import aio, sync, values
+from paxoskv import Put, aio, sync, values
 from paxoskv._base.tasks import map_concurrently
 from paxoskv.client.pacing import MAX_PASSES, QUICKLY_DECODED_BYTES, QUICKLY_ENCODED_ITEMS
 from tests.support.expiring import expiring
@@ -79,6 +79,23 @@ def test_large_values_are_encoded_one_at_a_time(
         with kv, ThreadPoolExecutor(len(calls)) as threads:
             list(threads.map(write, calls))
     assert passes.shortest_gap() >= MAX_PASSES
+
+
+@pytest.mark.parametrize("name", ["put", "update", "modify", "delete"])
+def test_no_write_overtakes_a_large_one(name: str, paxoskv_cluster: sync.LocalCluster) -> None:
+    arguments = {"put": [1], "update": [lambda _: 1], "modify": [lambda _: Put(1)], "delete": []}
+
+    async def main() -> None:
+        async with aio.open_kv(paxoskv_cluster.addresses, timeout=30) as kv:
+            write = getattr(kv.namespaced("a/"), name)
+            await kv.put("a/k", 0)
+            for _ in range(10):
+                large, small = await asyncio.gather(
+                    kv.put("a/k", [0] * 2 * QUICKLY_ENCODED_ITEMS), write("k", *arguments[name])
+                )
+                assert small.ver == large.ver + 1
+
+    asyncio.run(main())
 
 
 async def test_a_write_on_trio_takes_the_value_as_it_is_at_the_call(
