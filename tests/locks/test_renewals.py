@@ -6,6 +6,7 @@ import math
 import pickle
 import re
 from collections.abc import Awaitable, Callable
+from functools import partial
 
 import pytest
 import trio
@@ -69,6 +70,33 @@ async def test_a_lease_needs_no_new_connection(
         await held.set(2)
         await trio.sleep(20)
         assert not held.lost
+
+
+async def test_r12_an_old_connection_does_not_end_the_backoff_of_the_other(
+    autojump_clock: MockClock,
+) -> None:
+    """The client loses one member, its sibling loses another, and neither can reconnect."""
+
+    async def serve_for_5_s(serve: Callable[..., Awaitable[object]], stream: object) -> None:
+        with trio.move_on_after(5):
+            await serve(stream)
+
+    async def refuse() -> None:
+        attempts.append(trio.current_time())
+        await trio.sleep(0.001)
+        raise refused()
+
+    attempts: list[float] = []
+    async with network() as (first, second, _):
+        usual, first.serve = first.serve, partial(serve_for_5_s, first.serve)
+        async with open_kv([first.address]) as kv:
+            await trio.sleep(1)
+            first.serve, second.serve = usual, partial(serve_for_5_s, second.serve)
+            async with kv.lock("lock", ttl=1):
+                await trio.sleep(1)
+            first.connect = second.connect = refuse
+            await trio.sleep(7)
+    assert 2 < len(attempts) < 50
 
 
 async def test_renewals_find_members_behind_mapped_ports(autojump_clock: MockClock) -> None:
