@@ -10,6 +10,7 @@ import pytest
 
 from paxoskv import Compacted, Entry, Unavailable, VersionTaken
 from paxoskv.paxos.messages import Proposal, ProposalId
+from paxoskv.status import AcceptorStatus, ClusterStatus
 
 ENTRY = Entry("键😀", 3, {"a": [1, None]})
 
@@ -51,6 +52,16 @@ def test_an_entry_can_be_copied_inspected_and_subclassed() -> None:
     assert Mine("foo", 0, 1).val == 1
     with pytest.raises(AttributeError):
         ENTRY.val = 5  # type: ignore[misc]
+
+
+def test_a_status_that_release_0_5_has_pickled() -> None:
+    old = (
+        b"\x80\x04\x95q\x00\x00\x00\x00\x00\x00\x00\x8c\x0epaxoskv.status\x94\x8c\rClusterStatus"
+        b"\x94\x93\x94)\x81\x94]\x94(]\x94h\x00\x8c\x0eAcceptorStatus\x94\x93\x94)\x81\x94]\x94("
+        b"\x8c\x03a:1\x94\x8c\x02ff\x94\x8c\x00\x94G\x00\x00\x00\x00\x00\x00\x00\x00h\x0cK\x00K"
+        b"\x00)h\x0cebaK\x01h\x0c\x89eb."
+    )
+    assert pickle.loads(old) == ClusterStatus([AcceptorStatus("a:1", "ff")], 1)
 
 
 def test_an_entry_that_release_0_1_has_pickled() -> None:
