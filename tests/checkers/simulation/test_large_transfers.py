@@ -76,6 +76,7 @@ async def hold_during(transfer: Transfer, world: World) -> str:
 def test_no_lease_is_lost_and_no_member_is_blamed(name: str) -> None:
     timeout = run(0, partial(hold_during, TRANSFERS[name]))
     assert "busy with its own large transfers" in timeout
+    assert not timeout.startswith("not done"), "it names the call first"
     assert "silent" not in timeout
 
 
