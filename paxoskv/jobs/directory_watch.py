@@ -117,7 +117,7 @@ async def _has_filled_quorum(client: Client) -> bool:
 
     async def ask(member: AcceptorId) -> None:
         link = links[member]
-        if link.up and link.protocol < PROTOCOL_10:  # such a member got the keys before it joined
+        if link.up and link.protocol < PROTOCOL_10:  # it has no such mark, and counts as filled
             filled.append(member)
             return
         response = await cluster.ask(

@@ -15,7 +15,7 @@ from itertools import islice
 
 import cbor2
 
-from ..limits import MAX_STEP_KEYS
+from ..limits import MAX_DIRTY_KEYS, MAX_STEP_KEYS
 from ..paxos.keyspace import Key
 from ..paxos.purging import Content, Freeze, KeyState, Listing, ListRange, Purge, mark_purged
 from ._stored import StoredRegisters, is_dead
@@ -68,7 +68,9 @@ def purge(keys: Keys, request: Purge) -> list[str]:
         The keys that were not dead here, because this acceptor has missed their deletion.
     """
     start, end, ver, kept = request
-    batch = dict(keys.between(start, end))
+    # If this Purge is a repetition, many keys may have been written since. They need no change.
+    found = keys.between(start, end)
+    batch = {name: key for name, key in found if key.floor < ver or key.reach == ver}
     # A kept key needs a record even if this acceptor has never heard of it.
     exempt = {name: batch.pop(name) if name in batch else keys.get(name) for name in kept}
     missed = [name for name, key in batch.items() if not is_dead(key)]
@@ -79,6 +81,8 @@ def purge(keys: Keys, request: Purge) -> list[str]:
     }
     keys.raise_range(start, end, ver, batch)
     _write(keys, batch)
+    if len(keys.changed.dead) >= MAX_DIRTY_KEYS:  # the journal counts a Purge as one request
+        keys.request_checkpoint(keys.next_checkpoint)
     return missed
 
 

@@ -111,6 +111,28 @@ async def test_a_purge_in_the_middle_of_a_checkpoint():
     assert host.log.end == flushed < host.log.written, "only durable entries are served"
 
 
+async def test_a_repeated_purge_leaves_later_keys_alone():
+    disk = Disk(Random(0), 0.0, None)
+    host, purge = Host(IDENTITY, disk), Purge("a", "e", 1, ())
+    await host.ask([purge, chosen("a", 2, b"v"), chosen("b", 2)], 0)
+    keys = host.acceptor.keys
+    Checkpoint(keys, 0).complete()
+    await host.ask([purge], 0)
+    assert not keys.changed
+    assert not keys.changed.dead
+    await host.ask([chosen("c", 2, b"v"), purge], 0)
+    assert [host.known(name) for name in NAMES] == [2, 2, 2, 1]
+
+
+async def test_r12_the_kept_keys_of_purges_count_towards_a_checkpoint(monkeypatch):
+    monkeypatch.setattr("paxoskv.storage.purging.MAX_DIRTY_KEYS", len(NAMES))
+    host = Host(IDENTITY, Disk(Random(0), 0.0, None))
+    await host.ask([Purge("a", "c", 1, NAMES[:2])], 0)
+    assert not host.acceptor.keys.wants_checkpoint()
+    await host.ask([Purge("c", "e", 1, NAMES[2:])], 0)
+    assert host.acceptor.keys.wants_checkpoint()
+
+
 async def test_freeing_space_after_a_purge_trims_the_change_log():
     host = Host(IDENTITY, Disk(Random(0), 0.0, None))
     host.log.slow_votes |= {"a", "b"}

@@ -318,6 +318,8 @@ def coordinating(state, scenario, off):
         for has_key in (True, False) if n else (True,):
             what = f"step {n + 1} begins, for {'this' if has_key else 'another'} range"
             yield what, unasked._replace(steps=(*state.steps, has_key), verdict=())
+    if 0 < count < n and all(each.done >= count for each in state.members):
+        yield f"a run ends, and takes step {n}", state._replace(decided=(*state.decided, ()))
     listings = [each.listing for each in state.members if each.listing]
     if len(listings) >= (2 if off == "all" else 3):
         reach, is_deleted = max(listings)
