@@ -75,8 +75,12 @@ async def test_r1_a_crash_leaves_all_of_a_request_or_nothing():
         rng = Random(seed)
         disk = Disk(rng, 0.0, None)
         host, model = Host(IDENTITY, disk), Host(IDENTITY, Memory())
+        purges = []
         for _ in range(20):
             request, before, reply = some_request(rng, model), state(model), None
+            if isinstance(request, Purge):
+                purges.append(request)
+                request = rng.choice(purges[-2:])  # a Purge may arrive late, or twice
             if isinstance(request, Freeze) and request.step > before[2] + 1:
                 continue  # a replay may accept it, which only freezes too much
             await model.ask([request], 0)

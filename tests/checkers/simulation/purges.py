@@ -45,6 +45,7 @@ class PurgeObserver:
         self._purged: dict[str, int] = {}
         self._effects: dict[object, tuple[Purge, Callable[[str], None]]] = {}
         self._listings: dict[int, list[tuple[Machine, Listing]]] = defaultdict(list)  # by step
+        self._applied: dict[Purge, set[bytes]] = defaultdict(set)  # by which acceptors
         self._step, self._last = -1, None
 
     def meet(self, key: str) -> None:
@@ -72,16 +73,18 @@ class PurgeObserver:
             return
         self._step, self.frozen = ver, {}
         _, fields = decode_value(decided.proposal.value)
-        if fields == self._last:
+        purge = fields and Purge(*fields[:3], (*fields[3],))
+        last, self._last = self._last, purge
+        if purge == last:
             return
-        frozen = {who.identity.acceptor for who, _ in self._listings[ver]}
-        epochs = self._observer.epochs.values()
-        if not fields or all(each.all_members.keys() != frozen for each in epochs):
+        lists = [each.all_members.keys() for each in self._observer.epochs.values()]
+        if not purge:
+            if not any(members <= self._applied[last] for members in lists):
+                self._observer.violated(f"step {ver} drops {last}, though not all have applied it")
+            return
+        if {who.identity.acceptor for who, _ in self._listings[ver]} not in lists:
             self._observer.violated(f"step {ver} decides {fields}, though not all were frozen")
-        self._last = fields
-        if fields:
-            purge = Purge(*fields[:3], (*fields[3],))
-            self._apply(None, purge, partial(self._forget, decided, purge.ver))
+        self._apply(None, purge, partial(self._forget, decided, purge.ver))
 
     def _forget(self, decision: Decided, ver: int, key: str) -> None:
         instance, latest = Instance(key, ver), self._latest[key]
@@ -106,6 +109,7 @@ class PurgeObserver:
             if isinstance(request, ListRange) or was.start <= key < was.end:
                 self._observer.violated(f"{who} answers {request} after {was}")
         if isinstance(request, Purge):
+            self._applied[request].add(who.identity.acceptor)
             self._knows(who, request)
         elif isinstance(request, Freeze) and isinstance(reply, Listing):
             self._listings[request.step].append((who, reply))
