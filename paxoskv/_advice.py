@@ -1,8 +1,9 @@
 """The advice for a directory that cannot serve. Many errors give it, and they must agree.
 
-The advice is to empty the directory, but only when all other members are ready. It is not enough
-that a quorum answers: one of its members may have just joined, and still lack keys; or an
-unfinished reconfiguration may need this directory. In both cases, some member is not ready.
+The advice is to empty the directory, but only when all other members are ready, as ``/readyz``
+reports. It is not enough that a quorum answers: one of its members may have just joined, and still
+lack keys; or an unfinished reconfiguration may need this directory. In both cases, some member is
+not ready.
 """
 
 from __future__ import annotations

@@ -4,8 +4,8 @@ By default, uWSGI imports the application in its master, and then forks the work
 Python's fork hooks. If another thread is waiting for the GIL at that moment, each worker tries to
 hand the GIL to that thread, which does not exist there, and hangs without a message.
 
-So a mirror that is created in such a master starts only in the workers. A call cannot be put off in
-that way, so it warns, and names the options that make the fork safe.
+So a mirror that is created in such a master starts only in the workers. A call such as ``get``
+needs the thread at once, so the client warns, and names the options that make the fork safe.
 """
 
 from __future__ import annotations

@@ -2,8 +2,9 @@
 
 A newcomer votes before it has copied the keys. Its pages are short, so it is often the first to
 reply. But a key that only some pages list must be looked up, and that makes a scan cost nine times
-as much. So after a page that needs lookups, the client asks who is filled, and sends the next
-requests for pages to those members first. Any quorum is correct, so this affects only speed.
+as much. So after a page that needs lookups, the client asks the members that replied whether they
+are filled. If one is not, the client reads that page again, and the later ones, from the others.
+Any quorum is correct, so this affects only speed.
 """
 
 from __future__ import annotations

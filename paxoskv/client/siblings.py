@@ -51,8 +51,10 @@ class Siblings:
     async def connect(self, size: int, slack: float) -> None:
         """Open the sibling for a lease, and wait until it has connected or seems unable to.
 
-        A new connection may hang for longer than a lease lasts, for example if DNS is down. So the
-        wait ends after ``slack`` seconds, unless the original's connections are too busy to help.
+        A new connection may hang for longer than a lease lasts, for example if DNS is down. So
+        after ``slack`` seconds, the longest that the renewal can be put off, the lease uses the
+        original's connections. If those are busy with large transfers, the wait lasts up to the
+        client's timeout.
         """
         cluster = self.open(size).cluster
         with trio.move_on_after(self._original.timeout):

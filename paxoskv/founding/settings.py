@@ -48,7 +48,7 @@ def check_address(directory: Directory, address: Address, keep: int) -> None:
     """Check that a directory was made for the member at ``address``.
 
     Args:
-        keep: as for :class:`.Host`. Only the store tells whether a newcomer has become a member.
+        keep: as for :class:`.Host`, which is opened to choose the advice in the error.
 
     Raises:
         DirectoryError: it was made for another address.
@@ -58,7 +58,9 @@ def check_address(directory: Directory, address: Address, keep: int) -> None:
     if identity.address == address:
         return
     advice = "check --address, and the volume"
-    if len(identity.members) == 1:  # A newcomer's identity lists only itself.
+    # A newcomer's identity lists only itself, even after it has joined. So does a sole founder's.
+    # Only the store tells whether an epoch has listed the acceptor.
+    if len(identity.members) == 1:
         with closing(directory.disk()) as disk:
             if _is_unlisted(Host(identity, disk, keep)):
                 advice = f"if --address is right now: {_START_OVER}"

@@ -3,7 +3,8 @@
 Neither makes a write fail, because the member works through open descriptors. But a restart would
 not find what the member acknowledges from then on.
 
-- If the path leads to another directory, the data is intact. The member exits, and says where.
+- If the path leads to another directory, and no file was deleted, the data is intact. The member
+  exits, and says where the data is.
 - If files were deleted, they exist only while the process has them open. The member refuses all
   requests, but exits only once the others are known to have a quorum, and with it all the data.
   An exit is as final as emptying the directory, so the same care applies: only filled members
@@ -32,8 +33,8 @@ from ..wire.tls import ClientHandshake
 from .catchup import probe
 
 GRACE: Final = 3.0
-"""Seconds between two answers of a quorum, before a member without files relies on that quorum. The
-same script may have deleted the files of the other members, and they need time to notice."""
+"""Whatever deleted this member's files may have deleted those of the others, who need time to
+notice. So a quorum must answer twice, this many seconds apart, before the member relies on it."""
 
 
 async def watch_directory(
@@ -66,8 +67,9 @@ async def refuse_once_deleted(
 ) -> NoReturn:
     """Make a member refuse all requests once files of it are deleted. This runs until cancelled.
 
-    The task counts as started at that moment. It keeps checking and failing the host, which may
-    just be reopening its storage after another failure, and would then serve again.
+    The task counts as started when it first finds a deletion. The host may just be reopening its
+    storage after another failure, and would then serve again. So the task keeps checking, and
+    calls :meth:`.Host.fail` each time.
 
     Raises:
         DirectoryError: the member's path leads to another directory.
@@ -117,7 +119,8 @@ async def _has_filled_quorum(client: Client) -> bool:
 
     async def ask(member: AcceptorId) -> None:
         link = links[member]
-        if link.up and link.protocol < PROTOCOL_10:  # it has no such mark, and counts as filled
+        # A member before protocol 10 cannot answer AskFilled, and counts as filled.
+        if link.up and link.protocol < PROTOCOL_10:
             filled.append(member)
             return
         response = await cluster.ask(

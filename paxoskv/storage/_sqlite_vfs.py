@@ -3,10 +3,10 @@
 SQLite resolves symbolic links, so it turns ``/proc/self/fd/5/rows.sqlite`` back into an ordinary
 path, at which another volume may be mounted. It later opens and deletes its log by that path.
 
-Links are resolved by one method of SQLite's interface to the system, the VFS. This wraps that
-method, so that it leaves bound paths alone. The module ``sqlite3`` has no function for that, but
-the structure is part of SQLite's stable C interface, as ``sqlite3_vfs``. A renamed copy of the VFS
-would not do, because SQLite recognizes ``unix-excl`` by its name.
+Links are resolved by one method of SQLite's interface to the system, the VFS. A renamed copy of
+the VFS would not do, because SQLite recognizes ``unix-excl`` by its name. So this module wraps the
+method in place, to leave bound paths alone. The module ``sqlite3`` gives no access to a VFS, but
+the structure ``sqlite3_vfs`` is part of SQLite's stable C interface, which ``ctypes`` can reach.
 """
 
 from __future__ import annotations

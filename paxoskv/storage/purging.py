@@ -76,6 +76,7 @@ def purge(keys: Keys, request: Purge) -> list[str]:
     missed = [name for name, key in batch.items() if not is_dead(key)]
     for key in batch.values():
         mark_purged(key, ver)
+    # After a crash, the raised range would delete a kept key that has no rows. So write such keys.
     batch |= {
         name: key for name, key in exempt.items() if not isinstance(key.registers, StoredRegisters)
     }
