@@ -13,6 +13,7 @@ from trio.testing import wait_all_tasks_blocked
 from paxoskv._base.identity import Address, new_cluster
 from paxoskv.acceptor.host import Host
 from paxoskv.acceptor.watches import ConnectionWatches
+from paxoskv.errors import StoreError
 from paxoskv.limits import KIB, MIB
 from paxoskv.paxos.messages import (
     NO_TOP,
@@ -27,11 +28,14 @@ from paxoskv.paxos.messages import (
 from paxoskv.server.server import Server
 from paxoskv.storage.keys import Memory
 from paxoskv.wire.codec import to_array
-from paxoskv.wire.frames import FrameBuffer, encode_requests, open_replies
+from paxoskv.wire.frames import FrameBuffer, encode_requests, open_replies, requests_payload
 from paxoskv.wire.greeting import encode_hello
-from paxoskv.wire.messages import Changes, Follow, Forget, Watch
+from paxoskv.wire.messages import Changes, Follow, Forget, Pass, Turn, Watch
+from tests.support.waiting import eventually
 
-ME = b"m" * 16
+from .serving import SlowDisk, accept, serving
+
+ME, YOU = b"m" * 16, b"y" * 16
 NOTHING = LatestChosen(NO_TOP, None)
 
 
@@ -141,6 +145,51 @@ async def test_a_follow_that_is_forgotten_has_no_gap_however_busy_other_keys_wer
         await client.say(3, Forget(1))
         answers = dict([await client.receive() for _ in range(2)])
         assert answers[1] == Changes(first.incarnation, first.offset + 10, ())
+
+
+async def fail_and_recover(host: Host) -> None:
+    """Lose what is not on disk. The journal is replayed in a real thread."""
+    keys = host.acceptor.keys
+    host.fail(StoreError("the disk is full"))
+    await eventually(lambda: host.acceptor.keys is not keys)
+
+
+async def test_a_commit_that_a_disk_failure_has_lost_is_news_again(small_journal: None) -> None:
+    async with serving(SlowDisk()) as acceptor:
+        host = acceptor.host
+        begin = host.reply(Follow("", b"", 0))
+        host.answer(ME, requests_payload(0, [to_array(commit("foo", 0), ME)]))
+        await fail_and_recover(host)
+        without = host.reply(Follow("", begin.incarnation, begin.offset))
+        assert not without.items
+        await host.learn([commit("foo", 0)])
+        changes = host.reply(Follow("", without.incarnation, without.offset))
+        assert changes.items == (("foo", 0, commit("foo", 0).proposal),)
+
+
+async def test_a_replay_after_a_disk_failure_wakes_no_watch(small_journal: None) -> None:
+    """The replay goes through old versions, in a thread that must not touch trio's tasks."""
+    async with serving(SlowDisk()) as acceptor:
+        host = acceptor.host
+        await host.learn([commit("foo", 0), commit("foo", 1)])
+        begin = host.reply(Follow("", b"", 0))
+        async with connected(host) as client:
+            await client.say(0, Follow("", begin.incarnation, begin.offset))
+            await eventually(lambda: host.watches.count)
+            await fail_and_recover(host)
+            with pytest.raises(StoreError, match="the disk is full"):
+                await client.receive()
+
+
+async def test_a_replay_after_a_disk_failure_passes_no_turn(small_journal: None) -> None:
+    async with serving(SlowDisk()) as acceptor:
+        host, first, second = acceptor.host, await acceptor.connect(), await acceptor.connect(YOU)
+        await first.ask(accept("foo"), Pass("foo"))
+        await first.ask(Turn("foo", 60_000))
+        await second.send(Turn("foo", 60_000))
+        await wait_all_tasks_blocked()
+        await fail_and_recover(host)
+        assert not host.writer_queues
 
 
 async def test_r12_if_there_are_too_many_the_next_is_answered_at_once(
