@@ -51,7 +51,8 @@ class Backups:
                 nursery.start_soon(self._run)
             yield
             self._healed.set()
-            nursery.cancel_scope.deadline = trio.current_time() + PATIENCE
+            patience = PATIENCE * self._cluster.slowness  # each pass contends with the clients
+            nursery.cancel_scope.deadline = trio.current_time() + patience
         self._has_failed = enabled and not self.made
 
     async def _run(self) -> None:

@@ -70,6 +70,20 @@ async def test_a_client_that_is_stuck_or_meets_an_unexpected_error_is_found(tmp_
         assert len(checks.tracebacks([client.log])) == 1
 
 
+@pytest.mark.processes
+async def test_an_idle_sync_client_with_a_namespace_has_ended_its_watches(tmp_path: Path) -> None:
+    async with open_cluster(tmp_path, 1, frozenset(), seed=0) as cluster:
+        features: list[str] = [Feature.PREFIX_WATCHES]
+        spec = Spec("c", str(tmp_path), 0, Feature.SYNC, features, None, cluster.addresses)
+        client = Client(spec, cluster.nursery)
+        async with ending([client]), cluster.open_kv() as kv:
+            await kv.put(MARKER, "stays")
+            await client.start(seed=0, slowness=1)  # this seed draws a namespace
+            await client.finish()
+            assert not client.problems
+            assert not await checks.leftover_watches(cluster.acceptors)
+
+
 async def test_values_that_stay_vanish_or_are_foreign_are_found() -> None:
     async with open_local_cluster() as cluster, open_kv(cluster.addresses, timeout=PATIENCE) as kv:
         key = f"{PERMANENT}key"
