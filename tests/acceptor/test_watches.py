@@ -33,9 +33,9 @@ from paxoskv.wire.greeting import encode_hello
 from paxoskv.wire.messages import Changes, Follow, Forget, Pass, Turn, Watch
 from tests.support.waiting import eventually
 
-from .serving import SlowDisk, accept, serving
+from .serving import ME, SlowDisk, accept, serving
 
-ME, YOU = b"m" * 16, b"y" * 16
+YOU = b"y" * 16
 NOTHING = LatestChosen(NO_TOP, None)
 
 

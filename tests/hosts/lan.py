@@ -5,12 +5,12 @@ from __future__ import annotations
 import socket
 import subprocess
 import sys
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Final
 
-import trio
+from tests.support.waiting import eventually
 
 from .tools import Security, run
 
@@ -20,13 +20,6 @@ IPS: Final = ["192.0.2.1", "192.0.2.2", "192.0.2.3"]
 NAMES: Final = ["one.test", "two.test", "three.test"]
 ALL: Final = "all.test"
 PORT: Final = 3331
-
-
-async def until(condition: Callable[[], object]) -> None:
-    """Wait until a condition holds."""
-    with trio.fail_after(60):
-        while not condition():  # noqa: ASYNC110 - other processes make it hold
-            await trio.sleep(0.1)
 
 
 class Lan:
@@ -71,7 +64,7 @@ class Lan:
     async def start(self) -> None:
         """Make a cluster, and wait until its acceptors listen."""
         self._spawn()
-        await until(lambda: all("listening on" in self.log(member) for member in range(3)))
+        await eventually(lambda: all("listening on" in self.log(n) for n in range(3)), 0.1)
 
     def _spawn(self) -> None:
         run(*COMMAND, "init", self._folder / "cluster", *self.addresses)

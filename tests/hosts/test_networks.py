@@ -13,8 +13,9 @@ import trio
 from paxoskv import Entry, open_kv
 from paxoskv.limits import SILENCE_TIMEOUT
 from paxoskv.status import cluster_status
+from tests.support.waiting import eventually
 
-from .lan import ALL, CLIENT, IPS, NAMES, PORT, Lan, connected, until
+from .lan import ALL, CLIENT, IPS, NAMES, PORT, Lan, connected
 from .tools import Security, run
 
 LARGE = bytes(1_000_000)
@@ -32,7 +33,7 @@ async def test_a_lock_survives_a_large_write_on_connections_that_are_silently_dr
     await lan.start()
     context, timeout = security.context(), 3 * SILENCE_TIMEOUT
     async with open_kv(lan.addresses, timeout=timeout, ssl_context=context) as kv, kv.lock("job"):
-        await until(lambda: len(lan.connections()) == 3)
+        await eventually(lambda: len(lan.connections()) == 3, 0.1)
         dropped = lan.connections()
         lan.firewall(*[f"ip saddr {CLIENT} tcp sport {port} drop" for port in dropped])
         assert (await kv.put("foo", LARGE)).ver == 0
@@ -44,7 +45,7 @@ async def test_slow_connections_are_kept(lan: Lan, security: Security) -> None:
     await lan.start()
     async with open_kv(lan.addresses, timeout=90, ssl_context=security.context()) as kv:
         await kv.get("warm")
-        await until(lambda: len(lan.connections()) == 3)
+        await eventually(lambda: len(lan.connections()) == 3, 0.1)
         before = lan.connections()
         shaping = "tbf", "rate", "2mbit", "burst", "10k", "latency", "200ms"
         run("tc", "qdisc", "add", "dev", "lan", "root", *shaping)
@@ -61,7 +62,7 @@ async def test_connected_clients_and_members_need_no_name_server(
     await lan.start()
     async with open_kv(lan.addresses, timeout=30, ssl_context=security.context()) as kv:
         await kv.put("foo", 0)
-        await until(lambda: all(accepted(member) >= 4 for member in range(3)))  # itself included
+        await eventually(lambda: all(accepted(n) >= 4 for n in range(3)), 0.1)  # itself included
         lan.publish([])
         lan.firewall(
             "tcp flags syn ct mark set 1", "ct mark 0 meta l4proto tcp reject with tcp reset"
@@ -127,8 +128,8 @@ async def test_members_that_are_cut_off_from_each_other_say_so(
         assert not any(each.problem for each in status.acceptors)
         return [[*each.unreachable] for each in status.acceptors]
 
-    await until(lambda: all_log("cannot reach the member at"))
+    await eventually(lambda: all_log("cannot reach the member at"), 0.1)
     assert await unreachable() == others
     lan.open_firewall()
-    await until(lambda: all_log("reaches the member at"))
+    await eventually(lambda: all_log("reaches the member at"), 0.1)
     assert await unreachable() == [[], [], []]
