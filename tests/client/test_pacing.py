@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 from itertools import pairwise
 
 import pytest
 import trio
 from trio.testing import MockClock
 
-from paxoskv import Put, aio, sync, values
+from paxoskv import KV, Put, VersionTaken, aio, sync, values
 from paxoskv._base.tasks import map_concurrently
-from paxoskv.client.pacing import QUICKLY_DECODED_BYTES
+from paxoskv.client import iterators, local_copy
+from paxoskv.client.pacing import UNPACED_BYTES
+from paxoskv.values import QUICKLY_DECODED_BYTES
 from tests.support.expiring import expiring
 
 KEYS = "a", "b", "c", "d"
@@ -36,17 +39,88 @@ class Passes(trio.abc.Instrument):
         return min(later - earlier for earlier, later in pairwise(self.marks))
 
 
-@pytest.mark.parametrize("call", ["get", "latest", "history", "get_many"])
+async def mirror(kv, key):
+    async with kv.mirror(key):
+        pass
+
+
+async def lose(write):
+    with pytest.raises(VersionTaken):
+        await write
+
+
+LARGE = ["x" * 3 * QUICKLY_DECODED_BYTES]
+CALLS = {
+    "get": KV.get,
+    "get a version": lambda kv, key: kv.get(key, 0),
+    "latest": KV.latest,
+    "history": KV.history,
+    "get_many": lambda kv, key: kv.get_many([key]),
+    "watch": lambda kv, key: anext(kv.watch(key)),
+    "watch_prefix": lambda kv, key: anext(kv.watch_prefix(key)),
+    "scan": lambda kv, key: anext(kv.scan(key)),
+    "mirror": mirror,
+    "put": lambda kv, key: kv.put(key, LARGE),
+    "modify": lambda kv, key: kv.modify(f"new/{key}", lambda _: Put(LARGE)),
+    "propose": lambda kv, key: kv.propose(key, 0, 1),
+    "lost set": lambda kv, key: lose(kv.set(key, 0, 1)),
+    "lost create": lambda kv, key: lose(kv.create(key, 1)),
+}
+
+
+@pytest.mark.parametrize("call", CALLS)
 async def test_large_values_are_decoded_one_at_a_time(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, call: str
 ) -> None:
     async with expiring() as (_, kv):
         for key in KEYS:
-            await kv.put(key, ["x" * 3 * QUICKLY_DECODED_BYTES], ttl=60 if key < "c" else None)
+            await kv.put(key, LARGE, ttl=60 if key < "c" else None)
         passes = Passes()
-        monkeypatch.setattr(values, "decode_value", passes.mark)
-        await map_concurrently(getattr(kv, call), [KEYS] if call == "get_many" else KEYS)
+        monkeypatch.setattr(values, "decode_one", passes.mark)
+        monkeypatch.setattr(values, "decode_valid", passes.mark)
+        await map_concurrently(partial(CALLS[call], kv), KEYS)
     assert passes.shortest_gap() >= 3
+
+
+async def test_values_of_a_few_kb_queue_too_but_not_behind_large_ones(autojump_clock, monkeypatch):
+    async with expiring() as (_, kv):
+        await kv.put("large", LARGE)
+        await kv.put("small", ["x" * UNPACED_BYTES])
+        passes, large = Passes(), []
+
+        def decode(data):
+            if len(data) > QUICKLY_DECODED_BYTES:
+                large.append(data)
+            else:
+                assert len(large) < 5
+                passes.mark()
+
+        monkeypatch.setattr(values, "decode_value", decode)
+        await map_concurrently(kv.get, ["large"] * 30 + ["small"] * len(KEYS))
+    assert passes.shortest_gap() >= 1
+
+
+@pytest.mark.parametrize("name", ["watch", "watch_prefix", "scan"])
+async def test_an_iterator_loses_nothing_if_it_is_cancelled_in_the_queue(
+    autojump_clock, monkeypatch, name
+):
+    async with expiring() as (_, kv):
+        written, entries = await kv.put("k", LARGE), getattr(kv, name)("k")
+        with monkeypatch.context() as patch, trio.move_on_after(1):
+            patch.setattr(iterators, "pace", lambda _: trio.sleep_forever())
+            await anext(entries)
+        with trio.fail_after(1):
+            assert await anext(entries) == written
+
+
+async def test_a_mirror_ages_while_an_update_is_in_the_queue(autojump_clock, monkeypatch):
+    async with expiring() as (_, kv), kv.mirror("k") as copy:
+        monkeypatch.setattr(local_copy, "pace", lambda _: trio.sleep(10))
+        await kv.put("k", LARGE)
+        await trio.sleep(9)
+        assert copy.age >= 9
+        await trio.sleep(5)
+        assert (copy["k"], copy.age < 3) == (LARGE, True)
 
 
 @pytest.mark.parametrize("name", ["put", "update", "modify", "delete"])
