@@ -44,6 +44,10 @@ async def mirror(kv, key):
         pass
 
 
+async def long_queue(_):
+    await trio.sleep(10)
+
+
 async def lose(write):
     with pytest.raises(VersionTaken):
         await write
@@ -107,7 +111,7 @@ async def test_an_iterator_loses_nothing_if_it_is_cancelled_in_the_queue(
     async with expiring() as (_, kv):
         written, entries = await kv.put("k", LARGE), getattr(kv, name)("k")
         with monkeypatch.context() as patch, trio.move_on_after(1):
-            patch.setattr(iterators, "pace", lambda _: trio.sleep_forever())
+            patch.setattr(iterators, "pace", long_queue)
             await anext(entries)
         with trio.fail_after(1):
             assert await anext(entries) == written
@@ -115,7 +119,7 @@ async def test_an_iterator_loses_nothing_if_it_is_cancelled_in_the_queue(
 
 async def test_a_mirror_ages_while_an_update_is_in_the_queue(autojump_clock, monkeypatch):
     async with expiring() as (_, kv), kv.mirror("k") as copy:
-        monkeypatch.setattr(local_copy, "pace", lambda _: trio.sleep(10))
+        monkeypatch.setattr(local_copy, "pace", long_queue)
         await kv.put("k", LARGE)
         await trio.sleep(9)
         assert copy.age >= 9

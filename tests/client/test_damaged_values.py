@@ -1,0 +1,57 @@
+"""An unreadable value is no dead end: errors name its key and the remedy, and the remedy works."""
+
+import pickle
+import re
+from pathlib import Path
+
+import pytest
+
+from paxoskv import ProtocolError, open_kv, sync
+from paxoskv.values import Encoded
+from tests.support.expiring import expiring
+
+DAMAGED = Encoded(b"\x81\x01\x02")  # a list that has grown after its length was written
+ADVICE = r"^'k' version 0: .* damaged: replace it with put, or delete the key"
+READS = {
+    "get": lambda kv: kv.get("k"),
+    "get_many": lambda kv: kv.get_many(["k"]),
+    "history": lambda kv: kv.history("k"),
+    "update": lambda kv: kv.update("k", lambda _: 1),
+    "modify": lambda kv: kv.modify("k", lambda _: None),
+    "add": lambda kv: kv.add("k"),
+    "create": lambda kv: kv.create("k", 1),
+    "scan": lambda kv: anext(kv.scan()),
+    "watch": lambda kv: anext(kv.watch("k")),
+    "watch_prefix": lambda kv: anext(kv.watch_prefix("")),
+    "delete_prefix": lambda kv: kv.delete_prefix("k"),
+}
+
+
+@pytest.mark.parametrize("name", READS)
+async def test_the_error_names_the_key_and_the_remedy(autojump_clock, name):
+    async with expiring() as (_, kv):
+        await kv.put("shop/k", DAMAGED)
+        with pytest.raises(ProtocolError, match=ADVICE) as raised:
+            await READS[name](kv.namespaced("shop/"))
+    assert str(pickle.loads(pickle.dumps(raised.value))) == str(raised.value)
+
+
+async def test_put_and_delete_repair_a_key(autojump_clock):
+    async with expiring() as (members, writer), open_kv([members[0].address]) as kv:
+        await writer.put("a", DAMAGED)
+        await writer.put("b", DAMAGED, ttl=60)
+        repaired = await kv.put("a", 1)
+        assert (await kv.delete("b")).deleted
+        assert [entry async for entry in writer.scan()] == [repaired]
+        await kv.compact("a")
+        assert await kv.history("a") == [repaired]
+
+
+def test_the_program_of_the_upgrade_notes_finds_all(paxoskv_cluster, capsys):
+    page = (Path(__file__).parents[2] / "docs/upgrade.md").read_text()
+    exec(re.search(r"Find damaged values.*?```python\n(.*?)```", page, re.DOTALL)[1], program := {})
+    with sync.connect(paxoskv_cluster.addresses, timeout=30) as kv:
+        for key, val in {"a/b": DAMAGED, "c": [1], "d": DAMAGED}.items():
+            kv.put(key, val)
+        program["print_damaged"](kv)
+    assert [line.split()[0] for line in capsys.readouterr().out.splitlines()] == ["'a/b'", "'d'"]
