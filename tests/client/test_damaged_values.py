@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from paxoskv import ProtocolError, open_kv, sync
+from paxoskv import ProtocolError, open_kv
 from paxoskv.values import Encoded
 from tests.support.expiring import expiring
 
@@ -47,11 +47,12 @@ async def test_put_and_delete_repair_a_key(autojump_clock):
         assert await kv.history("a") == [repaired]
 
 
-def test_the_program_of_the_upgrade_notes_finds_all(paxoskv_cluster, capsys):
+async def test_the_loop_of_the_upgrade_notes_finds_all(autojump_clock, capsys):
     page = (Path(__file__).parents[2] / "docs/upgrade.md").read_text()
-    exec(re.search(r"Find damaged values.*?```python\n(.*?)```", page, re.DOTALL)[1], program := {})
-    with sync.connect(paxoskv_cluster.addresses, timeout=30) as kv:
+    loop = re.search(r"Find damaged values.*? as kv:\n(.*?)```", page, re.DOTALL)[1]
+    exec(f"import paxoskv\nasync def find(kv):\n{loop}", program := {})
+    async with expiring() as (_, kv):
         for key, val in {"a/b": DAMAGED, "c": [1], "d": DAMAGED}.items():
-            kv.put(key, val)
-        program["print_damaged"](kv)
+            await kv.put(key, val)
+        await program["find"](kv)
     assert [line.split()[0] for line in capsys.readouterr().out.splitlines()] == ["'a/b'", "'d'"]

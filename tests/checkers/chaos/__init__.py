@@ -14,7 +14,7 @@ volumes. ``--help`` lists them, and ``--with`` and ``--without`` force one. A ru
 - a read-only client is part of that history, and is denied every write;
 - each backup contains every write that was acknowledged before it began;
 - a repeated import writes each key once, and never replaces a value with a TTL;
-- no `add` is lost or counts twice, and `delete_prefix` deletes no value with a TTL;
+- no `add` is lost or counts twice, and `delete_prefix` deletes only what it should;
 - purges lose no live key, bring no deleted one back, and let no version be used twice;
 - every member eventually learns every key.
 

@@ -10,7 +10,7 @@ from random import Random
 
 import trio
 
-from paxoskv import KV, Compacted, Unavailable, WrongCluster
+from paxoskv import KV, Compacted, LeaseLost, LockTimeout, Unavailable, WrongCluster
 from paxoskv._base.tasks import map_concurrently
 
 from .keys import UNRECORDED
@@ -104,6 +104,7 @@ class Tenants:
                     await map_concurrently(partial(self._count, marker), [patient, hasty] * 3)
                     if await _is_marked(patient, marker):
                         await self._clear(patient.namespaced(NAMESPACE))
+                        await self._clear_cache(patient.namespaced(NAMESPACE))
             if self._ledger.additions > MAX_ADDITIONS:
                 self._done["counters"] += 1
                 self._ledger = Ledger(f"counter{self._done['counters']}", self._violated)
@@ -123,8 +124,9 @@ class Tenants:
     async def _add(self, kv: KV, ledger: Ledger) -> None:
         amount = ledger.begin()
         required = ledger.counted | amount
+        ttl = 0.01 if ledger.counted else None  # a counter that exists must stay permanent
         try:
-            ledger.returned(await kv.add(ledger.key, amount), required)
+            ledger.returned(await kv.add(ledger.key, amount, ttl=ttl), required)
             self._done["added"] += 1
         except Unavailable as error:
             while True:
@@ -150,3 +152,16 @@ class Tenants:
         if left != ["leased"] and (left or not may_have_expired):
             self._violated(f"delete_prefix has left {left}, and not just the value with a TTL")
         self._done["cleared"] += 1
+
+    async def _clear_cache(self, kv: KV) -> None:
+        """Delete a counter with a TTL beside a held lock."""
+        with suppress(LeaseLost, LockTimeout):
+            async with kv.lock("cache/lock", ttl=TTL, wait=0) as held:
+                await kv.add("cache/hits", ttl=TTL)
+                if (hits := await kv.get("cache/hits")) and hits.ttl != TTL:
+                    self._violated(f"add has not given its ttl to {hits}")
+                await kv.delete_prefix("cache/", include_ttl=True)
+                left = [entry.key async for entry in kv.scan("cache/")]
+                if left != ["cache/lock"] and not held.lost:
+                    self._violated(f"include_ttl has left {left}, and not just the lock")
+                self._done["caches cleared"] += 1

@@ -30,6 +30,7 @@ async def _append_again(self: Client, name: str, *args: Any, **options: Any) -> 
 BREAKS = {
     "a batch is sent again": (Client, "append", _append_again, "counts twice"),
     "a ttl is ignored": (Deletion, "should_delete", lambda *_: True, "delete_prefix has left"),
+    "a lock is ignored": (Deletion, "_is_protected", lambda *_: False, "include_ttl has left"),
 }
 
 
