@@ -14,8 +14,11 @@ import os
 import sys
 import warnings
 from collections.abc import Callable
-from functools import cache
-from typing import Any
+from functools import partial
+from types import ModuleType
+from typing import Any, Final
+
+_worker_functions: Final[set[Callable[[], None]]] = set()
 
 
 def _server() -> Any:
@@ -41,17 +44,37 @@ def _is_on(option: object) -> bool:
     return bool(option)
 
 
-@cache
 def call_in_workers(function: Callable[[], None]) -> None:
-    """Let uWSGI call a function in each worker, after the application's own hook. Idempotent."""
+    """Let uWSGI call a function in each worker, after the application's own hook. Idempotent.
+
+    The function is called twice if that hook calls the one that it has replaced.
+    """
+    _worker_functions.add(function)
     server = _server()
-    earlier = getattr(server, "post_fork_hook", lambda: None)
+    if not isinstance(server, _HookKeepingModule):
+        server.__class__ = _HookKeepingModule
+        server.post_fork_hook = getattr(server, "post_fork_hook", None)
 
-    def hook() -> None:
-        earlier()
-        function()
 
-    server.post_fork_hook = hook
+class _HookKeepingModule(ModuleType):
+    """Adds our functions to every hook that is assigned to ``uwsgi.post_fork_hook``.
+
+    uWSGI has only that one slot, which the application or ``uwsgidecorators`` may assign after us.
+    Registering through ``uwsgidecorators`` would not do: it needs a master, and its import would
+    replace the application's own hook and spooler function.
+    """
+
+    def __setattr__(self, name: str, value: Any) -> None:
+        super().__setattr__(name, partial(_in_worker, value) if name == "post_fork_hook" else value)
+
+
+def _in_worker(application_hook: Callable[[], object] | None) -> None:
+    try:
+        if application_hook is not None:
+            application_hook()
+    finally:  # uWSGI prints the hook's error, and lets the worker serve
+        for function in _worker_functions:
+            function()
 
 
 def warn_if_thread_is_unsafe() -> None:

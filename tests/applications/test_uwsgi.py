@@ -66,11 +66,35 @@ async def test_flags_reach_every_worker(site: Deployment, options: str) -> None:
     assert "RuntimeWarning" not in site.log
 
 
-async def test_an_idle_worker_follows_the_flags(site: Deployment) -> None:
+WARN_SOON = "from paxoskv.client import local_copy; local_copy.WARNING_AGE = 0.1"
+HOOK = "import os, uwsgi\ndef hook(): os.write(2, b'the hook ran')"
+ASSIGN = "uwsgi.post_fork_hook = hook"
+DECORATE = "import uwsgidecorators; uwsgidecorators.postfork(hook)"
+CHAIN = "earlier = uwsgi.post_fork_hook; uwsgi.post_fork_hook = lambda: (earlier(), hook())"
+RAISE = "uwsgi.post_fork_hook = lambda: (hook(), 1 / 0)"
+
+
+@pytest.mark.parametrize(
+    ("options", "before", "after"),
+    [
+        pytest.param("--master", "", "", id="no hook"),
+        pytest.param("--master", DECORATE, "", id="decorated before"),
+        pytest.param("--master", ASSIGN, CHAIN, id="chained"),
+        pytest.param("--master", "", DECORATE, id="decorated after"),
+        pytest.param("--master", RAISE, "", id="raising"),
+        pytest.param("", "", ASSIGN, id="assigned after, without a master"),
+    ],
+)
+async def test_an_idle_worker_follows_the_flags_and_runs_the_applications_hooks(
+    site: Deployment, options: str, before: str, after: str
+) -> None:
+    module = site.folder / "shop.py"
+    module.write_text("\n".join([WARN_SOON, HOOK, before, module.read_text(), after]))
     for acceptor in site.acceptors:
         await acceptor.kill()
-    async with uwsgi(site, "shop.py", "--master"):
+    async with uwsgi(site, "shop.py", options):
         await eventually(lambda: site.log.count("is not up to date") == WORKERS, 0.05)
+    assert site.log.count("the hook ran") == WORKERS * (bool(before) + bool(after))
 
 
 @pytest.mark.parametrize("options", ["--master", ""])
