@@ -1,0 +1,307 @@
+"""Every recipe keeps its promise through an outage, under purges, and with work that raises.
+
+A *scenario* uses some recipes from three clients, and checks the result. Those clients always have
+a limited certificate, which allows only ``PREFIX``. The clock is simulated.
+"""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from functools import partial
+from random import Random
+from typing import Any, NamedTuple, NoReturn
+
+import pytest
+import trio
+from trio.testing import MockClock
+
+from paxoskv import KV, LeaseLost, leases, open_kv
+from paxoskv._base.rights import Rights
+from paxoskv._base.tasks import background_nursery
+from paxoskv.jobs.expiry import expire
+from paxoskv.jobs.settling import settle
+from tests.rights.clusters import certified, guarded
+from tests.support.network import ROUND_TRIP, Member
+from tests.support.recipes import RECIPES_PAGE, recipe
+
+PREFIX = "app/"
+OUTAGE = 15  # seconds; longer than a lease
+WORK = 10 * ROUND_TRIP
+NAMES = "a", "b", "c"
+
+
+class Site(NamedTuple):
+    """A cluster, a client with a full certificate, and a limited client for each of ``NAMES``."""
+
+    members: list[Member]
+    admin: KV
+    clients: dict[str, KV]
+
+    @property
+    def kv(self) -> KV:
+        return self.clients["a"].namespaced(PREFIX)
+
+    async def run(
+        self, program: Callable[[KV, str], Awaitable[object]], namespace: str = PREFIX
+    ) -> None:
+        """Run a program on all limited clients at once."""
+        async with trio.open_nursery() as nursery:
+            for me, kv in self.clients.items():
+                nursery.start_soon(program, kv.namespaced(namespace), me)
+
+    async def outage(self, after: float = 0, is_silent: bool = False) -> None:
+        """Stop all members, or let a majority hang with its connections open."""
+        await trio.sleep(after)
+        for member in self.members[1:] if is_silent else self.members:
+            (member.freeze if is_silent else member.stop)()
+        await trio.sleep(OUTAGE)
+        for member in self.members:
+            member.thaw()
+            member.start()
+
+
+@pytest.fixture(autouse=True)
+def _simulated_leases(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(leases, "now", trio.current_time)
+
+
+@asynccontextmanager
+async def open_site() -> AsyncIterator[Site]:
+    async with guarded(jobs=[settle, expire]) as (members, admin), AsyncExitStack() as stack:
+        clients = {}
+        with certified(lambda: Rights(write=(PREFIX,))):
+            for me in NAMES:
+                opening = open_kv([m.address for m in members], timeout=math.inf, rng=Random(me))
+                clients[me] = await stack.enter_async_context(opening)
+            with trio.fail_after(10 * OUTAGE):
+                yield Site(members, admin, clients)
+
+
+Scenario = Callable[[Site], Awaitable[None]]
+
+
+async def election(site: Site) -> None:
+    terms: list[int] = []
+    leaders: list[str] = []
+    seen: list[str | None] = [None]
+
+    async def stand(kv: KV, me: str) -> None:
+        async def work(term: int) -> None:
+            assert not leaders
+            terms.append(term)
+            leaders.append(me)
+            try:
+                while seen[-1] != me:  # noqa: ASYNC110
+                    await trio.sleep(10 * WORK)
+            finally:
+                leaders.remove(me)
+            candidacy.cancel()
+
+        with trio.CancelScope() as candidacy:
+            await recipe("lead")(kv, me, work)
+
+    async with background_nursery() as nursery:
+        nursery.start_soon(recipe("observe"), site.kv, seen.append)
+        await site.run(stand)
+    assert terms == sorted({*terms})
+    assert {*seen} == {None, *NAMES}
+
+
+async def transfers(site: Site) -> None:
+    async def pay(kv: KV, _: str) -> None:
+        for _attempt in range(3):
+            with suppress(ValueError):
+                await recipe("transfer")(kv, "accounts", "from", "to", 3)
+
+    await site.kv.create("accounts", {"from": 25, "to": 0})
+    await site.run(pay)
+    assert (await site.kv.get("accounts")).val == {"from": 1, "to": 24}
+
+
+async def fenced_writes(site: Site) -> None:
+    update_fenced, holders = recipe("update_fenced"), []
+
+    async def sign(kv: KV, me: str) -> None:
+        while True:
+            with suppress(LeaseLost):
+                async with kv.lock("lock") as held:
+                    await update_fenced(kv, "names", held, lambda old: sorted({*(old or []), me}))
+                    holders.append(held)
+                return
+
+    await site.run(sign)
+    await trio.sleep(10 * WORK)  # so that a purge can forget the lock
+    await sign(site.kv, "last")
+    with pytest.raises(LeaseLost):
+        await update_fenced(site.kv, "names", holders[0], lambda _: "stale")
+    assert (await site.kv.get("names")).val["val"] == [*NAMES, "last"]
+
+
+async def readers_and_a_writer(site: Site) -> None:
+    inside: set[str] = set()
+    began: list[str] = []
+
+    async def work(me: str) -> str:
+        began.append(me)
+        inside.add(me)
+        try:
+            assert "a" not in inside or inside == {"a"}
+            await trio.sleep(WORK)
+        finally:
+            inside.remove(me)
+        return me
+
+    async def use(kv: KV, me: str) -> None:
+        name, *args = ("writing", "rw") if me == "a" else ("reading", "rw", me)
+        for _ in range(2):
+            with suppress(LeaseLost):
+                assert await recipe(name)(kv, *args, partial(work, me)) == me
+
+    await site.run(use)
+    assert sorted(began) == sorted(2 * NAMES)
+
+
+async def meetings(site: Site) -> None:
+    arrived: list[int] = []
+
+    async def attend(kv: KV, me: str) -> None:
+        for meeting in range(2):
+            await trio.sleep(NAMES.index(me) * WORK)
+            arrived.append(meeting)
+            await recipe("meet")(kv, "barrier", me, len(NAMES))
+            assert arrived.count(meeting) == len(NAMES)
+
+    await site.run(attend)
+
+
+async def jobs(site: Site) -> None:
+    running: set[int] = set()
+    done: set[int] = set()
+
+    async def do(job: int) -> None:
+        assert job not in running
+        running.add(job)
+        try:
+            await trio.sleep(WORK)
+        finally:
+            running.remove(job)
+        done.add(job)
+
+    await site.run(lambda kv, me: kv.create(me, NAMES.index(me)))
+    await site.run(lambda kv, _: recipe("do_jobs")(kv, PREFIX, do), namespace="")
+    assert done == {0, 1, 2}
+    assert not await site.kv.get_many(NAMES)
+
+
+async def counting(site: Site) -> None:
+    results = []
+
+    async def count(kv: KV, me: str) -> None:
+        results.extend([await recipe("count")(kv, "counter", f"{me}{call}") for call in range(3)])
+
+    await site.run(count)
+    assert sorted(results) == [*range(1, 10)]
+
+
+SCENARIOS: dict[Scenario, list[str]] = {
+    election: ["lead", "observe"],
+    transfers: ["transfer"],
+    fenced_writes: ["update_fenced"],
+    readers_and_a_writer: ["reading", "writing"],
+    meetings: ["meet"],
+    jobs: ["do_jobs"],
+    counting: ["count"],
+}
+
+
+def test_every_recipe_has_a_scenario() -> None:
+    printed = re.findall(r"^async def (\w+)", RECIPES_PAGE, re.MULTILINE)
+    assert printed == [name for names in SCENARIOS.values() for name in names]
+
+
+# After how many round trips the outage begins. The slow tier interrupts a recipe at many steps.
+MOMENTS = [pytest.param(n, marks=() if n == 6 else pytest.mark.slow) for n in range(0, 24, 2)]
+
+
+@pytest.mark.parametrize("is_silent", [False, True], ids=["stopped", "silent"])
+@pytest.mark.parametrize("round_trips", MOMENTS)
+@pytest.mark.parametrize("scenario", SCENARIOS)
+async def test_a_recipe_outlasts_an_outage(
+    scenario: Scenario, round_trips: int, is_silent: bool, autojump_clock: MockClock
+) -> None:
+    async with open_site() as site, background_nursery() as nursery:
+        nursery.start_soon(site.outage, (round_trips + 0.5) * ROUND_TRIP, is_silent)
+        await scenario(site)
+        assert round_trips > 6 or trio.current_time() > OUTAGE, "the outage came too late"
+
+
+@pytest.mark.parametrize("scenario", SCENARIOS)
+async def test_a_recipe_works_under_purges(scenario: Scenario, autojump_clock: MockClock) -> None:
+    async def purge() -> None:
+        while True:
+            unused = await site.admin.latest(f"{PREFIX}unused")
+            await site.admin.delete(unused.key, unused.ver + 1)  # so the range version must rise
+            await site.admin.purge(PREFIX)
+            await trio.sleep(WORK)
+
+    async with open_site() as site, background_nursery() as nursery:
+        with certified(lambda: None):
+            await site.admin.purge(PREFIX, enable=True)
+            nursery.start_soon(purge)
+        await scenario(site)
+
+
+@pytest.mark.parametrize("holder", ["reading", "writing"])
+async def test_an_outage_interrupts_the_holder_of_a_read_write_lock_but_no_waiter(
+    holder: str, autojump_clock: MockClock
+) -> None:
+    async def hold(call: Callable[..., Any]) -> None:
+        with pytest.raises(LeaseLost):
+            await call(trio.sleep_forever)
+
+    async def work() -> float:
+        return trio.current_time()
+
+    async with open_site() as site, trio.open_nursery() as nursery:
+        calls = {
+            "reading": partial(recipe("reading"), site.kv, "rw", "me"),
+            "writing": partial(recipe("writing"), site.kv, "rw"),
+        }
+        nursery.start_soon(hold, calls.pop(holder))
+        nursery.start_soon(site.outage, 2)
+        await trio.sleep(1)
+        (waiter,) = calls.values()
+        assert await waiter(work) > OUTAGE
+
+
+def fail(*_: object) -> NoReturn:
+    raise TypeError("a bug in the work")
+
+
+async def fail_fenced(kv: KV) -> None:
+    async with kv.lock("lock") as held:
+        await recipe("update_fenced")(kv, "data", held, fail)
+
+
+FAILING: dict[str, Callable[[KV], Awaitable[object]]] = {
+    "lead": lambda kv: recipe("lead")(kv, "me", fail),
+    "observe": lambda kv: recipe("observe")(kv.namespaced("other/"), fail),
+    "update_fenced": fail_fenced,
+    "reading": lambda kv: recipe("reading")(kv, "rw", "me", fail),
+    "writing": lambda kv: recipe("writing")(kv, "rw", fail),
+    "do_jobs": lambda kv: recipe("do_jobs")(kv, "jobs/", fail),
+}
+
+
+@pytest.mark.parametrize("name", FAILING)
+async def test_an_error_of_the_work_is_raised_and_nothing_is_held_or_lost(
+    name: str, autojump_clock: MockClock
+) -> None:
+    async with open_site() as site:
+        before = [await site.kv.put(key, "x") for key in ("jobs/1", "other/leader")]
+        with pytest.raises(TypeError, match="a bug in the work"):
+            await FAILING[name](site.kv)
+        assert [entry async for entry in site.kv.scan()] == before
