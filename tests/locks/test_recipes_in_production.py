@@ -52,6 +52,10 @@ class Site(NamedTuple):
             for me, kv in self.clients.items():
                 nursery.start_soon(program, kv.namespaced(namespace), me)
 
+    async def purge(self) -> None:
+        with certified(lambda: None):  # a purge opens connections of its own
+            await self.admin.purge(PREFIX, enable=True)
+
     async def outage(self, after: float = 0, is_silent: bool = False) -> None:
         """Stop all members, or let a majority hang with its connections open."""
         await trio.sleep(after)
@@ -206,6 +210,17 @@ async def counting(site: Site) -> None:
     assert sorted(results) == [*range(1, 10)]
 
 
+async def requests(site: Site) -> None:
+    allowed, limit = [], 5
+
+    async def ask(kv: KV, _: str) -> None:
+        allowed.extend([await recipe("allow")(kv, "rate", limit, 60) for _call in range(4)])
+
+    await site.run(ask)
+    # A request of each client may have an unknown outcome: it is refused, but may have counted.
+    assert limit - len(NAMES) <= sum(allowed) <= limit
+
+
 SCENARIOS: dict[Scenario, list[str]] = {
     election: ["lead", "observe"],
     transfers: ["transfer"],
@@ -214,6 +229,7 @@ SCENARIOS: dict[Scenario, list[str]] = {
     meetings: ["meet"],
     jobs: ["do_jobs"],
     counting: ["count"],
+    requests: ["allow"],
 }
 
 
@@ -244,13 +260,12 @@ async def test_a_recipe_works_under_purges(scenario: Scenario, autojump_clock: M
         while True:
             unused = await site.admin.latest(f"{PREFIX}unused")
             await site.admin.delete(unused.key, unused.ver + 1)  # so the range version must rise
-            await site.admin.purge(PREFIX)
+            await site.purge()
             await trio.sleep(WORK)
 
     async with open_site() as site, background_nursery() as nursery:
-        with certified(lambda: None):
-            await site.admin.purge(PREFIX, enable=True)
-            nursery.start_soon(purge)
+        await site.purge()
+        nursery.start_soon(purge)
         await scenario(site)
 
 
@@ -275,6 +290,20 @@ async def test_an_outage_interrupts_the_holder_of_a_read_write_lock_but_no_waite
         await trio.sleep(1)
         (waiter,) = calls.values()
         assert await waiter(work) > OUTAGE
+
+
+async def test_steady_requests_do_not_extend_the_window_of_a_rate_limit(
+    autojump_clock: MockClock,
+) -> None:
+    allowed = []
+    async with open_site() as site:
+        await site.purge()
+        for _ in range(15):
+            allowed.append(await recipe("allow")(site.kv, "rate", 3, 2))
+            await trio.sleep(0.25)
+            await site.purge()
+    assert allowed[:7] == 3 * [True] + 4 * [False]
+    assert sum(allowed[7:]) == 3
 
 
 def fail(*_: object) -> NoReturn:
