@@ -7,7 +7,7 @@ import pytest
 import trio
 
 from paxoskv._base import gil
-from paxoskv.values import QUICKLY_DECODED_BYTES, decode_value, encode_value
+from paxoskv.values import QUICKLY_DECODED_BYTES, decode_valid, decode_value, encode_value
 
 LARGE = [[0]] * QUICKLY_DECODED_BYTES
 DATA = encode_value(LARGE)
@@ -16,19 +16,22 @@ DATA = encode_value(LARGE)
 @pytest.fixture
 def threads(monkeypatch):
     monkeypatch.setattr(gil, "MAX_TURN_SECONDS", 60)
-    with ThreadPoolExecutor(3) as threads:
+    with ThreadPoolExecutor(4) as threads:
         yield threads
 
 
 def test_only_large_values_wait_for_their_turn(threads):
     with gil.ThreadTurn() as turn:
         turn.take()
-        large = threads.submit(encode_value, LARGE), threads.submit(decode_value, DATA)
+        large = (
+            threads.submit(encode_value, LARGE),
+            *(threads.submit(decode, DATA) for decode in (decode_value, decode_valid)),
+        )
         for quick in [1], bytes(len(DATA)):
             data = threads.submit(encode_value, quick).result(30)
             assert threads.submit(decode_value, data).result(30) == quick
         assert not wait(large, timeout=0.5).done
-    assert [each.result(30) for each in large] == [DATA, LARGE]
+    assert [each.result(30) for each in large] == [DATA, LARGE, LARGE]
 
 
 def test_a_thread_that_runs_trio_does_not_wait(threads):

@@ -96,10 +96,12 @@ def test_a_list_that_changes_while_it_is_encoded_is_stored_as_it_was(change):
     class Meddling(tzinfo):
         def utcoffset(self, _):
             change(items)
+            data.clear()
             return timedelta()
 
-    items = [1, datetime(2030, 1, 1, tzinfo=Meddling()), 2]
-    assert decode_value(encode_value(items)) == [1, datetime.fromisoformat("2030-01-01T00Z"), 2]
+    data = bytearray(b"x")
+    items = [data, datetime(2030, 1, 1, tzinfo=Meddling()), 2]
+    assert decode_value(encode_value(items)) == [b"x", datetime.fromisoformat("2030-01-01T00Z"), 2]
 
 
 @contextmanager

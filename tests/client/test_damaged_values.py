@@ -7,10 +7,13 @@ from pathlib import Path
 import pytest
 
 from paxoskv import ProtocolError, open_kv
-from paxoskv.values import Encoded
+from paxoskv.backup.contents import KeyKind
+from paxoskv.transfer.holders import kind_of
+from paxoskv.values import Encoded, encode_value
 from tests.support.expiring import expiring
 
 DAMAGED = Encoded(b"\x81\x01\x02")  # a list that has grown after its length was written
+MARKED = Encoded(b"\x82\x67$consul")  # a list that has shrunk, with the mark of the gateway
 ADVICE = r"^'k' version 0: .* damaged: replace it with put, or delete the key"
 READS = {
     "get": lambda kv: kv.get("k"),
@@ -47,12 +50,16 @@ async def test_put_and_delete_repair_a_key(autojump_clock):
         assert await kv.history("a") == [repaired]
 
 
+def test_a_backup_counts_a_damaged_value_as_data():
+    assert kind_of("k", MARKED.data) is KeyKind.DATA
+
+
 async def test_the_loop_of_the_upgrade_notes_finds_all(autojump_clock, capsys):
     page = (Path(__file__).parents[2] / "docs/upgrade.md").read_text()
     loop = re.search(r"Find damaged values.*? as kv:\n(.*?)```", page, re.DOTALL)[1]
     exec(f"import paxoskv\nasync def find(kv):\n{loop}", program := {})
     async with expiring() as (_, kv):
-        for key, val in {"a/b": DAMAGED, "c": [1], "d": DAMAGED}.items():
-            await kv.put(key, val)
+        for key, val in {"a/b": MARKED, "c": [1], "d": DAMAGED}.items():
+            await kv._client.decide("set", key, 0, encode_value(val))
         await program["find"](kv)
     assert [line.split()[0] for line in capsys.readouterr().out.splitlines()] == ["'a/b'", "'d'"]

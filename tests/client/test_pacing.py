@@ -13,7 +13,7 @@ from trio.testing import MockClock
 from paxoskv import KV, Put, VersionTaken, aio, sync, values
 from paxoskv._base.tasks import map_concurrently
 from paxoskv.client import iterators, local_copy
-from paxoskv.client.pacing import UNPACED_BYTES
+from paxoskv.client.pacing import UNPACED_BYTES, pace
 from paxoskv.values import QUICKLY_DECODED_BYTES
 from tests.support.expiring import expiring
 
@@ -115,6 +115,27 @@ async def test_an_iterator_loses_nothing_if_it_is_cancelled_in_the_queue(
             await anext(entries)
         with trio.fail_after(1):
             assert await anext(entries) == written
+
+
+async def test_tasks_that_share_a_watch_get_each_version_once(autojump_clock):
+    async def take(_):
+        with trio.move_on_after(1):
+            return (await anext(entries)).ver
+
+    async with expiring() as (_, kv):
+        await kv.put("k", LARGE)
+        entries = kv.watch("k")
+        assert {*await map_concurrently(take, range(2))} == {0, None}
+
+
+async def test_a_finished_write_does_not_wait_behind_reads():
+    async def decode(is_own):
+        await pace((0, b"", 0, values.encode_value(LARGE)), is_own=is_own)
+        order.append(is_own)
+
+    order = []
+    await map_concurrently(decode, [False] * 5 + [True] + [False] * 5)
+    assert order.index(True) < 2
 
 
 async def test_a_mirror_ages_while_an_update_is_in_the_queue(autojump_clock, monkeypatch):
