@@ -1,0 +1,53 @@
+"""Recognizes a caller that sets one version of a key after another; see :mod:`._contest`."""
+
+from __future__ import annotations
+
+import math
+
+import trio
+
+from ..paxos.messages import NO_TOP
+
+
+class SetLoop:
+    """What the recent sets of one contended key show about their caller.
+
+    Attributes:
+        skips: whether the caller continues from the latest version after a loss, because it reads
+            the key or uses ``VersionTaken.latest``. False until it has shown that.
+    """
+
+    __slots__ = ("_began", "_is_behind", "_until", "_ver", "skips")
+
+    def __init__(self) -> None:
+        self.skips = False
+        self._ver = NO_TOP  # of the set that has ended last
+        self._is_behind = False  # whether the client knew a later version then
+        self._until = -math.inf  # until when another set continues the loop
+        self._began = trio.current_time()
+
+    @property
+    def age(self) -> float:
+        """For how many seconds the loop has run."""
+        return trio.current_time() - self._began
+
+    def begin_set(self, ver: int) -> bool:
+        """Record that a set begins, and return whether it continues the loop."""
+        now = trio.current_time()
+        if now > self._until:
+            self._began = now
+            return False
+        if ver > self._ver and self._is_behind:
+            self.skips = ver > self._ver + 1
+        return ver > self._ver
+
+    def end_set(self, ver: int, latest: int, retry_time: float) -> None:
+        """Record that a set has ended. The loop goes on if the next begins in ``retry_time``."""
+        self._ver, self._is_behind = ver, latest > ver
+        self._until = trio.current_time() + retry_time
+
+    def end_read(self, began: float, round_trip: float) -> None:
+        """Record a read of the key. If other writers have delayed it, the loop still goes on."""
+        if began <= self._until:
+            self.skips = True
+            self._until += max(trio.current_time() - began - round_trip, 0.0)
