@@ -51,3 +51,20 @@ def test_a_copy_has_the_message_and_the_attributes(
     other = duplicate(error)
     assert str(other).startswith(RAISED[error])
     assert (type(other), other.args, vars(other)) == (type(error), error.args, vars(error))
+
+
+@pytest.mark.parametrize("duplicate", COPIES)
+def test_a_copy_of_version_taken_has_the_latest_entry(
+    duplicate: Callable[[PaxosKVError], paxoskv.VersionTaken],
+) -> None:
+    other = duplicate(paxoskv.VersionTaken(ENTRY, Entry("foo", 9, 1)))
+    assert other.latest == Entry("foo", 9, 1)
+    assert other.args == (ENTRY,), "earlier releases must be able to rebuild the error"
+
+
+def test_version_taken_of_an_earlier_release_has_its_entry_as_the_latest() -> None:
+    earlier = paxoskv.VersionTaken(ENTRY)
+    del earlier.latest
+    pickled = pickle.dumps(earlier)
+    assert b"latest" not in pickled
+    assert pickle.loads(pickled).latest == ENTRY
