@@ -53,7 +53,7 @@ class _Router:
         try:
             return self._in_full(await call)
         except VersionTaken as error:
-            raise VersionTaken(self._in_full(error.entry)) from None
+            raise VersionTaken(self._in_full(error.entry), self._in_full(error.latest)) from None
         except Compacted as error:
             raise Compacted(self._in_full(error.latest)) from None
         except Unavailable as error:

@@ -17,6 +17,7 @@ import trio
 from paxoskv import KV, Compacted, Denied, Entry, Unavailable, VersionTaken
 from tests.checkers.linearizability.history import Outcome, Recorder
 
+from .backoffs import BackoffError
 from .keys import UNRECORDED
 
 HOT = ["hot", "warm", "gaps", "gone"]
@@ -42,6 +43,9 @@ CANCELLED = 0.03
 
 COMPACT_PATIENCE = 2.0
 """After so many seconds, a compaction is cancelled."""
+
+SET_TRIES = 1, 1, 4
+"""How many versions a client tries in a row, if it loses them."""
 
 SETTLE_TRIES = 5
 """How often a client asks what became of a write before it leaves that open."""
@@ -108,9 +112,7 @@ class Workload:
             case "update":
                 await self.update(key)
             case "set" | "propose":
-                ver, value = self._version(key), self._value()
-                exclusive = call == "set" and value not in SAME and self._rng.random() < 0.3
-                await self._decide(call, key, ver, value, exclusive=exclusive)
+                await self._decide_until_won(call, key)
             case "delete":
                 await self._call("delete", key, lambda: self.kv.delete(key), cancel=False)
             case "get":
@@ -146,6 +148,26 @@ class Workload:
 
         operation = self._recorder.invoke("update", key)
         return await self._end(operation, "update", lambda: self.kv.update(key, function))
+
+    async def _decide_until_won(self, call: str, key: str) -> None:
+        """Write a version. After a loss, perhaps go on with the next, or after the latest."""
+        ver = self._version(key)
+        for _ in range(self._rng.choice(SET_TRIES)):
+            value = self._value()
+            exclusive = call == "set" and value not in SAME and self._rng.random() < 0.3
+            has_won = await self._decide(call, key, ver, value, exclusive=exclusive)
+            if has_won or self._known.get(key, -1) < ver:
+                return
+            ver = self._rng.choice((ver, self._known[key], self._known[key])) + 1
+
+    def _record_latest(self, error: VersionTaken) -> None:
+        """Record ``latest`` as a read of its version, so that it must be what is chosen there."""
+        entry, latest = error.entry, error.latest
+        assert latest.key == entry.key
+        assert latest.ver >= entry.ver
+        read = self._recorder.invoke("get", latest.key, ver=latest.ver)
+        self._recorder.complete(read, Outcome.OK, latest)
+        self._known[latest.key] = max(latest.ver, self._known.get(latest.key, -1))
 
     async def _decide(
         self, call: str, key: str, ver: int, value: Any, *, exclusive: bool = False
@@ -221,6 +243,9 @@ class Workload:
                 found = await make()
             except VersionTaken as error:
                 outcome, returned = Outcome.TAKEN, [error.entry]
+                self._record_latest(error)
+            except BackoffError:  # its value must never appear
+                outcome = Outcome.FAILED
             except Compacted as error:
                 outcome, returned = Outcome.COMPACTED, [error.latest]
             except Unavailable as error:

@@ -10,6 +10,7 @@ from random import Random
 import trio
 
 from paxoskv.limits import TURN_TIME
+from tests.checkers.chaos.backoffs import draw_backoff
 from tests.checkers.chaos.namespaces import through_namespace
 from tests.checkers.chaos.workload import CALLS, CALLS_WITH_CREATE, HOT, Workload
 from tests.checkers.linearizability.history import Event, Recorder
@@ -190,12 +191,15 @@ class Clients:
         HERE.set(host)
         workload = self._workloads[host]
         rng = Random(self._rng.random())
-        async with self._cluster.client(addresses, timeout, rng) as workload.kv:
+        backoff = None if self._over.is_set() else draw_backoff(rng, may_fail=True)
+        async with self._cluster.client(addresses, timeout, rng, backoff=backoff) as workload.kv:
             if not self._has_namespace or self._rng.random() < 0.3:
                 yield workload
                 return
             namespace = self._keys[0][0]
-            async with self._cluster.client(addresses, timeout, rng, namespace) as namespaced:
+            async with self._cluster.client(
+                addresses, timeout, rng, namespace, backoff
+            ) as namespaced:
                 workload.kv = through_namespace(workload.kv, namespaced, namespace)
                 yield workload
 

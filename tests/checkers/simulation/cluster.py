@@ -10,6 +10,7 @@ import trio
 
 from paxoskv import KV, open_kv
 from paxoskv._base.identity import Address, Epoch, Identity, new_cluster
+from paxoskv.client.backoff import BackoffFunction
 
 from .disk import Disk
 from .machines import Machine
@@ -87,11 +88,18 @@ class Cluster:
 
     @asynccontextmanager
     async def client(
-        self, given: list[str], timeout: float, rng: Random, namespace: str = ""
+        self,
+        given: list[str],
+        timeout: float,
+        rng: Random,
+        namespace: str = "",
+        backoff: BackoffFunction | None = None,
     ) -> AsyncIterator[KV]:
         """Open a client. :meth:`end_lost_clients` may end the block."""
         with trio.CancelScope() as scope:
-            async with open_kv(given, timeout=timeout, rng=rng, namespace=namespace) as kv:
+            async with open_kv(
+                given, timeout=timeout, rng=rng, namespace=namespace, backoff=backoff
+            ) as kv:
                 self._clients[scope] = kv, given
                 try:
                     yield kv
