@@ -14,8 +14,8 @@ from paxoskv.paxos.messages import FAST, Ballot, Proposal, Vote
 from paxoskv.paxos.quorums import Quorums
 from paxoskv.wire.messages import AnyRequest, Turn
 
+from . import table
 from .svg import GREY, GRID, INK, PAPER, Picture, text_width
-from .table import MEANINGS
 from .trace import DELAY_MS, Exchange, Trace, is_round
 
 _COLOURS: Final = ("#0b62c4", "#86198f", "#92600a", "#0e7490")
@@ -239,9 +239,10 @@ class _Diagram:
         trace = self._trace
         bottom = self._lay_out() + _ROW
         width = self._last + _SPACING + max(trace.proposers // 2, 1) * _PROPOSER_WIDTH
-        title = f"A recorded duel. Strategy {trace.strategy}: {MEANINGS[trace.strategy]}"
+        title = f"A recorded duel. Strategy {trace.strategy}: {table.meaning(trace.strategy)}"
         picture = Picture(title, width, bottom + 190)
-        picture.text(width / 2, 26, title, "middle", font_size=18, font_weight="bold")
+        size = min(18, width / text_width(title, 1))  # a user's strategy may have a long name
+        picture.text(width / 2, 26, title, "middle", font_size=size, font_weight="bold")
         goal = "Each proposer wants to win one version of the same key. Time runs downwards."
         picture.text(width / 2, 52, goal, "middle", fill=GREY)
         for number in range(trace.proposers):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from typing import Final
+from unicodedata import east_asian_width
 from xml.etree import ElementTree as ET
 
 PAPER: Final = "#fbfbf9"
@@ -15,7 +16,13 @@ FONT_SIZE: Final = 13
 
 def text_width(text: str, size: float = FONT_SIZE) -> float:
     """Return a width that a text does not exceed in the usual sans-serif fonts."""
-    return size * sum(0.38 if each in " .,:;'ijlrtf()" else 0.67 for each in text)
+    return size * sum(map(_ems, text))
+
+
+def _ems(character: str) -> float:
+    if east_asian_width(character) in {"W", "F"}:
+        return 1.0
+    return 0.38 if character in " .,:;'ijlrtf()" else 0.67
 
 
 class Picture:

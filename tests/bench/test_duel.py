@@ -5,9 +5,11 @@ from __future__ import annotations
 import json
 import os
 import re
+import shutil
 import signal
 import subprocess
 import sys
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -24,7 +26,8 @@ from click.testing import Result as Done
 import paxoskv
 from bench import __main__ as cli
 from bench import report
-from bench.duel import counter, documents, measure, table, trace
+from bench.duel import counter, documents, measure, series, table, trace
+from bench.duel.custom import StrategyError
 from bench.duel.diagram import diagram
 from bench.duel.measure import Plan, Result, medians, summarize
 from bench.duel.plot import plot
@@ -34,6 +37,7 @@ from bench.harness.cluster import free_addresses
 from bench.harness.relay import Link, relays
 from bench.report import pages
 from bench.systems.etcd import Etcd
+from paxoskv._base.tasks import map_concurrently
 from paxoskv.limits import DEFAULT_KEEP
 from paxoskv.paxos.messages import Accept, Prepare
 from tests.conftest import needs_rocksdict
@@ -67,7 +71,17 @@ def result_of(*tallies: Tally) -> Result:
 
 
 @pytest.mark.parametrize(
-    ("strategy", "rounds"), [("naive", 2), ("backoff", 2), ("fast", 1), ("queued", 1)]
+    ("strategy", "rounds"),
+    [
+        ("naive", 2),
+        ("backoff", 2),
+        ("fast", 1),
+        ("queued", 1),
+        ("set", 1),
+        ("set-exclusive", 1),
+        ("get-set", 2),
+        ("get-set-exclusive", 2),
+    ],
 )
 async def test_what_a_decision_costs_alone(strategy: str, rounds: int) -> None:
     # One acceptor is never later than a quorum, so a busy machine cannot close the fast path.
@@ -95,6 +109,29 @@ async def test_a_loser_does_not_read_and_jumps_over_compacted_versions() -> None
         assert not await loser.set()
         assert await loser.set()
     assert loser.winners == [(1, 0), (3 * DEFAULT_KEEP + 1, 0), (3 * DEFAULT_KEEP + 2, 1)]
+
+
+@pytest.mark.parametrize(
+    ("strategy", "losses"),
+    [("queued-set", 5), ("set", 1), ("set-exclusive", 1), ("get-set", 0), ("get-set-exclusive", 0)],
+)
+async def test_how_a_loop_of_sets_catches_up(strategy: str, losses: int) -> None:
+    how = STRATEGIES[strategy]
+    async with paxoskv.open_local_cluster(1) as cluster, how.open(cluster.addresses) as kv:
+        ahead, behind = Proposer(kv, "key", 0), Proposer(kv, "key", 1)
+        for _ in range(5):
+            assert await ahead.set()
+        assert [await how.call(behind) for _ in range(losses + 1)] == [False] * losses + [True]
+    assert behind.winners[-2:] == [(5, 0), (6, 1)]
+
+
+@pytest.mark.parametrize("strategy", ["set", "set-exclusive", "get-set", "get-set-exclusive"])
+async def test_only_the_exclusive_loops_tell_equal_values_apart(strategy: str) -> None:
+    how = STRATEGIES[strategy]
+    async with paxoskv.open_local_cluster(1) as cluster, how.open(cluster.addresses) as kv:
+        await kv.get("key")
+        wins = await map_concurrently(how.call, [Proposer(kv, "key", 0) for _ in range(2)])
+    assert sum(wins) == (1 if strategy.endswith("exclusive") else 2)
 
 
 @pytest.mark.parametrize(("strategy", "immediate"), [("naive", True), ("backoff", False)])
@@ -183,6 +220,7 @@ def test_each_setting_has_its_own_table_and_the_readme_shows_loopback() -> None:
         assert len(files) == (3 if place is documents.LOOPBACK else 1)
         if summary := place.read(files.get(ROOT / "README.md", "")):
             assert summary.count("| naive ") == 1, "only the highest number of proposers"
+            assert "| `kv.set`, immediate retry |" in summary
 
 
 def test_a_curve_of_the_plot_rises_with_its_figure() -> None:
@@ -282,12 +320,12 @@ def test_the_default_strategies_run_without_etcd_and_fill_the_documents(
     assert done.exit_code == 0, done.output
     assert "etcd is skipped: apt-get install" in done.stderr
     rows = done.stdout.splitlines()[2:]
-    assert [row.split()[1] for row in rows] == ["naive", "backoff", "fast", "queued"]
+    assert [row.split()[1] for row in rows] == ["naive", "backoff", "fast", "queued", "set"]
     assert page.read_text().count("\n| ") == 2 + len(rows)
     assert f"`python -m bench duel {options}`: medians of 3 runs" in page.read_text()
     assert (page.parent / "pictures" / "rounds.svg").exists()
     assert re.fullmatch(
-        r"before\n.*\n\n2 proposers, .*\n\n(\|.*\n){6}\n.*\nafter\n", front.read_text()
+        r"before\n.*\n\n2 proposers, .*\n\n(\|.*\n){7}\n.*\nafter\n", front.read_text()
     )
 
 
@@ -307,6 +345,29 @@ def test_the_duel_of_add_publishes_its_table(
     assert f"`python -m bench {command}`" in published
     rows = re.findall(r"^\| (\w+) \| 2 \| (\d+) ", published, re.MULTILINE)
     assert rows == [("add", "1"), ("etcd", "1"), ("add", "64"), ("etcd", "64")]
+
+
+def test_one_command_fills_every_table_of_the_duel(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def measure_nothing(plan: Plan, show: Callable[[Result], None]) -> None:
+        one = result_of(Tally(0.0, 1.0, 100, [0.5], [(1, 0)], 1))
+        for strategy in plan.strategies:
+            show(replace(one, strategy=strategy, proposers=16))
+
+    monkeypatch.setattr("bench.duel.command.measure", measure_nothing)
+    monkeypatch.setattr(Etcd, "missing", lambda _: "")
+    monkeypatch.setattr(pages, "ROOT", tmp_path)
+    (tmp_path / "docs").mkdir()
+    for name in "README.md", pages.PAGE:
+        shutil.copy(ROOT / name, tmp_path / name)
+    done = CliRunner().invoke(cli.main, "duels --seconds 0.5 --docs")
+    assert done.exit_code == 0, done.output
+    places = documents.LOOPBACK, documents.DELAYED, documents.MIXED
+    for place, options in zip(places, series.RUNS, strict=True):
+        text = place.read((tmp_path / pages.PAGE).read_text())
+        assert f"`python -m bench duel {options} --seconds 0.5 --docs`" in text
+        assert "| `kv.set`, continuing from `.latest` |" in text
 
 
 def test_two_callers_of_one_process_must_not_get_the_same_total() -> None:
@@ -426,6 +487,114 @@ def test_the_links_between_the_members_of_etcd_are_delayed_too() -> None:
     line = json.loads(done.stdout)
     assert line["rounds"] > line["decisions"] > 0
     assert line["rounds_per_second"] <= 2 / 0.08, "to a member, on to another one, and back"
+
+
+# --- a user's strategy -------------------------------------------------------------------
+
+
+@pytest.fixture
+def mine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """The example of bench/README.md, in the current directory."""
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(sys, "path", [*sys.path])
+    (code,) = re.findall(r"```python\n(.*?)```", (ROOT / "bench/README.md").read_text(), re.DOTALL)
+    (file := tmp_path / "mine.py").write_text(code)
+    return file
+
+
+CONTENDED = "--acceptors 1 --seconds 1 --delay 5"
+"""With a delay, the rounds of two proposers overlap even on one core."""
+
+
+@pytest.mark.processes
+@needs_rocksdict
+def test_a_users_function_is_measured_and_plotted(mine: Path) -> None:
+    Path("é <b>&:.py").write_text(
+        "import mine\n"
+        "print('loaded')\n"
+        "def f(*arguments):\n"
+        "    print('called')\n"
+        "    return mine.patient(*arguments)\n"
+    )
+    name = "é <b>&:.py:f"
+    done = duel(f"{CONTENDED} --proposers 2 --json --plot a.svg --strategy", f"{name},backoff")
+    assert done.exit_code == 0, done.output
+    assert [json.loads(line)["strategy"] for line in done.stdout.splitlines()] == [name, "backoff"]
+    assert f"{name}: two phases, custom backoff" in texts(Path("a.svg").read_text())
+
+
+@pytest.mark.processes
+@needs_rocksdict
+def test_a_function_that_fails_in_a_duel_ends_the_run_with_the_figures_so_far(mine: Path) -> None:
+    mine.write_text("def f(lost, round_trip):\n    return 0 / (round_trip < 0.005)")
+    done = duel(f"{CONTENDED} --proposers 1,3 --plot a.svg --strategy mine.py:f")
+    assert done.exit_code == 1
+    assert re.search(r"Error: mine.py:f\(1, \S+\) failed in line 2: ZeroDivision", done.stderr)
+    assert done.stdout.count("mine.py:f") == 1
+    assert Path("a.svg").exists()
+
+
+@pytest.mark.parametrize(
+    ("code", "strategy", "error"),
+    [
+        ("", "mien.py:patient", "mien.py: No such file"),
+        ("", ".:patient", "Is a directory"),
+        ("", "mine.py", "nor FILE.py:FUNCTION"),
+        ("", "mine.py:pateint", "no function 'pateint'; it has patient"),
+        ("", "mine.py:random", "no function 'random'"),
+        ("", "mi\x1bne.py:patient", "rename the file"),
+        ("", "mine.py:patient --docs", "only built-in strategies"),
+        ("def f(:", "mine.py:f", "failed: SyntaxError"),
+        ("raise SystemExit", "mine.py:f", "failed in line 1: SystemExit"),
+        ("def f(lost): return 0", "mine.py:f", "takes 1 positional argument"),
+        ("async def f(*_): return 0", "mine.py:f", "not an async one"),
+        *(
+            (f"def f(*_): return {pause}", "mine.py:f", "number of seconds")
+            for pause in ("None", "'1'", "-1", "True", "float('nan')", "float('inf')")
+        ),
+    ],
+)
+def test_a_wrong_strategy_is_explained_before_anything_runs(
+    code: str, strategy: str, error: str, mine: Path
+) -> None:
+    mine.write_text(code or mine.read_text())
+    done = duel(f"--strategy {strategy}")
+    assert done.exit_code == 2
+    assert error in done.stderr
+
+
+async def test_a_fault_of_the_function_is_not_taken_for_a_lost_version() -> None:
+    class InDoubt:
+        """A client whose backoff function has failed after an Accept was sent."""
+
+        async def set(self, *_: object, exclusive: bool) -> None:
+            raise paxoskv.Unavailable("it may be written") from StrategyError("the fault")
+
+    with pytest.raises(StrategyError, match="the fault"):
+        await Proposer(InDoubt(), "key", 0).set()
+
+
+def test_odd_and_long_names_fit_the_table_and_the_plot() -> None:
+    names = ["a|<b>.py:my_f", "long/" * 40 + "mine.py:f", "backoff"]
+    one = result_of(Tally(0.0, 1.0, 100, [0.5], [(1, 0)], 1))
+    results = [replace(one, strategy=name) for name in names]
+    width = table.name_width(names)
+    lines = [*table.head(width).splitlines(), *(table.line(each, width) for each in results)]
+    assert len({*map(len, lines)}) == 1
+    assert lines[2].startswith(r"| a\|\<b>.py:my_f ")
+    svg = ET.fromstring(plot(results))
+    assert len({marker.get("fill") for marker in svg.iter(f"{SVG}polygon")}) == len(names)
+    for label in svg.findall(f"{SVG}text")[-len(names) :]:
+        assert float(label.get("x")) + text_width(label.text) <= float(svg.get("width"))
+
+
+@pytest.mark.slow
+@needs_rocksdict
+def test_a_trace_shows_the_pauses_of_a_users_function(mine: Path) -> None:
+    mine.write_text("def f(lost, round_trip): return 3.7 * round_trip")
+    done = duel("--proposers 3 --seconds 0.01 --strategy backoff,mine.py:f --trace a.svg")
+    assert done.exit_code == 0, done.output
+    assert "backs off: 3.7 round trips" in texts(Path("a.svg").read_text())
 
 
 # --- the trace ---------------------------------------------------------------------------
