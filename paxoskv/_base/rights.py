@@ -63,6 +63,11 @@ def _shown(prefix: str) -> str:
     return repr(prefix) if prefix else "'' (all keys)"
 
 
+def is_right(uri: str) -> bool:
+    """Return whether a URI in a certificate is meant to grant a right."""
+    return uri.lower().startswith(_SCHEME)
+
+
 def to_rights(uris: Iterable[str]) -> Rights:
     """Return the rights that the URIs of a certificate name. Other schemes are ignored.
 
@@ -70,7 +75,7 @@ def to_rights(uris: Iterable[str]) -> Rights:
         ValueError: a URI is malformed, or there are too many.
     """
     found: dict[str, dict[str, None]] = {"read": {}, "write": {}}
-    ours = [each for each in uris if each.lower().startswith(_SCHEME)]
+    ours = [each for each in uris if is_right(each)]
     if sum(map(len, ours)) > MAX_RIGHTS_BYTES:
         raise ValueError(f"the rights of a certificate have at most {MAX_RIGHTS_BYTES} bytes")
     for uri in ours:

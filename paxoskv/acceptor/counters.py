@@ -8,6 +8,7 @@ from typing import Final
 
 from ..paxos.messages import Refusal
 from .answers import Answer
+from .usage import Usage
 
 SYNC_BUCKETS: Final = (
     *(0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05),
@@ -33,6 +34,7 @@ class Counters:
 
     Attributes:
         requests: how many requests it has received.
+        usage: the requests and written bytes of each client.
         conflicts: how many Prepares and Accepts it has refused.
         refusals: how many connections it has refused or closed, for each reason.
         syncs: how many syncs of the journal fell into each of ``SYNC_BUCKETS``, or above all.
@@ -42,15 +44,17 @@ class Counters:
 
     def __init__(self) -> None:
         self.requests = 0
+        self.usage = Usage()
         self.conflicts = 0
         self.refusals = dict.fromkeys(Reason, 0)
         self.syncs = [0] * (len(SYNC_BUCKETS) + 1)
         self.sync_seconds = 0.0
         self.failures: dict[str, int] = {}
 
-    def add_answer(self, answer: Answer) -> None:
-        """Count the requests of a frame."""
+    def add_answer(self, answer: Answer, client: str) -> None:
+        """Count the requests of a frame, which the client with this name has sent."""
         self.requests += answer.request_count
+        self.usage.add(client, answer.request_count, answer.written)
         for _, reply in answer.replies:
             if type(reply) is Refusal:
                 self.conflicts += 1
