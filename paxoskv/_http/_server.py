@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import logging
-import socket
 import ssl
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
+from functools import partial
 from http import HTTPStatus
 from typing import Final, NoReturn
 
@@ -14,11 +14,9 @@ import trio
 
 from .._base.throttled_log import ThrottledLog
 from ..errors import ProtocolError
+from ..wire.accepting import accept_forever
 from ._connection import HttpConnection, Limits
 from ._messages import Handler, HttpError, Request, Response
-
-_ACCEPT_BACKOFF: Final = 0.1  # seconds, after an error such as a shortage of file descriptors
-_ACCEPT_BATCH: Final = 64  # connections in one pass of the event loop
 
 _LOST: Final = trio.BrokenResourceError, trio.ClosedResourceError, OSError, ProtocolError
 """The errors of a broken connection. ``ProtocolError`` is a failed TLS handshake."""
@@ -75,17 +73,13 @@ class HttpServer:
             each.stop()
 
     async def _accept(self, listener: trio.SocketListener, nursery: trio.Nursery) -> NoReturn:
-        while True:
-            try:
-                nursery.start_soon(self._serve_connection, await listener.accept())
-            except OSError as error:
-                self._warnings.log(f"cannot accept an HTTP connection, and will retry: {error}")
-                await trio.sleep(_ACCEPT_BACKOFF)
-            if self._limits.accept_interval:
-                await trio.sleep(self._limits.accept_interval)
-            else:
-                for tcp in _accept_queued(listener):
-                    nursery.start_soon(self._serve_connection, tcp)
+        await accept_forever(
+            listener,
+            partial(nursery.start_soon, self._serve_connection),
+            lambda: self._limits.connections - len(self._open),
+            lambda problem: self._warnings.log(f"HTTP: {problem}"),
+            self._limits.accept_interval,
+        )
 
     async def _serve_connection(self, tcp: trio.SocketStream) -> None:
         with tcp.socket, suppress(*_LOST):  # closes the socket, unless a connection has taken it
@@ -123,19 +117,3 @@ class HttpServer:
         except Exception:
             self._logger.exception("cannot answer %r, after an unexpected error", request.path)
             return Response(HTTPStatus.INTERNAL_SERVER_ERROR, b"see the server's log\n")
-
-
-def _accept_queued(listener: trio.SocketListener) -> Iterator[trio.SocketStream]:
-    """Accept a batch of the connections that are already in the listener's queue.
-
-    trio accepts one connection in each pass of the event loop. Passes are long on a busy server, so
-    a client would wait for seconds if another client had just opened many connections.
-    """
-    borrowed = socket.socket(fileno=listener.socket.fileno())
-    try:
-        borrowed.setblocking(False)
-        with suppress(OSError):  # usually, none is left
-            for _ in range(_ACCEPT_BATCH):
-                yield trio.SocketStream(trio.socket.from_stdlib_socket(borrowed.accept()[0]))
-    finally:
-        borrowed.detach()

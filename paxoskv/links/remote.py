@@ -12,7 +12,7 @@ from typing import Self
 import trio
 
 from .._base.identity import Address, new_id
-from ..limits import CONNECT_TIMEOUT, MAX_GREETING_BYTES
+from ..limits import MAX_GREETING_BYTES
 from ..wire.founding import FoundingRequest, Standing, decode_standing, encode_request
 from ..wire.frames import FrameBuffer
 from ..wire.greeting import Greeting, encode_hello
@@ -81,13 +81,12 @@ class Remote:
             self._stream = await self._dialer.dial(self.address)
         except OSError as error:
             raise OSError(why(error)) from None
-        with trio.move_on_after(CONNECT_TIMEOUT):
+        with self._dialer.awaiting_greeting():
             if self._encrypt is not None:
                 self._stream = await self._encrypt(self._stream, self.address.host)
             with suppress(trio.BrokenResourceError):  # the next read may tell why
                 await self._stream.send_all(hello)
             return await receive_greeting(self._stream)
-        raise TimeoutError(f"accepted a connection, but did not greet within {CONNECT_TIMEOUT} s")
 
     async def _exchange(self, request: FoundingRequest) -> Standing:
         assert self._stream is not None

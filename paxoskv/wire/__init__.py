@@ -9,6 +9,6 @@ All input is untrusted. Read the modules in this order:
 - :mod:`.greeting`, :mod:`.epochs`: the handshake, and notices of a new epoch
 - :mod:`.changelog`: the entries of a change log
 - :mod:`.founding`: the messages between ``bootstrap`` and a member that has no cluster yet
-- :mod:`.stream`: byte streams
+- :mod:`.stream`, :mod:`.accepting`: byte streams, and the accept loop of every server
 - :mod:`.tls`, :mod:`.certificates`, :mod:`._x509`: mutual TLS
 """
