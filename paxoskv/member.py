@@ -29,6 +29,7 @@ from .jobs.attestation import Attestation
 from .jobs.background import JOBS, Background
 from .jobs.epoch_log import report_epochs
 from .limits import MAX_CONNECTIONS
+from .monitoring import Health
 from .server.server import Server
 from .wire.tls import Certificates
 
@@ -78,15 +79,15 @@ async def start_member(
     encrypt = tls.connect if tls else None
     attestation = Attestation(host, rng, encrypt=encrypt)
     server = Server(host, connections, tls.accept if tls else None)
-    address: str = await nursery.start(server.serve, listeners)
     replacement = Replacement(host, encrypt) if joins else None
-    jobs = [*JOBS, replacement.run] if replacement else [*JOBS]
+    health = Health(host, path, tls, replacement)
+    host.why_unready = health.problem
+    address: str = await nursery.start(server.serve, listeners)
+    jobs = [*JOBS, health.probe, replacement.run] if replacement else [*JOBS, health.probe]
     if http_listeners:
-        from .monitoring import Monitor  # only --metrics pays for this slow import
+        from .monitoring.endpoints import monitor  # only --metrics pays for this slow import
 
-        monitor = Monitor(server, path, tls, replacement)
-        nursery.start_soon(monitor.serve, http_listeners)
-        jobs.append(monitor.probe)
+        nursery.start_soon(monitor, http_listeners, server, health, tls)
     background = Background(host, jobs, rng, encrypt=encrypt)
     nursery.start_soon(report_epochs, host, background)
     await nursery.start(refuse_if_old, refuse, attestation)

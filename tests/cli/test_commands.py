@@ -159,15 +159,17 @@ def test_the_state_of_each_acceptor(
 ) -> None:
     lines = run("status").json
     assert [line["up"] for line in lines] == [True] * 3
+    assert [line["ready"] for line in lines] == [True] * 3
     assert [line["address"] for line in lines] == paxoskv_cluster.addresses
     shown = command("status", cluster=paxoskv_cluster.addresses, terminal="utf-8")
-    assert shown.output.count(b"in memory") == 3
+    assert shown.output.count(b"in memory") == shown.output.count(b"  ready") == 3
     assert len(bytes.fromhex(shown.error.removeprefix("cluster "))) == 16
     for index in (0, 1):
         paxoskv_cluster.stop(index)
     done = command("status", cluster=paxoskv_cluster.addresses)
     assert (done.code, done.error) == (4, "")
     assert [line["up"] for line in done.json] == [False, False, True]
+    assert [line["ready"] for line in done.json] == [False] * 3
     assert [line["keys"] for line in done.json] == [None, None, 0]
     shown = run("status", terminal="utf-8", code=4)
     assert "1 of 3 acceptors answered, and 2 are needed" in shown.error

@@ -16,6 +16,7 @@ from trio.testing import MockClock
 from bench.harness.certificates import DAY, certify, install, make_ca
 from bench.harness.cluster import acceptor_processes, free_addresses, start_acceptor
 from paxoskv.cli._systemd import ServiceManager
+from paxoskv.status import cluster_status
 from paxoskv.storage.directory import init_cluster
 
 from ..conftest import needs_openssl
@@ -68,6 +69,19 @@ async def test_an_acceptor_with_tls_under_a_service_manager(
             async with await trio.open_tcp_stream(*address):  # a silent client delays nothing
                 assert await acceptor.end() == 0
             assert await manager.recv(100) == b"STOPPING=1"
+
+
+@pytest.mark.processes
+async def test_a_member_knows_its_readiness_without_metrics() -> None:
+    async def until_it_says(reason: str) -> None:
+        while (await cluster_status([first.address], 10)).acceptors[0].why_unready != reason:  # noqa: ASYNC110
+            await trio.sleep(0.1)
+
+    async with acceptor_processes(2, "--memory") as (first, second):
+        with trio.fail_after(60):
+            await until_it_says("")
+            await second.kill()
+            await until_it_says("it reaches 1 of 2 members, and a quorum is 2")
 
 
 async def test_a_taken_port_is_an_error_that_leaves_the_directory_usable(tmp_path: Path) -> None:
