@@ -1,0 +1,104 @@
+"""``python -m bench storm``: how soon many TLS clients are back at a member that has restarted.
+
+Each client has its own connections, keeps a lease, and writes a key of its own. It is *back* once
+the restarted member has answered one of its requests.
+"""
+
+from __future__ import annotations
+
+import json
+import sys
+from collections import Counter
+from functools import partial
+from pathlib import Path
+from subprocess import PIPE
+from tempfile import TemporaryDirectory
+from typing import Final
+
+import click
+import trio
+
+from ..harness.certificates import CA, CERT, KEY, Files, create
+from ..harness.cluster import Acceptor, acceptor_processes
+from ..harness.progress import say
+from ..harness.running import run_measurement
+from ..harness.storm_worker import Plan
+
+CLIENTS_PER_PROCESS: Final = 125
+
+DOWNTIME: Final = 1.0
+"""Seconds between the kill and the start."""
+
+PHASE_TIMEOUT: Final = 120.0
+"""After so many seconds, the clients count as locked out."""
+
+_SECONDS: Final = click.FloatRange(0)
+
+
+@click.command(context_settings={"show_default": True})
+@click.option("--clients", type=click.IntRange(1), default=500, help="How many.")
+@click.option("--ttl", type=click.FloatRange(1), default=10.0, help="Of each lease, in seconds.")
+@click.option("--pause", type=_SECONDS, default=1.0, help="Seconds between a client's writes.")
+def storm(clients: int, ttl: float, pause: float) -> None:
+    """Kill and restart one of three members, under TLS clients that write and hold leases."""
+    with TemporaryDirectory() as tls:
+        create(Path(tls))
+        click.echo(run_measurement(partial(_measure, tls, clients, ttl, pause)))
+
+
+async def _measure(tls: str, clients: int, ttl: float, pause: float) -> str:
+    files = Files(Path(tls, CA), Path(tls, CERT), Path(tls, KEY))
+    async with acceptor_processes(3, *files.options) as acceptors, trio.open_nursery() as nursery:
+        addresses, workers = [each.address for each in acceptors], []
+        for first in range(0, clients, CLIENTS_PER_PROCESS):
+            numbers = [*range(first, min(first + CLIENTS_PER_PROCESS, clients))]
+            plan = Plan(addresses, tls, numbers, ttl, pause)
+            command = [sys.executable, "-m", Plan.__module__, json.dumps(plan)]
+            run = partial(trio.run_process, command, stdin=PIPE, stdout=PIPE)
+            workers.append(await nursery.start(run))
+        result = await _restart(acceptors, workers, ttl)
+    return f"{clients} clients {result}"
+
+
+async def _restart(acceptors: list[Acceptor], workers: list[trio.Process], ttl: float) -> str:
+    await _reports(workers)
+    say("all clients are connected")
+    await trio.sleep(ttl / 2)  # renewals open further connections
+    await acceptors[-1].kill()
+    await trio.sleep(DOWNTIME)
+    await _begin_next_phase(workers)
+    began = trio.current_time()
+    acceptors[-1] = await acceptors[-1].start_again()
+    listening = trio.current_time() - began
+    await _reports(workers)
+    back = trio.current_time() - began
+    say("all clients are back")
+    await trio.sleep(ttl)  # a lease that the storm has harmed ends within this time
+    await _begin_next_phase(workers)
+    counts = await _reports(workers)
+    return (
+        f"were back {back:.1f} s after the member's start, which took {listening:.1f} s; "
+        f"{counts['lost']} leases were lost; "
+        f"{counts['writes']:,} writes succeeded, and {counts['failed']:,} failed"
+    )
+
+
+async def _begin_next_phase(workers: list[trio.Process]) -> None:
+    for each in workers:
+        assert each.stdin is not None
+        await each.stdin.send_all(b"\n")
+
+
+async def _reports(workers: list[trio.Process]) -> Counter[str]:
+    """Wait until every worker has ended its phase, and return the sums of their counts."""
+    counts: Counter[str] = Counter()
+    with trio.fail_after(PHASE_TIMEOUT):
+        for each in workers:
+            assert each.stdout is not None
+            line = b""
+            while not line.endswith(b"\n"):
+                if not (data := await each.stdout.receive_some()):
+                    raise RuntimeError("a process with clients has failed")
+                line += data
+            counts.update(json.loads(line))
+    return counts
