@@ -39,12 +39,18 @@ async def scrape(acceptors: Sequence[Acceptor], problems: list[str]) -> NoReturn
         await trio.sleep(INTERVAL)
 
 
+def _adds_up(samples: dict[str, float]) -> bool:
+    """Return whether each request is counted for one client. A blank member counts none."""
+    by_client = sum(n for name, n in samples.items() if name.startswith("client_requests_total:"))
+    return "ready" in samples and by_client == samples.get("requests_total", 0)
+
+
 async def _scrape_one(acceptor: Acceptor, problems: list[str]) -> None:
     for path, statuses in STATUSES.items():
         page = await fetch(acceptor, path)
         if page is None:
             return
-        is_right = page.status in statuses and (path != "/metrics" or "ready" in page.samples)
+        is_right = page.status in statuses and (path != "/metrics" or _adds_up(page.samples))
         if not is_right or any(f'"{key}"' in page.text for key in (MARKER, LOCK, *HOT)):
             problem = f"{acceptor.log.stem} answers {path} wrongly, with status {page.status}"
             if problem not in problems:
