@@ -4,16 +4,26 @@ The advice is to empty the directory, but only when all other members are ready,
 reports. It is not enough that a quorum answers: one of its members may have just joined, and still
 lack keys; or an unfinished reconfiguration may need this directory. In both cases, some member is
 not ready.
+
+That condition alone could last for ever: two damaged members would wait for each other. So the
+advice always has a second way, which needs no condition because it destroys nothing.
 """
 
 from __future__ import annotations
 
 from typing import Final
 
-WHEN_READY: Final = "only when all other members are ready"
-"""The condition under which a member's directory may be emptied."""
+_CONDITION: Final = "only when all other members are ready"
+_OTHERWISE: Final = (
+    "(if `paxoskv status` does not show them all ready, do not wait: empty it by moving its "
+    "contents aside, and keep them)"
+)
+
+WHEN_READY: Final = f"{_CONDITION} {_OTHERWISE}"
+"""The condition under which a member's directory may be emptied, and what to do otherwise."""
 
 REPLACE_MEMBER: Final = (
-    f"replace the member: empty its directory, but {WHEN_READY}, and run `paxoskv start`"
+    f"replace the member: empty its directory, but {_CONDITION}, and run `paxoskv start` "
+    f"{_OTHERWISE}"
 )
 """How to get a member back that the cluster still lists. It continues a sentence."""

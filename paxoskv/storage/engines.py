@@ -30,7 +30,8 @@ OLDEST_SQLITE: Final = 3, 24
 """The first version with ``ON CONFLICT DO UPDATE``."""
 
 _REPLACE: Final = (
-    f". Or, {WHEN_READY}, replace this one: `paxoskv start` or `paxoskv join` in an empty directory"
+    ". Or, to replace this member, run `paxoskv start` or `paxoskv join` in an empty directory. "
+    f"Empty this one {WHEN_READY}"
 )
 
 

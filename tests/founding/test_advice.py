@@ -26,11 +26,12 @@ from tests.conftest import needs_rocksdict
 from tests.support.waiting import until
 from tests.tiers import sample
 
-from .site import DEADLINE, Node, Site
+from .site import DEADLINE, Node, Site, founded
 
 pytestmark = pytest.mark.processes
 
 REPLACE = "empty its directory, but only when all other members are ready, and run `paxoskv start`"
+MOVE_ASIDE = "do not wait: empty it by moving its contents aside"
 START_OVER = "may be emptied. Empty it, and run `paxoskv start` again"
 
 
@@ -45,6 +46,7 @@ def refusal(node: Node, *options: str, code: int = 6, **variables: str) -> str:
     """Start a node that must exit, and return its last line."""
     node.start(*options, **variables)
     assert node.process.wait(DEADLINE) == code, node.log
+    assert ("members are ready" in node.log) == (MOVE_ASIDE in node.log)
     return node.log.splitlines()[-1]
 
 
@@ -236,6 +238,20 @@ def test_a_directory_that_cannot_serve(site: Site, node: Node, harm: str) -> Non
     assert re.search(advice, refusal(node))
     empty_and_start(site, node)
     assert_healthy(site)
+
+
+@pytest.mark.slow
+def test_two_damaged_members_do_not_wait_for_each_other(tmp_path: Path) -> None:
+    with founded(tmp_path, 5) as site:
+        for node in site.nodes[:2]:
+            node.kill()
+            (node.volume / "journal-1").unlink()
+            assert MOVE_ASIDE in refusal(node)
+        assert sum(each["ready"] for each in site.run("status").json) <= 3
+        for node in site.nodes[:2]:
+            node.volume.rename(node.volume.with_suffix(".aside"))
+            node.start()
+        assert_healthy(site)
 
 
 @pytest.mark.slow
