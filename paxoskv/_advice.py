@@ -1,6 +1,6 @@
-"""The advice for a directory that cannot serve. Many errors give it, and they must agree.
+"""Advice that many errors give, and on which they must agree.
 
-The advice is to empty the directory, but only when all other members are ready, as ``/readyz``
+A directory that cannot serve is emptied, but only when all other members are ready, as ``/readyz``
 reports. It is not enough that a quorum answers: one of its members may have just joined, and still
 lack keys; or an unfinished reconfiguration may need this directory. In both cases, some member is
 not ready.
@@ -27,3 +27,9 @@ REPLACE_MEMBER: Final = (
     f"{_OTHERWISE}"
 )
 """How to get a member back that the cluster still lists. It continues a sentence."""
+
+FREE_SPACE: Final = (
+    "enlarge the disks, or delete keys and run `paxoskv compact`. Tiny values need `paxoskv purge` "
+    "too, after every 100,000 deletions"
+)
+"""How to end a shortage of disk space. It continues a sentence."""

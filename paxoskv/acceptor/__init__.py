@@ -17,5 +17,6 @@ Read the modules in this order:
 - :mod:`._vote_log`, :mod:`._log_server`: what reconfiguration, backup and catch-up read
 - :mod:`._purging`: the requests that a purge holds back or rules out
 - :mod:`._upkeep`: compacts the store
+- :mod:`.space`: notices that the disk is filling up
 - :mod:`.counters`, :mod:`.usage`: numbers for monitoring
 """

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import shutil
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from pathlib import Path
 
@@ -80,8 +80,9 @@ class Member:
         self._link = volume.path.with_name("acceptor")
         self._link.symlink_to(self.directory)
 
-    async def start(self) -> Acceptor:
-        self.acceptor = await start_acceptor(self._link, "--keep", "1", *self._security.options())
+    async def start(self, options: Sequence[str] = ("--keep=1", "--reserve=0")) -> Acceptor:
+        """Start it. By default it has no reserve, so that writes can fill the volume."""
+        self.acceptor = await start_acceptor(self._link, *options, *self._security.options())
         return self.acceptor
 
     def client(self) -> AbstractAsyncContextManager[KV]:
