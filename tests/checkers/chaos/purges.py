@@ -123,4 +123,6 @@ class Purges:
             val = next(self._values) if job.known.deleted else None
             job.maybe.add(val)
             write = kv.delete(key, ver + 1) if val is None else kv.set(key, ver + 1, val)
-            job.known, job.maybe = await write, set()
+            # None: an earlier attempt of another client, or a purge, has written that tombstone.
+            job.known = await write or Entry(key, ver + 1, None, deleted=True)
+            job.maybe = set()
