@@ -6,7 +6,9 @@ chosen freely here.
 - Messages are slow: a request that was ever sent may reach a member at any later time, or never.
 - Clients pause. A writer starts from *any* version that was ever chosen, as from an old cache, and
   makes a plain ``set`` of the next one, at ballot 0 or with both phases. A reader gets its two
-  replies at any two times. The coordinator may stop for ever at any point.
+  replies at any two times. The coordinator may stop for ever at any point, or abort its step.
+- A member applies a decision's Purge only if it is frozen for that range. It may do so in slices,
+  and so have purged the key long before it thaws. A member of 0.6.0 applies it in any case.
 - Members crash. With all safeguards, a restarted member has all that it has ever told anybody, so a
   crash is a pause.
 - Members are replaced, one or two at a time. The handover reads two old members and teaches two
@@ -42,6 +44,7 @@ SAFEGUARDS = {
     "known": ("deleted", "a key is kept unless every member knows its tombstone"),
     "all": ("two steps", "every member is frozen, not just a majority"),
     "repeat": ("two steps", "an aborted step repeats the previous decision"),
+    "drop": ("two steps", "a Purge stays in the decision while a member is frozen for it"),
     "lookup": ("reads", "a scan looks up a key that only some pages list"),
     "hold-listing": ("replaced", "a frozen member holds back the listing of a handover"),
     "hand-ranges": ("replaced", "a handover copies the purged ranges"),
@@ -311,6 +314,12 @@ def forget(state, version, off):
     return choose(state, version, PURGED)
 
 
+def is_purge_awaited(state):
+    """Return whether a member is still frozen for the step that has chosen the latest Purge."""
+    step = state.decided.index(state.decided[-1]) + 1
+    return any(each.frozen == step for each in state.members)
+
+
 def coordinating(state, scenario, off):
     n, count = len(state.steps), len(state.decided)
     unasked = state._replace(members=(*(each._replace(listing=()) for each in state.members),))
@@ -318,8 +327,11 @@ def coordinating(state, scenario, off):
         for has_key in (True, False) if n else (True,):
             what = f"step {n + 1} begins, for {'this' if has_key else 'another'} range"
             yield what, unasked._replace(steps=(*state.steps, has_key), verdict=())
-    if 0 < count < n and all(each.done >= count for each in state.members):
-        yield f"a run ends, and takes step {n}", state._replace(decided=(*state.decided, ()))
+    if count < n:
+        last = state.decided[-1] if count and off != "repeat" else ()
+        yield f"somebody aborts step {n}", state._replace(decided=(*state.decided, last))
+    if 0 < count < n and (off == "drop" or not is_purge_awaited(state)):
+        yield f"step {n} drops the last Purge", state._replace(decided=(*state.decided, ()))
     listings = [each.listing for each in state.members if each.listing]
     if len(listings) >= (2 if off == "all" else 3):
         reach, is_deleted = max(listings)
@@ -343,6 +355,8 @@ def freezing(state, off):
     n, count = len(state.steps), len(state.decided)
     last = state.decided[-1] if count else ()  # earlier decisions may have been dropped
     for m, member in enumerate(state.members):
+        if last and (applied := apply(member, last, off)) != member:
+            yield "a member applies the latest Purge", with_member(state, m, applied)
         if not member.frozen:
             for step in range(max(member.done + 1, state.first_step), n + 1):
                 is_awaited = step == n > count and not state.verdict
@@ -356,10 +370,8 @@ def freezing(state, off):
         if off == "decide":
             yield "a member has waited long enough, and thaws", with_member(state, m, thawed)
         if count < member.frozen:
-            decided = *state.decided, () if off == "repeat" else last
-            yield f"a member aborts step {count + 1}", state._replace(decided=decided)
             continue
-        after = apply(thawed, last, off) if last else thawed
+        after = apply(thawed, last, off) if last and is_frozen(state, member) else thawed
         yield "a member applies the latest decision, and thaws", with_member(state, m, after)
         if off in ("range-first", "erase-first"):
             part = {"version": after.version} if off == "range-first" else {"record": after.record}
