@@ -64,6 +64,8 @@ def report_restore(
     note(
         f"{headline}\n{describe_guarantee(summary)}\n"
         "Each key has its version again, without the older ones, and every TTL starts over.\n"
+        "If the old cluster purged deleted keys, purging must be enabled again: run "
+        "`paxoskv purge PREFIX --enable` for each prefix.\n"
         f"Fencing tokens now start at {token_base}, from this machine's clock "
         f"({as_text(token_base)}). They are above all earlier tokens if that time is "
         "right, and was right at any earlier restore.\n"

@@ -29,11 +29,10 @@ def list_range(keys: Keys, request: ListRange) -> Listing:
     """List the first records of a range."""
     start, ranges = request.start, keys.ranges
     end = min(request.end, ranges.end_at(start))
-    found = keys.between(start, end) if request.with_records else ()
-    states = ((name, _state_of(key)) for name, key in found if not ranges.imply(name, key))
-    records = [*islice(states, MAX_STEP_KEYS + 1)]
-    if len(records) > MAX_STEP_KEYS:
-        end, _ = records.pop()
+    found = [*islice(keys.between(start, end), MAX_STEP_KEYS + 1)] if request.with_records else []
+    if len(found) > MAX_STEP_KEYS:
+        end, _ = found.pop()
+    records = [(name, _state_of(key)) for name, key in found if not ranges.imply(name, key)]
     return Listing(end, ranges.version_of(start), len(ranges), (*records,))
 
 
@@ -61,8 +60,22 @@ def thaw(keys: Keys, step: int) -> None:
         _write(keys, {})
 
 
+def split(keys: Keys, request: Purge) -> tuple[Purge | None, Purge]:
+    """Return the first slice of a Purge, and the rest; or None, and a Purge that is short enough.
+
+    A range had at most ``MAX_STEP_KEYS`` records when it was listed, but may have any number now.
+    """
+    start, end, ver, kept = request
+    for cut, _ in islice(keys.between(start, end), MAX_STEP_KEYS, None):
+        first = Purge(start, cut, ver, (*(name for name in kept if name < cut),))
+        return first, Purge(cut, end, ver, (*(name for name in kept if name >= cut),))
+    return None, request
+
+
 def purge(keys: Keys, request: Purge) -> list[str]:
     """Raise the version of a range, and erase the records that it makes needless.
+
+    This visits every record of the range, so :func:`split` the request first.
 
     Returns:
         The keys that were not dead here, because this acceptor has missed their deletion.

@@ -39,6 +39,7 @@ BUGS = {
     "known": (deleted_at, "ver = states[0].reach", "states = [max(states)]; ver = states[0].reach"),
     "all": (_Run._ask_all, "self._links)", "self._links[: len(self._links) // 2 + 1])"),
     "repeat": (abort, "step=step", "step=step, purge=None"),
+    "drop": (_Run._take_over, "await self._ask_all(*self._decision.notices)", "pass"),
     "lookup": (Scanner._is_complete, "len(shown) == len(self._pages)", "True"),
     "hold-listing": (must_wait, "kind == LIST_RANGE or", "kind != LIST_RANGE and"),
     "hand-ranges": (_HANDOVER, "in participants.new", "in ()"),
