@@ -6,7 +6,6 @@ import logging
 import ssl
 from collections.abc import Sequence
 from contextlib import suppress
-from functools import partial
 from http import HTTPStatus
 from typing import Final, NoReturn
 
@@ -75,7 +74,7 @@ class HttpServer:
     async def _accept(self, listener: trio.SocketListener, nursery: trio.Nursery) -> NoReturn:
         await accept_forever(
             listener,
-            partial(nursery.start_soon, self._serve_connection),
+            lambda tcp: nursery.start_soon(self._serve_connection, tcp),
             lambda: self._limits.connections - len(self._open),
             lambda problem: self._warnings.log(f"HTTP: {problem}"),
             self._limits.accept_interval,
