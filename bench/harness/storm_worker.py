@@ -38,11 +38,15 @@ class _Worker:
         self._plan = plan
         self._context = client_context(plan.tls)
         self._counts: Counter[str] = Counter()
+        self._may_write = trio.Event()
         self._is_ending = False
 
     async def run(self) -> None:
         async with trio.lowlevel.FdStream(os.dup(0)) as orders, trio.open_nursery() as nursery:
             clients = [await nursery.start(self._client, each) for each in self._plan.clients]
+            self._report()
+            await orders.receive_some()
+            self._may_write.set()
             for _ in "before the restart", "after it":
                 await _until_all_members_answer(clients)
                 self._report()
@@ -66,13 +70,14 @@ class _Worker:
 
     async def _write(self, kv: KV, number: int) -> None:
         rng = Random(number)  # noqa: S311 - jitter
+        await self._may_write.wait()
         while not self._is_ending:
+            await trio.sleep(self._plan.pause * rng.uniform(0.5, 1.5))
             try:
                 await kv.put(f"data/{number}", _VALUE)
                 self._counts["writes"] += 1
             except Unavailable:
                 self._counts["failed"] += 1
-            await trio.sleep(self._plan.pause * rng.uniform(0.5, 1.5))
 
 
 async def _until_all_members_answer(clients: list[KV]) -> None:

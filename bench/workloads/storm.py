@@ -62,7 +62,10 @@ async def _measure(tls: str, clients: int, ttl: float, pause: float) -> str:
 
 async def _restart(acceptors: list[Acceptor], workers: list[trio.Process], ttl: float) -> str:
     await _reports(workers)
-    say("all clients are connected")
+    say("all clients hold their leases")
+    await _begin_next_phase(workers)
+    await _reports(workers)
+    say("all clients write")
     await trio.sleep(ttl / 2)  # renewals open further connections
     await acceptors[-1].kill()
     await trio.sleep(DOWNTIME)
