@@ -17,6 +17,8 @@ tests:
       - {series: 'paxoskv_store_bytes{job="paxoskv", instance="bad"}', values: 1000x20}
       - {series: 'paxoskv_disk_free_bytes{job="paxoskv", instance="good"}', values: 3000000000x20}
       - {series: 'paxoskv_disk_free_bytes{job="paxoskv", instance="bad"}', values: 100000000x20}
+      - {series: 'paxoskv_disk_space_short{job="paxoskv", instance="good"}', values: 0x20}
+      - {series: 'paxoskv_disk_space_short{job="paxoskv", instance="bad"}', values: 1x20}
       - {series: 'paxoskv_fsync_duration_seconds_bucket{job="paxoskv", instance="good", le="0.25"}', values: 0+9x20}
       - {series: 'paxoskv_fsync_duration_seconds_bucket{job="paxoskv", instance="good", le="+Inf"}', values: 0+9x20}
       - {series: 'paxoskv_fsync_duration_seconds_bucket{job="paxoskv", instance="bad", le="0.25"}', values: 0+8x20}
@@ -38,6 +40,7 @@ tests:
           - {labels: '{alertname="PaxoskvNotReady", severity="critical", instance="bad"}', value: 1}
           - {labels: '{alertname="PaxoskvMemberUnreachable", severity="warning", instance="bad"}', value: 1}
           - {labels: '{alertname="PaxoskvDiskLow", severity="warning", instance="bad"}', value: 1}
+          - {labels: '{alertname="PaxoskvShortOfSpace", severity="critical", instance="bad"}', value: 1}
           - {labels: '{alertname="PaxoskvSlowDisk", severity="warning", instance="bad"}', value: 1}
           - {labels: '{alertname="PaxoskvBackgroundWorkFails", severity="warning", instance="bad"}', value: 1}
           - {labels: '{alertname="PaxoskvConnectionsNearLimit", severity="warning", instance="bad"}', value: 1}

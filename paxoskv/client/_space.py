@@ -1,0 +1,68 @@
+"""Refuses new data while no quorum has disk space for it; see `paxoskv.acceptor.space`.
+
+A call is refused before its proposal is sent, because afterwards only Paxos can tell the outcome
+(rule R7). And it first reads from a quorum: a call that would write nothing, such as the ``create``
+of a key that exists, must get its usual answer.
+"""
+
+from __future__ import annotations
+
+from operator import attrgetter
+from typing import Final
+
+import trio
+
+from .._advice import FREE_SPACE
+from .._base.naming import about
+from .._base.tasks import map_concurrently
+from ..errors import NoSpace
+from ..links.cluster import Cluster
+from ..paxos.messages import Instance, Read, Report
+from ..paxos.operation import Done
+from ..paxos.requests import READ
+from ._call import Call
+from ._rounds import Rounds
+
+REFUSAL_PAUSE: Final = 0.1
+"""Seconds before a call raises ``NoSpace``, so that a loop that retries it does not spin. The call
+holds no lock or turn meanwhile, because a deletion might be waiting for it."""
+
+_IS_UP: Final = attrgetter("up")
+
+
+def may_lack_space(cluster: Cluster) -> bool:
+    """Return whether a member is short, and no quorum is known to have space."""
+    return cluster.is_short(_IS_UP)
+
+
+def demand_space(cluster: Cluster, what: str) -> None:
+    """Raise ``NoSpace``, unless a quorum may have space. Members that are still connecting may."""
+    if cluster.is_short(lambda link: link.may_connect):
+        short = ", ".join(str(link.reached) for link in cluster.links.values() if link.is_short)
+        text = f"no disk space for new data on {short}, so nothing was written; {FREE_SPACE}"
+        absent = cluster.absent(())
+        raise NoSpace(about(what, f"{text}. Also, {absent}" if absent else text))
+
+
+async def admit_set(cluster: Cluster, rounds: Rounds, call: Call, ver: int) -> None:
+    """Apply :func:`demand_space` to a set, unless the version has votes.
+
+    Such a set may repeat an earlier one, and must then tell what became of it (rule R11). Even a
+    single vote may get chosen later, so all members are asked, not only a quorum.
+    """
+    with trio.move_on_at(call.deadline):  # a new client has not been greeted yet
+        await cluster.known_unless(lambda: rounds.refusal is not None)
+    if not may_lack_space(cluster):
+        return
+    cluster.demand(call.name, call.key, write=True)
+    done = await rounds.perform(Call(call.name, (READ, call.key, ver), None, call.deadline))
+    if isinstance(done, Done) and done.result is not None:
+        return
+    read, timeout = Read(Instance(call.key, ver)), REFUSAL_PAUSE + rounds.grace_period()
+    responses = await map_concurrently(
+        lambda link: cluster.ask(link, [read], cluster.epoch.number, timeout=timeout),
+        [link for link in cluster.links.values() if link.may_connect],
+    )
+    replies = [reply for response in responses for reply in response.replies.values()]
+    if all(type(reply) is Report and reply.voted is None for reply in replies):
+        demand_space(cluster, call.what)

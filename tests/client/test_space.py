@@ -1,0 +1,225 @@
+"""Clients of members that are short of disk space. `tests/hosts/test_space.py` fills real disks."""
+
+from __future__ import annotations
+
+import pickle
+from collections.abc import AsyncIterator
+from contextlib import ExitStack, closing
+from functools import partial
+from pathlib import Path
+
+import pytest
+import trio
+
+from bench.harness.cluster import free_addresses
+from paxoskv import KV, NoSpace, Unavailable, VersionTaken, open_kv
+from paxoskv._base.identity import Address, new_cluster
+from paxoskv.acceptor.counters import Reason
+from paxoskv.acceptor.host import Host
+from paxoskv.client._space import REFUSAL_PAUSE
+from paxoskv.gateway.server import Gateway
+from paxoskv.jobs.background import Background
+from paxoskv.jobs.expiry import expire
+from paxoskv.jobs.peers import report_peers
+from paxoskv.paxos.messages import FAST, NO_TOP, Accept, Instance, Proposal, ProposalId
+from paxoskv.server.listening import closed_at_the_end, listen
+from paxoskv.server.server import Server
+from paxoskv.status import cluster_status
+from paxoskv.storage.disk import Disk
+from paxoskv.values import encode_value
+from tests.support.directories import use_small_journals
+from tests.support.waiting import eventually
+
+
+class Members:
+    """Three members with real directories, in this process."""
+
+    def __init__(self, hosts: list[Host]) -> None:
+        self.hosts = hosts
+        self.addresses = [str(host.identity.address) for host in hosts]
+        self.scopes = [trio.CancelScope() for _ in hosts]
+
+    async def run(self, index: int, task_status: trio.TaskStatus[None]) -> None:
+        host = self.hosts[index]
+        listeners = await listen(host.identity.address)
+        with self.scopes[index], closed_at_the_end(listeners):
+            async with trio.open_nursery() as nursery:
+                await nursery.start(Server(host).serve, listeners)
+                nursery.start_soon(Background(host, [expire, report_peers]).run)
+                task_status.started()
+
+    async def make_short(self, kv: KV, count: int = 3) -> None:
+        """Give the first members a reserve that no disk has, and wait until everybody knows."""
+        for index, host in enumerate(self.hosts):
+            host.space.reserve = 2**70 if index < count else 0
+            host.space.measure(host.acceptor.keys)
+        cluster = kv._client.cluster
+        await eventually(lambda: sum(each.is_short for each in cluster.links.values()) == count)
+        await eventually(
+            lambda: all(each.space.is_cluster_short() == (count > 1) for each in self.hosts)
+        )
+
+
+@pytest.fixture
+async def members(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Members]:
+    use_small_journals(monkeypatch)
+    with ExitStack() as stack:
+        hosts = []
+        for identity in new_cluster([Address(*each) for each in free_addresses(3)]):
+            (path := tmp_path / identity.acceptor.hex()).mkdir()
+            Disk.create(path, identity)
+            hosts.append(Host(identity, stack.enter_context(closing(Disk(path, identity)))))
+        members = Members(hosts)
+        async with trio.open_nursery() as nursery:
+            for index in range(3):
+                await nursery.start(members.run, index)
+            yield members
+            nursery.cancel_scope.cancel()
+
+
+@pytest.fixture
+async def kv(members: Members) -> AsyncIterator[KV]:
+    async with open_kv(members.addresses, timeout=30) as kv:
+        await kv.put("old", 1)
+        yield kv
+
+
+async def lock(kv: KV, name: str) -> None:
+    async with kv.lock(name):
+        pass
+
+
+async def test_new_data_is_refused_and_leaves_no_trace(members: Members, kv: KV) -> None:
+    await members.make_short(kv)
+    async with open_kv(members.addresses) as new:
+        for call in (
+            partial(new.set, "new", 0, 1),  # it has not been greeted yet
+            partial(new.set, "old", 1, 1, exclusive=True),
+            partial(new.put, "old", 2),
+            partial(new.add, "old"),
+            partial(kv.put, "new", 1, ttl=5),
+            partial(kv.namespaced("n").create, "ew", 1),
+            partial(lock, new, "new"),
+        ):
+            began = trio.current_time()
+            with pytest.raises(NoSpace, match=r"disk space.*compact.*purge") as caught:
+                await call()
+            assert trio.current_time() - began >= REFUSAL_PAUSE
+            assert pickle.loads(pickle.dumps(caught.value)).maybe is None
+            assert not await kv.settle(caught.value)
+    for host in members.hosts:
+        assert [host.acceptor.keys.get(key).reach for key in ("new", "old")] == [NO_TOP, 0]
+    await members.make_short(kv, 0)
+    assert (await kv.put("new", 1)).ver == 0
+
+
+async def test_r11_calls_that_add_nothing_get_their_true_answer(members: Members, kv: KV) -> None:
+    first = Proposal(ProposalId(b"c" * 16, 1), encode_value("first"))
+    for index, host in enumerate(members.hosts):
+        await host.ask([Accept(Instance("voted", index), FAST, first)], 0)
+    await members.make_short(kv)
+    async with open_kv(members.addresses) as new:
+        assert (await new.set("old", 0, 1)).val == 1
+        for ver in range(3):
+            assert (await new.set("voted", ver, "first")).val == "first"
+        await new.delete("old")
+        await members.make_short(new, 0)
+        await kv.latest("old")
+        await new.put("old", 2)
+    await members.make_short(kv)
+    with pytest.raises(VersionTaken):  # although its cache has the tombstone
+        await kv.create("old", 3)
+
+
+async def test_r7_a_write_that_was_sent_is_completed(members: Members, kv: KV) -> None:
+    async with open_kv(members.addresses, fast=False) as slow, trio.open_nursery() as nursery:
+        await slow.get("old")
+        nursery.start_soon(slow.put, "old", 2)
+        await eventually(lambda: slow._client.rounds.attempts, interval=0)
+        await members.make_short(slow)
+    assert (await kv.get("old")).val == 2
+
+
+async def test_leases_and_the_way_out_go_on(members: Members, kv: KV) -> None:
+    await kv.put("heartbeat", 0, ttl=100)
+    await kv.put("cached", 0, ttl=3600)
+    async with open_kv(members.addresses) as other, trio.open_nursery() as nursery:
+        async with kv.lock("lock"), kv.keep("kept", bytes(5000), ttl=100) as kept:
+            await members.make_short(kv)
+            nursery.start_soon(lock, other, "lock")
+            await anext(kv.watch("lock", 0))
+            await kept.set(bytes(5001))
+        with pytest.raises(NoSpace):
+            await kv.put("cached", 1, ttl=3600)
+        with pytest.raises(NoSpace):
+            await kv.put("heartbeat", bytes(5000), ttl=100)
+    await lock(kv, "lock")
+    last = await kv.put("heartbeat", 1, ttl=0.1)
+    assert (await anext(kv.watch("heartbeat", last.ver))).deleted
+    assert await kv.delete_prefix("old") == 1
+    assert await kv.purge("old", enable=True) == 1
+    assert await kv.latest("old"), "a purged key has a version, although it is not stored"
+    with pytest.raises(NoSpace):
+        await lock(kv, "old")
+
+
+async def test_one_short_member_matters_only_if_it_is_needed(
+    members: Members, kv: KV, caplog: pytest.LogCaptureFixture
+) -> None:
+    await members.make_short(kv, 1)
+    assert "The largest recent writers: '127.0.0.1' (0.0 MiB)" in caplog.text
+    status = await cluster_status(members.addresses, 30)
+    assert ["short of" in each.disk_problem for each in status.acceptors] == [True, False, False]
+    await kv.put("new", 1)
+    async with open_kv(members.addresses[:1]) as new:
+        await new.set("new", 1, 2)
+    members.scopes[2].cancel()
+    await eventually(lambda: not all(each.may_connect for each in kv._client.cluster.members()))
+    with pytest.raises(NoSpace, match=f"on {members.addresses[0]}, .* {members.addresses[2]}"):
+        await kv.put("new", 3)
+
+
+async def test_members_refuse_an_old_client_only_if_no_quorum_has_space(
+    members: Members, kv: KV, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await members.make_short(kv)  # now all connections have their protocol
+    await members.make_short(kv, 1)
+    monkeypatch.setattr("paxoskv.wire.greeting.HIGHEST", 10)
+    async with open_kv(members.addresses, timeout=30) as old:
+        await lock(old, "lock")
+        await old.put("new", 1)
+        await eventually(lambda: members.hosts[0].top("new") == 0)
+        await members.make_short(kv)
+        await lock(old, "lock")
+        await old.delete("new")
+        assert not any(host.counters.refusals[Reason.DISK] for host in members.hosts)
+    async with open_kv(members.addresses, timeout=1) as old:
+        with pytest.raises(Unavailable, match="no disk space for new data"):
+            await old.put("old", 2)
+    assert [host.top("old") for host in members.hosts] == [0, 0, 0]
+
+
+async def test_the_gateway_hands_locks_over(members: Members, kv: KV) -> None:
+    async def put(path: str, body: str = "") -> str:
+        async with await trio.open_tcp_stream(*listeners[0].socket.getsockname()) as stream:
+            head = f"Host: localhost\r\nConnection: close\r\nContent-Length: {len(body)}"
+            await stream.send_all(f"PUT /v1/{path} HTTP/1.1\r\n{head}\r\n\r\n{body}".encode())
+            return b"".join([data async for data in stream]).decode().strip()
+
+    async def new_session() -> str:
+        return (await put("session/create", '{"TTL": "1h"}')).split('"')[-2]
+
+    listeners, gateway = await listen(Address("127.0.0.1", 0)), Gateway(kv, anonymous=True)
+    with closed_at_the_end(listeners):
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(gateway.serve, listeners)
+            first = await new_session()
+            assert (await put(f"kv/leader?acquire={first}")).endswith("true")
+            await members.make_short(kv)
+            assert first in await put(f"session/renew/{first}")
+            assert (await put(f"kv/leader?release={first}")).endswith("true")
+            assert (await put(f"kv/leader?acquire={await new_session()}")).endswith("true")
+            refusal = await put("kv/new")
+            assert refusal.startswith("HTTP/1.1 500")
+            assert refusal.endswith("no disk space for new data")
+            nursery.cancel_scope.cancel()
