@@ -8,11 +8,15 @@ from contextlib import AbstractAsyncContextManager, suppress
 from dataclasses import dataclass, field
 from itertools import count
 from random import Random
+from unittest.mock import patch
 
 import trio
 
 from paxoskv import KV, Compacted, Entry, Unavailable, VersionTaken, WrongCluster
 from paxoskv._base.tasks import map_concurrently
+from paxoskv.client.client import Client
+from paxoskv.members import purging
+from paxoskv.members.decisions import end_step
 
 from .keys import EXPIRING, HTTP, LOCK, PERMANENT, SEMAPHORE, UNRECORDED
 from .tenants import NAMESPACE
@@ -33,14 +37,14 @@ class _Job:
 
 
 class Purges:
-    """Creates and deletes jobs, while two purges run at once and are often cancelled.
+    """Creates and deletes jobs, while two purges run at once and are often cancelled or killed.
 
     No live job may vanish, no deleted one may return, and no version may be written twice.
 
     Args:
         connect: opens a new client.
         violated: is called with each problem.
-        done: counts how many keys were "purged".
+        done: counts how many keys were "purged", and the "interrupted steps".
         others: further prefixes to purge.
         marker: a cluster that lacks this key is left alone.
     """
@@ -66,9 +70,17 @@ class Purges:
 
     async def run(self, pause: float = 0.5) -> None:
         """Work until cancelled, with up to ``pause`` seconds between two purges."""
-        async with trio.open_nursery() as nursery:
-            for step, most in (self._work, 0.1), (self._purge, pause), (self._purge, 4 * pause):
-                nursery.start_soon(self._repeat, step, most)
+        tasks = (self._work, 0.1), (self._purge, pause), (self._purge, 4 * pause)
+        with patch.object(purging, "end_step", self._abort_or_die):
+            async with trio.open_nursery() as nursery:
+                for step, most in tasks:
+                    nursery.start_soon(self._repeat, step, most)
+
+    async def _abort_or_die(self, client: Client, step: int) -> None:
+        """Let half of the interrupted purges leave their step behind, as killed ones do."""
+        self._done["interrupted steps"] += 1
+        if self._rng.random() < 0.5:
+            await end_step(client, step)
 
     async def finish(self) -> None:
         """Once all is healed, check that a purge succeeds, and has done no harm."""
