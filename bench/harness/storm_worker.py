@@ -20,6 +20,7 @@ from paxoskv.cli._process import raise_open_file_limit
 from .certificates import client_context
 
 _VALUE: Final = bytes(100)
+_TIMEOUT: Final = 30.0  # seconds; opening all clients keeps a small machine busy
 _POLL_INTERVAL: Final = 0.05  # seconds
 
 
@@ -59,7 +60,7 @@ class _Worker:
         print(json.dumps(self._counts), flush=True)
 
     async def _client(self, number: int, task_status: trio.TaskStatus[KV]) -> None:
-        async with open_kv(self._plan.addresses, ssl_context=self._context) as kv:
+        async with open_kv(self._plan.addresses, timeout=_TIMEOUT, ssl_context=self._context) as kv:
             try:
                 async with kv.keep(f"alive/{number}", number, ttl=self._plan.ttl):
                     task_status.started(kv)

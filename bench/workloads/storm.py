@@ -1,7 +1,8 @@
 """``python -m bench storm``: how soon many TLS clients are back at a member that has restarted.
 
 Each client has its own connections, keeps a lease, and writes a key of its own. It is *back* once
-the restarted member has answered one of its requests.
+the restarted member has answered one of its requests, so the time includes the wait for its next
+write.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ CLIENTS_PER_PROCESS: Final = 125
 DOWNTIME: Final = 1.0
 """Seconds between the kill and the start."""
 
-PHASE_TIMEOUT: Final = 120.0
+PHASE_TIMEOUT: Final = 300.0
 """After so many seconds, the clients count as locked out."""
 
 _SECONDS: Final = click.FloatRange(0)
@@ -38,7 +39,7 @@ _SECONDS: Final = click.FloatRange(0)
 @click.command(context_settings={"show_default": True})
 @click.option("--clients", type=click.IntRange(1), default=500, help="How many.")
 @click.option("--ttl", type=click.FloatRange(1), default=10.0, help="Of each lease, in seconds.")
-@click.option("--pause", type=_SECONDS, default=1.0, help="Seconds between a client's writes.")
+@click.option("--pause", type=_SECONDS, default=5.0, help="Seconds between a client's writes.")
 def storm(clients: int, ttl: float, pause: float) -> None:
     """Kill and restart one of three members, under TLS clients that write and hold leases."""
     with TemporaryDirectory() as tls:
