@@ -18,8 +18,9 @@ import trio
 
 from ..limits import CONNECT_TIMEOUT
 
-MAX_BATCH: Final = 128
-"""The most connections in a batch. Their TLS handshakes hold up the clients that are connected."""
+MAX_BATCH: Final = 64
+"""The most connections in a batch. A TLS handshake takes milliseconds, and a batch must not hold
+up the connected clients for so long that they reconnect too."""
 
 MIN_BATCH: Final = 8
 """The batch of a server without room. A large one would take the file descriptors that the store
