@@ -12,6 +12,7 @@ the number of the decided step only rises.
 from __future__ import annotations
 
 from itertools import islice
+from typing import Final
 
 import cbor2
 
@@ -23,6 +24,9 @@ from .checkpoint import write_keys
 from .keys import Keys
 from .records import PURGING
 from .rows import Row
+
+SLICE_KEYS: Final = MAX_STEP_KEYS
+"""The most records that a Purge visits before other tasks run. A usual step takes one slice."""
 
 
 def list_range(keys: Keys, request: ListRange) -> Listing:
@@ -66,7 +70,7 @@ def split(keys: Keys, request: Purge) -> tuple[Purge | None, Purge]:
     A range had at most ``MAX_STEP_KEYS`` records when it was listed, but may have any number now.
     """
     start, end, ver, kept = request
-    for cut, _ in islice(keys.between(start, end), MAX_STEP_KEYS, None):
+    for cut, _ in islice(keys.between(start, end), SLICE_KEYS, None):
         first = Purge(start, cut, ver, (*(name for name in kept if name < cut),))
         return first, Purge(cut, end, ver, (*(name for name in kept if name >= cut),))
     return None, request

@@ -38,7 +38,7 @@ class Visits(trio.abc.Instrument):
 
 
 def count_visits(monkeypatch):
-    """From now on, a step has ``FEW`` keys."""
+    """From now on, a step and a slice have ``FEW`` keys."""
     visits, between = Visits(), Keys.between
 
     def counting(*args):
@@ -47,7 +47,8 @@ def count_visits(monkeypatch):
             yield each
 
     monkeypatch.setattr(Keys, "between", counting)
-    monkeypatch.setattr("paxoskv.storage.purging.MAX_STEP_KEYS", FEW)
+    for limit in "MAX_STEP_KEYS", "SLICE_KEYS":
+        monkeypatch.setattr(f"paxoskv.storage.purging.{limit}", FEW)
     trio.lowlevel.add_instrument(visits)
     return visits
 
