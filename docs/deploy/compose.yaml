@@ -57,7 +57,7 @@ services:
     <<: *issuer
     command:
       - |
-        paxoskv cert /data kv-0 kv-1 kv-2 kv-3 kv-4 client
+        paxoskv cert /data kv-0 kv-1 kv-2 kv-3 kv-4 client --full
         paxoskv cert /data backup --read ''
         cp -u ca.pem client-ca.pem kv-?.* client.* /tls
         cp -u ca.pem backup.* /backup-tls

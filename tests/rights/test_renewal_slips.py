@@ -1,0 +1,114 @@
+"""No slip in a renewal, and no replacement of the CAs, silently changes who may do what."""
+
+from __future__ import annotations
+
+import re
+import sys
+from pathlib import Path
+
+import pytest
+
+from bench.harness.certificates import certify, make_ca
+from paxoskv import Denied, ProtocolError
+from tests.cli.documents import ROOT, run
+from tests.cli.shell import command
+from tests.conftest import needs_openssl
+
+from .clusters import tls_member
+
+WARNING = "is a new full certificate"
+
+
+def cert(folder, *arguments):
+    done = command("cert", str(folder), *arguments)
+    assert done.code == 0
+    return done.error
+
+
+def delete(folder, pattern):
+    for file in folder.glob(pattern):
+        file.unlink()
+
+
+@pytest.fixture
+def tls(tmp_path):
+    folder = tmp_path / "tls"
+    assert WARNING not in cert(folder, "127.0.0.1", "admin")
+    assert WARNING not in cert(folder, "billing", "--write", "billing/")
+    return folder
+
+
+@pytest.mark.parametrize("deleted", ["nothing", "billing.*", "client-ca.*", "*ca.*"])
+def test_only_a_new_full_certificate_is_warned_of(tls, deleted):
+    delete(tls, deleted)
+    error = cert(tls, "admin", "biling", "billing.pem")
+    assert re.findall(rf"([^/]*)\.pem {WARNING}", error) == ["biling", "billing.pem"]
+    assert not cert(tls, "kv-3", "admin", "--full")
+
+
+@needs_openssl
+def test_a_certificate_from_an_unknown_ca_is_not_taken_for_a_full_one(tls):
+    certify(make_ca(tls, "team"), "bare")
+    assert WARNING in cert(tls, "bare")
+
+
+@pytest.mark.parametrize(
+    ("arguments", "code", "message"),
+    [
+        (["billing", "--full"], 6, "is a limited certificate"),
+        (["--full", "--read", ""], 2, "give either"),
+        (["damaged"], 6, "rights are unknown"),
+    ],
+)
+def test_a_limited_certificate_never_becomes_full(tls, arguments, code, message):
+    delete(tls, "*ca.*")
+    (tls / "damaged.pem").write_text("")
+    before = {each: each.read_bytes() for each in tls.iterdir()}
+    done = command("cert", str(tls), "first", *arguments)
+    assert (done.code, message in done.error) == (code, True)
+    assert {each: each.read_bytes() for each in tls.iterdir()} == before
+
+
+async def writable(member, name):
+    """Return which of three keys a new connection with this certificate may write."""
+    keys = ["billing/k", "search/k", "k"]
+    async with member.client(name) as kv:
+        for key in [*keys]:
+            try:
+                await kv.put(key, 1)
+            except Denied:
+                keys.remove(key)
+    return keys
+
+
+@pytest.mark.processes
+async def test_the_manual_replaces_both_cas(tls, tmp_path):
+    """``tmp_path`` has the files that the member and its clients use."""
+    section = (ROOT / "docs/tls.md").read_text().partition("## Replace the CA")[2]
+    make, trust_both, trust_new = re.findall(r"```sh\n(.*?)```", section, re.DOTALL)
+    cert(tls, "night shift", "--read", "")
+    cert(tmp_path / "teams/search", "search", "--write", "search/")
+    rights = {
+        "admin": ["billing/k", "search/k", "k"],
+        "billing": ["billing/k"],
+        "search": ["search/k"],
+        "night shift": [],
+    }
+    before = """
+        cp tls/* teams/search/search.* .
+        cat teams/search/client-ca.pem >> client-ca.pem
+        for file in admin.* billing.*; do cp $file stolen-$file; done
+    """
+    run(before, tmp_path)
+    hand_out = [f"cp new/'{name}'.* ." for name in ("billing", "127.0.0.1", "admin", "night shift")]
+    async with tls_member(tmp_path) as member:
+        for step in make, trust_both, *hand_out, trust_new:
+            assert WARNING not in run(f"PATH={Path(sys.executable).parent}:$PATH\n{step}", tmp_path)
+            member.certificates.reload()
+            assert {name: await writable(member, name) for name in rights} == rights, step
+        cert(tls, "billing")  # later renewals come from the new CA
+        run("cp tls/billing.* .", tmp_path)
+        assert await writable(member, "billing") == rights["billing"]
+        for name in "stolen-admin", "stolen-billing":
+            with pytest.raises(ProtocolError, match="unknown ca"):
+                await writable(member, name)
