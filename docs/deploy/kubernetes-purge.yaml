@@ -11,6 +11,7 @@ spec:
   concurrencyPolicy: Forbid
   jobTemplate:
     spec:
+      activeDeadlineSeconds: 3300  # a pod that hangs or cannot start must not block the next run
       backoffLimit: 0  # it fails while a member is down, and the next run makes up for that
       template:
         metadata: {labels: {app: kv-purge}}

@@ -145,7 +145,8 @@ spec:
         - {name: tls, secret: {secretName: kv-tls, defaultMode: 0440}}
         - {name: https, secret: {secretName: kv-https, defaultMode: 0440}}
 ---
-# Choose a storage class that does not fail together with the members' volumes.
+# Choose a storage class that does not fail together with the members' volumes. The volume
+# needs room for 17 backups, so 32 GiB are enough for backups of up to 1.8 GiB.
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata: {name: kv-backups}
@@ -180,11 +181,16 @@ spec:
                 - |
                   cd /backups
                   find . -maxdepth 1 -name '.paxoskv-backup-*.partial' -mtime +0 -delete
+                  prune() {
+                      find . -maxdepth 1 -name '*.backup' -mtime +14 | while read -r old; do
+                          if paxoskv inspect "$1" --supersedes "$old"; then rm "$old"; fi
+                      done
+                  }
+                  # Make room first, or a full volume would stay full.
+                  prune "$(ls -t ./*.backup 2> /dev/null | head -n 1)"
                   new=$(date +%FT%H%M%S).backup
                   paxoskv backup "$new" --timeout 60
-                  find . -maxdepth 1 -name '*.backup' -mtime +14 | while read -r old; do
-                      if paxoskv inspect "$new" --supersedes "$old"; then rm "$old"; fi
-                  done
+                  prune "$new"
               env:
                 - {name: NS, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
                 - name: PAXOSKV_CLUSTER

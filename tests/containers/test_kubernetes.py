@@ -206,6 +206,12 @@ def test_every_secret_and_claim_of_a_pod_exists(kubernetes: ControlPlane) -> Non
                 assert f"persistentvolumeclaim/{claim['claimName']}" in existing
 
 
+def test_a_stuck_job_ends_before_the_next_one_is_due(kubernetes: ControlPlane) -> None:
+    purge = dry_run(kubernetes, f"--filename={ROOT}/docs/deploy/kubernetes-purge.yaml")
+    for cron_job, hours in (purge, 1), (kubernetes.get("cronjob/kv-backup"), 24):
+        assert cron_job["spec"]["jobTemplate"]["spec"]["activeDeadlineSeconds"] < hours * 3600
+
+
 def back_up_twice(kubernetes: ControlPlane, image: str, network: str) -> Path:
     """Run the nightly job twice, weeks apart, and fetch the backup that it has kept."""
     job, reader = backup_pods(kubernetes)
