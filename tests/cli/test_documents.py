@@ -23,7 +23,7 @@ def here(text: str, addresses: list[str]) -> str:
 @pytest.mark.processes
 @pytest.mark.skipif(not shutil.which("curl"), reason="curl is not installed")
 def test_the_readme(tmp_path: Path) -> None:
-    production = blocks("docs/operations.md", "sh")[0]  # it needs three machines
+    production = blocks("docs/operations.md", "sh")[0]  # tests/deployment/ runs it
     assert production in blocks("README.md", "sh")
     script = "\n".join(each for each in blocks("README.md", "sh") if each != production)
     script = script.replace("127.0.0.1:8500", "$CONSUL_HTTP_ADDR").replace("curl", "curl -s")
@@ -68,14 +68,3 @@ def test_a_member_with_tls(tmp_path: Path) -> None:
     script = script.replace("paxoskv bootstrap", "paxoskv bootstrap --timeout 60")
     shown = run(here(script, [str(*free_addresses(1))]), tmp_path)
     assert '{"up":true,' in shown
-
-
-@pytest.mark.slow
-def test_what_to_do_when_a_disk_is_gone(tmp_path: Path, paxoskv_cluster: LocalCluster) -> None:
-    paxoskv_cluster.stop(2)
-    script = next(each for each in blocks("docs/operations.md", "sh") if "paxoskv join" in each)
-    script = script.replace("/var/lib/paxoskv", "new").replace("&", "")
-    script = re.sub(r"10\.0\.0\.(\d):3331", r"127.0.0.1:333\1", script)
-    shown = run(here(script, [*paxoskv_cluster.addresses, str(*free_addresses(1))]), tmp_path)
-    assert "the change is over" in shown
-    assert shown.count('{"up":true,') == 3

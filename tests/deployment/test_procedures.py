@@ -1,0 +1,96 @@
+"""The procedures that start members work as printed, and end with TLS."""
+
+from __future__ import annotations
+
+import shutil
+from pathlib import Path
+
+import pytest
+
+from tests.cli.documents import blocks
+from tests.hosts.__main__ import obstacle
+
+from .machines import MEMBERS, YOURS, Machines, powered
+
+OBSTACLE = obstacle()
+pytestmark = pytest.mark.skipif(bool(OBSTACLE), reason=f"no namespaces: {OBSTACLE}")
+
+BACKUP = "var/backups/paxoskv/2026-03-01.backup"
+
+STRANGERS = """
+import ssl, sys
+from paxoskv import ProtocolError, sync
+
+for member in sys.argv[1:]:
+    for context in None, ssl.create_default_context(cafile="tls/ca.pem"):
+        try:
+            with sync.open_kv([f"{member}:3331"], ssl_context=context, timeout=60) as kv:
+                sys.exit(f"{member} serves a stranger: {kv.get('secret')}")
+        except ProtocolError as error:
+            assert ("certificate" if context else "TLS") in str(error), error
+"""
+
+
+def printed(page: str, containing: str) -> str:
+    (block,) = (each for each in blocks(page, "(?:ba)?sh") if containing in each)
+    return block
+
+
+def call(machines: Machines, name: str, command: str) -> str:
+    tls = f"--ca tls/ca.pem --cert tls/{name}.pem --key tls/{name}.key"
+    return machines.run(YOURS, f"paxoskv {command} --cluster kv-0:3331 --timeout 60 {tls}").strip()
+
+
+def assert_strangers_are_refused(machines: Machines, *members: str) -> None:
+    machines.run(YOURS, f"python - {' '.join(members)} <<'END'{STRANGERS}END")
+
+
+@pytest.fixture(scope="module")
+def stopped(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """The machines of a cluster that has had one key and a backup."""
+    folder = tmp_path_factory.mktemp("stopped")
+    with powered(folder) as machines:
+        machines.follow(printed("README.md", "paxoskv start"))
+        call(machines, "admin", "put secret 42")
+        machines.run(YOURS, "paxoskv cert ./tls backup --read ''; mkdir /var/backups/paxoskv")
+        call(machines, "admin", f"backup {BACKUP}")
+    return folder
+
+
+def test_a_new_cluster_and_a_new_member(tmp_path: Path) -> None:
+    with powered(tmp_path) as machines:
+        machines.follow(printed("README.md", "paxoskv start"))
+        assert_strangers_are_refused(machines, *MEMBERS)
+        machines.follow(printed("docs/operations.md", "paxoskv join"))
+        assert "kv-3:3331" in call(machines, "admin", "members")
+        assert_strangers_are_refused(machines, "kv-3")
+
+
+@pytest.mark.parametrize("source", ["backup", "survivor"])
+def test_a_restore(stopped: Path, tmp_path: Path, source: str) -> None:
+    shutil.copytree(stopped / YOURS, tmp_path / YOURS)
+    if source == "survivor":
+        with powered(stopped) as machines:
+            machines.run("kv-0", printed("docs/backup.md", "rescued.backup"))
+        shutil.copy(stopped / "kv-0/rescued.backup", tmp_path / YOURS / BACKUP)
+    with powered(tmp_path) as machines:
+        machines.follow(printed("docs/backup.md", "bootstrap --from"))
+        assert call(machines, "backup", "get --raw secret") == "42"
+        assert_strangers_are_refused(machines, *MEMBERS)
+
+
+@pytest.mark.parametrize("command", ["serve data/1", "start blank --address $OWN --cluster $OWN"])
+@pytest.mark.parametrize(
+    ("host", "options", "warnings"),
+    [
+        ("kv-0", "", 1),
+        ("127.0.0.1", "--listen 0.0.0.0:3331", 1),
+        ("kv-0", "--listen 127.0.0.2:3331", 0),
+    ],
+)
+def test_a_member_without_tls_warns_if_it_listens_beyond_loopback(
+    tmp_path: Path, command: str, host: str, options: str, warnings: int
+) -> None:
+    script = f"OWN={host}:3331; paxoskv init data $OWN; paxoskv {command} {options}"
+    with powered(tmp_path) as machines:
+        assert machines.start("kv-0", script).count("WARNING serves WITHOUT TLS") == warnings
