@@ -11,5 +11,7 @@ All input is untrusted. Read the modules in this order:
 - :mod:`.changelog`: the entries of a change log
 - :mod:`.founding`: the messages between ``bootstrap`` and a member that has no cluster yet
 - :mod:`.stream`, :mod:`.accepting`: byte streams, and the accept loop of every server
-- :mod:`.tls`, :mod:`.certificates`, :mod:`._x509`: mutual TLS
+- :mod:`._tls_stream`, :mod:`._tls_handshake`: mutual TLS
+- :mod:`._x509`, :mod:`.certificates`: what certificate files hold
+- :mod:`.tls`: reloading those files, and the rights of connections
 """
