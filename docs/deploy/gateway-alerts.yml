@@ -57,3 +57,10 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A certificate in --{{ $labels.file }} of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}."
+
+      - alert: PaxoskvGatewayCertificateRejected
+        expr: paxoskv_certificate_reload_failed{job="paxoskv-gateway"} == 1
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} rejects its changed certificate files, so nothing is renewed or revoked. Its log says why."

@@ -22,7 +22,7 @@ from ..wire.tls import Certificates
 from ._acceptor import bound_address, listen_until_closed
 from ._client import ClientOptions, with_client
 from ._garbage import collect_old_objects, defer_full_collections
-from ._params import LISTEN_ADDRESS
+from ._params import LISTEN_ADDRESS, FileOption
 from ._process import raise_open_file_limit, receive_signals
 from ._systemd import ServiceManager
 
@@ -52,13 +52,13 @@ class _Settings(NamedTuple):
 )
 @click.option(
     "--https-cert",
-    type=click.Path(path_type=Path),
+    cls=FileOption,
     metavar="FILE",
     help="Serve HTTPS with this certificate, followed by any intermediate CAs.",
 )
 @click.option(
     "--https-key",
-    type=click.Path(path_type=Path),
+    cls=FileOption,
     metavar="FILE",
     help="Private key of that certificate, without a password.",
 )

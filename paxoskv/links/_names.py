@@ -14,15 +14,14 @@ from __future__ import annotations
 import math
 import os
 import socket
-import threading
 from collections import OrderedDict
 from contextlib import suppress
 from typing import Any, Final, NamedTuple, TypeAlias
 
 import idna
-import outcome
 import trio
 
+from .._base.tasks import run_in_new_thread
 from ..limits import CONNECT_TIMEOUT
 
 LOOK_UP_INTERVAL: Final = 1.0
@@ -161,18 +160,4 @@ def _endpoints(name: bytes, flags: int = 0) -> list[Endpoint]:
 
 
 async def _in_thread(name: bytes) -> list[Endpoint]:
-    """Resolve a name in a new thread. One from trio's thread cache would outlive the client."""
-    token, ended = trio.lowlevel.current_trio_token(), trio.Event()
-    found: list[outcome.Outcome[list[Endpoint]]] = []
-
-    def run() -> None:
-        found.append(outcome.capture(_endpoints, name))
-        with suppress(trio.RunFinishedError):
-            token.run_sync_soon(ended.set)
-
-    thread = threading.Thread(target=run, name="paxoskv look-up", daemon=True)
-    thread.start()
-    await ended.wait()
-    thread.join()  # this does not block, because the thread has finished its work
-    (result,) = found
-    return result.unwrap()
+    return await run_in_new_thread(lambda: _endpoints(name), "paxoskv look-up")

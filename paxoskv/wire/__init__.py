@@ -12,6 +12,6 @@ All input is untrusted. Read the modules in this order:
 - :mod:`.founding`: the messages between ``bootstrap`` and a member that has no cluster yet
 - :mod:`.stream`, :mod:`.accepting`: byte streams, and the accept loop of every server
 - :mod:`._tls_stream`, :mod:`._tls_handshake`: mutual TLS
-- :mod:`._x509`, :mod:`.certificates`: what certificate files hold
-- :mod:`.tls`: reloading those files, and the rights of connections
+- :mod:`.pem`, :mod:`._x509`, :mod:`.certificates`: what certificate files hold
+- :mod:`.tls`, :mod:`._tls_renewal`: reloading those files, and the rights of connections
 """

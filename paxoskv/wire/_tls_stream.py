@@ -95,6 +95,10 @@ class TLSStream(Stream):
         )
         return subject.get("commonName") or next(others, "") or self._transport.peer_name
 
+    @property
+    def is_closed(self) -> bool:
+        return self._failure is not None or self._transport.is_closed
+
     def peer_uris(self) -> list[str]:
         """Return the URIs among the names in the peer's certificate."""
         certificate: Any = self._tls.getpeercert()

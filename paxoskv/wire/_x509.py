@@ -1,4 +1,4 @@
-"""Reads the name and the dates of a certificate (RFC 5280, section 4.1).
+"""Reads the names and the dates of a certificate (RFC 5280, section 4.1).
 
 :mod:`ssl` decodes only CAs and verified peers, so it cannot tell when a gateway's own certificate
 expires, and ``cryptography`` is optional. This is for expiry and warnings, not authentication.
@@ -11,8 +11,11 @@ from datetime import datetime
 from typing import Final, NamedTuple
 
 _VERSION_TAG: Final = 0xA0
+_EXTENSIONS_TAG: Final = 0xA3
+_URI_TAG: Final = 0x86
 _UTC_TIME_TAG: Final = 0x17
 _COMMON_NAME: Final = b"\x55\x04\x03"  # the object identifier 2.5.4.3
+_ALTERNATIVE_NAMES: Final = b"\x55\x1d\x11"  # 2.5.29.17
 
 
 class Validity(NamedTuple):
@@ -34,9 +37,7 @@ def read_validity(der: bytes) -> Validity:
     Raises:
         ValueError: the certificate is malformed.
     """
-    (_, certificate), *_ = _elements(der)
-    (_, signed), *_ = _elements(certificate)
-    fields = [value for tag, value in _elements(signed) if tag != _VERSION_TAG]
+    fields = [value for tag, value in _elements(signed_part(der)) if tag != _VERSION_TAG]
     _serial, _algorithm, _issuer, period, subject, *_ = fields
     start, end = (_unix_time(*each) for each in _elements(period))
     name = ""
@@ -46,6 +47,26 @@ def read_validity(der: bytes) -> Validity:
             if kind == _COMMON_NAME:
                 name = value.decode(errors="replace")
     return Validity(name, start, end)
+
+
+def read_uris(der: bytes) -> Iterator[str]:
+    """Yield the URIs among the alternative names. The errors are those of :func:`read_validity`."""
+    extensions = dict(_elements(signed_part(der))).get(_EXTENSIONS_TAG)
+    for _, extension in _elements(_contents(extensions)) if extensions else ():
+        (_, kind), *_, (_, value) = _elements(extension)
+        if kind == _ALTERNATIVE_NAMES:
+            names = _elements(_contents(value))
+            yield from (name.decode(errors="replace") for tag, name in names if tag == _URI_TAG)
+
+
+def signed_part(der: bytes) -> bytes:
+    """Return a certificate's fields, without its signature and any trust settings after it."""
+    return _contents(_contents(der))
+
+
+def _contents(der: bytes) -> bytes:
+    (_, first), *_ = _elements(der)
+    return first
 
 
 def _elements(der: bytes) -> Iterator[tuple[int, bytes]]:

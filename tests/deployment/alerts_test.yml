@@ -32,10 +32,20 @@ tests:
       - {series: 'paxoskv_connections_limit{job="paxoskv", instance="bad"}', values: 4096x20}
       - {series: 'paxoskv_certificate_expiry_timestamp_seconds{job="paxoskv", instance="good"}', values: 2000000x20}
       - {series: 'paxoskv_certificate_expiry_timestamp_seconds{job="paxoskv", instance="bad"}', values: 1000000x20}
+      - {series: 'paxoskv_certificate_reload_failed{job="paxoskv", instance="good"}', values: 1 0x19}
+      - {series: 'paxoskv_certificate_reload_failed{job="paxoskv", instance="bad"}', values: 1x20}
+      - {series: 'paxoskv_client_certificate_expiry_timestamp_seconds{job="paxoskv", instance="good", client="due"}', values: 9000x20}
+      - {series: 'paxoskv_client_certificate_expires_soon{job="paxoskv", instance="good", client="due"}', values: 1x20}
+      - {series: 'paxoskv_client_certificate_expiry_timestamp_seconds{job="paxoskv", instance="bad", client="due"}', values: 9000x20}
+      - {series: 'paxoskv_client_certificate_expires_soon{job="paxoskv", instance="bad", client="due"}', values: 1x20}
+      - {series: 'paxoskv_client_certificate_expiry_timestamp_seconds{job="paxoskv", instance="good", client="brief"}', values: 9000x20}
+      - {series: 'paxoskv_client_certificate_expires_soon{job="paxoskv", instance="good", client="brief"}', values: 0x20}
     promql_expr_test:
       - expr: &firing count by (alertname, severity, instance) (ALERTS{alertstate="firing"})
         eval_time: 15m
         exp_samples:
+          - {labels: '{alertname="PaxoskvClientCertificateExpiring", severity="warning"}', value: 1}
+          - {labels: '{alertname="PaxoskvCertificateRejected", severity="warning", instance="bad"}', value: 1}
           - {labels: '{alertname="PaxoskvMemberDown", severity="warning", instance="bad"}', value: 1}
           - {labels: '{alertname="PaxoskvNotReady", severity="critical", instance="bad"}', value: 1}
           - {labels: '{alertname="PaxoskvMemberUnreachable", severity="warning", instance="bad"}', value: 1}

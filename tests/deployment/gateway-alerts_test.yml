@@ -18,10 +18,13 @@ tests:
       - {series: 'paxoskv_gateway_connections_limit{job="paxoskv-gateway", instance="bad"}', values: 16384x20}
       - {series: 'paxoskv_certificate_expiry_timestamp_seconds{job="paxoskv-gateway", instance="good"}', values: 2000000x20}
       - {series: 'paxoskv_certificate_expiry_timestamp_seconds{job="paxoskv-gateway", instance="bad"}', values: 1000000x20}
+      - {series: 'paxoskv_certificate_reload_failed{job="paxoskv-gateway", instance="good"}', values: 1 0x19}
+      - {series: 'paxoskv_certificate_reload_failed{job="paxoskv-gateway", instance="bad"}', values: 1x20}
     promql_expr_test:
       - expr: &firing count by (alertname, severity, instance) (ALERTS{alertstate="firing"})
         eval_time: 10m
         exp_samples:
+          - {labels: '{alertname="PaxoskvGatewayCertificateRejected", severity="warning", instance="bad"}', value: 1}
           - {labels: '{alertname="PaxoskvGatewayNotReady", severity="warning", instance="bad"}', value: 1}
           - {labels: '{alertname="PaxoskvGatewayRequestsFail", severity="warning", instance="bad"}', value: 1}
           - {labels: '{alertname="PaxoskvGatewayClientOverLimit", severity="warning", instance="bad"}', value: 1}
