@@ -1,6 +1,7 @@
-"""``python -m tests.checkers.chaos.acceptor serve ...``: the real command, with two changes.
+"""``python -m tests.checkers.chaos.acceptor serve ...``: the real command, with three changes.
 
 On SIGUSR1 it prints how many watches the acceptor holds, which the protocol does not reveal.
+From SIGUSR2 until SIGWINCH, it is short of disk space.
 And passes of catch-up are frequent, so that a short run has some.
 """
 
@@ -15,20 +16,23 @@ from paxoskv.acceptor.host import Host
 from paxoskv.jobs import catchup
 
 
-def report_watches() -> None:
-    """Make SIGUSR1 report on the host that is created next."""
+def handle_signals() -> None:
+    """Make these signals act on the host that is created next."""
     create = Host.__init__
 
     def create_and_report(host: Host, *args: Any, **kwargs: Any) -> None:
         create(host, *args, **kwargs)
         signal.signal(signal.SIGUSR1, lambda *_: os.write(2, b"watches: %d\n" % host.watches.count))
+        signal.signal(signal.SIGUSR2, lambda *_: setattr(host.space, "reserve", 2**70))
+        signal.signal(signal.SIGWINCH, lambda *_: setattr(host.space, "reserve", None))
 
+    signal.signal(signal.SIGUSR2, signal.SIG_IGN)  # a blank member has no host
     Host.__init__ = create_and_report
 
 
 def run() -> None:
     catchup.PASS_INTERVAL = 3.0
-    report_watches()
+    handle_signals()
     main()
 
 

@@ -274,6 +274,11 @@ class Acceptor(Machine):
         has_noticed |= self._is_deleted and b"The others have a quorum" in said
         return code == REFUSED and (has_noticed or self._left(said))
 
+    def set_short(self, *, is_short: bool) -> None:
+        """Make the running process short of disk space, or end that."""
+        if LISTENING.search(self.said):  # until then, the signal would end it
+            self.signal(signal.SIGUSR2 if is_short else signal.SIGWINCH)
+
     def fill_disk(self) -> None:
         """Let none of its files grow any more, as on a full disk."""
         self._set_limit(0)

@@ -14,6 +14,8 @@ from random import Random
 
 import trio
 
+from paxoskv.limits import HINT_FLUSH_INTERVAL
+
 from .cluster import Cluster
 from .features import Feature, Features
 from .gateways import Gateway
@@ -180,7 +182,7 @@ class _Processes(_Trouble):
     def __init__(self, nemesis: Nemesis) -> None:
         super().__init__(nemesis)
         kills = [self.kill, self.kill, self.kill, self.kill_all]
-        self.faults = [*kills, self.stop, self.stop, self.full_disk]
+        self.faults = [*kills, self.stop, self.stop, self.full_disk, self.short_of_space]
         self.lock = nemesis.processes
 
     async def kill(self) -> None:
@@ -206,6 +208,16 @@ class _Processes(_Trouble):
                 if self.rng.random() < 0.2:  # it dies without having run again
                     await victim.kill()
                     await self.nemesis.start(victim)
+
+    async def short_of_space(self) -> None:
+        victims = self.rng.choice([self.nemesis.some(self.rng), [*self.nemesis.acceptors]])
+        for victim in victims:
+            victim.set_short(is_short=True)
+        await self.nemesis.sleep(HINT_FLUSH_INTERVAL)  # until they have measured
+        await self.last()
+        for victim in victims:
+            victim.set_short(is_short=False)
+        await trio.sleep(2 * HINT_FLUSH_INTERVAL)
 
     async def full_disk(self) -> None:
         victims = self.nemesis.some(self.rng)

@@ -33,7 +33,7 @@ FAULTS = (
     "kill", "kill", "power cut", "power cut", "partition", "one way", "freeze", "lost connections",
     "stall", "slow disk", "full disk", "failing disk", "bad weather", "clock jump", "nonsense",
     "stop", "silent drop", "stray", "slow compaction", "failing resolver", "move",
-    "damaged attestations",
+    "damaged attestations", "short of space",
 )  # fmt: skip
 """What may happen. What is named twice is twice as likely."""
 
@@ -278,6 +278,16 @@ class Nemesis:
         disk = self._rng.choice(self._machines).disk
         disk.full = True
         return partial(setattr, disk, "full", False)
+
+    def _short_of_space(self) -> Mend:
+        disks = [machine.disk for machine in self._some() + self._some()]
+
+        def set_free(free: int | None) -> None:
+            for disk in disks:
+                disk.free = free
+
+        set_free(0)
+        return partial(set_free, None)
 
     def _slow_compaction(self) -> Mend:
         disk = self._rng.choice(self._machines).disk
