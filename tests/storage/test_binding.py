@@ -7,6 +7,9 @@ import os
 import shutil
 import sqlite3
 import sys
+from contextlib import closing
+from functools import partial
+from itertools import count
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -17,7 +20,8 @@ from paxoskv.errors import DirectoryError, StoreError
 from paxoskv.storage import binding
 from paxoskv.storage.directory import IDENTITY_FILE, REFUSED_MARK, hold_directory, init_cluster
 from paxoskv.storage.disk import STORE, FilesDeletedError
-from paxoskv.storage.engines import Engine
+from paxoskv.storage.engines import Engine, open_store
+from paxoskv.storage.rows import SQLITE_FILE, SQLITE_LOG
 from tests.conftest import needs_rocksdict
 from tests.support.directories import fingerprint, put_at, use_small_journals
 
@@ -98,13 +102,52 @@ def test_r10_a_swap_while_sqlite_connects_does_not_misplace_its_log(path, other,
 
 
 @only_sqlite
-def test_r10_an_sqlite_that_resolves_links_does_not_follow_a_mount(path, other, monkeypatch):
-    monkeypatch.setattr("paxoskv.storage._sqlite.keep_bound_paths", lambda: False)
+def test_r10_sqlite_does_not_follow_a_mount(path, other, monkeypatch):
     with hold_directory(path) as held:
         held.disk().open()
         monkeypatch.setattr(Path, "resolve", lambda _: other / STORE)  # as under a mount
         with pytest.raises(StoreError, match="its path leads to another directory"):
             held.disk().open()
+
+
+@only_sqlite
+@pytest.mark.parametrize("reads", range(4))
+def test_r10_sqlite_never_uses_a_log_that_arrives_after_the_check(path, other, monkeypatch, reads):
+    with closing(open_store(other / STORE)) as rows:
+        rows.write([(b"foreign", b"")])
+        log = (other / STORE / SQLITE_LOG).read_bytes()
+    (other / STORE / SQLITE_LOG).write_bytes(log)
+    # As in a snapshot of a volume, the inode number does not tell SQLite that its file has moved.
+    (other / STORE / SQLITE_FILE).unlink()
+    (other / STORE / SQLITE_FILE).hardlink_to(path / STORE / SQLITE_FILE)
+    counter = count()
+
+    class Swapping(sqlite3.Connection):
+        is_new = True
+
+        def executescript(self, script):
+            if self.is_new and next(counter) == reads:
+                put_at(path, other)
+            self.is_new = False
+            return super().executescript(script)
+
+    monkeypatch.setattr(sqlite3, "connect", partial(sqlite3.connect, factory=Swapping))
+    with hold_directory(path) as held:
+        rows = held.disk().open()[0].rows
+        work(rows)
+        assert rows.get([b"foreign"]) == [None]
+    assert (path / STORE / SQLITE_LOG).read_bytes() == log
+
+
+@only_sqlite
+def test_sqlite_goes_on_if_no_path_leads_to_its_files(path, tmp_path, monkeypatch):
+    with hold_directory(path) as held:
+        rows = held.disk().open()[0].rows
+        monkeypatch.setattr(Path, "resolve", lambda _: tmp_path / "hidden")  # as under a mount
+        rows.write([(b"x", b"written")])
+        snapshots = [rows.rows(b"x") for _ in range(5)]
+        assert [*map(next, snapshots)] == [(b"x", b"written")] * 5
+        rows.compact(b"")
 
 
 @only_sqlite
