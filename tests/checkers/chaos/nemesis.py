@@ -303,6 +303,11 @@ class _Certificates(_Trouble):
     def __init__(self, nemesis: Nemesis) -> None:
         super().__init__(nemesis)
         self.add(Feature.TLS, self.change_ca_file)
+        self.add(Feature.TLS, self.renew_certificates)
+
+    async def renew_certificates(self) -> None:
+        self.nemesis.cluster.tls.renew()
+        await self.nemesis.sleep(4)
 
     async def change_ca_file(self) -> None:
         self.nemesis.cluster.tls.toggle_spare_ca()
