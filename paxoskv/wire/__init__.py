@@ -5,10 +5,13 @@ All input is untrusted. Read the modules in this order:
 - :mod:`.messages`: the table of all requests and replies
 - :mod:`.fields`, :mod:`.codec`: the field types in that table, and the code that interprets it
 - :mod:`.access`: which right each request needs
+- :mod:`.space`: which writes go on while the members are short of disk space
 - :mod:`.frames`: batches of messages, as length-prefixed CBOR
 - :mod:`.greeting`, :mod:`.epochs`: the handshake, and notices of a new epoch
 - :mod:`.changelog`: the entries of a change log
 - :mod:`.founding`: the messages between ``bootstrap`` and a member that has no cluster yet
-- :mod:`.stream`: byte streams
-- :mod:`.tls`, :mod:`.certificates`, :mod:`._x509`: mutual TLS
+- :mod:`.stream`, :mod:`.accepting`: byte streams, and the accept loop of every server
+- :mod:`._tls_stream`, :mod:`._tls_handshake`: mutual TLS
+- :mod:`.pem`, :mod:`._x509`, :mod:`.certificates`: what certificate files hold
+- :mod:`.tls`, :mod:`._tls_renewal`: reloading those files, and the rights of connections
 """

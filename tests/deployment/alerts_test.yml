@@ -17,6 +17,8 @@ tests:
       - {series: 'paxoskv_store_bytes{job="paxoskv", instance="bad"}', values: 1000x20}
       - {series: 'paxoskv_disk_free_bytes{job="paxoskv", instance="good"}', values: 3000000000x20}
       - {series: 'paxoskv_disk_free_bytes{job="paxoskv", instance="bad"}', values: 100000000x20}
+      - {series: 'paxoskv_disk_space_short{job="paxoskv", instance="good"}', values: 0x20}
+      - {series: 'paxoskv_disk_space_short{job="paxoskv", instance="bad"}', values: 1x20}
       - {series: 'paxoskv_fsync_duration_seconds_bucket{job="paxoskv", instance="good", le="0.25"}', values: 0+9x20}
       - {series: 'paxoskv_fsync_duration_seconds_bucket{job="paxoskv", instance="good", le="+Inf"}', values: 0+9x20}
       - {series: 'paxoskv_fsync_duration_seconds_bucket{job="paxoskv", instance="bad", le="0.25"}', values: 0+8x20}
@@ -30,14 +32,25 @@ tests:
       - {series: 'paxoskv_connections_limit{job="paxoskv", instance="bad"}', values: 4096x20}
       - {series: 'paxoskv_certificate_expiry_timestamp_seconds{job="paxoskv", instance="good"}', values: 2000000x20}
       - {series: 'paxoskv_certificate_expiry_timestamp_seconds{job="paxoskv", instance="bad"}', values: 1000000x20}
+      - {series: 'paxoskv_certificate_reload_failed{job="paxoskv", instance="good"}', values: 1 0x19}
+      - {series: 'paxoskv_certificate_reload_failed{job="paxoskv", instance="bad"}', values: 1x20}
+      - {series: 'paxoskv_client_certificate_expiry_timestamp_seconds{job="paxoskv", instance="good", client="due"}', values: 9000x20}
+      - {series: 'paxoskv_client_certificate_expires_soon{job="paxoskv", instance="good", client="due"}', values: 1x20}
+      - {series: 'paxoskv_client_certificate_expiry_timestamp_seconds{job="paxoskv", instance="bad", client="due"}', values: 9000x20}
+      - {series: 'paxoskv_client_certificate_expires_soon{job="paxoskv", instance="bad", client="due"}', values: 1x20}
+      - {series: 'paxoskv_client_certificate_expiry_timestamp_seconds{job="paxoskv", instance="good", client="brief"}', values: 9000x20}
+      - {series: 'paxoskv_client_certificate_expires_soon{job="paxoskv", instance="good", client="brief"}', values: 0x20}
     promql_expr_test:
       - expr: &firing count by (alertname, severity, instance) (ALERTS{alertstate="firing"})
         eval_time: 15m
         exp_samples:
+          - {labels: '{alertname="PaxoskvClientCertificateExpiring", severity="warning"}', value: 1}
+          - {labels: '{alertname="PaxoskvCertificateRejected", severity="warning", instance="bad"}', value: 1}
           - {labels: '{alertname="PaxoskvMemberDown", severity="warning", instance="bad"}', value: 1}
           - {labels: '{alertname="PaxoskvNotReady", severity="critical", instance="bad"}', value: 1}
           - {labels: '{alertname="PaxoskvMemberUnreachable", severity="warning", instance="bad"}', value: 1}
           - {labels: '{alertname="PaxoskvDiskLow", severity="warning", instance="bad"}', value: 1}
+          - {labels: '{alertname="PaxoskvShortOfSpace", severity="critical", instance="bad"}', value: 1}
           - {labels: '{alertname="PaxoskvSlowDisk", severity="warning", instance="bad"}', value: 1}
           - {labels: '{alertname="PaxoskvBackgroundWorkFails", severity="warning", instance="bad"}', value: 1}
           - {labels: '{alertname="PaxoskvConnectionsNearLimit", severity="warning", instance="bad"}', value: 1}
