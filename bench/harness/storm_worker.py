@@ -9,6 +9,7 @@ import json
 import os
 import sys
 from collections import Counter
+from contextlib import nullcontext
 from random import Random
 from typing import Final, NamedTuple
 
@@ -30,6 +31,7 @@ class Plan(NamedTuple):
     addresses: list[str]
     tls: str
     clients: list[int]
+    leases: int  # the clients with a lower number keep a lease
     ttl: float
     pause: float
 
@@ -61,8 +63,10 @@ class _Worker:
 
     async def _client(self, number: int, task_status: trio.TaskStatus[KV]) -> None:
         async with open_kv(self._plan.addresses, timeout=_TIMEOUT, ssl_context=self._context) as kv:
+            await kv.put(f"data/{number}", _VALUE)
+            lease = kv.keep(f"alive/{number}", number, ttl=self._plan.ttl)
             try:
-                async with kv.keep(f"alive/{number}", number, ttl=self._plan.ttl):
+                async with lease if number < self._plan.leases else nullcontext():
                     task_status.started(kv)
                     await self._write(kv, number)
             except LeaseLost:

@@ -1,13 +1,14 @@
 """``python -m bench storm``: how soon many TLS clients are back at a member that has restarted.
 
-Each client has its own connections, keeps a lease, and writes a key of its own. It is *back* once
-the restarted member has answered one of its requests, so the time includes the wait for its next
-write.
+Each client has its own connections, and writes a key of its own; some also keep a lease. A client
+is *back* once the restarted member has answered one of its requests, so the time includes the wait
+for its next write. The defaults leave two cores some time to spare, since the clients share them.
 """
 
 from __future__ import annotations
 
 import json
+import math
 import sys
 from collections import Counter
 from functools import partial
@@ -38,22 +39,24 @@ _SECONDS: Final = click.FloatRange(0)
 
 @click.command(context_settings={"show_default": True})
 @click.option("--clients", type=click.IntRange(1), default=500, help="How many.")
+@click.option("--leases", type=click.IntRange(0), default=100, help="How many keep a lease.")
 @click.option("--ttl", type=click.FloatRange(1), default=10.0, help="Of each lease, in seconds.")
 @click.option("--pause", type=_SECONDS, default=5.0, help="Seconds between a client's writes.")
-def storm(clients: int, ttl: float, pause: float) -> None:
+def storm(clients: int, leases: int, ttl: float, pause: float) -> None:
     """Kill and restart one of three members, under TLS clients that write and hold leases."""
     with TemporaryDirectory() as tls:
         create(Path(tls))
-        click.echo(run_measurement(partial(_measure, tls, clients, ttl, pause)))
+        click.echo(run_measurement(partial(_measure, tls, clients, leases, ttl, pause)))
 
 
-async def _measure(tls: str, clients: int, ttl: float, pause: float) -> str:
+async def _measure(tls: str, clients: int, leases: int, ttl: float, pause: float) -> str:
     files = Files(Path(tls, CA), Path(tls, CERT), Path(tls, KEY))
     async with acceptor_processes(3, *files.options) as acceptors, trio.open_nursery() as nursery:
         addresses, workers = [each.address for each in acceptors], []
-        for first in range(0, clients, CLIENTS_PER_PROCESS):
-            numbers = [*range(first, min(first + CLIENTS_PER_PROCESS, clients))]
-            plan = Plan(addresses, tls, numbers, ttl, pause)
+        processes = math.ceil(clients / CLIENTS_PER_PROCESS)
+        for first in range(processes):
+            numbers = [*range(first, clients, processes)]
+            plan = Plan(addresses, tls, numbers, leases, ttl, pause)
             command = [sys.executable, "-m", Plan.__module__, json.dumps(plan)]
             run = partial(trio.run_process, command, stdin=PIPE, stdout=PIPE)
             workers.append(await nursery.start(run))
@@ -63,7 +66,7 @@ async def _measure(tls: str, clients: int, ttl: float, pause: float) -> str:
 
 async def _restart(acceptors: list[Acceptor], workers: list[trio.Process], ttl: float) -> str:
     await _reports(workers)
-    say("all clients hold their leases")
+    say("all clients are connected")
     await _begin_next_phase(workers)
     await _reports(workers)
     say("all clients write")
