@@ -27,6 +27,8 @@ REFUSAL_PAUSE: Final = 0.1
 """Seconds before a call raises ``NoSpace``, so that a loop that retries it does not spin. The call
 holds no lock or turn meanwhile, because a deletion might be waiting for it."""
 
+_VOTE_WAIT: Final = 1.0  # seconds for a slow member to say whether it has voted
+
 _IS_UP: Final = attrgetter("up")
 
 
@@ -58,11 +60,14 @@ async def admit_set(cluster: Cluster, rounds: Rounds, call: Call, ver: int) -> N
     done = await rounds.perform(Call(call.name, (READ, call.key, ver), None, call.deadline))
     if isinstance(done, Done) and done.result is not None:
         return
-    read, timeout = Read(Instance(call.key, ver)), REFUSAL_PAUSE + rounds.grace_period()
+    read = Read(Instance(call.key, ver))
+    timeout = max(min(_VOTE_WAIT + rounds.grace_period(), call.deadline - trio.current_time()), 0)
     responses = await map_concurrently(
         lambda link: cluster.ask(link, [read], cluster.epoch.number, timeout=timeout),
         [link for link in cluster.links.values() if link.may_connect],
     )
+    if any(response.rejected for response in responses):  # the members have just changed
+        return
     replies = [reply for response in responses for reply in response.replies.values()]
     if all(type(reply) is Report and reply.voted is None for reply in replies):
         demand_space(cluster, call.what)

@@ -15,9 +15,7 @@ import trio
 
 from ..errors import ProtocolError
 from ._tls_stream import TLSStream, describe_error
-from .certificates import (
-    is_for_another_host,
-)
+from .certificates import is_for_another_host
 from .stream import Stream
 
 ClientHandshake: TypeAlias = Callable[[Stream, str], Awaitable[Stream]]

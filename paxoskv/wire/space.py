@@ -10,12 +10,14 @@ from __future__ import annotations
 from typing import Final
 
 from .._base.gateway_keys import is_reserved, may_be_marked, to_content
-from ..errors import ProtocolError
 from ..leases import bare, lease_of
 from ..limits import KIB
 from ..paxos.messages import Proposal
 from ..paxos.purging import PURGED
-from ..values import decode_value
+from ..values import decode_or_none
+
+WAITING_LIST: Final = "#waiters-"
+"""What follows the name of a semaphore in the key of its waiting list."""
 
 MAX_HEARTBEAT_BYTES: Final = KIB
 MAX_HEARTBEAT_TTL: Final = 300.0
@@ -34,7 +36,7 @@ def adds_data(key: str, previous: Proposal | None, value: bytes | None, *, is_le
     if value is None or is_reserved(key):  # the gateway limits its sessions, and reuses their keys
         return False
     if previous is None or previous.id == PURGED.id:
-        return True
+        return not (is_lease and WAITING_LIST in key)  # held permits are handed off through it
     old = previous.value
     return not (is_lease or _is_heartbeat(old, value) or any(map(_names_session, (old, value))))
 
@@ -46,8 +48,5 @@ def _is_heartbeat(old: bytes | None, new: bytes) -> bool:
 
 def _names_session(value: bytes | None) -> bool:
     """Return whether a value is a lock of the gateway, held or in its lock-delay."""
-    try:
-        content = to_content(decode_value(bare(value))) if value and may_be_marked(value) else None
-    except ProtocolError:
-        return False
+    content = to_content(decode_or_none(bare(value))) if value and may_be_marked(value) else None
     return content is not None and bool(content.session or content.former)

@@ -163,6 +163,28 @@ async def test_leases_and_the_way_out_go_on(members: Members, kv: KV) -> None:
         await lock(kv, "old")
 
 
+async def test_a_semaphore_goes_on_with_its_stored_permits(members: Members, kv: KV) -> None:
+    async def take() -> None:
+        async with other.semaphore("s", 8) as held:
+            taken.append(held.key)
+
+    taken: list[str] = []
+    async with open_kv(members.addresses, timeout=30) as other, trio.open_nursery() as nursery:
+        async with kv.semaphore("s", 8) as first:
+            await members.make_short(other)
+            nursery.start_soon(take)
+            listed = await anext(kv.watch("s#waiters-8"))
+        await eventually(lambda: taken)
+        await anext(kv.watch(listed.key, listed.ver))
+        async with kv.semaphore("s", 8) as again:
+            assert taken == [first.key] == [again.key]
+            left = await kv.latest(listed.key)
+            nursery.start_soon(take)
+            await anext(kv.watch(listed.key, left.ver))
+            await members.make_short(other, 0)
+            await eventually(lambda: len(taken) == 2)
+
+
 async def test_one_short_member_matters_only_if_it_is_needed(
     members: Members, kv: KV, caplog: pytest.LogCaptureFixture
 ) -> None:
