@@ -115,6 +115,8 @@ async def accept(context: ssl.SSLContext, stream: Stream) -> TLSStream:
         first = await stream.receive()
     if waiting.cancelled_caught or (first and not begins_tls(first)):
         raise ProtocolError(_TLS_ONLY)
+    if stream.is_at_eof():  # handshakes for clients that have given up would keep a queue long
+        raise trio.BrokenResourceError("the connection was lost")
     return await serve_tls(context, stream, first)
 
 

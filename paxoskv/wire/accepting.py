@@ -19,8 +19,11 @@ import trio
 from ..limits import CONNECT_TIMEOUT
 
 MAX_BATCH: Final = 64
-"""The most connections in a batch. A TLS handshake takes milliseconds, and a batch must not hold
-up the connected clients for so long that they reconnect too."""
+"""The most connections in a batch."""
+
+MAX_TLS_BATCH: Final = 12
+"""The same for a member with TLS. A handshake takes up to 10 ms, and a response takes several
+passes. With larger batches, connected clients would time out and join the queue again."""
 
 MIN_BATCH: Final = 8
 """The batch of a server without room. A large one would take the file descriptors that the store
@@ -40,7 +43,7 @@ async def accept_forever(
 
     Args:
         start: starts the task that serves and closes a connection.
-        room: returns how many more connections fit into the server's limit.
+        room: returns how many more connections the server wants now.
         warn: logs a problem, at a limited rate.
         interval: the pause for each new connection, in seconds.
 

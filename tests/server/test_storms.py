@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import socket
+from collections import Counter
 from collections.abc import AsyncIterator
 from contextlib import ExitStack
 from http import HTTPStatus
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -22,7 +24,9 @@ from paxoskv.monitoring._http import serve_pages
 from paxoskv.server.listening import closed_at_the_end, listen
 from paxoskv.server.server import Server
 from paxoskv.storage.keys import Memory
-from paxoskv.wire.accepting import MIN_BATCH, accept_forever
+from paxoskv.wire.accepting import MAX_TLS_BATCH, MIN_BATCH, accept_forever
+from paxoskv.wire.stream import Stream
+from paxoskv.wire.tls import accept
 from tests.support.network import network
 
 PASS = 0.1  # seconds for each pass of a busy event loop
@@ -81,6 +85,31 @@ async def test_r12_a_full_server_takes_small_batches_and_warns(listener, mock_cl
             await be_busy(mock_clock, 4)
     assert [times.count(each) for each in set(times)] == [MIN_BATCH] * 15
     assert "arrive faster" in warnings[0]
+
+
+async def test_a_member_begins_few_handshakes_in_one_pass(listener, mock_clock) -> None:
+    async def handshake(_) -> None:
+        passes[trio.current_time()] += 1
+        await trio.sleep_forever()
+
+    passes = Counter()
+    (identity,) = new_cluster([Address(*listener.socket.getsockname())])
+    with ExitStack() as stack:
+        connect(stack, listener, 60)
+        async with background_nursery() as nursery:
+            await nursery.start(Server(Host(identity, Memory()), 100, handshake).serve, [listener])
+            await be_busy(mock_clock, CONNECT_TIMEOUT)
+    assert passes.total() == 60
+    assert max(passes.values()) <= MAX_TLS_BATCH
+
+
+async def test_no_handshake_is_spent_on_a_client_that_has_given_up(listener) -> None:
+    context = Mock()
+    with ExitStack() as stack:
+        connect(stack, listener, 1)[0].sendall(b"\x16")
+    with Stream.over(await listener.accept()) as stream, pytest.raises(trio.BrokenResourceError):
+        await accept(context, stream)
+    assert not context.mock_calls
 
 
 async def test_a_client_gets_into_a_member_that_greets_late(autojump_clock) -> None:
