@@ -121,6 +121,7 @@ async def test_changed_rights_reach_open_connections(member, issue, caplog):
             issue(allowed, allowed)
             await eventually(lambda name=allowed: due(member) == {name: 0})
             while True:  # until the client has read the greeting
+                await trio.sleep(0.01)  # a call that the client itself denies does not yield
                 with suppress(Denied):
                     await kv.put(allowed, 1)
                     break
