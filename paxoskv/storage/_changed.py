@@ -31,13 +31,17 @@ class OrderedKeys(dict[str, Key]):
         if self.pop(name, None) is not None:
             self._names.discard(name)
 
+    def sort(self) -> None:
+        """Add the new names to the sorted index."""
+        self._names.update([*islice(reversed(self), len(self) - len(self._names))])
+
     def after(self, prefix: str, after: str) -> Iterator[tuple[str, Key]]:
         """Iterate in order over the keys that begin with ``prefix`` and sort after ``after``."""
         return self.between(max(prefix, after + "\0"), prefix + _BEYOND)
 
     def between(self, start: str, end: str) -> Iterator[tuple[str, Key]]:
         """Iterate in order over the keys from ``start`` on and below ``end``."""
-        self._names.update([*islice(reversed(self), len(self) - len(self._names))])
+        self.sort()
         names, again = tee(self._names.irange(start, end, (True, False)))
         return zip(names, map(self.__getitem__, again), strict=True)
 
