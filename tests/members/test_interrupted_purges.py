@@ -22,7 +22,7 @@ from paxoskv.wire.messages import FREEZE, PURGE
 from tests.support.purge_bugs import catches
 from tests.support.waiting import eventually
 
-from .lettered import at
+from .lettered import abandon, at
 from .test_purging import bury, floor, freeze, promise, running, stored, write_ascending
 
 FEW = 4
@@ -177,6 +177,18 @@ async def test_status_shows_a_leftover_step_and_a_purge_ends_it(autojump_clock, 
         with trio.fail_after(0.3):
             await kv.purge("j/")
         assert await shown() == {None}
+
+
+@pytest.mark.parametrize("down", ["", "d"])
+async def test_a_purge_ends_a_leftover_step_even_during_a_change_of_members(autojump_clock, down):
+    async with running(with_jobs="", timeout=1) as (nodes, kv):
+        await freeze(nodes, kv)
+        await abandon(nodes, "abd", has_begun=True)
+        nodes.stop(down)
+        await trio.sleep(MAX_FREEZE_TIME)
+        with pytest.raises(Unavailable, match="the members are changing"):
+            await kv.purge("j/")
+        assert not frozen(nodes)
 
 
 @pytest.mark.parametrize("protocol", [10, 11])
