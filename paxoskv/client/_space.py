@@ -29,6 +29,11 @@ holds no lock or turn meanwhile, because a deletion might be waiting for it."""
 
 _VOTE_WAIT: Final = 1.0  # seconds for a slow member to say whether it has voted
 
+_IN_DOUBT: Final = (
+    "Not every member has answered, so an earlier attempt to set this version may still take "
+    "effect: settle the error of that attempt"
+)
+
 _IS_UP: Final = attrgetter("up")
 
 
@@ -37,20 +42,26 @@ def may_lack_space(cluster: Cluster) -> bool:
     return cluster.is_short(_IS_UP)
 
 
-def demand_space(cluster: Cluster, what: str) -> None:
-    """Raise ``NoSpace``, unless a quorum may have space. Members that are still connecting may."""
+def demand_space(cluster: Cluster, what: str, *remarks: str) -> None:
+    """Raise ``NoSpace``, unless a quorum may have space. Members that are still connecting may.
+
+    Args:
+        remarks: further sentences for the message.
+    """
     if cluster.is_short(lambda link: link.may_connect):
         short = ", ".join(str(link.reached) for link in cluster.links.values() if link.is_short)
         text = f"no disk space for new data on {short}, so nothing was written; {FREE_SPACE}"
-        absent = cluster.absent(())
-        raise NoSpace(about(what, f"{text}. Also, {absent}" if absent else text))
+        if absent := cluster.absent(()):
+            text += f". Also, {absent}"
+        raise NoSpace(about(what, ". ".join([text, *remarks])))
 
 
 async def admit_set(cluster: Cluster, rounds: Rounds, call: Call, ver: int) -> None:
     """Apply :func:`demand_space` to a set, unless the version has votes.
 
     Such a set may repeat an earlier one, and must then tell what became of it (rule R11). Even a
-    single vote may get chosen later, so all members are asked, not only a quorum.
+    single vote may get chosen later, so all members are asked, not only a quorum. If one of
+    them stays silent, the error says that it is no verdict on an earlier set.
     """
     with trio.move_on_at(call.deadline):  # a new client has not been greeted yet
         await cluster.known_unless(lambda: rounds.refusal is not None)
@@ -70,4 +81,5 @@ async def admit_set(cluster: Cluster, rounds: Rounds, call: Call, ver: int) -> N
         return
     replies = [reply for response in responses for reply in response.replies.values()]
     if all(type(reply) is Report and reply.voted is None for reply in replies):
-        demand_space(cluster, call.what)
+        answered = sum(response.answered.is_set() for response in responses)
+        demand_space(cluster, call.what, *([_IN_DOUBT] if answered < len(cluster.links) else []))

@@ -131,6 +131,27 @@ async def test_r11_calls_that_add_nothing_get_their_true_answer(members: Members
         await kv.create("old", 3)
 
 
+async def test_r11_a_vote_of_a_slow_or_silent_member_is_not_denied(members, kv, monkeypatch):
+    async def slowly(payload):
+        await trio.sleep(0.1)
+        return payload
+
+    host, first = members.hosts[2], Proposal(ProposalId(b"c" * 16, 1), encode_value("first"))
+    await host.ask([Accept(Instance(key, 0), FAST, first) for key in ("slow", "silent")], 0)
+    await members.make_short(kv)
+    monkeypatch.setattr("paxoskv.client._space._VOTE_WAIT", 20)
+    monkeypatch.setattr(host, "must_prepare", lambda payload: b"slow" in payload)
+    monkeypatch.setattr(host, "prepare", slowly)
+    assert (await kv.set("slow", 0, "first")).val == "first"
+    with pytest.raises(NoSpace) as caught:
+        await kv.set("new", 0, 1)
+    assert "earlier attempt" not in str(caught.value)
+    members.scopes[2].cancel()
+    await eventually(lambda: not all(each.may_connect for each in kv._client.cluster.members()))
+    with pytest.raises(NoSpace, match="an earlier attempt to set this version may still take"):
+        await kv.set("silent", 0, "first")
+
+
 async def test_r7_a_write_that_was_sent_is_completed(members: Members, kv: KV) -> None:
     async with open_kv(members.addresses, fast=False) as slow, trio.open_nursery() as nursery:
         await slow.get("old")
