@@ -96,7 +96,7 @@ def ignore(*_: object) -> None:
 
 
 @pytest.mark.parametrize("name", sample(IN_SCHEDULES, ["r4 nothing obliges"]))
-def test_a_bug_in_the_algorithm_is_found(name, monkeypatch):
+def test_a_bug_in_the_algorithm_is_found(name, monkeypatch, search):
     def is_found(seed):
         try:
             with suppress(Violation, AssertionError, ProtocolError):
@@ -111,14 +111,13 @@ def test_a_bug_in_the_algorithm_is_found(name, monkeypatch):
     monkeypatch.setattr(schedules, "check_result", ignore)
     with monkeypatch.context() as broken:
         pure.BREAKS[name].apply(broken)
-        seed = next(filter(is_found, range(MAX_SCHEDULES)), None)
-    assert seed is not None
+        seed = search(MAX_SCHEDULES, is_found)
     assert not is_found(seed), "the alarm is not due to the bug"
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", IN_SIMULATIONS)
-def test_a_bug_in_the_servers_or_clients_is_found(name, monkeypatch):
+def test_a_bug_in_the_servers_or_clients_is_found(name, monkeypatch, search):
     def is_found(seed):
         work = "calls+changes" if name.startswith("r13") else "calls"
         violations = simulate(seed, 3.0, faults, work, brief=True).violations
@@ -127,8 +126,7 @@ def test_a_bug_in_the_servers_or_clients_is_found(name, monkeypatch):
     monkeypatch.setattr(Observer, "violated", ignore)  # it would end the run before the spec can
     patch, faults = simulated.BREAKS[name]
     with patch():
-        seed = next(filter(is_found, range(MAX_SIMULATIONS)), None)
-    assert seed is not None
+        seed = search(MAX_SIMULATIONS, is_found)
     assert not is_found(seed), "the alarm is not due to the bug"
 
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from paxoskv.backup.online import _SnapshotAttempt
+from tests.checkers.conftest import Search
 
-from .conftest import Search
 from .run import simulate
 from .seams import replaced
 

@@ -13,8 +13,8 @@ import pytest
 from paxoskv.acceptor._log_server import LogServer
 from paxoskv.client._unanimity import Unanimity
 from paxoskv.storage.changelog import ChangeLog
+from tests.checkers.conftest import Search
 
-from .conftest import Search
 from .run import simulate
 
 MAX_SEEDS = 60

@@ -15,8 +15,8 @@ from paxoskv.acceptor.witness import WITNESS, Gate, Witness
 from paxoskv.storage.checkpoint import Checkpoint
 from paxoskv.storage.history import History, Point
 from paxoskv.wire.messages import Attest, Attested
+from tests.checkers.conftest import Search
 
-from .conftest import Search
 from .copies import OLD_COPIES
 from .run import simulate
 

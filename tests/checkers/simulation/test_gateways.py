@@ -7,8 +7,8 @@ import re
 import pytest
 
 from tests.checkers.chaos.broken_gateway import BREAKS
+from tests.checkers.conftest import Search
 
-from .conftest import Search
 from .run import simulate
 
 pytestmark = pytest.mark.slow

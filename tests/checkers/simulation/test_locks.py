@@ -6,10 +6,10 @@ import pytest
 import trio
 
 from paxoskv.jobs.catchup import CatchUp
+from tests.checkers.conftest import Search
 from tests.locks.breaks import BREAKS, SIMULATED
 
 from . import holders
-from .conftest import Search
 from .run import simulate
 
 MAX_SEEDS = 60

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from tests.checkers.conftest import Search
 from tests.support.purge_bugs import planted
 
 from . import operators
-from .conftest import Search
 from .observer import NOT_IN_SPEC, Observer
 from .run import simulate
 

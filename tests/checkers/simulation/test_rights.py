@@ -9,9 +9,9 @@ import pytest
 from paxoskv.acceptor.host import Host
 from paxoskv.limits import FIRST_ERA_BALLOTS
 from paxoskv.paxos.ballots import MAX_STEP, Ballots
+from tests.checkers.conftest import Search
 from tests.paxos.breaks import BREAKS, Break
 
-from .conftest import Search
 from .observer import NOT_IN_SPEC
 from .run import simulate
 

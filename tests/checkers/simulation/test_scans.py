@@ -13,9 +13,9 @@ from paxoskv.paxos.acceptor import Register
 from paxoskv.paxos.keyspace import Key, Scanned
 from paxoskv.paxos.messages import ColumnPage, Commit, Copy, Page, Request
 from paxoskv.paxos.scanner import Comparison, Scanner, compare
+from tests.checkers.conftest import Search
 
 from . import clients
-from .conftest import Search
 from .run import simulate
 
 MAX_SEEDS = 400

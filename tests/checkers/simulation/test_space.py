@@ -9,8 +9,8 @@ from paxoskv.client._call import Call
 from paxoskv.client._rounds import Rounds
 from paxoskv.client._space import may_lack_space
 from paxoskv.paxos.requests import ACCEPT, KIND
+from tests.checkers.conftest import Search
 
-from .conftest import Search
 from .run import simulate
 
 FAULTS = ["short of space"]

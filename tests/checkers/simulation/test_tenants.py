@@ -9,8 +9,8 @@ import pytest
 from paxoskv import Unavailable
 from paxoskv.client.client import Client
 from paxoskv.client.deletion import Deletion
+from tests.checkers.conftest import Search
 
-from .conftest import Search
 from .run import simulate
 from .seams import replaced
 

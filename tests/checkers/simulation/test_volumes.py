@@ -18,9 +18,9 @@ from paxoskv.founding.replacement import Replacement
 from paxoskv.jobs import abandoned
 from paxoskv.members import _reconfigure
 from paxoskv.storage.keys import Keys
+from tests.checkers.conftest import Search
 from tests.tiers import sample
 
-from .conftest import Search
 from .run import simulate
 from .volumes import Node
 

@@ -7,8 +7,8 @@ import pytest
 from paxoskv.client.following import ClientPrefixWatch
 from paxoskv.jobs import settling
 from paxoskv.links.link import Link
+from tests.checkers.conftest import Search
 
-from .conftest import Search
 from .run import simulate
 
 MAX_SEEDS = 100
