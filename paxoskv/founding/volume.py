@@ -32,8 +32,9 @@ from ..backup.restore import load_backup
 from ..errors import DirectoryError, ProtocolError, StoreError
 from ..limits import MAX_ENVELOPE_DEPTH
 from ..storage.binding import DirectoryReplacedError, OpenDirectory
-from ..storage.directory import IDENTITY_FILE, init_member
+from ..storage.creation import init_member
 from ..storage.files import exists, sync_all, sync_directory
+from ..storage.identity_file import IDENTITY_FILE
 from ..wire.fields import Record, optional
 from ..wire.founding import RECORD, Founding
 from ..wire.messages import ID

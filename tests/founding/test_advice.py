@@ -191,7 +191,8 @@ def test_files_are_copied_in_while_no_acceptor_answers(site: Site, node: Node, t
 def test_the_format_of_another_release(site: Site, node: Node, tmp_path: Path) -> None:
     """A release that reads only other formats stands in for an older one."""
     (tmp_path / "sitecustomize.py").write_text(
-        "from paxoskv.storage import directory\ndirectory.FORMAT = directory.SQLITE_FORMAT = 0\n"
+        "from paxoskv.storage import identity_file\n"
+        "identity_file.FORMAT = identity_file.SQLITE_FORMAT = 0\n"
     )
     assert refusal(node, PYTHONPATH=str(tmp_path)).endswith("run the release that made it")
     node.start()

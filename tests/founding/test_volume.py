@@ -16,7 +16,8 @@ from paxoskv._base.identity import Address, new_cluster
 from paxoskv.backup.file import BackupError
 from paxoskv.errors import DirectoryError
 from paxoskv.founding.volume import hold_volume
-from paxoskv.storage.directory import hold_directory, init_cluster
+from paxoskv.storage.creation import init_cluster
+from paxoskv.storage.directory import hold_directory
 from paxoskv.wire.founding import Founding
 from tests.storage.conftest import engine  # noqa: F401 - a fixture
 from tests.support.directories import fingerprint, put_at

@@ -18,7 +18,8 @@ from paxoskv.jobs import directory_watch
 from paxoskv.jobs.directory_watch import keep_checking, watch_directory
 from paxoskv.server.listening import listen
 from paxoskv.server.server import Server
-from paxoskv.storage.directory import hold_directory, init_cluster
+from paxoskv.storage.creation import init_cluster
+from paxoskv.storage.directory import hold_directory
 from paxoskv.storage.disk import FilesDeletedError
 from tests.members.lettered import abandon, at, lettered_cluster
 from tests.support.directories import delete, put_at, use_small_journals

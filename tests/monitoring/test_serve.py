@@ -17,7 +17,7 @@ from bench.harness.certificates import DAY, certify, install, make_ca
 from bench.harness.cluster import acceptor_processes, free_addresses, start_acceptor
 from paxoskv.cli._systemd import ServiceManager
 from paxoskv.status import cluster_status
-from paxoskv.storage.directory import init_cluster
+from paxoskv.storage.creation import init_cluster
 
 from ..conftest import needs_openssl
 from .scraping import endpoint, get, until

@@ -12,7 +12,8 @@ from bench.harness.cluster import acceptor_processes, free_addresses, run_comman
 from paxoskv import open_kv
 from paxoskv._base.identity import Address
 from paxoskv.errors import DirectoryError
-from paxoskv.storage.directory import REFUSED_MARK, hold_directory, init_cluster
+from paxoskv.storage.creation import init_cluster
+from paxoskv.storage.directory import REFUSED_MARK, hold_directory
 
 STORED = 4.0  # seconds: twice what is promised, for a busy machine
 

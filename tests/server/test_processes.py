@@ -12,7 +12,7 @@ import trio
 import paxoskv
 from bench.harness.cluster import acceptor_processes, free_addresses, start_acceptor
 from paxoskv import Entry, open_kv
-from paxoskv.storage.directory import init_cluster
+from paxoskv.storage.creation import init_cluster
 
 pytestmark = pytest.mark.processes
 

@@ -18,9 +18,11 @@ import pytest
 from paxoskv._base.identity import Address
 from paxoskv.errors import DirectoryError, StoreError
 from paxoskv.storage import binding
-from paxoskv.storage.directory import IDENTITY_FILE, REFUSED_MARK, hold_directory, init_cluster
+from paxoskv.storage.creation import init_cluster
+from paxoskv.storage.directory import REFUSED_MARK, hold_directory
 from paxoskv.storage.disk import STORE, FilesDeletedError
 from paxoskv.storage.engines import Engine, open_store
+from paxoskv.storage.identity_file import IDENTITY_FILE
 from paxoskv.storage.rows import SQLITE_FILE, SQLITE_LOG
 from tests.conftest import needs_rocksdict
 from tests.support.directories import fingerprint, put_at, use_small_journals

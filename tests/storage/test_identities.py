@@ -8,9 +8,11 @@ import pytest
 
 from paxoskv._base.identity import Address, new_cluster, new_id
 from paxoskv.errors import DirectoryError, StoreDamaged
-from paxoskv.storage.directory import IDENTITY_FILE, hold_directory, init_member, init_newcomer
+from paxoskv.storage.creation import init_member, init_newcomer
+from paxoskv.storage.directory import hold_directory
 from paxoskv.storage.disk import STORE, Disk
 from paxoskv.storage.engines import open_store
+from paxoskv.storage.identity_file import IDENTITY_FILE
 from paxoskv.storage.records import owner_row
 from tests.support.directories import use_small_journals
 

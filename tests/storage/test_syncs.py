@@ -10,7 +10,8 @@ import pytest
 
 from paxoskv._base.identity import Address
 from paxoskv.storage._upgrade import upgrade
-from paxoskv.storage.directory import hold_directory, init_cluster
+from paxoskv.storage.creation import init_cluster
+from paxoskv.storage.directory import hold_directory
 from paxoskv.storage.engines import Engine, create_store, open_store
 from paxoskv.storage.journal import Journal
 from paxoskv.storage.records import owner_row
