@@ -12,7 +12,7 @@ import logging
 from collections.abc import Callable
 from typing import Final
 
-from .._advice import FREE_SPACE
+from .._primitives.advice import FREE_SPACE
 from ..errors import StoreError
 from ..limits import MIB
 from ..storage.keys import Keys

@@ -12,9 +12,9 @@ from typing import Final
 
 import trio
 
-from .._advice import FREE_SPACE
 from .._base.naming import about
 from .._base.tasks import map_concurrently
+from .._primitives.advice import FREE_SPACE
 from ..errors import NoSpace
 from ..links.cluster import Cluster
 from ..paxos.messages import Instance, Read, Report

@@ -20,8 +20,8 @@ from typing import Final, NoReturn
 
 import trio
 
-from .._advice import WHEN_READY
 from .._base.identity import Address, addresses_of
+from .._primitives.advice import WHEN_READY
 from ..acceptor.host import Host
 from ..errors import DirectoryError, ProtocolError
 from ..limits import WARNING_INTERVAL

@@ -24,9 +24,9 @@ from typing import Final, Protocol
 
 import trio
 
-from .._advice import WHEN_READY
 from .._base.identity import Epoch, Identity
 from .._base.strictcbor import NO_TAGS, decode_one, encode_one
+from .._primitives.advice import WHEN_READY
 from ..backup.file import BackupEntry, BackupError, BackupReader
 from ..backup.restore import load_backup
 from ..errors import DirectoryError, ProtocolError, StoreError

@@ -20,8 +20,8 @@ from typing import Final, NoReturn
 
 import trio
 
-from .._advice import REPLACE_MEMBER
 from .._base.tasks import map_concurrently, unwrapped
+from .._primitives.advice import REPLACE_MEMBER
 from ..acceptor.host import Host
 from ..client.client import Client, open_client
 from ..errors import DirectoryError, PaxosKVError

@@ -8,8 +8,8 @@ from typing import Final
 
 import trio
 
-from .._advice import REPLACE_MEMBER, WHEN_READY
 from .._base.identity import Epoch, addresses_of
+from .._primitives.advice import REPLACE_MEMBER, WHEN_READY
 from ..acceptor.host import Host
 from ..errors import DirectoryError, StoreError
 from .background import Background

@@ -10,8 +10,8 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
-from .._advice import WHEN_READY
 from .._base.identity import Address, Epoch, Identity, new_cluster
+from .._primitives.advice import WHEN_READY
 from ..errors import DirectoryError, StoreError
 from .disk import STORE, Disk
 from .files import sync_directory, write_file

@@ -14,7 +14,7 @@ from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from .._advice import WHEN_READY
+from .._primitives.advice import WHEN_READY
 from ..errors import DirectoryError, StoreError
 from .binding import with_user_paths
 from .files import exists

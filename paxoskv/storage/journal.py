@@ -38,7 +38,7 @@ from struct import Struct
 from typing import Final, NamedTuple
 from zlib import crc32
 
-from .._advice import REPLACE_MEMBER
+from .._primitives.advice import REPLACE_MEMBER
 from ..errors import DirectoryError, StoreDamaged, StoreError
 from ..limits import JOURNAL_FILE_BYTES, MAX_RECORD_BYTES, MIN_JOURNAL_FILL
 from .files import File, exists, sync_directory
