@@ -23,7 +23,7 @@ def here(text: str, addresses: list[str]) -> str:
 @pytest.mark.processes
 @pytest.mark.skipif(not shutil.which("curl"), reason="curl is not installed")
 def test_the_readme(tmp_path: Path) -> None:
-    production = blocks("docs/operations.md", "sh")[0]  # tests/deployment/ runs it
+    production = blocks("docs/setup.md", "sh")[0]  # tests/deployment/ runs it
     assert production in blocks("README.md", "sh")
     script = "\n".join(each for each in blocks("README.md", "sh") if each != production)
     script = script.replace("127.0.0.1:8500", "$CONSUL_HTTP_ADDR").replace("curl", "curl -s")
@@ -64,7 +64,7 @@ def test_the_reference_has_all_commands_and_options() -> None:
 
 @pytest.mark.processes
 def test_a_member_with_tls(tmp_path: Path) -> None:
-    (script,) = blocks("docs/tls.md", "sh")
+    (script,) = (each for each in blocks("docs/security.md", "sh") if "paxoskv start" in each)
     script = script.replace("paxoskv bootstrap", "paxoskv bootstrap --timeout 60")
     shown = run(here(script, [str(*free_addresses(1))]), tmp_path)
     assert '{"up":true,' in shown

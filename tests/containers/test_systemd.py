@@ -1,4 +1,4 @@
-"""The first steps of docs/operations.md, in containers that each run their own systemd."""
+"""The first steps of docs/setup.md, in containers that each run their own systemd."""
 
 from __future__ import annotations
 
@@ -51,9 +51,9 @@ def test_long_a_tls_cluster_with_a_gateway(tmp_path: Path) -> None:
         installed = [f"--volume={tmp_path}:/opt"]  # one installation serves all machines
         tmp_path.chmod(0o755)
         admin = start("admin", *installed, base, "sleep", "infinity")
-        shell(admin, block("operations.md", "python3 -m venv"))
-        shell(admin, block("operations.md", "cert ./https"))
-        script = block("operations.md", "NAME=kv-0")
+        shell(admin, block("setup.md", "python3 -m venv"))
+        shell(admin, block("setup.md", "cert ./https"))
+        script = block("setup.md", "NAME=kv-0")
         members = [
             set_up(
                 each, f"tls/client-ca.pem tls/{each}.*", script.replace("NAME=kv-0", f"NAME={each}")
@@ -61,8 +61,8 @@ def test_long_a_tls_cluster_with_a_gateway(tmp_path: Path) -> None:
             for each in MEMBERS
         ]
         files = "tls/gateway.* https/gateway.*"
-        gateway = set_up("gateway", files, block("operations.md", "gateway.env"))
-        use = block("operations.md", "paxoskv token add")
+        gateway = set_up("gateway", files, block("setup.md", "gateway.env"))
+        use = block("setup.md", "paxoskv token add")
         assert shell(admin, use).endswith("truegreen")
 
         ready = "curl -sf --retry 240 --retry-delay 1 --retry-all-errors 127.0.0.1:9331/readyz"

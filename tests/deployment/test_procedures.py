@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import json
+import re
 import shutil
+import time
 from pathlib import Path
 
 import pytest
 
-from tests.cli.documents import blocks
+from tests.cli.documents import ROOT, blocks
 from tests.hosts.__main__ import obstacle
 
 from .machines import MEMBERS, YOURS, Machines, powered
@@ -41,6 +44,18 @@ def call(machines: Machines, name: str, command: str) -> str:
     return machines.run(YOURS, f"paxoskv {command} --cluster kv-0:3331 --timeout 60 {tls}").strip()
 
 
+def wait_until_ready(machines: Machines, *members: str) -> None:
+    """Wait until the cluster has exactly these members, and all are ready."""
+    wanted, deadline = [(f"{each}:3331", True) for each in members], time.monotonic() + 60
+    while True:
+        shown = call(machines, "admin", "status")
+        rows = [json.loads(line) for line in shown.splitlines() if line.startswith("{")]
+        if sorted((row["address"], row["ready"]) for row in rows) == wanted:
+            return
+        assert time.monotonic() < deadline, shown
+        time.sleep(0.5)
+
+
 def assert_strangers_are_refused(machines: Machines, *members: str) -> None:
     machines.run(YOURS, f"python - {' '.join(members)} <<'END'{STRANGERS}END")
 
@@ -61,9 +76,32 @@ def test_a_new_cluster_and_a_new_member(tmp_path: Path) -> None:
     with powered(tmp_path) as machines:
         machines.follow(printed("README.md", "paxoskv start"))
         assert_strangers_are_refused(machines, *MEMBERS)
-        machines.follow(printed("docs/operations.md", "paxoskv join"))
-        assert "kv-3:3331" in call(machines, "admin", "members")
+        machines.run(YOURS, printed("docs/security.md", "--read config/"))
+        machines.follow(printed("docs/members.md", "paxoskv start"))
+        wait_until_ready(machines, *MEMBERS, "kv-3")
         assert_strangers_are_refused(machines, "kv-3")
+        check = printed("docs/setup.md", "status --all")
+        remove = printed("docs/members.md", "members --remove")
+        assert "the change is over" in machines.run(YOURS, check + remove)
+        wait_until_ready(machines, "kv-0", "kv-1", "kv-3")
+
+
+def test_a_damaged_member_is_replaced(stopped: Path, tmp_path: Path) -> None:
+    shutil.copytree(stopped, tmp_path, dirs_exist_ok=True)
+    (tmp_path / "kv-2/var/lib/paxoskv/journal-1").write_text("damaged")
+    setup = printed("docs/setup.md", "paxoskv start")
+    export, start = re.findall("^(?:export|paxoskv start) .*", setup, re.MULTILINE)
+    manual = (ROOT / "docs/members.md").read_text()
+    (replace,) = re.findall(r"```sh\n([^`]*mktemp[^`]*)```", manual)
+    with powered(tmp_path) as machines:
+        for name in MEMBERS:
+            unit = f"{export}\nsystemctl() {{ [ $1 = stop ] || {start.replace('kv-0', name)}; }}\n"
+            machines.start(name, unit + (replace if name == "kv-2" else "systemctl start"))
+        wait_until_ready(machines, *MEMBERS)
+        assert call(machines, "admin", "get --raw secret") == "42"
+    assert "has replaced its predecessor" in (tmp_path / "kv-2.log").read_text()
+    (kept,) = tmp_path.glob("kv-2/var/lib/paxoskv-old.*/journal-1")
+    assert kept.read_text() == "damaged"
 
 
 @pytest.mark.parametrize("source", ["backup", "survivor"])

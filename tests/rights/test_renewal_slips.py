@@ -81,11 +81,34 @@ async def writable(member, name):
     return keys
 
 
+def steps(heading: str) -> list[str]:
+    """Return the blocks of commands in a section of the manual."""
+    rest = (ROOT / "docs/security.md").read_text().partition(f"## {heading}\n")[2]
+    return re.findall(r"```sh\n(.*?)```", rest.partition("\n## ")[0], re.DOTALL)
+
+
+@pytest.mark.processes
+async def test_the_manual_revokes_a_limited_certificate(tls, tmp_path):
+    trust_both, trust_new, add_team = steps("Revoke a certificate")
+    cert(tls, "app", "backup", "--read", "")
+    run(f"cp tls/* .\n{add_team}cp teams/search/search.* .", tmp_path)
+    run("for file in billing.*; do cp $file stolen-$file; done", tmp_path)
+    async with tls_member(tmp_path) as member:
+        for step in trust_both, "cp tls/billing.* .", trust_new:
+            assert await writable(member, "stolen-billing") == ["billing/k"]
+            assert WARNING not in run(step, tmp_path)
+            member.certificates.reload()
+            for name in "billing", "search":
+                assert await writable(member, name) == [f"{name}/k"], step
+        with pytest.raises(ProtocolError, match="unknown ca"):
+            await writable(member, "stolen-billing")
+    assert (tls / "billing.key").read_text() != (tmp_path / "stolen-billing.key").read_text()
+
+
 @pytest.mark.processes
 async def test_the_manual_replaces_both_cas(tls, tmp_path):
     """``tmp_path`` has the files that the member and its clients use."""
-    section = (ROOT / "docs/tls.md").read_text().partition("## Replace the CA")[2]
-    make, trust_both, trust_new = re.findall(r"```sh\n(.*?)```", section, re.DOTALL)
+    make, trust_both, trust_new = steps("Replace the CA")
     cert(tls, "night shift", "--read", "")
     cert(tmp_path / "teams/search", "search", "--write", "search/")
     rights = {

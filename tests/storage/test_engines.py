@@ -69,7 +69,7 @@ def test_a_missing_library_is_named(tmp_path):
 
 def test_the_command_for_free_threaded_builds_installs_all_other_dependencies():
     needed = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"]
-    [line] = re.findall(r"pip install --no-deps \. && (.*)", (ROOT / "docs/command.md").read_text())
+    [line] = re.findall(r"pip install --no-deps \. && (.*)", (ROOT / "docs/setup.md").read_text())
     named = {re.split("[<>=]", each)[0] for each in shlex.split(line)[2:]}
     of_trio = {"sortedcontainers", "outcome", "idna"}
     assert named | of_trio == {each.split()[0] for each in needed} - {"rocksdict"}
