@@ -8,10 +8,15 @@ for any text. Usage: ``python examples.py CODE``.
 from __future__ import annotations
 
 import ast
+import inspect
 import io
 import re
 import sys
 import tokenize
+from collections.abc import Iterator
+from contextlib import contextmanager
+from types import CodeType
+from typing import Any
 
 _VALUE = re.compile(r"""# ((True|False|None|-?[\d.]+)(,.*)?|['"\[{].*|[A-Z]\w*\(.*)""")
 
@@ -26,8 +31,31 @@ def shown_results(code: str) -> dict[int, str]:
     return found
 
 
+def awaits(code: str) -> bool:
+    """Return whether an example awaits outside any function, as the inside of a program may."""
+    return bool(_compile(ast.parse(code)).co_flags & inspect.CO_COROUTINE)
+
+
 def run(code: str) -> None:
-    """Run an example. Raise AssertionError if a result differs, or its line is never reached."""
+    """Run a program. Raise AssertionError if a result differs, or its line is never reached."""
+    with _checking(code) as (program, names):
+        exec(program, names)
+
+
+async def run_fragment(code: str, **given: object) -> None:
+    """Like :func:`run`, for a part of a program, which may await and use the ``given`` names."""
+    with _checking(code) as (program, names):
+        if coroutine := eval(program, names | given):
+            await coroutine
+
+
+def _compile(tree: ast.Module) -> CodeType:
+    return compile(tree, "<example>", "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)
+
+
+@contextmanager
+def _checking(code: str) -> Iterator[tuple[CodeType, dict[str, Any]]]:
+    """Yield an example with a check for each shown result, and the globals that it needs."""
     shown = shown_results(code)
     unchecked = {*shown}
 
@@ -49,8 +77,7 @@ def run(code: str) -> None:
                     node.value.args = [checked(printed, node.end_lineno)]
                 case value:
                     node.value = checked(value, node.end_lineno)
-    program = compile(ast.fix_missing_locations(tree), "<example>", "exec")
-    exec(program, {"__name__": "__main__", "__check__": check})
+    yield _compile(ast.fix_missing_locations(tree)), {"__name__": "__main__", "__check__": check}
     assert not unchecked, f"never computed: {[shown[line] for line in sorted(unchecked)]}"
 
 

@@ -66,7 +66,7 @@ def test_the_tutorial(tmp_path: Path) -> None:
             wanted += "".join(re.findall(r"(?m)^[^$].*\n", block))
         elif block == "paxoskv dev\n":
             script += dev
-        elif "serve" in block:
+        elif block.startswith("paxoskv start"):
             script += f"kill $dev; wait $dev\n{block}"
             script += ALL_UP
         else:
@@ -82,11 +82,11 @@ def test_a_program_works_during_the_kill_and_afterwards(tmp_path: Path, name: st
     blocks = [block for _, block in re.findall(BLOCK, page)]
     (program,) = (block for block in blocks if block.startswith(f"# {name}"))
     (export,) = (block for block in blocks if block.startswith("export"))
-    (serve,) = (block for block in blocks if block.startswith("paxoskv serve"))
+    (start,) = (block for block in blocks if block.startswith("paxoskv start"))
     kill, *_ = re.findall(r"kill -9 \$\w+", page)
     (tmp_path / name).write_text(program)
     # The program is under way once it has printed a line, or has written to the counter.
-    script = f"""{init}{export}{serve}{ALL_UP}
+    script = f"""{init}{export}{start}{ALL_UP}
         paxoskv put color white > /dev/null
         mkfifo signs; exec 3<> signs
         paxoskv watch visits >&3 2> /dev/null &
