@@ -42,8 +42,9 @@ def purge(prefix: str, enable: bool, dry_run: bool, as_json: bool, client: Clien
     PREFIX reads as deleted, so `set KEY 0` fails there: use `create`. Releases before 0.6.0 can
     no longer run a member, `backup`, `compact` or `members`.
 
-    Every member must be up, upgraded and filled, and reach a quorum; otherwise this exits with 4
-    after --timeout. It exits with 6 if the prefix is refused, or the certificate is limited.
+    Every member must be up and upgraded, and reach a quorum, and a new member must have finished
+    copying the keys. Otherwise this exits with 4 after --timeout. It exits with 6 if the prefix is
+    refused, or the certificate is limited.
     """
     logging.basicConfig(format="%(message)s", level=logging.INFO)
     if doubt := doubt_about(prefix, "the command"):

@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 
+from paxoskv.cli import cli
 from paxoskv.sync import LocalCluster
 
 from .shell import command
@@ -84,11 +85,16 @@ def test_a_lack_of_memory_is_no_bug(monkeypatch: pytest.MonkeyPatch) -> None:
     assert (done.code, done.error) == (6, "paxoskv: the memory of this process is used up\n")
 
 
+def listed_commands(option: str) -> list[str]:
+    """Return the lines of all sections of the help that follow the options."""
+    sections = command(option, COLUMNS="80").output.decode().partition("Options:")[2].split("\n\n")
+    return [line for section in sections[1:] for line in section.splitlines()[1:]]
+
+
 @pytest.mark.parametrize("option", ["-h", "--help"])
 def test_every_command_has_help(option: str) -> None:
-    everything = command(option).output.decode()
-    commands = everything.partition("Commands:\n")[2].split("\n")
-    names = [line.split()[0] for line in commands if line.startswith("  ") and line[2] != " "]
+    names = [line.split()[0] for line in listed_commands(option)]
+    assert sorted(names) == sorted(cli.commands)
     assert len(names) > 10
     for name in names:
         done = command(name, option)
@@ -98,8 +104,7 @@ def test_every_command_has_help(option: str) -> None:
 
 
 def test_each_summary_is_one_whole_sentence_on_one_line() -> None:
-    _, _, listing = command("--help", COLUMNS="80").output.decode().partition("Commands:\n")
-    lines = listing.splitlines()
+    lines = listed_commands("--help")
     assert len(lines) > 10
     assert [line for line in lines if not re.fullmatch(r"  \w+ +[A-Z].*\w\.", line)] == []
 
