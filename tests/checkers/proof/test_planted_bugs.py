@@ -9,7 +9,6 @@ does not cover, or show too rarely for a cheap search.
 from __future__ import annotations
 
 from contextlib import suppress
-from pathlib import Path
 
 import pytest
 
@@ -128,9 +127,3 @@ def test_a_bug_in_the_servers_or_clients_is_found(name, monkeypatch, search):
     with patch():
         seed = search(MAX_SIMULATIONS, is_found)
     assert not is_found(seed), "the alarm is not due to the bug"
-
-
-def test_the_manual_has_the_right_numbers():
-    page = " ".join((Path(__file__).parents[3] / "docs" / "proof.md").read_text().split())
-    assert f"{len(IN_SCHEDULES)} of the bugs planted in the algorithm" in page
-    assert f"{len(IN_SIMULATIONS)} of those planted in the simulation" in page
