@@ -11,8 +11,7 @@ import pytest
 from bench.harness.cluster import free_addresses
 from paxoskv.sync import LocalCluster
 
-from .documents import ROOT, blocks, run
-from .shell import command
+from .documents import blocks, run
 
 
 def here(text: str, addresses: list[str]) -> str:
@@ -32,12 +31,12 @@ def test_the_readme(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_three_acceptors_by_hand(tmp_path: Path) -> None:
-    (script,) = (each for each in blocks("docs/operations.md", "sh") if "./demo/3" in each)
+    (script,) = (each for each in blocks("docs/commands.md", "sh") if "./demo/3" in each)
     assert '"val":1' in run(here(script, [str(each) for each in free_addresses(3)]), tmp_path)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("page", ["docs/command.md", "docs/export.md"])
+@pytest.mark.parametrize("page", ["docs/shell.md", "docs/export.md"])
 def test_the_reference_of_the_command(
     tmp_path: Path, paxoskv_cluster: LocalCluster, page: str
 ) -> None:
@@ -47,19 +46,6 @@ def test_the_reference_of_the_command(
         assert wanted
         begin = "export PAXOSKV_CLUSTER=127.0.0.1:3331\n"
         assert run(here(begin + commands, paxoskv_cluster.addresses), tmp_path) == wanted
-
-
-def test_the_reference_has_all_commands_and_options() -> None:
-    text = (ROOT / "docs/command.md").read_text(encoding="utf-8")
-    everything = command("--help").output.decode().partition("Commands:\n")[2]
-    names = re.findall(r"^  (\w+)", everything, re.MULTILINE)
-    assert "put" in names
-    for name in names:
-        assert f"| `{name}" in text
-        described = command(name, "--help").output.decode()
-        options = {*re.findall(r"^  (?:-h, )?(--\w+)", described, re.MULTILINE)}
-        assert options
-        assert not {each for each in options - {"--help"} if not re.search(rf"{each}\b", text)}
 
 
 @pytest.mark.processes

@@ -86,6 +86,14 @@ def test_a_new_cluster_and_a_new_member(tmp_path: Path) -> None:
         wait_until_ready(machines, "kv-0", "kv-1", "kv-3")
 
 
+def test_a_member_joins_by_hand(tmp_path: Path) -> None:
+    with powered(tmp_path) as machines:
+        machines.follow(printed("README.md", "paxoskv start"))
+        machines.follow(printed("docs/commands.md", "paxoskv join"))
+        assert "kv-3:3331" in call(machines, "admin", "members")
+        assert_strangers_are_refused(machines, "kv-3")
+
+
 def test_a_damaged_member_is_replaced(stopped: Path, tmp_path: Path) -> None:
     shutil.copytree(stopped, tmp_path, dirs_exist_ok=True)
     (tmp_path / "kv-2/var/lib/paxoskv/journal-1").write_text("damaged")

@@ -1,0 +1,46 @@
+"""The reference of commands, variables and limits agrees with the code."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+import pytest
+
+import paxoskv
+from docs.generate import COMMAND, DOCS, PAGES, updated
+from paxoskv.cli import _exits, cli, load_commands
+
+load_commands()
+
+
+def read(page: str) -> str:
+    return (DOCS / page).read_text(encoding="utf-8")
+
+
+@pytest.mark.parametrize("page", PAGES)
+def test_a_generated_page_is_up_to_date(page: str) -> None:
+    assert read(page) == updated(page), f"docs/{page} is stale: run `{COMMAND}`"
+
+
+def test_every_command_is_listed_with_all_its_options() -> None:
+    sections = dict(re.findall(r"^##+ (.*)\n((?:(?!#).*\n)*)", read("commands.md"), re.MULTILINE))
+    for name, command in cli.commands.items():
+        text = sections[name].replace("#client-options", sections["Client options"])
+        options = {each for param in command.params for each in param.opts if each[0] == "-"}
+        assert {*re.findall(r"^\| `([\w-]+)", text, re.MULTILINE)} == options, name
+
+
+def test_every_variable_in_the_source_is_listed() -> None:
+    files = Path(paxoskv.__file__).parent.rglob("*.py")
+    source = "".join(file.read_text(encoding="utf-8") for file in files)
+    used = {*re.findall(r'"(_?PAXOSKV_\w+)"', source)}
+    used |= {*re.findall(r'env(?:iron(?:\.\w+)?)?[(\[]\s*"(\w+)"', source)}
+    assert {"PAXOSKV_ENGINE", "NOTIFY_SOCKET"} <= used
+    assert used - {*re.findall(r"`(\w+)`", read("variables.md"))} == set()
+
+
+def test_every_exit_code_is_listed() -> None:
+    codes = {str(code) for name, code in vars(_exits).items() if name.startswith("EXIT_")}
+    listed = re.findall(r"^\| (\d+) \|", read("commands.md"), re.MULTILINE)
+    assert {*listed} == codes | {"0", "2", "143"}
