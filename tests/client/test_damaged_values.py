@@ -56,7 +56,7 @@ def test_a_backup_counts_a_damaged_value_as_data():
 
 async def test_the_loop_of_the_upgrade_notes_finds_all(autojump_clock, capsys):
     page = (Path(__file__).parents[2] / "docs/upgrade.md").read_text()
-    loop = re.search(r"Find damaged values.*? as kv:\n(.*?)```", page, re.DOTALL)[1]
+    loop = re.search(r"Find damaged values.*? as kv:\n(.*?)trio.run", page, re.DOTALL)[1]
     exec(f"import paxoskv\nasync def find(kv):\n{loop}", program := {})
     async with expiring() as (_, kv):
         for key, val in {"a/b": MARKED, "c": [1], "d": DAMAGED}.items():

@@ -8,7 +8,9 @@ No call may fail, because a quorum is always up.
 from __future__ import annotations
 
 import json
+import os
 import signal
+import ssl
 import sys
 from itertools import count
 from random import Random
@@ -92,7 +94,15 @@ async def main(name: str, *addresses: str) -> None:
             await anext(signals)
             stopping.set()
 
-    async with open_kv([*addresses], timeout=TIMEOUT) as kv, trio.open_nursery() as nursery:
+    context = None
+    if ca := os.environ.get("PAXOSKV_CA"):  # the open_kv of earlier releases reads no variables
+        context = ssl.create_default_context(cafile=ca)
+        context.load_cert_chain(os.environ["PAXOSKV_CERT"], os.environ["PAXOSKV_KEY"])
+
+    async with (
+        open_kv([*addresses], timeout=TIMEOUT, ssl_context=context) as kv,
+        trio.open_nursery() as nursery,
+    ):
         client = Client(kv, name)
         for task in (wait_for_sigterm, client.watch_prefix, client.watch_counter):
             nursery.start_soon(task)
