@@ -1,5 +1,5 @@
 # Forgets the deleted keys under jobs/ every hour, in the cluster of kubernetes.yaml. Give it the
-# same image, and your prefix. See docs/purge.md for what --enable changes for good.
+# same image, and your prefix. See docs/space.md for what --enable changes for good.
 #
 #   kubectl -n prod exec kv-0 -- paxoskv purge jobs/ --enable
 #   kubectl -n prod apply -f docs/deploy/kubernetes-purge.yaml

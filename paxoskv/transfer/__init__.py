@@ -1,4 +1,4 @@
-"""Export and import: the live keys as JSON Lines. ``docs/export.md`` specifies the format.
+"""Export and import: the live keys as JSON Lines. ``docs/storage.md`` specifies the format.
 
 Unlike a backup, an export has only data, and goes into a cluster that is running.
 

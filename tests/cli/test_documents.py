@@ -36,7 +36,7 @@ def test_three_acceptors_by_hand(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("page", ["docs/shell.md", "docs/export.md"])
+@pytest.mark.parametrize("page", ["docs/shell.md", "docs/backup.md"])
 def test_the_reference_of_the_command(
     tmp_path: Path, paxoskv_cluster: LocalCluster, page: str
 ) -> None:
