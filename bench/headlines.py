@@ -1,8 +1,8 @@
-"""``python -m bench headlines``: the README's comparisons, each as a range over separate runs.
+"""``python -m bench headlines``: the main comparisons, each as a range over separate runs.
 
 The repetitions of one run share the machine's state of that minute, so their median looks more
 certain than it is: a "1.1x faster" may be a "1.2x slower" an hour later. This command measures only
-the README's rows, which takes a few minutes, so that it can be run several times.
+a few rows, which takes a few minutes, so that it can be run several times.
 """
 
 from __future__ import annotations
@@ -17,8 +17,9 @@ import paxoskv
 
 from . import report
 from .report import Record, pages
-from .report.provenance import MIN_RUNS, measurements
+from .report.provenance import MIN_RUNS, PROGRAM, measurements
 from .report.sections import HEADLINES
+from .report.summary import heading
 from .systems import System
 from .workloads import WORKLOADS, Outage, Part, Scale, Stalls
 from .workloads.interleaved import Interleaved, supports
@@ -31,11 +32,11 @@ MIN_SPREAD: Final = timedelta(hours=1)
 _LINES: Final = [line for lines in HEADLINES.values() for line in lines]
 
 NAMES: Final = [*dict.fromkeys(line.wanted["workload"] for line in _LINES)]
-"""The workloads that the README's rows come from."""
+"""The workloads that the rows come from."""
 
 
 def plan(name: str, scale: Scale, systems: Sequence[System]) -> Sequence[Part]:
-    """Return those parts and loads of a workload that the README shows.
+    """Return those parts and loads of a workload that the rows need.
 
     Sustained writes and the failover take long, and are no close calls, so a run has each once.
     """
@@ -61,8 +62,8 @@ def plan(name: str, scale: Scale, systems: Sequence[System]) -> Sequence[Part]:
     return parts
 
 
-def publish(results: Path, readme: Path) -> None:
-    """Write the ranges over all complete runs of this release in a directory into the README.
+def publish(results: Path) -> None:
+    """Write the ranges over all complete runs of this release in a directory into a report.
 
     Raises:
         ValueError: the runs are too few, too close in time, or of different machines.
@@ -78,10 +79,14 @@ def publish(results: Path, readme: Path) -> None:
             machines.append(machine)
     if len(runs) < MIN_RUNS or max(runs) - min(runs) < MIN_SPREAD:
         raise ValueError(
-            f"the README needs {MIN_RUNS} complete runs of this release, spread over at least an "
+            f"the report needs {MIN_RUNS} complete runs of this release, spread over at least an "
             f"hour, and {results} has {len(runs)}; run `python -m bench headlines` again later"
         )
     if any(each != machines[0] for each in machines):
         raise ValueError(f"the runs in {results} are of different setups; keep those of one")
-    text = pages.with_ranges(readme.read_text(encoding="utf-8"), machines[0], [*runs.values()])
-    readme.write_text(text, encoding="utf-8")
+    text = "\n\n".join(
+        "\n".join([*heading(title), *(line.row_of_runs([*runs.values()]) for line in lines)])
+        for title, lines in HEADLINES.items()
+    )
+    command = f"{PROGRAM} headlines"
+    pages.write_report("headlines", pages.section(text, machines[0], command, len(runs)))

@@ -13,10 +13,9 @@ import click
 
 from ..harness.progress import say
 from ..harness.running import run_until_signal
-from ..report import Column, head, pages, row
-from ..report.blocks import Block, paragraph, with_figures
+from ..report import Column, head, pages, row, significant
 from ..report.machine import describe
-from ..report.provenance import MIN_RUNS, command_line, source
+from ..report.provenance import MIN_RUNS, command_line
 from ..systems.etcd import Etcd
 from .command import MAX_PROPOSERS, MAX_SECONDS, explained, number
 from .measure import ETCD, Plan, Result, measure, other_cpu_percent
@@ -24,10 +23,6 @@ from .proposer import ADD
 
 CALLERS: Final = 1, 64
 """How many callers each process has."""
-
-PLACE: Final = Block(
-    "<!-- duel of add: written by `python -m bench add --docs` -->\n", "<!-- end of duel -->\n"
-)
 
 _COLUMNS: Final = (
     Column("decisions_per_second", "additions/s"),
@@ -53,12 +48,14 @@ _COLUMNS: Final = (
     callback=number,
     help="How long each line of the table is measured.",
 )
-@click.option("--docs", is_flag=True, help=f"Write the medians of {MIN_RUNS} runs to {pages.PAGE}.")
+@click.option(
+    "--docs", is_flag=True, help=f"Write the medians of {MIN_RUNS} runs to bench/results/add.md."
+)
 def add(processes: int, seconds: float, docs: bool) -> None:
     """Measure one counter under contention: `add`, and etcd's compare-and-set loop."""
-    page, missing = pages.ROOT / pages.PAGE, Etcd().missing()
-    if docs and (missing or PLACE.read(page.read_text(encoding="utf-8")) is None):
-        raise click.ClickException(missing or PLACE.missing(pages.PAGE))
+    missing = Etcd().missing()
+    if docs and missing:
+        raise click.ClickException(missing)
     if missing:
         say(missing)
     strategies, runs = [ADD] if missing else [ADD, ETCD], MIN_RUNS if docs else 1
@@ -76,10 +73,8 @@ def add(processes: int, seconds: float, docs: bool) -> None:
     click.echo(table(results))
     if docs:
         others = other_cpu_percent([each for own in results.values() for each in own])
-        text = f"{table(results)}\n\n{paragraph(source(command_line(), runs, others))}"
-        new = with_figures(page.read_text(encoding="utf-8"), {PLACE: text}, describe())
-        page.write_text(new, encoding="utf-8")
-        say(f"wrote {page}")
+        text = pages.section(table(results), describe(), command_line(), runs, others)
+        pages.write_report("add", text)
 
 
 def table(results: Mapping[int, Sequence[Result]]) -> str:
@@ -87,7 +82,7 @@ def table(results: Mapping[int, Sequence[Result]]) -> str:
 
     def cell(result: Result, column: Column) -> str:
         value = getattr(result, column.field)
-        return "-" if value is None else column.show(value, published=True)
+        return "-" if value is None else significant(value, column.digits + 1)
 
     lines = head(["strategy", "processes", "callers in each", *(each.heading for each in _COLUMNS)])
     for callers, own in results.items():

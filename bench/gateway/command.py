@@ -12,16 +12,17 @@ from ..harness.progress import say
 from ..harness.running import run_measurement
 from ..report import pages
 from ..report.machine import describe
-from .documents import PLACE, table, with_table
+from ..report.provenance import command_line
 from .measure import Plan, measure
 from .servers import consul_version
+from .table import table
 
 SMOKE: Final = Plan(runs=1, seconds=1, keys=10, queries=10)
 
 
 @click.command()
 @click.option("--smoke", is_flag=True, help="Run at a tiny size, to check that it works.")
-@click.option("--docs", is_flag=True, help="Also write the table into docs/figures.md.")
+@click.option("--docs", is_flag=True, help="Also write the table into bench/results/gateway.md.")
 def gateway(smoke: bool, docs: bool) -> None:
     """Measure a gateway beside three Consul servers, in under three minutes.
 
@@ -33,16 +34,11 @@ def gateway(smoke: bool, docs: bool) -> None:
     has_consul = which("consul") is not None
     if docs and (smoke or not has_consul):
         raise click.UsageError("--docs needs the full size, and `consul` on the PATH")
-    page = pages.ROOT / pages.PAGE
-    if docs and PLACE.read(page.read_text(encoding="utf-8")) is None:
-        raise click.ClickException(PLACE.missing(pages.PAGE))
     if not has_consul:
         say("Consul is skipped: `consul` is not on the PATH")
     plan = SMOKE if smoke else Plan()
     samples = run_measurement(partial(measure, plan, with_consul=has_consul))
     click.echo(table(plan, samples))
     if docs:
-        old = page.read_text(encoding="utf-8")
-        new = with_table(old, plan, samples, describe(), consul_version())
-        page.write_text(new, encoding="utf-8")
-        say(f"wrote {page}")
+        text = f"{table(plan, samples)}\n\nConsul has version {consul_version()}."
+        pages.write_report("gateway", pages.section(text, describe(), command_line(), plan.runs))

@@ -10,6 +10,7 @@ from itertools import count
 
 from paxoskv import PaxosKVError, sync
 
+from .certificates import client_context
 from .load import Load, parse, wait_for_go, write_samples
 
 
@@ -20,7 +21,7 @@ def work(load: Load, addresses: Sequence[str]) -> tuple[array[float], int]:
     value = b"v" * load.size
     samples = array("d")
     errors = 0
-    with sync.open_kv(addresses) as kv:
+    with sync.open_kv(addresses, ssl_context=client_context(load.certificates)) as kv:
         kv.put(load.name, value)
         wait_for_go()
         end = time.time() + load.seconds

@@ -7,12 +7,17 @@ import sys
 import time
 from array import array
 from collections.abc import Sequence
+from functools import partial
+from importlib import import_module
 from itertools import count
+from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
 import aetcd  # type: ignore[import, unused-ignore]
+import grpc  # type: ignore[import, unused-ignore]
 
+from bench.harness.certificates import CA, CERT, KEY
 from bench.harness.load import SHARED_KEY, Load, parse, wait_for_go, write_samples
 
 TRANSACTION = 128
@@ -27,6 +32,14 @@ def connect(url: str) -> Any:
     return aetcd.Client(address.hostname, address.port)
 
 
+def _use_tls(directory: str) -> None:
+    """Make all clients of this process use mutual TLS. aetcd has no option for it, but gRPC has."""
+    files = (Path(directory, name).read_bytes() for name in (CA, KEY, CERT))
+    credentials = grpc.ssl_channel_credentials(*files)
+    rpc: Any = import_module("aetcd.rpc")
+    rpc.insecure_channel = partial(grpc.aio.secure_channel, credentials=credentials)
+
+
 async def work(load: Load, addresses: Sequence[str]) -> tuple[array[float], int]:
     """Make the calls. Return the samples of those that completed, and how many failed."""
     assert load.callers == 1
@@ -35,6 +48,8 @@ async def work(load: Load, addresses: Sequence[str]) -> tuple[array[float], int]
     own, value = load.name.encode(), b"v" * load.size
     samples = array("d")
     errors = 0
+    if load.certificates:
+        _use_tls(load.certificates)
     async with connect(url) as client:
         await client.put(own, value)
         await asyncio.to_thread(wait_for_go)

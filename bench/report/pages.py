@@ -1,60 +1,59 @@
-"""Writes results into docs/figures.md and the README. Figures without a new result are kept."""
+"""Results as Markdown: for the terminal, and as reports in ``bench/results``."""
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
-from pathlib import Path
 from statistics import median
+from textwrap import fill
 from typing import Final
 
-from . import Record, plain_table, row
-from .blocks import Block, paragraph, with_figures
-from .machine import sentence
+from .. import report
+from ..harness.progress import say
+from . import Record, plain_table
+from .machine import sentence, versions
 from .provenance import Measurement, source
-from .sections import HEADLINES, SECTIONS
-from .summary import PEER, heading, table
+from .sections import SECTIONS
+from .summary import table
 
-ROOT: Final = Path(__file__).parents[2]
-"""Where the README and `docs/` are."""
-
-PAGE: Final = "docs/figures.md"
-
-README: Final = Block(
-    "<!-- figures: written by `python -m bench readme` -->\n", "<!-- end of figures -->\n"
-)
-"""The headline figures of the README."""
-
-_RANGES: Final = "`python -m bench headlines`"
+WIDTH: Final = 100
+"""The length of a line of text."""
 
 
-def block(workload: str) -> Block:
-    """Return the place of a workload in the page of figures."""
-    return Block(f"<!-- workload: {workload} -->\n", "<!-- end of workload -->\n")
+def paragraph(text: str) -> str:
+    """Return a text as wrapped lines. What is in backticks stays on one line, to be copied."""
+    joined = re.sub(r"`[^`]*`", lambda code: code[0].replace(" ", "\0"), text)
+    return fill(joined, WIDTH, break_long_words=False, break_on_hyphens=False).replace("\0", " ")
 
 
-def figures(measurements: Sequence[Measurement], page: str) -> str:
-    """Return the page of figures with new ones. A workload without a place is appended."""
-    for each in measurements:
-        if text := _figures(each):
-            place = block(each.workload)
-            if place.read(page) is None:
-                page += f"\n## {each.workload.capitalize()}\n\n{place.begin}{place.end}"
-            page = with_figures(page, {place: text}, each.machine)
-    return page
+def measured_on(machine: dict[str, str]) -> str:
+    """Return the paragraph that names a machine and its software."""
+    return paragraph(f"Measured on {sentence(machine)}; {versions(machine)}.")
 
 
-def _figures(measurement: Measurement) -> str:
-    """Return the tables of a workload and their source; "" if nothing of it is published."""
-    section, records = SECTIONS[measurement.workload], measurement.records
-    tables = [
-        table(title, records, [line for line in lines if line.published])
-        for title, lines in section.tables.items()
-    ] or [plain_table(measurement.workload, records, published=True)]
-    if not any(tables):
-        return ""
-    said = source(measurement.command, measurement.runs, _others(records))
-    sizes = section.sizes.format_map(records[0])
-    return "\n\n".join(filter(None, [sizes, *tables, paragraph(said)]))
+def section(
+    text: str, machine: dict[str, str], command: str, runs: int, others: float | None = None
+) -> str:
+    """Return tables with their origin. ``others`` is the CPU share of other processes, in %."""
+    return "\n\n".join([text, paragraph(source(command, runs, others)), measured_on(machine)])
+
+
+def write_report(name: str, text: str) -> None:
+    """Write ``bench/results/NAME.md``."""
+    report.RESULTS.mkdir(parents=True, exist_ok=True)
+    path = report.RESULTS / f"{name}.md"
+    path.write_text(f"{text}\n", encoding="utf-8")
+    say(f"wrote {path}")
+
+
+def workload_section(measured: Measurement) -> str:
+    """Return the tables of a workload, with a heading and their origin."""
+    name, records = measured.workload, measured.records
+    tables = [table(title, records, lines) for title, lines in SECTIONS[name].tables.items()]
+    sizes = SECTIONS[name].sizes.format_map(records[0])
+    parts = [f"## {name}", sizes, *(tables or [plain_table(name, records)])]
+    text = "\n\n".join(filter(None, parts))
+    return section(text, measured.machine, measured.command, measured.runs, _others(records))
 
 
 def _others(records: Sequence[Record]) -> float | None:
@@ -63,7 +62,7 @@ def _others(records: Sequence[Record]) -> float | None:
 
 
 def comparisons(machine: dict[str, str], records: Sequence[Record]) -> str:
-    """Return all comparisons for which there are records, published or not, and the machine."""
+    """Return all comparisons for which there are records, and the machine."""
     tables = [
         table(f"{workload}: {title}", records, lines)
         for workload, section in SECTIONS.items()
@@ -73,59 +72,3 @@ def comparisons(machine: dict[str, str], records: Sequence[Record]) -> str:
     if (others := _others(records)) is not None:
         text += f"; other processes used {others:.0f} % of the CPUs"
     return "\n\n".join(filter(None, [*tables, text]))
-
-
-def with_ranges(readme: str, machine: dict[str, str], runs: Sequence[Sequence[Record]]) -> str:
-    """Return the README with the figures of several separate runs.
-
-    Raises:
-        ValueError: the README has no place for them, or a run lacks a row.
-    """
-    _headlines_of(readme)
-    method = (
-        f"Figures are medians, and ratios are the range over {len(runs)} runs of {_RANGES}, spread "
-        f"over at least an hour ([all figures]({PAGE}))."
-    )
-    tables = [
-        "\n".join([*heading(title), *(line.row_of_runs(runs) for line in lines)])
-        for title, lines in HEADLINES.items()
-    ]
-    return README.write(readme, "\n\n".join([_introduction(machine, method), *tables]))
-
-
-def with_headlines(readme: str, machine: dict[str, str], records: Sequence[Record]) -> str:
-    """Return the README with the figures of one run. A row without records is kept as it is.
-
-    One run never replaces the ranges of several.
-
-    Raises:
-        ValueError: the README has no place for them.
-    """
-    old = _headlines_of(readme)
-    if _RANGES in old:
-        return readme
-    method = f"Latencies are medians ([all figures, each with its command]({PAGE}))."
-    paragraphs = [_introduction(machine, method)]
-    for title, lines in HEADLINES.items():
-        if rows := [text for line in lines if (text := line.row(records) or _kept(line.name, old))]:
-            paragraphs.append("\n".join([*heading(title), *rows]))
-    return README.write(readme, "\n\n".join(paragraphs))
-
-
-def _headlines_of(readme: str) -> str:
-    text = README.read(readme)
-    if text is None:
-        raise ValueError(README.missing("the README"))
-    return text
-
-
-def _introduction(machine: dict[str, str], method: str) -> str:
-    return paragraph(
-        f"Beside {PEER}: three members and their clients on one machine with "
-        f"{machine['cores']} cores, values of 100 bytes, synced to disk. {method}"
-    )
-
-
-def _kept(name: str, old: str) -> str:
-    """Return the row with this label in an old table; "" if there is none."""
-    return next((text for text in old.splitlines() if text.startswith(row([name]))), "")

@@ -1,4 +1,4 @@
-"""The pictures of the page of figures, as SVG with a light background.
+"""The pictures of `python -m bench readme`, as SVG with a light background.
 
 They must be readable at half the width of a page, so the text is large, and there are few lines.
 """
@@ -93,10 +93,6 @@ def throughput(records: Sequence[Record], rate: Axes, times: Axes) -> None:
 
 PICTURES: Final = {"duel": duel, "calls": throughput}
 """The function that draws the two panels of a workload. Its name is also that of the file."""
-
-
-PUBLISHED: Final = ("calls",)
-"""The workloads whose picture is in the page of figures."""
 
 
 def draw(records: Sequence[Record], directory: Path) -> list[Path]:

@@ -117,6 +117,10 @@ def latest(found: Iterable[Measurement]) -> list[Measurement]:
 def source(command: str, runs: int, others: float | None) -> str:
     """Return the line under a table. ``others`` is the CPU share of other processes, in percent."""
     text = f"`{command}`: {'one run' if runs == 1 else f'medians of {runs} runs'}."
-    if others is not None and round(others) > QUIET_PERCENT:
-        text += f" Other processes used {others:.0f} % of the CPUs."
-    return text
+    return f"{text} {busy_note(others or 0)}".strip()
+
+
+def busy_note(others: float) -> str:
+    """Return a sentence on the CPU share of other processes, in percent; "" if it is small."""
+    is_busy = round(others) > QUIET_PERCENT
+    return f"Other processes used {others:.0f} % of the CPUs." if is_busy else ""

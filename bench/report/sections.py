@@ -1,4 +1,4 @@
-"""The tables of each workload in docs/figures.md, and the rows of the README."""
+"""The tables of each workload, and the rows of `headlines`."""
 
 from __future__ import annotations
 
@@ -36,23 +36,6 @@ _OPERATIONS: Final = {
 }
 
 
-def _unpublished(line: Line) -> Line:
-    """Return a line for the terminal alone.
-
-    The page omits a figure that another row implies, or that another section has: contention is
-    published by `python -m bench duel`, and a healthy cluster without TLS by `calls`. It never
-    omits the only row that shows a loss.
-    """
-    return replace(line, published=False)
-
-
-def _publishing(lines: Sequence[Line], *names: str) -> list[Line]:
-    """Return the lines, of which the page has only those whose names contain one of these texts."""
-    return [
-        line if any(name in line.name for name in names) else _unpublished(line) for line in lines
-    ]
-
-
 def _call(
     workload: str, operation: str, callers: int, metric: Metric, detail: str = "", **variant: Any
 ) -> Line:
@@ -72,7 +55,7 @@ def _own_keys(metric: Metric) -> list[Line]:
 
 
 def _shared_key(metric: Metric) -> list[Line]:
-    return [_unpublished(_process("duel", metric)), _process("overwrite", metric)]
+    return [_process("duel", metric), _process("overwrite", metric)]
 
 
 def _ordinary(operation: str, description: str, metric: Metric = CPU_TIME) -> Line:
@@ -105,7 +88,7 @@ def _distance(etcd: str) -> list[Line]:
 def _with_and_without(workload: str, variant: str, labels: Sequence[str]) -> dict[str, list[Line]]:
     def both(operation: str, callers: int, metric: Metric) -> tuple[Line, Line]:
         call = partial(_call, workload, operation, callers, metric, client="trio", etcd="go")
-        return _unpublished(call(labels[0])), call(labels[1], **{variant: True})
+        return call(labels[0]), call(labels[1], **{variant: True})
 
     return {
         title: [line for operation in ("set", "get") for line in both(operation, callers, metric)]
@@ -149,7 +132,7 @@ SECTIONS: Final = {
     "processes": Section(
         {
             "throughput": _shared_key(THROUGHPUT) + _own_keys(THROUGHPUT),
-            LATENCY: _publishing(_own_keys(MEDIAN)),  # it is 16 divided by the throughput
+            LATENCY: _own_keys(MEDIAN),
             # A median would hide the wait for a turn, because a turn has room for several writes.
             "latency, 99th percentile": _shared_key(latency("p99")),
             "CPU time per call: clients + members": [
@@ -174,10 +157,8 @@ SECTIONS: Final = {
     ),
     "distance": Section(
         {
-            f"{LATENCY}, etcd called at its leader": _publishing(
-                _distance("leader"), "`set`", "20 ms"
-            ),
-            f"{LATENCY}, etcd called at a follower": _publishing(_distance("follower")),
+            f"{LATENCY}, etcd called at its leader": _distance("leader"),
+            f"{LATENCY}, etcd called at a follower": _distance("follower"),
         }
     ),
     "calls": Section(
@@ -185,27 +166,22 @@ SECTIONS: Final = {
             f"{LATENCY}, one caller": [
                 _call("calls", operation, 1, MEDIAN) for operation in ("set", "put", "get")
             ],
-            "peak throughput": _publishing(
-                [
-                    _call("calls", operation, callers, THROUGHPUT, f"{callers} callers")
-                    for operation in ("set", "put", "get", "first")
-                    for callers in (64, 256)
-                    if (operation, callers) != ("first", 256)
-                ],
-                "`set` of a new key, 64",
-                "`put` of a new key, 256",
-                "cached key, 64",
-            ),
-            "CPU time per call, 64 callers: client + members": _publishing(
-                [_call("calls", operation, 64, CPU_TIME) for operation in ("set", "put", "get")]
-            ),
+            "peak throughput": [
+                _call("calls", operation, callers, THROUGHPUT, f"{callers} callers")
+                for operation in ("set", "put", "get", "first")
+                for callers in (64, 256)
+                if (operation, callers) != ("first", 256)
+            ],
+            "CPU time per call, 64 callers: client + members": [
+                _call("calls", operation, 64, CPU_TIME) for operation in ("set", "put", "get")
+            ],
         }
     ),
     "stalls": Section(
         {
             "throughput": [_sustained(_OPERATIONS["set"], THROUGHPUT)],
             "latency": [
-                _unpublished(_sustained("median", MEDIAN)),
+                _sustained("median", MEDIAN),
                 _sustained("99.9th percentile", latency("p999")),
                 _sustained("maximum", latency("longest")),
             ],
@@ -215,7 +191,7 @@ SECTIONS: Final = {
     "duel": Section(
         {
             "16 writers": [
-                _unpublished(Line(name, metric, {"workload": "duel", "callers": 16}))
+                Line(name, metric, {"workload": "duel", "callers": 16})
                 for name, metric in (("throughput", THROUGHPUT), ("fairness (1 is even)", FAIRNESS))
             ]
         }
@@ -231,24 +207,15 @@ SECTIONS: Final = {
         }
     ),
     "degraded": Section(_with_and_without("degraded", "down", ["all up", "one down"])),
-    "tls": Section(
-        {
-            title: _publishing(lines) if title.startswith(LATENCY) else lines
-            for title, lines in _with_and_without("tls", "tls", ["plain", "TLS"]).items()
-        }
-    ),
+    "tls": Section(_with_and_without("tls", "tls", ["plain", "TLS"])),
     "jobs": Section(
         {
-            f"`scan`: {LATENCY}": _publishing(_listing("scan"), "no deleted", "go on"),
-            f"start of `watch_prefix`: {LATENCY}": _publishing(
-                _listing("watch"), "no deleted", "go on"
-            ),
-            "throughput of jobs, a write and a delete each": _publishing(
-                [
-                    Line("without listings", THROUGHPUT, {"workload": "jobs", "phase": "settled"}),
-                    Line("with listings", THROUGHPUT, {"workload": "jobs", "phase": "busy"}),
-                ]
-            ),
+            f"`scan`: {LATENCY}": _listing("scan"),
+            f"start of `watch_prefix`: {LATENCY}": _listing("watch"),
+            "throughput of jobs, a write and a delete each": [
+                Line("without listings", THROUGHPUT, {"workload": "jobs", "phase": "settled"}),
+                Line("with listings", THROUGHPUT, {"workload": "jobs", "phase": "busy"}),
+            ],
         },
         "With {keys:,} deleted keys:",
     ),
@@ -284,4 +251,4 @@ HEADLINES: Final = {
         }.items()
     ],
 }
-"""The tables of the README, by title."""
+"""The tables of `headlines`, by title."""

@@ -5,11 +5,9 @@ from __future__ import annotations
 import json
 import os
 import re
-import shutil
 import signal
 import subprocess
 import sys
-from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -25,8 +23,7 @@ from click.testing import Result as Done
 
 import paxoskv
 from bench import __main__ as cli
-from bench import report
-from bench.duel import counter, documents, measure, series, table, trace
+from bench.duel import measure, table, trace
 from bench.duel.custom import StrategyError
 from bench.duel.diagram import diagram
 from bench.duel.measure import Plan, Result, medians, summarize
@@ -35,23 +32,15 @@ from bench.duel.proposer import STRATEGIES, Job, Proposer, Tally, compete, creat
 from bench.duel.svg import Picture, text_width
 from bench.harness.cluster import free_addresses
 from bench.harness.relay import Link, relays
-from bench.report import pages
 from bench.systems.etcd import Etcd
 from paxoskv._base.tasks import map_concurrently
 from paxoskv.limits import DEFAULT_KEEP
 from paxoskv.paxos.messages import Accept, Prepare
 from tests.conftest import needs_rocksdict
 
-from .results import MACHINE
-
 ROOT = Path(__file__).parents[2]
 SVG = "{http://www.w3.org/2000/svg}"
 PLAN = Plan([2], ["backoff"], acceptors=3, seconds=2.0, keys=1, delay_ms=0.0)
-
-
-@pytest.fixture(autouse=True)
-def _results_elsewhere(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(report, "RESULTS", tmp_path / "results")
 
 
 def duel(arguments: str, *more: str | Path) -> Done:
@@ -202,27 +191,6 @@ def test_repeated_duels_have_the_median_of_each_figure() -> None:
     assert medians([one]) == one
 
 
-def test_each_setting_has_its_own_table_and_the_readme_shows_loopback() -> None:
-    result = result_of(Tally(0.0, 1.0, 1234, [0.5], [(1, 0)], 1))
-    settings = {
-        documents.LOOPBACK: {},
-        documents.DELAYED: {"delay_ms": 20.0},
-        documents.MIXED: {"delay_ms": 20.0, "far": 1},
-    }
-    for place, setting in settings.items():
-        plan = replace(PLAN, proposers=[1, 128], repetitions=3, **setting)
-        results = [replace(result, proposers=count, **setting) for count in plan.proposers]
-        files = documents.updated(ROOT, MACHINE, "the command", plan, results)
-        page = files[ROOT / pages.PAGE]
-        assert "|       128 |    1,200 |" in place.read(page)
-        assert "`the command`: medians of 3 runs." in place.read(page)
-        assert page.count("`the command`") == 1
-        assert len(files) == (3 if place is documents.LOOPBACK else 1)
-        if summary := place.read(files.get(ROOT / "README.md", "")):
-            assert summary.count("| naive ") == 1, "only the highest number of proposers"
-            assert "| `kv.set`, immediate retry |" in summary
-
-
 def test_a_curve_of_the_plot_rises_with_its_figure() -> None:
     one = result_of(Tally(0.0, 1.0, 100, [0.5], [(1, 0)], 1))
     results = [replace(one, proposers=n, rounds_per_second=100.0 * n) for n in (4, 1, 2)]
@@ -304,70 +272,31 @@ def test_only_the_far_proposers_have_the_delay(tmp_path: Path) -> None:
 
 @pytest.mark.heavy
 @needs_rocksdict
-def test_the_default_strategies_run_without_etcd_and_fill_the_documents(
+def test_the_default_strategies_run_without_etcd_and_write_a_report(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("PATH", "")
-    monkeypatch.setattr(pages, "ROOT", tmp_path)
-    front, page = tmp_path / "README.md", tmp_path / "docs" / "figures.md"
-    page.parent.mkdir()
-    page.write_text("no place")
-    assert "needs these two lines" in duel("--docs").stderr
-    for file in front, page:
-        file.write_text("before\n{}stale\n{}after\n".format(*documents.LOOPBACK))
-    assert "<!-- duel with --delay" in duel("--delay 1 --docs").stderr
+    page = tmp_path / "duel.md"
     done = duel(options := "--proposers 2 --acceptors 1 --seconds 0.02 --docs")
     assert done.exit_code == 0, done.output
     assert "etcd is skipped: apt-get install" in done.stderr
     rows = done.stdout.splitlines()[2:]
     assert [row.split()[1] for row in rows] == ["naive", "backoff", "fast", "queued", "set"]
-    assert page.read_text().count("\n| ") == 2 + len(rows)
+    assert page.read_text().count("\n| ") == 1 + len(rows)
     assert f"`python -m bench duel {options}`: medians of 3 runs" in page.read_text()
-    assert (page.parent / "pictures" / "rounds.svg").exists()
-    assert re.fullmatch(
-        r"before\n.*\n\n2 proposers, .*\n\n(\|.*\n){7}\n.*\nafter\n", front.read_text()
-    )
+    assert (tmp_path / "duel.svg").exists()
 
 
 @pytest.mark.slow
-def test_the_duel_of_add_publishes_its_table(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_the_duel_of_add_reports_its_table(tmp_path: Path) -> None:
     if missing := Etcd().missing():
         pytest.skip(missing)
-    monkeypatch.setattr(pages, "ROOT", tmp_path)
-    page = tmp_path / pages.PAGE
-    page.parent.mkdir()
-    page.write_text((ROOT / pages.PAGE).read_text())
     done = CliRunner().invoke(cli.main, command := "add --processes 2 --seconds 0.2 --docs")
     assert done.exit_code == 0, done.output
-    published = counter.PLACE.read(page.read_text())
+    published = (tmp_path / "add.md").read_text()
     assert f"`python -m bench {command}`" in published
     rows = re.findall(r"^\| (\w+) \| 2 \| (\d+) ", published, re.MULTILINE)
     assert rows == [("add", "1"), ("etcd", "1"), ("add", "64"), ("etcd", "64")]
-
-
-def test_one_command_fills_every_table_of_the_duel(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    async def measure_nothing(plan: Plan, show: Callable[[Result], None]) -> None:
-        one = result_of(Tally(0.0, 1.0, 100, [0.5], [(1, 0)], 1))
-        for strategy in plan.strategies:
-            show(replace(one, strategy=strategy, proposers=16))
-
-    monkeypatch.setattr("bench.duel.command.measure", measure_nothing)
-    monkeypatch.setattr(Etcd, "missing", lambda _: "")
-    monkeypatch.setattr(pages, "ROOT", tmp_path)
-    (tmp_path / "docs").mkdir()
-    for name in "README.md", pages.PAGE:
-        shutil.copy(ROOT / name, tmp_path / name)
-    done = CliRunner().invoke(cli.main, "duels --seconds 0.5 --docs")
-    assert done.exit_code == 0, done.output
-    places = documents.LOOPBACK, documents.DELAYED, documents.MIXED
-    for place, options in zip(places, series.RUNS, strict=True):
-        text = place.read((tmp_path / pages.PAGE).read_text())
-        assert f"`python -m bench duel {options} --seconds 0.5 --docs`" in text
-        assert "| `kv.set`, continuing from `.latest` |" in text
 
 
 def test_two_callers_of_one_process_must_not_get_the_same_total() -> None:
@@ -494,10 +423,10 @@ def test_the_links_between_the_members_of_etcd_are_delayed_too() -> None:
 
 @pytest.fixture
 def mine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """The example of bench/README.md, in the current directory."""
+    """The example of docs/duel.md, in the current directory."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(sys, "path", [*sys.path])
-    (code,) = re.findall(r"```python\n(.*?)```", (ROOT / "bench/README.md").read_text(), re.DOTALL)
+    (code,) = re.findall(r"```python\n(.*?)```", (ROOT / "docs/duel.md").read_text(), re.DOTALL)
     (file := tmp_path / "mine.py").write_text(code)
     return file
 

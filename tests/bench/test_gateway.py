@@ -1,17 +1,17 @@
-"""``python -m bench gateway`` measures, and writes its section. No speed is asserted."""
+"""``python -m bench gateway`` measures, and writes its report. No speed is asserted."""
 
 from __future__ import annotations
 
+from pathlib import Path
 from shutil import which
 
 import pytest
 from click.testing import CliRunner
 
 from bench.__main__ import main
-from bench.gateway.documents import table, with_table
+from bench.gateway import command
 from bench.gateway.measure import CONSUL, GATEWAY, Plan, Samples
-from bench.report import pages
-from bench.report.machine import describe
+from bench.gateway.table import table
 
 FIGURES = [f"{method} {each}" for method in ("PUT", "GET") for each in ("rate", "cpu", "first")]
 FIGURES += ["wake", "idle", "idle first", "idle without"]
@@ -28,11 +28,12 @@ def test_a_ratio_compares_within_each_run() -> None:
     assert "| PUT, per second | 0 | 0 |  |" in table(Plan(), samples([0], [0]))
 
 
-def test_a_new_table_replaces_the_old_one() -> None:
-    machine, page = describe(), (pages.ROOT / pages.PAGE).read_text(encoding="utf-8")
-    first = with_table(page, Plan(), samples([7700], [1]), machine, "1")
-    second = with_table(first, Plan(), samples([8800], [1]), machine, "1")
-    assert second == first.replace("| 7,700 | 1.0 | 7,700 |", "| 8,800 | 1.0 | 8,800 |") != first
+def test_the_report_has_the_table(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(command, "which", str)
+    monkeypatch.setattr(command, "consul_version", lambda: "1")
+    monkeypatch.setattr(command, "run_measurement", lambda _: samples([7700], [1]))
+    assert CliRunner().invoke(main, ["gateway", "--docs"]).exit_code == 0
+    assert "| 7,700 | 1.0 | 7,700 |" in (tmp_path / "gateway.md").read_text(encoding="utf-8")
 
 
 @pytest.mark.slow

@@ -1,4 +1,4 @@
-"""The gateway's figures as a table, for a terminal or for the page of figures."""
+"""The gateway's figures as a table."""
 
 from __future__ import annotations
 
@@ -6,12 +6,7 @@ from statistics import median
 from typing import Final
 
 from ..report import head, row, significant
-from ..report.blocks import paragraph, with_figures
-from ..report.pages import block
-from ..report.provenance import source
-from .measure import CONNECTIONS, CONSUL, GATEWAY, LISTED, Plan, Samples
-
-PLACE: Final = block("gateway")
+from .measure import CONSUL, GATEWAY, Plan, Samples
 
 _ROWS: Final = {
     "PUT rate": "PUT, per second",
@@ -26,18 +21,13 @@ _ROWS: Final = {
     "idle without": "% of a core in all servers without any query",
 }
 
-_DETAILS: Final = "PUT first", "GET first", "idle first"
-"""The rows that only a terminal shows."""
 
-
-def table(plan: Plan, samples: Samples, *, published: bool = False) -> str:
+def table(plan: Plan, samples: Samples) -> str:
     """Return the medians. A ratio is the median of the ratios within each run."""
     systems = [each for each in (GATEWAY, CONSUL) if ("wake", each) in samples]
     ratio = [f"{GATEWAY} / {CONSUL}"] if CONSUL in systems else []
     lines = head(["", *systems, *ratio])
     for figure, label in _ROWS.items():
-        if published and figure in _DETAILS:
-            continue
         columns = [samples[figure, each] for each in systems]
         if ratio:
             columns.append([ours / theirs for ours, theirs in zip(*columns, strict=True) if theirs])
@@ -47,16 +37,3 @@ def table(plan: Plan, samples: Samples, *, published: bool = False) -> str:
 
 def _median(values: list[float]) -> str:
     return significant(median(values)) if values else ""
-
-
-def with_table(
-    page: str, plan: Plan, samples: Samples, machine: dict[str, str], consul_version: str
-) -> str:
-    """Return the page of figures with a new table in its place for the gateway."""
-    sizes = (
-        f"wrk writes and reads {plan.keys:,} keys over {CONNECTIONS} connections. The blocking "
-        f"queries wait on one prefix of {LISTED} keys. Consul has version {consul_version}."
-    )
-    said = source("python -m bench gateway --docs", plan.runs, None)
-    text = "\n\n".join([paragraph(sizes), table(plan, samples, published=True), paragraph(said)])
-    return with_figures(page, {PLACE: text}, machine)

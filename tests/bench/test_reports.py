@@ -1,4 +1,4 @@
-"""Only figures that can be trusted get into the documents, each with its source."""
+"""Reports give each figure with its source, and warn of those that cannot be trusted."""
 
 from __future__ import annotations
 
@@ -12,10 +12,9 @@ import pytest
 
 from bench import __main__ as cli
 from bench import headlines, report
-from bench.duel import documents
 from bench.harness.load import ORDINARY
-from bench.report import blocks, pages, provenance
-from bench.report.sections import HEADLINES, SECTIONS
+from bench.report import pages, provenance
+from bench.report.sections import HEADLINES
 from bench.systems.etcd import Etcd
 from bench.systems.paxoskv import PaxosKV
 from bench.workloads import WORKLOADS, Scale
@@ -23,27 +22,11 @@ from bench.workloads.interleaved import Interleaved, supports
 
 from .results import MACHINE, bench, of, recorded
 
-ROOT = Path(__file__).parents[2]
-
-
-@pytest.fixture
-def readme(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """A README with old figures. Results are looked for beside it."""
-    monkeypatch.setattr(pages, "ROOT", tmp_path)
-    monkeypatch.setattr(report, "RESULTS", tmp_path)
-    (tmp_path / "README.md").write_text(
-        pages.README.begin.join(["before\n", "stale\n"]) + f"{pages.README.end}after\n"
-    )
-    return tmp_path / "README.md"
-
 
 @pytest.fixture
 def page(tmp_path: Path) -> Path:
-    """A page of figures with text, and with places for its machine and two workloads."""
-    places = blocks.MACHINE, pages.block("lock"), pages.block("restart")
-    (tmp_path / "docs").mkdir()
-    (tmp_path / pages.PAGE).write_text("".join(f"Text.\n\n{a}{b}\n" for a, b in places))
-    return tmp_path / pages.PAGE
+    """The report that `readme` writes."""
+    return tmp_path / "workloads.md"
 
 
 @pytest.mark.parametrize(
@@ -65,60 +48,21 @@ def test_two_significant_digits(value: float, text: str) -> None:
 
 
 @pytest.mark.slow
-def test_the_documents_get_the_newest_result_of_each_workload(readme: Path, tmp_path: Path) -> None:
+def test_the_report_gets_the_newest_result_of_each_workload(page: Path, tmp_path: Path) -> None:
     pytest.importorskip("matplotlib")
     report.save(tmp_path / "1.json", MACHINE, 3 * recorded())
     report.save(tmp_path / "2.json", MACHINE, 4 * of("lock", median=7.0))
     done = bench("readme", "--pictures", str(tmp_path / "copy"))
     assert done.exit_code == 0, done.output
-    front, page = readme.read_text(), (tmp_path / pages.PAGE).read_text()
-    assert front.startswith(f"before\n{pages.README.begin}")
-    assert front.endswith(f"{pages.README.end}after\n")
-    assert "stale" not in front
-    for text in front, page:
-        assert " | 7.0 ms | 7.0 ms | the same |" in text
-        assert " | 600/s | 300/s | 2.0x faster |" in text
-    assert "--only lock`: medians of 4 runs" in page
+    assert " | 7.0 ms | 7.0 ms | the same |" in page.read_text()
+    assert " | 600/s | 300/s | 2.0x faster |" in page.read_text()
+    assert "--only lock`: medians of 4 runs" in page.read_text()
     assert {each.name for each in (tmp_path / "copy").iterdir()} == {"duel.svg", "throughput.svg"}
-    assert [each.name for each in (tmp_path / "docs" / "pictures").iterdir()] == ["throughput.svg"]
 
 
-def test_the_real_page_has_a_place_for_every_figure_and_publishes_each_once(tmp_path: Path) -> None:
-    report.save(tmp_path / "1.json", MACHINE, 3 * recorded())
-    old = (ROOT / pages.PAGE).read_text(encoding="utf-8")
-    new = pages.figures(provenance.measurements(tmp_path / "1.json"), old)
-    assert re.findall("^## .*", new, re.MULTILINE) == re.findall("^## .*", old, re.MULTILINE)
-    assert {each for each in SECTIONS if not pages.block(each).read(new)} == {"duel", "fill"}
-    assert all(
-        each.begin in new for each in (documents.LOOPBACK, documents.DELAYED, documents.MIXED)
-    )
-    assert not re.search(r"^\|.*(`update`|all up|plain)", new, re.MULTILINE)
-    assert re.search(
-        r"is killed .*\n\| `set` while one member is down",
-        pages.with_headlines("".join(pages.README), MACHINE, recorded()),
-    )
-
-
-@pytest.mark.parametrize(
-    "workload", [each for each in SECTIONS if each not in ("wrappers", "stored")]
-)
-def test_the_real_page_has_only_rows_that_are_generated(workload: str, tmp_path: Path) -> None:
-    def labels(page: str) -> set[str]:
-        return {*re.findall(r"^\| (.*?) \|", pages.block(workload).read(page) or "", re.MULTILINE)}
-
-    report.save(tmp_path / "1.json", MACHINE, of(workload))
-    generated = pages.figures(provenance.measurements(tmp_path / "1.json"), "")
-    assert labels((ROOT / pages.PAGE).read_text(encoding="utf-8")) <= labels(generated)
-
-
-def test_the_published_loads_alone_give_the_same_page(tmp_path: Path) -> None:
-    def page(records: list[dict[str, Any]]) -> str:
-        report.save(tmp_path / "1.json", MACHINE, records)
-        return pages.figures(provenance.measurements(tmp_path / "1.json"), "")
-
-    everything, published = recorded(), recorded(Scale(published=True))
-    assert len(published) < len(everything)
-    assert page(published) == page(everything)
+def test_the_option_published_skips_loads() -> None:
+    everything, published = ({*map(str, recorded(Scale(published=each)))} for each in (False, True))
+    assert published < everything
 
 
 @dataclass
@@ -137,7 +81,7 @@ class Made:
 
 
 def test_a_figure_is_the_median_and_has_the_command_that_made_it(
-    readme: Path, page: Path, monkeypatch: pytest.MonkeyPatch
+    page: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     runs = [record for each in (9876.0, 1.0, 1234.0) for record in of("restart", before=each)]
     monkeypatch.setattr(cli, "available", lambda _: [PaxosKV()])
@@ -149,13 +93,13 @@ def test_a_figure_is_the_median_and_has_the_command_that_made_it(
     assert bench(*command.split()).exit_code == 1
     done = bench("readme")
     assert re.search("do not publish lock from .*: only a part of it was measured", done.stderr)
-    assert "| throughput before a restart, writes/s | 1,200 |" in page.read_text()
+    assert "| throughput before a restart, writes/s | 1,234 |" in page.read_text()
     assert f"`python -m bench {command}`: medians of 3" in page.read_text()
 
 
 @pytest.mark.parametrize(("only", "complete"), [("ordinary", True), ("watch-1", False)])
 def test_one_ordinary_call_is_not_the_whole_workload(
-    only: str, complete: bool, readme: Path, monkeypatch: pytest.MonkeyPatch
+    only: str, complete: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     planned = set()
 
@@ -169,7 +113,7 @@ def test_one_ordinary_call_is_not_the_whole_workload(
     monkeypatch.setitem(WORKLOADS, "ordinary", plan)
     assert bench("quick", "--only", only).exit_code == 0
     assert len(planned) == (len(ORDINARY) if complete else 1)
-    (found,) = provenance.measurements(*readme.parent.glob("*.json"))
+    (found,) = provenance.measurements(*tmp_path.glob("*.json"))
     assert found.complete == complete
 
 
@@ -178,7 +122,7 @@ def test_one_ordinary_call_is_not_the_whole_workload(
     [("0.2.0", 3, "it is of paxoskv 0.2.0"), (MACHINE["paxoskv"], 2, "it has 2 of the 3 runs")],
 )
 def test_an_old_or_short_result_gets_a_warning(
-    release: str, runs: int, reason: str, readme: Path, page: Path, tmp_path: Path
+    release: str, runs: int, reason: str, page: Path, tmp_path: Path
 ) -> None:
     good, bad = tmp_path / "1.json", tmp_path / "2.json"
     report.save(bad, {**MACHINE, "paxoskv": release}, runs * of("lock", median=7.0))
@@ -195,62 +139,19 @@ def test_a_busy_machine_is_admitted(others: float | None, is_said: bool) -> None
     assert ("Other processes used" in provenance.source("command", 3, others)) == is_said
 
 
-def test_a_run_without_a_call_gets_a_warning(readme: Path, tmp_path: Path) -> None:
+def test_a_run_without_a_call_gets_a_warning(tmp_path: Path) -> None:
     report.save(tmp_path / "1.json", MACHINE, 2 * of("lock") + of("lock", clients=float("nan")))
     assert ": a run completed no call" in bench("readme").stderr
 
 
-def test_figures_without_a_new_result_stay_as_they_are(
-    readme: Path, page: Path, tmp_path: Path
-) -> None:
-    report.save(tmp_path / "1.json", MACHINE, 3 * (of("lock") + of("processes") + of("restart")))
-    assert bench("readme").exit_code == 0
-    before = {*readme.read_text().splitlines(), *page.read_text().splitlines()}
-    report.save(tmp_path / "1.json", MACHINE, 3 * of("lock", median=7.0))
-    assert bench("readme").exit_code == 0
-    after = {*readme.read_text().splitlines(), *page.read_text().splitlines()}
-    assert len(before - after) == len(after - before) == 4
-    assert all("7.0 ms" in line for line in after - before)
-    assert page.read_text().count("Text.") == 3
-
-
-def test_the_machine_is_named_once_and_older_figures_keep_theirs(page: Path) -> None:
-    lock, restart = pages.block("lock"), pages.block("restart")
-    text = blocks.with_figures(page.read_text(), {lock: "1", restart: "2"}, MACHINE)
-    assert (text.count("Measured on"), blocks.outdated(text)) == (1, [])
-    larger = {**MACHINE, "cores": "64"}
-    text = blocks.with_figures(text, {lock: "3"}, larger)
-    assert blocks.MACHINE.read(text).startswith("Measured on 64 cores")
-    assert restart.read(text).startswith("2\n\nMeasured on 2 cores")
-    assert (lock.read(text), blocks.outdated(text)) == ("3", ["restart"])
-    assert blocks.with_figures(text, {restart: "4"}, larger).count("Measured on") == 1
-
-
-def test_figures_of_an_earlier_release_name_it_and_the_page_lists_its_machine(page: Path) -> None:
-    lock, restart = pages.block("lock"), pages.block("restart")
-    first, second = {**MACHINE, "paxoskv": "1.0"}, {**MACHINE, "paxoskv": "1.1", "cores": "64"}
-    text = blocks.with_figures(page.read_text(), {lock: "1", restart: "2"}, first)
-    for _ in range(2):
-        text = blocks.with_figures(text, {lock: "3"}, second)
-        assert re.findall(r"on (\d+) cores", blocks.MACHINE.read(text)) == ["64", "2"]
-        assert restart.read(text) == "2\n\nMeasured on release 1.0."
-        assert (lock.read(text), blocks.outdated(text)) == ("3", ["restart"])
-    ambiguous = blocks.with_figures(text, {lock: "4"}, {**first, "cores": "8"})
-    assert restart.read(ambiguous).startswith("2\n\nMeasured on 2 cores")
-    assert blocks.with_figures(text, {restart: "4"}, second).count("Measured on") == 1
-
-
-def test_no_document_is_written_after_an_error(readme: Path, tmp_path: Path) -> None:
+def test_no_document_is_written_after_an_error(page: Path, tmp_path: Path) -> None:
     assert "measure first: python -m bench full\n" in bench("readme").stderr
     report.save(tmp_path / "1.json", MACHINE, 3 * of("lock"))
     report.save(tmp_path / "2.json", {**MACHINE, "cores": "64"}, 3 * of("growth"))
     assert "2.json is of 64 cores" in bench("readme").stderr
     (tmp_path / "3.json").write_text("[]")
     assert "3.json is not a result" in bench("readme").stderr
-    report.save(tmp_path / "3.json", MACHINE, 3 * of("growth"))
-    readme.write_text(pages.README.begin)
-    assert "the README needs these two lines" in bench("readme").stderr
-    assert not (tmp_path / "docs").exists()
+    assert not page.exists()
 
 
 def test_results_of_earlier_releases_are_read(tmp_path: Path) -> None:
@@ -268,10 +169,10 @@ def test_results_of_earlier_releases_are_read(tmp_path: Path) -> None:
     ]
     path = tmp_path / "old.json"
     path.write_text(json.dumps({"machine": MACHINE, "records": records}))
-    page = pages.figures(provenance.measurements(path), "")
+    page = "\n".join(map(pages.workload_section, provenance.measurements(path)))
     assert "| `set` of a new key | 1.5 ms |  |  | 0.50 ms |" in page
     assert "| `set` of a new key | 7.0/s |" in page
-    assert "| get, trio, one caller | 370 |\n" in page
+    assert "| get, trio, one caller | 370 | 0 |\n" in page
     report.save(path, *report.load(path))
     assert json.loads(path.read_text())["records"][-1] == records[-1]
 
@@ -296,25 +197,22 @@ def save_headline_run(results: Path, time: str, handoff: float) -> None:
         ((4.1, 6.0, 8.0), "6.0 ms | 4.0 ms | similar: 1.0 to 2.0x"),
     ],
 )
-def test_the_readme_says_faster_or_slower_only_if_every_run_does(
-    handoffs: tuple[float, ...], cells: str, readme: Path, tmp_path: Path
+def test_headlines_say_faster_or_slower_only_if_every_run_does(
+    handoffs: tuple[float, ...], cells: str, tmp_path: Path
 ) -> None:
     for time, handoff in zip(("100000", "103000", "110000"), handoffs, strict=True):
         save_headline_run(tmp_path, time, handoff)
     assert bench("headlines", "--publish").exit_code == 0
-    text = readme.read_text()
+    text = (tmp_path / "headlines.md").read_text()
     assert f"| lock handoff, 8 processes | {cells} |" in text
-    assert pages.with_headlines(text, MACHINE, recorded()) == text, "one run replaces no range"
 
 
 @pytest.mark.parametrize("times", [(), ("100000", "120000"), ("100000", "103000", "105959")])
-def test_the_readme_needs_three_runs_over_an_hour(
-    times: tuple[str, ...], readme: Path, tmp_path: Path
-) -> None:
+def test_headlines_need_three_runs_over_an_hour(times: tuple[str, ...], tmp_path: Path) -> None:
     for time in times:
         save_headline_run(tmp_path, time, 2.0)
     assert "spread over at least an hour" in bench("headlines", "--publish").stderr
-    assert "stale" in readme.read_text()
+    assert not (tmp_path / "headlines.md").exists()
 
 
 def test_a_headline_run_has_the_loads_of_every_row(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,0 +1,98 @@
+"""The command ``python -m bench figures``."""
+
+from __future__ import annotations
+
+import traceback
+from collections.abc import Sequence
+from functools import partial
+from pathlib import Path
+from shutil import which
+from typing import Final
+
+import click
+import trio
+
+from .. import report
+from ..harness.progress import say
+from ..harness.running import run_until_signal
+from ..report import Record
+from ..report.machine import describe, sentence, versions
+from ..systems.etcd import Etcd, aetcd_missing
+from . import documents
+from .measurements import FULL, SMOKE, Size
+from .tables import TABLES, Table
+
+TIMEOUT_FACTOR: Final = 4
+"""A table fails if it takes this many times as long as expected."""
+
+
+@click.command()
+@click.option(
+    "--only",
+    multiple=True,
+    type=click.Choice([*TABLES]),
+    help="Only this table; may be given several times. --docs takes the others from saved results.",
+)
+@click.option(
+    "--docs", is_flag=True, help="Write docs/figures.md, its plot, and the README's tables."
+)
+@click.option("--saved", is_flag=True, help="Measure nothing; use the saved results.")
+@click.option(
+    "--smoke",
+    is_flag=True,
+    help="Run at a tiny size, to check that it works. Results and documents then go to "
+    "bench/results/smoke/figures.",
+)
+def figures(only: tuple[str, ...], docs: bool, saved: bool, smoke: bool) -> None:
+    """Measure all published tables beside etcd, three times, in about 20 minutes.
+
+    Each table is saved in bench/results/figures as soon as it is complete. If one fails, the others
+    are still measured.
+    """
+    directory = report.RESULTS / ("smoke/figures" if smoke else "figures")
+    names = [*dict.fromkeys(only or TABLES)]
+    if docs:
+        documents.check_blocks()
+    if saved:
+        for name in names:
+            _show(name, documents.load(directory, name).records)
+    elif failed := _measure_all(names, SMOKE if smoke else FULL, directory):
+        options = "".join(f" --only {name}" for name in failed)
+        options += " --docs" * docs + " --smoke" * smoke
+        raise click.ClickException(f"repeat what has failed: {documents.COMMAND}{options}")
+    if docs:
+        for name, text in documents.updated(directory).items():
+            path = (directory if smoke else documents.ROOT) / name
+            path.parent.mkdir(parents=True, exist_ok=True)
+            path.write_text(text, encoding="utf-8")
+            say(f"wrote {path}")
+
+
+def _measure_all(names: Sequence[str], size: Size, directory: Path) -> list[str]:
+    """Measure, save and show tables. Return the names of those that have failed."""
+    if missing := aetcd_missing() or Etcd().missing():
+        raise click.ClickException(missing.replace("is skipped", "is needed"))
+    if not which("openssl"):
+        raise click.ClickException("openssl is needed: apt-get install openssl")
+    machine, failed = describe(), []
+    say(f"{sentence(machine)}; {versions(machine)}")
+    for index, name in enumerate(names):
+        left = f"; about {sum(TABLES[each].minutes for each in names[index:]):.0f} min to go"
+        say(f"table {index + 1} of {len(names)}: {name}{left if size == FULL else ''}")
+        try:
+            records = run_until_signal(partial(_measure, TABLES[name], size))
+            documents.save(directory, name, documents.Saved(machine, records))
+            _show(name, records)
+        except Exception:  # noqa: BLE001 - the other tables do not depend on this one
+            say(f"{name} has failed:\n{traceback.format_exc()}")
+            failed.append(name)
+    return failed
+
+
+async def _measure(table: Table, size: Size) -> list[Record]:
+    with trio.fail_after(TIMEOUT_FACTOR * table.minutes * 60):
+        return await table.measure(size)
+
+
+def _show(name: str, records: Sequence[Record]) -> None:
+    click.echo(f"\n## {name}\n\n{documents.table(name, records)}\n")

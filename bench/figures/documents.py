@@ -1,0 +1,109 @@
+"""Saves the records of each table, and turns them into the generated blocks of the documents.
+
+A block lies between the lines ``<!-- NAME -->`` and ``<!-- end of NAME -->``. In the first, a colon
+and a remark may follow the name. Everything outside the blocks is written by hand.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from statistics import median
+from typing import Final, NamedTuple
+
+import click
+
+from ..report import Record
+from ..report.pages import measured_on, paragraph
+from ..report.provenance import PROGRAM, busy_note
+from .measurements import FULL
+from .tables import TABLES, duel_plot, duel_summary, speed_summary
+
+ROOT: Final = Path(__file__).parents[2]
+README: Final = "README.md"
+PAGE: Final = "docs/figures.md"
+PLOT: Final = "docs/pictures/rounds.svg"
+
+COMMAND: Final = f"{PROGRAM} figures"
+
+
+class Saved(NamedTuple):
+    """The raw result of one table."""
+
+    machine: dict[str, str]
+    records: Sequence[Record]
+
+
+def save(directory: Path, name: str, result: Saved) -> None:
+    """Replace the result of a table, atomically."""
+    directory.mkdir(parents=True, exist_ok=True)
+    new = directory / f"{name}.new"
+    new.write_text(json.dumps(result._asdict()))
+    new.replace(new.with_suffix(".json"))
+
+
+def load(directory: Path, name: str) -> Saved:
+    """Return the result of a table. Raise :exc:`click.ClickException` if there is none."""
+    path = directory / f"{name}.json"
+    try:
+        return Saved(**json.loads(path.read_text()))
+    except (OSError, ValueError, TypeError):
+        raise click.ClickException(f"no result in {path}; run `{COMMAND} --only {name}`") from None
+
+
+def table(name: str, records: Sequence[Record]) -> str:
+    """Return a table, with a note if the machine was busy with other work."""
+    fields = "others", "other_cpu_percent"
+    shares = [each[field] for each in records for field in fields if field in each]
+    return f"{TABLES[name].text(records)}\n\n{busy_note(median(shares or [0]))}".strip()
+
+
+def check_blocks() -> None:
+    """Raise :exc:`click.ClickException` if a document lacks a block."""
+    _filled(PAGE, dict.fromkeys(["machine", *TABLES], ""))
+    _filled(README, dict.fromkeys(["duel", "figures"], ""))
+
+
+def updated(directory: Path) -> dict[str, str]:
+    """Return the new text of each document, from the results in a directory.
+
+    Raises:
+        click.ClickException: a result or a block is missing, or the results are of several setups.
+    """
+    results = {name: load(directory, name) for name in TABLES}
+    machine = results["duel"].machine
+    if differing := [name for name, each in results.items() if each.machine != machine]:
+        raise click.ClickException(
+            f"the machine or software of {', '.join(differing)} differs from that of the duel; "
+            f"measure all tables again with `{COMMAND}`"
+        )
+    records = {name: each.records for name, each in results.items()}
+    tables = {name: table(name, own) for name, own in records.items()}
+    setting = (
+        f"Three members and their clients share one machine with {machine['cores']} cores. These "
+        f"are medians of {FULL.repetitions} runs; [the figures]({PAGE}) have their ranges."
+    )
+    duel = paragraph(f"{FULL.processes} processes compete for one key. {setting}")
+    speed = paragraph(f"Values have 100 bytes, and every write is synced to disk. {setting}")
+    summaries = {
+        "duel": f"{duel}\n\n{duel_summary(records['duel'])}",
+        "figures": f"{speed}\n\n{speed_summary(records)}",
+    }
+    return {
+        PAGE: _filled(PAGE, {"machine": measured_on(machine), **tables}),
+        PLOT: duel_plot(records["duel"]),
+        README: _filled(README, summaries),
+    }
+
+
+def _filled(document: str, blocks: Mapping[str, str]) -> str:
+    page = (ROOT / document).read_text(encoding="utf-8")
+    for name, text in blocks.items():
+        begin, end = f"<!-- {name}: written by `{COMMAND} --docs` -->", f"<!-- end of {name} -->"
+        old = re.search(rf"<!-- {name}(:[^\n]*)? -->\n.*?{end}", page, re.DOTALL)
+        if old is None:
+            raise click.ClickException(f"{document} needs these two lines:\n{begin}\n{end}")
+        page = f"{page[: old.start()]}{begin}\n\n{text}\n\n{end}{page[old.end() :]}"
+    return page

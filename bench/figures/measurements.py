@@ -1,0 +1,184 @@
+"""What is measured for each published table.
+
+The repetitions are interleaved: all figures that a reader would compare are measured once before
+any is measured again. A slow minute of the machine then widens their ranges, and favours none.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from dataclasses import asdict, dataclass
+from typing import Final
+
+from .. import report
+from ..duel.measure import ETCD, Plan, Result, measure_runs
+from ..harness.load import FROM_DISK, Client, Load, Operation
+from ..harness.progress import say
+from ..report import Record
+from ..report.provenance import MIN_RUNS
+from ..systems import System
+from ..systems.etcd import Etcd
+from ..systems.paxoskv import PaxosKV
+from ..workloads import CONTENDED_WARM_UP, EVENTS, LONG_HOLD, STALLED, Outage, Part, ordinary, wiped
+from ..workloads.interleaved import Conditions, Interleaved
+
+SYSTEMS: Final[tuple[System, ...]] = PaxosKV(), Etcd()
+
+MAIN_STRATEGIES: Final = "naive", "backoff", "fast", "queued", "set", ETCD
+"""The strategies in the plot and in the README."""
+
+DELAY_MS: Final = 20
+"""The one-way delay of a link to a distant machine."""
+
+READ_WARM_UP: Final = 4.0
+"""Seconds for a blocking client that reads often to open its further connections."""
+
+
+@dataclass(frozen=True)
+class Size:
+    """How much is measured. The labels of the tables describe the default.
+
+    Attributes:
+        repetitions: how often each figure is measured.
+        processes: the most client processes.
+        keys: how many keys a replaced member has to copy.
+        longest: the most seconds for which a load runs.
+    """
+
+    repetitions: int = MIN_RUNS
+    processes: int = 16
+    keys: int = 30_000
+    longest: float = 15.0
+
+    def cap(self, seconds: float) -> float:
+        """Return the duration of a load at this size."""
+        return min(seconds, self.longest)
+
+
+FULL: Final = Size()
+SMOKE: Final = Size(repetitions=1, processes=2, keys=100, longest=0.6)
+
+
+async def duel(size: Size) -> list[Record]:
+    """Measure the duel on loopback. Only the plot shows the smaller numbers of proposers."""
+    strategies = *MAIN_STRATEGIES[:-1], "set-exclusive", "get-set", "get-set-exclusive", ETCD
+    fewer = [count for count in (1, 4) if count < size.processes]
+    return [
+        *await _duels(size, [size.processes], strategies, 2),
+        *await _duels(size, fewer, MAIN_STRATEGIES, 2),
+    ]
+
+
+async def distant_duel(size: Size) -> list[Record]:
+    """Measure the duel with a delay on every link, and on those of a quarter of the proposers."""
+    strategies = "queued", "set", "set-exclusive", "get-set", ETCD
+    far = max(1, size.processes // 4)
+    return [
+        *await _duels(size, [size.processes], strategies, 8, DELAY_MS),
+        *await _duels(size, [size.processes], ("queued", ETCD), 6, 2 * DELAY_MS, far),
+    ]
+
+
+async def processes(size: Size) -> list[Record]:
+    """Measure processes with one caller each. Both systems are called from Python."""
+
+    def load(operation: Operation, client: Client, warm_up: float = CONTENDED_WARM_UP) -> Load:
+        count = size.processes
+        return Load(operation, count, size.cap(3), count, size.cap(warm_up), client=client)
+
+    writes = [load("overwrite", "trio"), load("overwrite", "aetcd")]
+    writes += load("set", "sync"), load("put", "aetcd")
+    reads = [load("get", "sync", READ_WARM_UP), load("get", "aetcd")]
+    plain = Interleaved("processes", SYSTEMS, writes + reads, 1)
+    encrypted = Interleaved("processes", SYSTEMS, reads, 1, Conditions(tls=True))
+    return await _records(size.repetitions * [plain, encrypted])
+
+
+async def one_process(size: Size) -> list[Record]:
+    """Measure many callers of one client. The writes last long enough to include checkpoints."""
+    loads = [*_reads(STALLED, size.cap(2), "go"), *_writes(STALLED, size.longest, "go")]
+    return await _records(size.repetitions * [Interleaved("calls", SYSTEMS, loads, 1)])
+
+
+async def latency(size: Size) -> list[Record]:
+    """Measure a lone caller, near and far, with all members and with one down."""
+    writes, reads = _writes(1, size.cap(1), "leader"), _reads(1, size.cap(1), "leader")
+    parts = [
+        Interleaved("distance", SYSTEMS, loads, 1, Conditions(delay, down=down))
+        for delay in (0, DELAY_MS)
+        for down, loads in ((False, reads + writes), (True, writes))
+    ]
+    return await _records(size.repetitions * parts)
+
+
+async def failover(size: Size) -> list[Record]:
+    """Measure the pause of writers when a member is killed or stopped."""
+    return await _records(
+        Outage(system, event, "put", repetition % 3)
+        for repetition in range(size.repetitions)
+        for event in EVENTS
+        for system in SYSTEMS
+    )
+
+
+async def lock(size: Size) -> list[Record]:
+    """Measure the handoff of a lock, with a long queue and with one waiter."""
+    many = min(size.processes, 8)
+    loads = [Load("lock", many, size.cap(2), many), Load("lock", 2, size.cap(3), 2, hold=LONG_HOLD)]
+    return await _records([Interleaved("lock", SYSTEMS, loads, size.repetitions)])
+
+
+async def scans(size: Size) -> list[Record]:
+    """Measure scans of keys that the members have only on disk."""
+    loads = ordinary.loads(FROM_DISK, ["trio", "aetcd"], size.cap(2))
+    return await _records([ordinary.Costs("ordinary", SYSTEMS, loads, size.repetitions)])
+
+
+async def replacement(size: Size) -> list[Record]:
+    """Measure how soon a member that has lost its disk is back."""
+    samples = await wiped.measure([size.keys], 1, size.repetitions, None)
+    return [
+        {"system": system, **times._asdict()}
+        for system, runs in samples[size.keys].items()
+        for times in runs
+    ]
+
+
+def _writes(callers: int, seconds: float, etcd: Client) -> list[Load]:
+    return [
+        Load("set", callers, seconds, client="trio"),
+        Load("put", callers, seconds, client=etcd),
+    ]
+
+
+def _reads(callers: int, seconds: float, etcd: Client) -> list[Load]:
+    return [
+        Load("get", callers, seconds, client="trio"),
+        Load("get", callers, seconds, client=etcd),
+    ]
+
+
+async def _records(parts: Iterable[Part]) -> list[Record]:
+    records = []
+
+    def emit(record: Record) -> None:
+        records.append(record)
+        say(report.line(record))
+
+    for part in parts:
+        await part.measure(emit)
+    return records
+
+
+async def _duels(
+    size: Size,
+    proposers: Sequence[int],
+    strategies: Sequence[str],
+    seconds: float,
+    delay_ms: float = 0,
+    far: int | None = None,
+) -> list[Record]:
+    results: list[Result] = []
+    plan = Plan(proposers, strategies, 3, size.cap(seconds), 1, delay_ms, far, size.repetitions)
+    await measure_runs(plan, results.extend)
+    return [asdict(result) for result in results]

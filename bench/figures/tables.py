@@ -1,0 +1,211 @@
+"""The published tables, and those of their rows that the README repeats."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from functools import partial
+from typing import Any, Final, NamedTuple
+
+from ..duel.measure import Result, medians
+from ..duel.plot import plot
+from ..duel.table import COLUMNS, USAGES
+from ..harness.ordinary import LIMIT, STORED
+from ..report import OURS, Record, head, row
+from ..report.summary import GAP, MEDIAN, PEER, THROUGHPUT, Line, Metric, latency
+from ..workloads import LONG_HOLD, STALLED
+from . import measurements
+from .cells import figure, verdict
+from .measurements import DELAY_MS, FULL, MAIN_STRATEGIES, Size
+
+
+class Row(NamedTuple):
+    """A comparison with etcd. If it has a ``headline``, the README repeats it under that label."""
+
+    line: Line
+    headline: str
+
+    def cells(self, records: Sequence[Record], *, with_range: bool) -> list[str]:
+        """Return the figures of both systems, and the verdict."""
+        metric = self.line.metric
+        ours, theirs = (
+            [each[metric.fields[0]] for each in records if self.line.selects(each, system)]
+            for system in (OURS, PEER)
+        )
+        figures = [figure(each, metric.unit, with_range=with_range) for each in (ours, theirs)]
+        return [*figures, verdict(metric, ours, theirs)]
+
+
+class Table(NamedTuple):
+    """A published table.
+
+    Attributes:
+        measure: returns its records.
+        minutes: about how long that takes on two slow cores.
+        rows: its comparisons. A duel has none, because its rows are its strategies.
+    """
+
+    measure: Callable[[Size], Awaitable[list[Record]]]
+    minutes: float
+    rows: Sequence[Row] = ()
+
+    def text(self, records: Sequence[Record]) -> str:
+        """Return the table in Markdown."""
+        if not self.rows:
+            return _duel_table(records)
+        return _comparison(
+            [each.line.name, *each.cells(records, with_range=True)] for each in self.rows
+        )
+
+
+def _row(name: str, metric: Metric, headline: str = "", etcd: str = "", **wanted: Any) -> Row:
+    """Return the row of the records with the ``wanted`` fields. ``etcd`` names etcd's client."""
+    return Row(Line(name, metric, wanted, {"client": etcd} if etcd else {}), headline)
+
+
+_sync: Final = partial(_row, metric=THROUGHPUT, client="sync", etcd="aetcd")
+_python: Final = partial(_row, client="trio", etcd="aetcd")
+_batched: Final = partial(_row, client="trio", etcd="go")
+_lone: Final = partial(_row, metric=MEDIAN, client="trio", etcd="leader")
+
+_MANY: Final = f"{FULL.processes} processes"
+_FAR: Final = f"{DELAY_MS} ms on every link"
+
+_PROCESSES: Final = (
+    _sync("`get`", headline=f"{_MANY} read, with the blocking client", operation="get"),
+    _sync("`get`, with TLS", operation="get", tls=True),
+    _sync(
+        "`set` of a new key",
+        headline=f"{_MANY} write new keys, with the blocking client",
+        operation="set",
+    ),
+    _python(
+        "`put` to one shared key",
+        THROUGHPUT,
+        f"{_MANY} overwrite one key, without compare-and-set",
+        operation="overwrite",
+    ),
+    _python("that `put`: latency, 99th percentile", latency("p99"), operation="overwrite"),
+)
+_ONE_PROCESS: Final = (
+    _batched("`get`", THROUGHPUT, operation="get"),
+    _batched(
+        f"`set` of a new key, for {FULL.longest:g} s",
+        THROUGHPUT,
+        f"{STALLED} tasks of one process write new keys",
+        operation="set",
+    ),
+    _batched("that `set`: latency, 99th percentile", latency("p99"), operation="set"),
+)
+_LATENCY: Final = (
+    _lone("`get`, loopback", operation="get"),
+    _lone("`set`, loopback", operation="set"),
+    _lone(
+        "`set`, loopback, one member down",
+        headline="one write while a member is down",
+        operation="set",
+        down=True,
+    ),
+    _lone(f"`get`, {_FAR}", operation="get", delay_ms=DELAY_MS),
+    _lone(f"`set`, {_FAR}", headline=f"one write, with {_FAR}", operation="set", delay_ms=DELAY_MS),
+    _lone(f"`set`, {_FAR}, one member down", operation="set", delay_ms=DELAY_MS, down=True),
+)
+_FAILOVER: Final = (
+    _row(
+        "a member crashes (SIGKILL)",
+        GAP,
+        "pause when a member crashes (in etcd, the leader)",
+        event="kill",
+    ),
+    _row("a member hangs (SIGSTOP)", GAP, event="stop"),
+)
+_LOCK: Final = (
+    _row("8 processes, each holds it for 20 ms", MEDIAN),
+    _row("2 processes, each holds it for 150 ms", MEDIAN, hold_ms=round(LONG_HOLD * 1e3)),
+)
+_SCANS: Final = (
+    _python(f"`scan` of {LIMIT} keys", MEDIAN, operation="scan-limit-10-disk"),
+    _python(
+        f"`scan` of {STORED:,} keys",
+        THROUGHPUT._replace(unit=" keys/s"),
+        f"a scan of {STORED:,} keys",
+        operation="scan-10k-disk",
+    ),
+)
+_REPLACEMENT: Final = (
+    _row(f"until it votes, {FULL.keys:,} keys", latency("votes")._replace(unit=" s")),
+    _row(f"until it is ready, {FULL.keys:,} keys", latency("ready")._replace(unit=" s")),
+)
+
+TABLES: Final = {
+    "duel": Table(measurements.duel, 2.8),
+    "distant-duel": Table(measurements.distant_duel, 3.5),
+    "processes": Table(measurements.processes, 4.5, _PROCESSES),
+    "one-process": Table(measurements.one_process, 2.2, _ONE_PROCESS),
+    "latency": Table(measurements.latency, 2.0, _LATENCY),
+    "failover": Table(measurements.failover, 1.5, _FAILOVER),
+    "lock": Table(measurements.lock, 0.9, _LOCK),
+    "scans": Table(measurements.scans, 1.2, _SCANS),
+    "replacement": Table(measurements.replacement, 2.0, _REPLACEMENT),
+}
+"""The tables, under their names in ``--only`` and in the page's comments."""
+
+_HEADINGS: Final = {column.field: column.heading for column in COLUMNS}
+_RATES: Final = "rounds_per_second", "decisions_per_second"
+
+
+def speed_summary(records: Mapping[str, Sequence[Record]]) -> str:
+    """Return the README's comparisons, from the records of each table."""
+    return _comparison(
+        [each.headline, *each.cells(records[name], with_range=False)]
+        for name, table in TABLES.items()
+        for each in table.rows
+        if each.headline
+    )
+
+
+def duel_summary(records: Sequence[Record]) -> str:
+    """Return the README's rows of the duel."""
+    fields = *_RATES, "fairness"
+    lines = head(["strategy", "call", *(_HEADINGS[field] for field in fields)], texts=2)
+    for runs in _most_contended(records):
+        if (strategy := runs[0]["strategy"]) in MAIN_STRATEGIES:
+            cells = [figure([run[field] for run in runs], with_range=False) for field in fields]
+            lines.append(row([f"`{strategy}`", USAGES[strategy], *cells]))
+    return "\n".join(lines)
+
+
+def duel_plot(records: Sequence[Record]) -> str:
+    """Return the plot of the duel's medians as SVG."""
+    results = [medians([Result(**run) for run in runs]) for runs in _by_duel(records)]
+    return plot([each for each in results if each.strategy in MAIN_STRATEGIES])
+
+
+def _comparison(rows: Iterable[Sequence[str]]) -> str:
+    return "\n".join([*head(["", OURS, PEER, f"{OURS} against {PEER}"]), *map(row, rows)])
+
+
+def _duel_table(records: Sequence[Record]) -> str:
+    fields = *_RATES, "longest_wait_ms", "fairness"
+    detail = "delay" if records[0]["delay_ms"] else "call"
+    lines = head(["strategy", detail, *(_HEADINGS[field] for field in fields)], texts=2)
+    for runs in _most_contended(records):
+        first = Result(**runs[0])
+        links = f"{first.far} proposers" if first.far else "every link"
+        text = f"{first.delay_ms:g} ms, {links}" if first.delay_ms else USAGES[first.strategy]
+        cells = [figure([run[field] for run in runs]) for field in fields]
+        lines.append(row([f"`{first.strategy}`", text, *cells]))
+    return "\n".join(lines)
+
+
+def _most_contended(records: Sequence[Record]) -> list[list[Record]]:
+    most = max(each["proposers"] for each in records)
+    return _by_duel(each for each in records if each["proposers"] == most)
+
+
+def _by_duel(records: Iterable[Record]) -> list[list[Record]]:
+    """Return the repetitions of each duel."""
+    runs = defaultdict(list)
+    for each in records:
+        runs[each["strategy"], each["proposers"], each["far"]].append(each)
+    return [*runs.values()]

@@ -1,0 +1,149 @@
+"""``python -m bench figures`` fills the documents from one run. The figures here are made up."""
+
+from __future__ import annotations
+
+import math
+import re
+import shutil
+from itertools import count
+from pathlib import Path
+
+import pytest
+
+from bench.duel.measure import summarize
+from bench.duel.proposer import Job, Tally
+from bench.figures import command, documents, measurements
+from bench.figures.cells import figure, verdict
+from bench.figures.documents import PAGE, PLOT, README
+from bench.figures.tables import TABLES
+from bench.report.summary import MEDIAN
+from bench.systems.etcd import Etcd
+from bench.workloads import Outage, wiped
+from bench.workloads.interleaved import Interleaved, supports
+
+from .results import MACHINE, bench
+
+
+@pytest.fixture
+def root(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """A copy of the documents. The real plans are followed, but no server is started."""
+    numbers = count(1.0)
+
+    async def loads(part, emit):
+        for load in part.repetitions * part.loads:
+            for system in part.systems:
+                if supports(system, load):
+                    values = dict.fromkeys(("rate", "median", "p99"), next(numbers))
+                    emit({**part.describe(load), "system": system.name, **values})
+
+    async def outage(part, emit):
+        emit({**vars(part), "workload": "failover", "system": part.system.name, "gap": 5.0})
+
+    async def duels(plan, report):
+        for proposers in plan.proposers:
+            for strategy in plan.strategies:
+                jobs = proposers * [Job([], strategy, "key", 0, 1.0, 0.0)]
+                tallies = proposers * [Tally(0.0, 1.0, int(next(numbers)), [0.5], [(1, 0)], 1)]
+                report(plan.repetitions * [summarize(plan, jobs, tallies, 11.0)])
+
+    async def replace(sizes, _versions, runs, _beside):
+        return {sizes[0]: {name: runs * [wiped.Times(1, 2)] for name in ("paxoskv", "etcd")}}
+
+    monkeypatch.setattr(Interleaved, "measure", loads)
+    monkeypatch.setattr(Outage, "measure", outage)
+    monkeypatch.setattr(measurements, "measure_runs", duels)
+    monkeypatch.setattr(wiped, "measure", replace)
+    monkeypatch.setattr(Etcd, "missing", lambda _: "")
+    monkeypatch.setattr(command, "aetcd_missing", str)
+    monkeypatch.setattr(command, "which", str)
+    monkeypatch.setattr(command, "describe", lambda: MACHINE)
+    (tmp_path / "docs").mkdir()
+    for name in README, PAGE:
+        shutil.copy(documents.ROOT / name, tmp_path / name)
+    monkeypatch.setattr(documents, "ROOT", tmp_path)
+    return tmp_path
+
+
+def texts(root: Path) -> list[str]:
+    return [(root / name).read_text(encoding="utf-8") for name in (README, PAGE)]
+
+
+def rows(page: str, block: str) -> list[list[str]]:
+    text = page.split(f"<!-- {block}:")[1].split("<!--")[0]
+    return [each.split(" | ") for each in re.findall(r"^\| (.*) \|$", text, re.MULTILINE)[2:]]
+
+
+def test_a_figure_has_its_median_and_range() -> None:
+    assert figure([9876, 1, 1234], "/s") == "1,200/s (1.0 to 9,900)"
+    assert figure([45.1, 45.2, 44.9], " ms") == "45 ms"
+    assert figure([1, None, 2]) == figure([1, math.nan, 2]) == "-"
+
+
+@pytest.mark.parametrize(
+    ("ours", "expected"),
+    [
+        ([1, 2, 3], "2.5x faster"),
+        ([7, 10, 99], "2.0x slower"),
+        ([1, 2, 4.5], "no clear difference"),
+        ([5.5, 8, 9], "no clear difference"),
+        ([1, 2, math.nan], "-"),
+    ],
+)
+def test_faster_or_slower_must_hold_for_every_run(ours: list[float], expected: str) -> None:
+    assert verdict(MEDIAN, ours, [4, 5, 6]) == expected
+
+
+def test_every_row_has_three_runs_of_each_system(root: Path) -> None:
+    before = texts(root)
+    assert bench("figures").exit_code == 0
+    assert texts(root) == before
+    for name, table in TABLES.items():
+        records = documents.load(root / "figures", name).records
+        for row in table.rows:
+            for system in "paxoskv", "etcd":
+                assert sum(row.line.selects(each, system) for each in records) == 3, row
+
+
+def test_the_readme_repeats_rows_of_the_page(root: Path) -> None:
+    assert bench("figures", "--docs").exit_code == 0
+    front, page = texts(root)
+    medians = re.sub(r" \(\S+ to \S+\)", "", page)
+    published = [row for name in TABLES for row in rows(medians, name)]
+    speed, duel = rows(front, "figures"), rows(front, "duel")
+    assert (len(speed), len(duel)) == (8, 6)
+    assert all(row[1:] in [each[1:] for each in published] for row in speed)
+    assert all(row in [each[:4] + each[5:] for each in published] for row in duel)
+    assert page.count("Measured on") == 1
+    assert page.count("Other processes used 11 %") == 2
+    assert "Rounds per second" in (root / PLOT).read_text(encoding="utf-8")
+    assert bench("figures", "--smoke", "--docs").exit_code == 0
+    assert texts(root) == [front, page] != texts(root / "smoke/figures")
+    assert bench("figures", "--saved", "--docs").exit_code == 0
+    assert texts(root) == [front, page]
+
+
+def test_a_failure_costs_only_its_own_table(root: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    before = texts(root)
+    with monkeypatch.context() as patch:
+        patch.setattr(Outage, "measure", lambda *_: 1 / 0)
+        done = bench("figures", "--docs")
+    assert done.exit_code == 1
+    assert done.stderr.endswith("python -m bench figures --only failover --docs\n")
+    assert "no result in" in bench("figures", "--saved", "--docs").stderr
+    assert texts(root) == before
+    assert bench("figures", "--only", "failover", "--docs").exit_code == 0
+    assert texts(root) != before
+
+
+def test_tables_of_two_releases_are_not_mixed(root: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    before = texts(root)
+    bench("figures")
+    monkeypatch.setattr(command, "describe", lambda: {**MACHINE, "paxoskv": "9.0"})
+    assert "software of lock differs" in bench("figures", "--only", "lock", "--docs").stderr
+    assert texts(root) == before
+
+
+def test_a_missing_block_is_reported_before_anything_is_measured(root: Path) -> None:
+    (root / README).write_text("no blocks")
+    assert "README.md needs these two lines" in bench("figures", "--docs").stderr
+    assert not (root / "figures").exists()
