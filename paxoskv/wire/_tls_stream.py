@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import socket
 import ssl
 import sys
 from contextlib import suppress
@@ -98,6 +99,9 @@ class TLSStream(Stream):
     @property
     def is_closed(self) -> bool:
         return self._failure is not None or self._transport.is_closed
+
+    def share(self) -> socket.socket:
+        return self._transport.share()
 
     def peer_uris(self) -> list[str]:
         """Return the URIs among the names in the peer's certificate."""
