@@ -173,6 +173,7 @@ async def run(
         problems[:0] = [problem for machine in machines for problem in machine.problems]
     history = operations(read_events(sorted(scratch.glob("*.jsonl"))))
     held = holds(read_events(sorted(scratch.glob("*.holds"))))
+    steps["direct reads"] = len([*read_events(scratch.glob("*.direct"))])
     if not interrupted.is_set():
         problems += checks.tracebacks(sorted(scratch.glob("*.log")))
         problems += check(history)

@@ -62,6 +62,7 @@ async def test_all_features_together_survive_every_fault(tmp_path: Path) -> None
     assert any(hold.key.startswith(SEMAPHORE) for hold in result.holds), report
     assert len({hold.who for hold in result.holds}) > 1, report
     assert result.http.keys() >= {"hold", "add", "list", "change"}, report
+    assert result.steps["direct reads"], report
     assert result.steps["added"] > 1, report  # one is made after the faults
 
 

@@ -207,9 +207,9 @@ def r6_a_get_believes_a_minority(right: Any) -> object:
 
 @_breaks(Client, "get")
 def r6_a_get_from_memory(right: Any) -> object:
-    async def broken(self: Client, key: str) -> object:
+    async def broken(self: Client, key: str, began: float | None = None) -> object:
         known = self._version_cache.known(key)
-        return await right(self, key) if known is None else known
+        return await right(self, key, began) if known is None else known
 
     return broken
 
