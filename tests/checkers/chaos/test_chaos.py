@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import sys
 from pathlib import Path
 
 import pytest
@@ -36,6 +37,19 @@ async def test_a_short_run(tmp_path: Path) -> None:
 
 @needs_openssl
 @pytest.mark.slow
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux has direct reads")
+async def test_direct_reads_are_linearizable(tmp_path: Path) -> None:
+    features = frozenset({Feature.SYNC, Feature.TLS, Feature.RECONFIGURATION, Feature.DROPS})
+    result = await run(
+        tmp_path, acceptors=3, clients=2, seconds=25, seed=5, features=features, say=print
+    )
+    print(*summary(result), sep="\n")
+    assert not result.problems
+    assert result.steps["direct reads"]
+
+
+@needs_openssl
+@pytest.mark.slow
 async def test_all_features_together_survive_every_fault(tmp_path: Path) -> None:
     said: list[str] = []
     result = await run(
@@ -62,7 +76,6 @@ async def test_all_features_together_survive_every_fault(tmp_path: Path) -> None
     assert any(hold.key.startswith(SEMAPHORE) for hold in result.holds), report
     assert len({hold.who for hold in result.holds}) > 1, report
     assert result.http.keys() >= {"hold", "add", "list", "change"}, report
-    assert result.steps["direct reads"], report
     assert result.steps["added"] > 1, report  # one is made after the faults
 
 
