@@ -100,7 +100,7 @@ def open_site(n=3, encrypt=None):
 @pytest.fixture(autouse=True)
 def _eager(monkeypatch):
     """Tests may assign to these settings, which are restored afterwards."""
-    for name, value in {**EAGER, "IDLE_TIMEOUT": 600}.items():
+    for name, value in {**EAGER, "IDLE_TIMEOUT": 600, "OVERLAP_PAUSE": 0}.items():
         monkeypatch.setattr(direct, name, value)
 
 
@@ -463,6 +463,15 @@ def test_close_ends_the_read_of_another_thread(site, kv):
         with pytest.raises(trio.ClosedResourceError):
             reading.result(direct.MIN_WAIT - 1)
     assert {each.fileno() for each in sockets} == {-1}
+
+
+def test_reads_that_have_overlapped_stay_on_trio_for_a_while(kv):
+    direct.OVERLAP_PAUSE = 600
+    assert is_direct(kv)
+    interrupts = Interrupts(lambda _: kv.get("k"), lambda frame: frame.f_code.co_name == "send_now")
+    with interrupts.armed():
+        kv.get("k")
+    assert not is_direct(kv)
 
 
 def test_each_thread_gets_its_own_result(site, kv):
