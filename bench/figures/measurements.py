@@ -19,7 +19,17 @@ from ..report.provenance import MIN_RUNS
 from ..systems import System
 from ..systems.etcd import Etcd
 from ..systems.paxoskv import PaxosKV
-from ..workloads import CONTENDED_WARM_UP, EVENTS, LONG_HOLD, STALLED, Outage, Part, ordinary, wiped
+from ..workloads import (
+    CONTENDED_WARM_UP,
+    EVENTS,
+    LONG_HOLD,
+    READ_WARM_UP,
+    STALLED,
+    Outage,
+    Part,
+    ordinary,
+    wiped,
+)
 from ..workloads.interleaved import Conditions, Interleaved
 
 SYSTEMS: Final[tuple[System, ...]] = PaxosKV(), Etcd()
@@ -29,9 +39,6 @@ MAIN_STRATEGIES: Final = "naive", "backoff", "fast", "queued", "set", ETCD
 
 DELAY_MS: Final = 20
 """The one-way delay of a link to a distant machine."""
-
-READ_WARM_UP: Final = 4.0
-"""Seconds for a blocking client that reads often to open its further connections."""
 
 
 @dataclass(frozen=True)
