@@ -375,6 +375,16 @@ def test_idle_connections_are_closed_and_opened_again(site):
     until(lambda: site.connections() == [0, 0, 0])
 
 
+def test_connections_stay_open_while_reads_wait_for_the_last_one(site, attempts, nobody):
+    direct.IDLE_TIMEOUT = 1
+    with site.client() as kv:
+        links = kv.put("k", 0) and kv._inner._whole.cluster.links.values()
+        until(lambda: all(link.up for link in links))
+        site.proxies[0].port = int(nobody.rpartition(":")[2])
+        read_for(kv, 2)
+        assert sorted(map(attempts.count, links))[:2] == [1, 1]
+
+
 def test_failed_attempts_back_off(attempts, nobody):
     direct.FIRST_DELAY = 0.05
     with open_site(1) as site, site.client() as kv:
