@@ -19,6 +19,7 @@ from paxoskv.acceptor import _log_server
 from paxoskv.acceptor._log_server import LogServer
 from paxoskv.client.client import Client
 from paxoskv.jobs import catchup
+from paxoskv.jobs._learner import Learner
 from paxoskv.storage import changelog
 from paxoskv.wire.messages import LogPage, ReadLog
 
@@ -50,12 +51,12 @@ class Absences:
         self._network = network
         self._numbers = count()
         self._looked_up = trio.lowlevel.ParkingLot()
-        self._learner = ""  # the member that has looked up a key last
+        self._learner = ""  # the member that has looked up or fetched a key last
 
     @contextmanager
     def watching(self) -> Iterator[None]:
         """Make logs and pages small, and count what the members read."""
-        read, find = LogServer.read, Client.find
+        read, find, fetch = LogServer.read, Client.find, Learner.fetch
 
         def counted_read(server: LogServer, request: ReadLog, reader: bytes, epoch: int) -> LogPage:
             page = read(server, request, reader, epoch)
@@ -65,11 +66,19 @@ class Absences:
                 self.seen["trimmed log" if request.cursor.epoch == epoch else "new epoch"] += 1
             return page
 
-        async def counted_find(client: Client, *args: Any, **kwargs: Any) -> Any:
+        def count_look_up() -> None:
             self.reads += 1
             self._learner = HERE.get()
             self._looked_up.unpark_all()
+
+        async def counted_find(client: Client, *args: Any, **kwargs: Any) -> Any:
+            count_look_up()
             return await find(client, *args, **kwargs)
+
+        async def counted_fetch(learner: Learner, tops: dict[str, int], ask: Any) -> None:
+            if tops:
+                count_look_up()
+            await fetch(learner, tops, ask)
 
         rng = self._rng
         with ExitStack() as stack:
@@ -80,6 +89,7 @@ class Absences:
                 (catchup, "PASS_INTERVAL", PASS_INTERVAL),
                 (LogServer, "read", counted_read),
                 (Client, "find", counted_find),
+                (Learner, "fetch", counted_fetch),
             ):
                 stack.enter_context(replaced(owner, name, double))
             yield
