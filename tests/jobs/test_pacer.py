@@ -20,8 +20,6 @@ from tests.acceptor.serving import IDENTITY
 from tests.members.lettered import at, lettered_cluster
 from tests.support.waiting import eventually
 
-pytestmark = pytest.mark.usefixtures("autojump_clock")
-
 SHORT, FULL = pytest.approx(1 / 5, abs=0.03), pytest.approx(2 / 3, abs=0.03)
 
 
@@ -60,7 +58,7 @@ def _idle_processor(monkeypatch):
 
 
 @pytest.mark.parametrize("page", [0.03, 0.4], ids=["near", "far"])
-async def test_pauses_follow_what_the_copy_costs_the_clients(page):
+async def test_pauses_follow_what_the_copy_costs_the_clients(autojump_clock, page):
     copy = Copy(page)
     assert await copy.paused_share(600, 1000, seconds=1) == FULL
     for rates, share in ((1000, 1000), SHORT), ((9000, 14000), FULL):
@@ -68,14 +66,16 @@ async def test_pauses_follow_what_the_copy_costs_the_clients(page):
         assert await copy.paused_share(*rates) == share
 
 
-async def test_pauses_are_full_if_clients_at_a_fixed_rate_keep_the_processor_busy(monkeypatch):
+async def test_pauses_are_full_if_clients_at_a_fixed_rate_keep_the_processor_busy(
+    autojump_clock, monkeypatch
+):
     monkeypatch.setattr(_pacer, "thread_time", lambda: 0.8 * trio.current_time())
     copy = Copy()
     await copy.paused_share(9000, 9000)
     assert await copy.paused_share(9000, 9000) == FULL
 
 
-async def test_a_newcomer_pauses_only_if_clients_are_active():
+async def test_a_newcomer_pauses_only_if_clients_are_active(autojump_clock):
     async def seconds_to_fill(*, is_busy):
         async with lettered_cluster() as nodes, open_kv(at("abc")) as kv:
             await kv.put("key", 1)
