@@ -107,3 +107,10 @@ async def test_r13_a_member_in_a_later_epoch_ends_the_fetch(autojump_clock):
         await source.learn([commit("a")])
         source.enter(source.membership.epoch._replace(number=2))
         assert await fetch({"a": 0}) == 0
+
+
+async def test_fetches_do_not_put_off_the_takeover_of_an_abandoned_change(autojump_clock):
+    async with two_hosts() as (source, _, fetch):
+        await source.learn([commit("a")])
+        assert await fetch({"a": 0}) == 1
+        assert source.copy_requests == 0
