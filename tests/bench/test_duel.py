@@ -253,7 +253,7 @@ def test_json_lines_with_a_delay_and_a_key_each(tmp_path: Path) -> None:
     assert line["rounds"] - 2 * line["decisions"] in range(5), "only the last calls may be cut off"
     assert line["longest_wait_ms"] >= 4 * 25
     assert "1 of 1 done" in done.stderr
-    title = texts((tmp_path / "results" / "duel.svg").read_text())[0]
+    title = texts((tmp_path / "duel.svg").read_text())[0]
     assert title.endswith("up to 2 keys, 3 acceptors, 25 ms on every link")
 
 
@@ -266,7 +266,7 @@ def test_only_the_far_proposers_have_the_delay(tmp_path: Path) -> None:
     far, both = map(json.loads, done.stdout.splitlines())
     assert far["median_ms"] >= 100 > both["median_ms"]
     assert both["longest_wait_ms"] >= 100
-    title = texts((tmp_path / "results" / "duel.svg").read_text())[0]
+    title = texts((tmp_path / "duel.svg").read_text())[0]
     assert title.endswith("50 ms on the links of 1 of the proposers")
 
 
