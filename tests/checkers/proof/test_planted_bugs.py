@@ -86,7 +86,7 @@ IN_SIMULATIONS = [
     "r13_5_all_eras_share_ballot_0",
 ]
 
-MAX_SCHEDULES, MAX_SIMULATIONS = 1000, 150
+MAX_SCHEDULES, MAX_SIMULATIONS = 1000, 600
 """Seeds are tried from 0 on. These limits are generous, because the code changes what one does."""
 
 
