@@ -37,9 +37,10 @@ def _join_without_a_quorum() -> None:
         return client.cluster.epoch
 
     async def join_any(self: blank.BlankServer) -> None:
-        for address in self._listed:
-            if not isinstance(await self._greeting(address), str):
-                self._listed = (address,)  # a client believes its only seed
+        for address, remote in zip(self._listed, self._remotes, strict=True):
+            if not isinstance(await self._greeting(remote), str):
+                # A client believes its only seed.
+                self._listed, self._remotes = (address,), [remote]
                 break
         await join(self)
 

@@ -102,6 +102,7 @@ async def test_a_broken_member_is_found(
     features = frozenset({Feature.TRIO, Feature.VOLUMES})
     sizes = {"acceptors": 3, "clients": 1, "seconds": 2}
     result = await run(tmp_path, **sizes, seed=2, features=features, say=print, exhaustive=True)
+    print(*result.problems, sep="\n")
     assert any(broken_member.BREAKS[name].wrong in each for each in result.problems)
 
 
