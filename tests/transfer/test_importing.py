@@ -6,7 +6,7 @@ from collections import Counter
 
 import pytest
 
-from paxoskv import Entry, Unavailable, open_kv, open_local_cluster
+from paxoskv import Entry, NoSpace, Unavailable, open_kv, open_local_cluster
 from paxoskv.transfer.importing import MAX_ATTEMPTS
 
 from .files import import_values
@@ -84,3 +84,19 @@ async def test_r12_a_write_is_not_retried_for_ever(clients):
     with pytest.raises(Unavailable):
         await import_values(kv, {"a": "ours"})
     assert len(attempts) == MAX_ATTEMPTS
+
+
+async def test_a_retry_that_finds_no_space_leaves_the_outcome_unknown(clients):
+    kv, _ = clients
+    ours = Entry("a", 0, "ours")
+    errors = [Unavailable("no quorum", ours), NoSpace("the disks are full")]
+
+    async def fail(name, key, compute, **options):
+        compute(None)
+        raise errors.pop(0)
+
+    kv._client.append = fail
+    with pytest.raises(Unavailable) as raised:
+        await import_values(kv, {"a": "ours"})
+    assert raised.value.maybe == ours
+    assert isinstance(raised.value.__cause__, NoSpace)
