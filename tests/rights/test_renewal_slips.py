@@ -88,6 +88,17 @@ def steps(heading: str) -> list[str]:
 
 
 @pytest.mark.processes
+def test_the_manual_renews_every_certificate_and_makes_no_other(tls, tmp_path):
+    renew, _ = steps("Renew a certificate")
+    cert(tls, "night shift", "cache", "--read", "")
+    before = {file.name: file.read_text() for file in tls.glob("*.pem")}
+    assert WARNING not in run(f"PATH={Path(sys.executable).parent}:$PATH\n{renew}", tmp_path)
+    after = {file.name: file.read_text() for file in tls.glob("*.pem")}
+    assert after.keys() == before.keys()
+    assert {name for name in after if after[name] == before[name]} == {"ca.pem", "client-ca.pem"}
+
+
+@pytest.mark.processes
 async def test_the_manual_revokes_a_limited_certificate(tls, tmp_path):
     trust_both, trust_new, add_team = steps("Revoke a certificate")
     cert(tls, "app", "backup", "--read", "")
