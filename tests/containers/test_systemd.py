@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 
 from .images import stand_in
@@ -27,6 +28,17 @@ def shell(container: str, script: str) -> str:
 def wait_for_boot(container: str) -> None:
     state = "docker", "exec", container, "systemctl", "is-system-running"
     until(lambda: attempt(*state).stdout.strip() in {"running", "degraded"}, "systemd has started")
+
+
+def check_the_purge_timer(member: str) -> None:
+    """Install the timer as its comment says, and let its service purge one key."""
+    timer = (ROOT / "docs/deploy/paxoskv-purge.timer").read_text(encoding="utf-8")
+    enable, *install = re.findall("^#   (.*)", timer, re.MULTILINE)
+    as_admin = "set -a; . /etc/paxoskv/member.env"
+    shell(member, f"{as_admin}\n{enable}\npaxoskv put jobs/1 1; paxoskv delete jobs/1")
+    shell(member, "\n".join(["cd docs/deploy", *install, "systemctl start paxoskv-purge"]))
+    log = "journalctl -u paxoskv-purge"
+    until(lambda: "purged 1 deleted key" in shell(member, log), "the purge is logged")
 
 
 def test_long_a_tls_cluster_with_a_gateway(tmp_path: Path) -> None:
@@ -64,6 +76,7 @@ def test_long_a_tls_cluster_with_a_gateway(tmp_path: Path) -> None:
         gateway = set_up("gateway", files, block("setup.md", "gateway.env"))
         use = block("setup.md", "paxoskv token add")
         assert shell(admin, use).endswith("truegreen")
+        check_the_purge_timer(members[2])
 
         ready = "curl -sf --retry 240 --retry-delay 1 --retry-all-errors 127.0.0.1:9331/readyz"
         shell(members[0], "systemctl stop paxoskv; find /var/lib/paxoskv -mindepth 1 -delete")
