@@ -7,6 +7,7 @@ import sys
 from pathlib import Path
 
 import pytest
+from cryptography import x509
 
 from bench.harness.certificates import certify, make_ca
 from paxoskv import Denied, ProtocolError
@@ -50,6 +51,19 @@ def test_only_a_new_full_certificate_is_warned_of(tls, deleted):
 def test_a_certificate_from_an_unknown_ca_is_not_taken_for_a_full_one(tls):
     certify(make_ca(tls, "team"), "bare")
     assert WARNING in cert(tls, "bare")
+
+
+@needs_openssl
+@pytest.mark.parametrize(("name", "added"), [("kv-0", []), ("one", ["one"]), ("kv@one", [])])
+def test_a_renewal_keeps_the_hosts_that_another_tool_has_named(tmp_path, name, added):
+    files = certify(make_ca(tmp_path, "ca"), name, address="DNS:kv-0,IP:127.0.0.1")
+    for _ in range(2):
+        cert(tmp_path, name)
+    renewed = x509.load_pem_x509_certificate(files.cert.read_bytes())
+    find = renewed.extensions.get_extension_for_class
+    hosts = [str(each.value) for each in find(x509.SubjectAlternativeName).value]
+    assert hosts == ["kv-0", "127.0.0.1", *added]
+    assert x509.ExtendedKeyUsageOID.SERVER_AUTH in find(x509.ExtendedKeyUsage).value
 
 
 @pytest.mark.parametrize(
