@@ -33,10 +33,9 @@ def wait_for_boot(container: str) -> None:
 def check_the_purge_timer(member: str) -> None:
     """Install the timer as its comment says, and let its service purge one key."""
     timer = (ROOT / "docs/deploy/paxoskv-purge.timer").read_text(encoding="utf-8")
-    enable, *install = re.findall("^#   (.*)", timer, re.MULTILINE)
-    as_admin = "set -a; . /etc/paxoskv/member.env"
-    shell(member, f"{as_admin}\n{enable}\npaxoskv put jobs/1 1; paxoskv delete jobs/1")
-    shell(member, "\n".join(["cd docs/deploy", *install, "systemctl start paxoskv-purge"]))
+    shell(member, "\n".join(re.findall("^#   (.*)", timer, re.MULTILINE)))
+    shell(member, "set -a; . /etc/paxoskv/member.env; paxoskv put jobs/1 1; paxoskv delete jobs/1")
+    shell(member, "systemctl start paxoskv-purge")
     log = "journalctl -u paxoskv-purge"
     until(lambda: "purged 1 deleted key" in shell(member, log), "the purge is logged")
 
