@@ -11,6 +11,8 @@ from dataclasses import replace
 from hashlib import blake2b
 from typing import Any, NamedTuple
 
+import trio
+
 from paxoskv._start import main
 from paxoskv.gateway import _kv_endpoints, _listings, _writes
 from paxoskv.gateway._keys import KeyOperations
@@ -28,6 +30,8 @@ async def _compare_and_then_put(
 ) -> Any:
     old = await self.read(key)
     is_current = cas in {None, self.index(old) if old.exists else 0}
+    if cas and is_current:
+        await trio.sleep(0.5)  # time for a rival's comparison, even in a short run
     return await _put(self, key, value, flags, None) if is_current else None
 
 

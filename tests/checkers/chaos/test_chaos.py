@@ -90,6 +90,7 @@ async def test_a_broken_gateway_is_found(
     result = await run(
         tmp_path, acceptors=3, clients=1, seconds=15, seed=1, features=features, say=print
     )
+    print(*result.problems, sep="\n")
     assert any(broken_gateway.BREAKS[name].wrong in each for each in result.problems)
 
 
