@@ -68,7 +68,9 @@ def _commands() -> Iterator[str]:
 
 
 def _command(name: str, command: click.Command) -> Iterator[str]:
-    usage = " ".join(command.collect_usage_pieces(_CONTEXT))
+    # click caches a command's help option from its first context, and for `put`, -h is a value.
+    context = click.Context(command, parent=_CONTEXT, **command.context_settings)
+    usage = " ".join(command.collect_usage_pieces(context))
     yield f"### {name}"
     yield f"```text\npaxoskv {name} {usage}\n```"
     for text in inspect.cleandoc(command.help or "").split("\n\n"):
