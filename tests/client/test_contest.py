@@ -99,10 +99,22 @@ async def test_a_malformed_later_value_does_not_replace_version_taken(
 
 
 @both_kinds
-async def test_a_set_waits_for_its_turn_and_then_takes_one_round(
-    autojump_clock: MockClock, exclusive: bool
+async def test_a_lone_set_does_not_queue(autojump_clock: MockClock, exclusive: bool) -> None:
+    async with blocked() as (kv, _, _):
+        await lose(kv, 1)
+        await trio.sleep(1.1 * TURN_TIME)  # too long for a loop
+        with trio.fail_after(2 * ROUND_TRIP):
+            assert await kv.set("foo", 2, 2, exclusive=exclusive) == Entry("foo", 2, 2)
+
+
+@both_kinds
+@pytest.mark.parametrize("pause", [0, 0.9 * TURN_TIME])
+async def test_a_set_in_a_loop_waits_for_its_turn_and_then_takes_one_round(
+    autojump_clock: MockClock, exclusive: bool, pause: float
 ) -> None:
     async with blocked() as (kv, rival, coordinator):
+        await lose(kv, 1)
+        await trio.sleep(pause)
         rounds = kv.rounds
         async with trio.open_nursery() as nursery:
             nursery.start_soon(partial(kv.set, "foo", 2, 2, exclusive=exclusive))
@@ -113,10 +125,12 @@ async def test_a_set_waits_for_its_turn_and_then_takes_one_round(
 
 
 @both_kinds
-async def test_a_single_loser_ends_as_soon_as_the_winner_is_known(
+async def test_a_lone_set_behind_a_queued_write_ends_as_soon_as_the_winner_is_known(
     autojump_clock: MockClock, exclusive: bool
 ) -> None:
     async with blocked() as (kv, rival, _), trio.open_nursery() as nursery:
+        nursery.start_soon(kv.put, "foo", "queued")
+        await trio.sleep(ROUND_TRIP)
         nursery.start_soon(count, rival, 2, 3)
         with trio.fail_after(4 * ROUND_TRIP):
             assert (await lose(kv, 2, exclusive=exclusive)).entry == Entry("foo", 2, 2)
@@ -127,6 +141,7 @@ async def test_a_version_that_is_about_to_be_dropped_is_read_at_once(
 ) -> None:
     async with blocked() as (kv, rival, _), trio.open_nursery() as nursery:
         await count(rival, 2, DEFAULT_KEEP + 1)
+        await lose(kv, 1)
         nursery.start_soon(count, rival, DEFAULT_KEEP + 2, DEFAULT_KEEP + 5)
         await trio.sleep(ROUND_TRIP / 2)
         assert (await lose(kv, 2)).entry == Entry("foo", 2, 2)
@@ -151,12 +166,14 @@ async def test_a_short_timeout_is_not_spent_in_the_queue(
     autojump_clock: MockClock, exclusive: bool
 ) -> None:
     async with blocked(timeout=0.2) as (kv, _, _):
+        await lose(kv, 1)
         assert await kv.set("foo", 2, 2, exclusive=exclusive) == Entry("foo", 2, 2)
 
 
 async def test_an_unused_version_below_the_latest_needs_no_turn(autojump_clock: MockClock) -> None:
     async with blocked() as (kv, rival, _):
         await count(rival, 5, 6)
+        await lose(kv, 1)
         with trio.fail_after(TURN_TIME):
             assert await kv.set("foo", 3, 3) == Entry("foo", 3, 3)
 
@@ -165,6 +182,7 @@ async def test_a_cancelled_set_leaves_no_watch_and_no_place_in_the_queue(
     autojump_clock: MockClock,
 ) -> None:
     async with blocked() as (kv, _, coordinator):
+        await lose(kv, 1)
         with trio.move_on_after(TURN_TIME):
             await kv.set("foo", 2, 2)
         assert coordinator.host.watches.count == 1
@@ -180,6 +198,7 @@ async def test_a_loser_survives_a_failure_of_the_coordinator(
 ) -> None:
     async with blocked() as (kv, rival, coordinator):
         await count(rival, 2, 3)
+        await lose(kv, 1)
         getattr(coordinator, fault)()
         with trio.fail_after(TURN_TIME):
             assert (await lose(kv, 2)).entry == Entry("foo", 2, 2)
