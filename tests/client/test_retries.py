@@ -32,7 +32,7 @@ async def client(members, seed):
 
 
 async def compete(seconds, writers, pauses, work=0.0):
-    """Return the updates of the busy writers, and the wins and attempts of a loop for each pause."""
+    """Return the updates of the busy writers, and the wins and attempts of the loops."""
     updates, wins, attempts = [], Counter(), Counter()
 
     async def write(number):

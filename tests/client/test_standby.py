@@ -18,6 +18,7 @@ from paxoskv.paxos.requests import ACCEPT
 from paxoskv.wire import greeting
 from paxoskv.wire.messages import AWAIT, TURN
 from tests.support.network import ROUND_TRIP, STRANGER, network
+from tests.support.waiting import eventually
 
 from .steps import addresses, coordinator_of, warm
 from .together import together
@@ -48,8 +49,7 @@ async def writing(members, n, distance=FAR, padding=b"", on_open=lambda number: 
         for number in range(n):
             await nursery.start(write, number)
         begin.set()
-        while len(wins) < n or min(wins.values()) < 3:
-            await trio.sleep(TRIP)
+        await eventually(lambda: len(wins) == n and min(wins.values()) >= 3)
         wins.clear()
         for member in members:
             member.frames.clear()
