@@ -11,7 +11,7 @@ import pytest
 import trio
 
 from paxoskv import open_kv
-from paxoskv.client._standby import MAX_STANDBY_VALUE_BYTES
+from paxoskv.client._standby import MAX_STANDBY_VALUE_BYTES, await_votes
 from paxoskv.limits import MAX_TURN_TIME, MAX_VALUE_BYTES
 from paxoskv.paxos.messages import FAST, Accept, Instance, Proposal, ProposalId
 from paxoskv.paxos.requests import ACCEPT
@@ -88,6 +88,21 @@ async def test_with_a_member_down_a_version_takes_only_its_two_phases(
         next(each for each in members if (each is coordinator) == is_coordinator).stop()
         await trio.sleep(1)
         assert await rate(wins) >= 0.45
+
+
+@pytest.mark.parametrize(("size", "fast_quorum"), [(3, 3), (5, 4)])
+async def test_r6_a_standby_learns_a_version_only_from_a_quorum_of_votes(
+    autojump_clock, size, fast_quorum
+):
+    accept = Accept(Instance("foo", 0), FAST, Proposal(ProposalId(STRANGER, 1), b"\x01"))
+    async with network(size) as members, open_kv(addresses(members)) as kv:
+        await warm(kv)
+        await_votes(kv._client.cluster, "foo", 0, (learned := []).append)
+        for member in members[:fast_quorum]:
+            assert not learned
+            await member.ask(accept)
+            await trio.sleep(ROUND_TRIP)
+        assert learned == [(0, STRANGER, 1, b"\x01")]
 
 
 async def test_overloaded_nearby_clients_do_not_count_as_far(autojump_clock):
