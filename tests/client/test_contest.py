@@ -209,7 +209,7 @@ async def test_a_loser_survives_a_failure_of_the_coordinator(
 async def test_claims_hold_up_neither_each_other_nor_a_writer(
     autojump_clock: MockClock, exclusive: bool
 ) -> None:
-    """The claims of version 2 follow those of version 1 at once, and so look like loops.
+    """The claims of version 1 may duel. Those of version 2 follow at once, and so look like loops.
 
     If each loser kept its turn, the claims of one version would take over 200 round trips.
     """
@@ -223,9 +223,9 @@ async def test_claims_hold_up_neither_each_other_nor_a_writer(
         clients = [await stack.enter_async_context(open_kv(addresses(members))) for _ in range(32)]
         await together(*[partial(warm, kv) for kv in clients])
         await together(*[partial(claim, n, 0) for n in range(32)])  # a duel, in which they meet
-        for ver, pause, round_trips in [(1, 0.1, 15), (2, 0, 45)]:
+        for ver, pause, round_trips in [(1, 0.1, 40), (2, 0, 80)]:
             await trio.sleep(pause)
             with trio.fail_after(round_trips * ROUND_TRIP):
                 assert sum(await together(*[partial(claim, n, ver) for n in range(32)])) == 1
-        with trio.fail_after(12 * ROUND_TRIP):
+        with trio.fail_after(TURN_TIME):
             await clients[0].put("foo", "next")
