@@ -12,8 +12,8 @@ import trio
 from trio.testing import MockClock
 
 from paxoskv import KV, Entry, VersionTaken, open_kv
-from paxoskv.limits import DEFAULT_KEEP, MAX_TURN_TIME, TURN_TIME
-from paxoskv.wire.messages import Pass, Turn
+from paxoskv.limits import CONTENTION_MEMORY, DEFAULT_KEEP, MAX_TURN_TIME, TURN_TIME
+from paxoskv.wire.messages import PASS, Pass, Turn
 from tests.support.network import ROUND_TRIP, Member, network
 
 from .steps import addresses, coordinator_of, meet_a_stranger, warm
@@ -105,6 +105,15 @@ async def test_a_lone_set_does_not_queue(autojump_clock: MockClock, exclusive: b
         await trio.sleep(1.1 * TURN_TIME)  # too long for a loop
         with trio.fail_after(2 * ROUND_TRIP):
             assert await kv.set("foo", 2, 2, exclusive=exclusive) == Entry("foo", 2, 2)
+
+
+async def test_a_key_of_lone_sets_stops_counting_as_contended(autojump_clock: MockClock) -> None:
+    async with blocked() as (kv, _, coordinator):
+        await trio.sleep(MAX_TURN_TIME + 2 * CONTENTION_MEMORY)
+        coordinator.frames.clear()
+        await kv.set("foo", 2, 2)
+        await trio.sleep(TURN_TIME)
+        assert PASS not in [kind for kind, *_ in coordinator.requests]
 
 
 @both_kinds

@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 from collections import Counter
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 from random import Random
 
 import pytest
 import trio
 
-from paxoskv import open_kv
+from paxoskv import Compacted, VersionTaken, open_kv
+from paxoskv.acceptor.host import Host
 from paxoskv.client._standby import MAX_STANDBY_VALUE_BYTES, await_votes
 from paxoskv.limits import MAX_TURN_TIME, MAX_VALUE_BYTES
 from paxoskv.paxos.messages import FAST, Accept, Instance, Proposal, ProposalId
@@ -113,6 +114,39 @@ async def test_overloaded_nearby_clients_do_not_count_as_far(autojump_clock):
         assert await rate(wins) >= 0.5
         assert not sent(members, AWAIT)
         assert not any(map(offers_once, sent(members, TURN)))
+
+
+async def test_clients_of_members_that_were_always_slow_to_sync_do_not_count_as_far(
+    autojump_clock, monkeypatch
+):
+    async def slowly_durable(host, client=b""):
+        await trio.sleep(FAR)
+        await durable(host, client)
+
+    durable = Host.durable
+    monkeypatch.setattr(Host, "durable", slowly_durable)
+    async with network() as members, writing(members, 4, distance=0) as wins:
+        assert await rate(wins, 10) >= 1
+        assert not sent(members, AWAIT)
+
+
+@pytest.mark.heavy
+async def test_distant_callers_that_poll_with_lone_sets_do_not_starve_the_queue(autojump_clock):
+    async def poll(rng):
+        async with open_kv(addresses(members), rng=rng) as kv:
+            for member in members:
+                member.distances[kv._client.cluster.me] = FAR
+            while True:
+                await trio.sleep(rng.uniform(0.06, 0.11))
+                seen = await kv.get("foo")
+                with suppress(VersionTaken, Compacted):
+                    await kv.set("foo", seen.ver + 1, seen.val, exclusive=True)
+
+    async with network() as members, writing(members, 2) as wins, trio.open_nursery() as nursery:
+        for seed in range(8):
+            nursery.start_soon(poll, Random(seed))
+        assert await rate(wins, 120) >= 0.3
+        nursery.cancel_scope.cancel()
 
 
 async def test_nobody_stands_by_while_a_member_speaks_an_earlier_protocol(
