@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 import trio
+from trio.testing import MockClock
 
 from bench.harness.cluster import free_addresses
 from paxoskv import KV, NoSpace, Unavailable, VersionTaken, open_kv
@@ -27,8 +28,13 @@ from paxoskv.server.server import Server
 from paxoskv.status import cluster_status
 from paxoskv.storage.disk import Disk
 from paxoskv.values import encode_value
+from tests.members.lettered import at, lettered_cluster
 from tests.support.directories import use_small_journals
+from tests.support.network import STRANGER
 from tests.support.waiting import eventually
+
+from .steps import warm
+from .together import together
 
 
 class Members:
@@ -150,6 +156,29 @@ async def test_r11_a_vote_of_a_slow_or_silent_member_is_not_denied(members, kv, 
     await eventually(lambda: not all(each.may_connect for each in kv._client.cluster.members()))
     with pytest.raises(NoSpace, match="an earlier attempt to set this version may still take"):
         await kv.set("silent", 0, "first")
+
+
+async def test_r11_a_vote_is_not_denied_if_the_members_change_before_its_report(
+    autojump_clock: MockClock,
+) -> None:
+    """The only member that has voted gets the question in the next epoch, and rejects it."""
+
+    async def change() -> None:
+        await trio.sleep(0.01)
+        await nodes.change("abc", "abcd")
+
+    async with lettered_cluster() as nodes, open_kv(at("abc")) as kv:
+        await warm(kv)
+        nodes["c"].distances[nodes["c"].frames[-1].client] = 0.4
+        first = Proposal(ProposalId(STRANGER, 1), encode_value("first"))
+        await nodes["c"].ask(Accept(Instance("foo", 0), FAST, first))
+        for member in nodes.values():
+            member.run_short_of_space()
+        await trio.sleep(0.01)
+        with pytest.raises(NoSpace):
+            await kv.put("new", 1)
+        entry, _ = await together(partial(kv.set, "foo", 0, "first"), change)
+        assert entry.val == "first"
 
 
 async def test_r7_a_write_that_was_sent_is_completed(members: Members, kv: KV) -> None:

@@ -122,6 +122,12 @@ class Member:
         """Let it go on where it was frozen."""
         self._awake.set()
 
+    def run_short_of_space(self) -> None:
+        """Let it tell its clients that its disk is nearly full."""
+        self.host.space.is_short = True
+        for callback in self.host.space.on_change:
+            callback()
+
     async def ask(self, *requests: Request, client: bytes = STRANGER) -> list[Reply | None]:
         """Ask it something, as the client with this id, and return its replies."""
         arrays = [to_array(request, client) for request in requests]
