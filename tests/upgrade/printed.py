@@ -40,7 +40,7 @@ class PrintedSteps(Processes):
 
     async def run(self) -> None:
         """Upgrade and go back, while a client of each release works."""
-        check, member, gateway, result, damaged = re.findall(r"(?ms)^```sh\n(.*?)^```", PAGE)
+        check, member, gateway, result, *searches = re.findall(r"(?ms)^```sh\n(.*?)^```", PAGE)
         yours, servers = Machine("yours"), await self._set_up()
         variables = "".join(re.findall("export .*\n", check))
         await self.start_clients(*self._variables["PAXOSKV_CLUSTER"].split(","))
@@ -53,12 +53,14 @@ class PrintedSteps(Processes):
             status = await self._follow(yours, result, checkout, variables)
             return [*map(json.loads, re.findall(r"(?m)^\{.*", status))]
 
-        old, new = re.search(r"## From (\S+) to (\S+)", PAGE).groups()
+        old = (await self.command("old", "--version")).split()[-1]
+        new = re.search(r"## From \S+ to (\S+)", PAGE)[1]
         await self._follow(yours, check, "new")
         await self.command("new", "inspect", self._scratch / "before-upgrade.backup")
         status = await install("new")
         assert [(each["release"], each["ready"]) for each in status] == [(new, True)] * 3, status
-        assert not await self._follow(yours, damaged, "new", variables)
+        for search in searches:  # for damage, of which there is none
+            assert not await self._follow(yours, search, "new", variables)
         for command in "put jobs/1 1", "delete jobs/1", "purge jobs/ --enable":
             await self.command("new", *command.split(), f"--timeout={TIMEOUT}")
 
