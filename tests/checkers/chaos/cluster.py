@@ -33,6 +33,9 @@ MAX_SLOWNESS = 10.0
 LATENCIES = 0.002, 0.01, 0.03, 0.03
 """Seconds one way to an acceptor that is not near, if links have latency."""
 
+FAR = 0.006
+"""With this latency, even the shortest round trip makes a client count as distant."""
+
 
 class Cluster:
     """The acceptors.
@@ -146,7 +149,8 @@ class Cluster:
             pass
 
     async def _proxy(self) -> Proxy:
-        proxy = await open_proxy(next(self._latencies))
+        least = FAR if Feature.STANDBYS in self._features else 0.0
+        proxy = await open_proxy(max(next(self._latencies), least))
         self.nursery.start_soon(proxy.run)
         return proxy
 

@@ -33,6 +33,7 @@ class Feature(StrEnum):
     TENANTS = "tenants"  # views call `add`, `children` and `delete_prefix`
     RIGHTS = "rights"  # with TLS: most clients, the backups and the gateways are limited
     PURGES = "purges"
+    STANDBYS = "standbys"  # all members are far away, and writers pass a turn on by Await
 
 
 Features = frozenset[Feature]

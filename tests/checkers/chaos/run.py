@@ -174,6 +174,8 @@ async def run(
     history = operations(read_events(sorted(scratch.glob("*.jsonl"))))
     held = holds(read_events(sorted(scratch.glob("*.holds"))))
     steps["direct reads"] = len([*read_events(scratch.glob("*.direct"))])
+    awaited = read_events(scratch.glob("*.awaited"))
+    steps["awaited"] = len({(each["key"], each["ver"]) for each in awaited})
     if not interrupted.is_set():
         problems += checks.tracebacks(sorted(scratch.glob("*.log")))
         problems += check(history)

@@ -33,6 +33,7 @@ async def test_a_short_run(tmp_path: Path) -> None:
     assert result.faults, report
     assert result.history, report
     assert result.steps["added"], report
+    assert result.steps["awaited"], report
 
 
 @needs_openssl
@@ -77,6 +78,7 @@ async def test_all_features_together_survive_every_fault(tmp_path: Path) -> None
     assert len({hold.who for hold in result.holds}) > 1, report
     assert result.http.keys() >= {"hold", "add", "list", "change"}, report
     assert result.steps["added"] > 1, report  # one is made after the faults
+    assert result.steps["awaited"], report
 
 
 @pytest.mark.slow

@@ -38,6 +38,9 @@ CALLS_WITH_CREATE = CALLS | {"create": 5, "delete": 4, "get_many": 2}
 READS = {"get": 3, "get_ver": 3, "latest": 3, "get_many": 1, "history": 1, "scan": 1}
 """The calls of a client that may not write."""
 
+WRITES = "put", "update", "update", "set"
+"""The calls of a client that keeps a key busy."""
+
 CANCELLED = 0.03
 """How many of the calls are cancelled early."""
 

@@ -12,7 +12,7 @@ import trio
 from paxoskv.limits import TURN_TIME
 from tests.checkers.chaos.backoffs import draw_backoff
 from tests.checkers.chaos.namespaces import through_namespace
-from tests.checkers.chaos.workload import CALLS, CALLS_WITH_CREATE, HOT, Workload
+from tests.checkers.chaos.workload import CALLS, CALLS_WITH_CREATE, HOT, WRITES, Workload
 from tests.checkers.linearizability.history import Event, Recorder
 
 from .cluster import Cluster
@@ -43,6 +43,10 @@ FAR = TURN_TIME / 5
 STARVED = 15.0
 """Within how many seconds each client must have written the contended key, however far it is."""
 
+DISTANCES = 0.004, 0.01, 0.04
+"""Seconds one way for clients that stand by. The nearer the standby is than the holder of the turn,
+the longer its Await waits."""
+
 COLD = ["cold", "cool", "icy"]
 """Keys that are written so rarely that a lone vote outlasts a change of the members."""
 
@@ -61,6 +65,8 @@ class Clients:
         write: records the events of the calls.
         seconds: for how many seconds things fail.
         creates: whether they also call ``create`` and ``get_many``, and may use a namespace.
+        stand_by: whether they are far away and write one key without a pause, so that they queue
+            and learn each other's versions by Await.
 
     Attributes:
         hosts: the hosts.
@@ -77,8 +83,13 @@ class Clients:
         seconds: float,
         *,
         creates: bool = False,
+        stand_by: bool = False,
     ) -> None:
-        self.hosts = [f"c{number}" for number in range(1, rng.choice((2, 3, 4)) + 1)]
+        count = 4 if stand_by else rng.choice((2, 3, 4))
+        self.hosts = [f"c{number}" for number in range(1, count + 1)]
+        if stand_by:
+            network.distances |= {host: rng.choice(DISTANCES) for host in self.hosts}
+        self._stand_by = stand_by
         self.written = dict.fromkeys(self.hosts, 0)
         self._rng = rng
         self._cluster = cluster
@@ -172,8 +183,11 @@ class Clients:
                     self._open(host, given, self._timeout) as workload,
                     trio.open_nursery() as nursery,
                 ):
+                    closes = math.inf if is_killed else ends
                     for _ in range(self._tasks):
-                        nursery.start_soon(self._work, workload, math.inf if is_killed else ends)
+                        nursery.start_soon(self._work, workload, closes)
+                    if self._stand_by:
+                        nursery.start_soon(self._keep_writing, workload, closes)
                     if is_killed:
                         with trio.move_on_at(ends):
                             await self._over.wait()
@@ -208,6 +222,10 @@ class Clients:
             await self._idle.park()
             if not self._over.is_set():
                 await workload.step()
+
+    async def _keep_writing(self, workload: Workload, ends: float) -> None:
+        while not self._over.is_set() and trio.current_time() < ends:
+            await workload.make(self._rng.choice(WRITES), self._keys[0])
 
     async def finish(self) -> None:
         """Do what must work when nothing fails any more.
