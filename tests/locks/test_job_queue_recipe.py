@@ -9,7 +9,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from paxoskv import KV, TooLarge
+from paxoskv import KV, NoSpace
 from paxoskv.limits import MAX_KEY_BYTES
 from tests.support.expiring import expiring
 from tests.support.recipes import recipe
@@ -51,7 +51,7 @@ async def test_a_job_that_is_put_again_while_it_runs_is_done_again(
     ("key", "val", "ttl"),
     [
         ("b", math.nan, None),
-        ("b", [bytes(16)], 100),
+        ("b", [bytes(16)], None),
         ("lock/a", "job", 100),
         ("a#lock", None, None),
         ("a#lock", "job", 100),
@@ -103,14 +103,13 @@ async def test_jobs_may_expire_while_they_run_or_wait(autojump_clock: MockClock)
         assert await drain(kv, seconds=4) == ["runs"]
 
 
-async def test_a_key_without_room_for_its_lock_raises_and_stays(autojump_clock: MockClock) -> None:
+async def test_a_key_without_room_for_its_lock_stays(autojump_clock: MockClock) -> None:
     longest = "jobs/".ljust(MAX_KEY_BYTES - len("#lock"), "x")
     async with expiring() as (_, kv):
         await kv.put(longest, 1)
         assert await drain(kv) == [1]
         job = await kv.put(f"{longest}x", 2)
-        with pytest.raises(TooLarge):
-            await drain(kv)
+        assert not await drain(kv)
         assert await kv.get(job.key) == job
 
 
@@ -120,3 +119,28 @@ async def test_a_purge_of_the_prefix_forgets_the_locks_too(autojump_clock: MockC
             await kv.put(f"jobs/{number}", number)
         await drain(kv)
         assert await kv.purge("jobs/", enable=True) == 6
+
+
+async def test_a_worker_waits_for_a_job_that_another_holds_and_gives_up(
+    autojump_clock: MockClock,
+) -> None:
+    async def fail_late(task_status) -> None:
+        with trio.move_on_after(7):
+            async with kv.claim("jobs/"):
+                task_status.started()
+                await trio.sleep_forever()
+
+    async with expiring() as (_, kv), trio.open_nursery() as nursery:
+        await kv.put("jobs/1", 1)
+        await nursery.start(fail_late)
+        assert await drain(kv) == [1]
+
+
+async def test_a_shortage_of_disk_space_ends_the_worker(autojump_clock: MockClock) -> None:
+    async with expiring() as (members, kv):
+        job = await kv.put("jobs/1", 1)
+        for member in members:
+            member.run_short_of_space()
+        with pytest.raises(NoSpace, match="claim 'jobs/'"):
+            await drain(kv)
+        assert await kv.get(job.key) == job
