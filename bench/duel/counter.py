@@ -13,13 +13,14 @@ import click
 
 from ..harness.progress import say
 from ..harness.running import run_until_signal
-from ..report import Column, head, pages, row, significant
+from ..report import Column, head, pages, row, with_range
 from ..report.machine import describe
 from ..report.provenance import MIN_RUNS, command_line
 from ..systems.etcd import Etcd
 from .command import MAX_PROPOSERS, MAX_SECONDS, explained, number
-from .measure import ETCD, Plan, Result, measure, other_cpu_percent
+from .measure import measure
 from .proposer import ADD
+from .results import ETCD, Plan, Result, other_cpu_percent
 
 CALLERS: Final = 1, 64
 """How many callers each process has."""
@@ -81,8 +82,8 @@ def table(results: Mapping[int, Sequence[Result]]) -> str:
     """Return the results for each number of callers, with two significant digits."""
 
     def cell(result: Result, column: Column) -> str:
-        value = getattr(result, column.field)
-        return "-" if value is None else significant(value, column.digits + 1)
+        values = [getattr(run, column.field) for run in result.runs]
+        return "-" if None in values else with_range(values, column.digits + 1)
 
     lines = head(["strategy", "processes", "callers in each", *(each.heading for each in _COLUMNS)])
     for callers, own in results.items():

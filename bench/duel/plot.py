@@ -1,15 +1,19 @@
-"""The plot of a run: four figures against the number of proposers, with a curve per strategy."""
+"""The plot of a run: four figures against the option that varies, with a curve per strategy.
+
+A vertical line through a point spans its repetitions.
+"""
 
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from itertools import cycle
 from typing import Final, NamedTuple
 
-from .measure import Result
+from ..report import Column
+from .results import Result
 from .svg import GREY, GRID, INK, Picture, text_width
-from .table import meaning, setting
+from .table import COLUMNS, meaning, setting, varying
 
 
 class _Panel(NamedTuple):
@@ -27,12 +31,25 @@ class _Style(NamedTuple):
     dashes: str = "none"
 
 
+class _Curve(NamedTuple):
+    label: str
+    style: _Style
+    results: list[Result]
+
+
+_PROPOSERS: Final = COLUMNS[0]
+
 _PANELS: Final = (
     _Panel("rounds_per_second", "Rounds per second: the work"),
     _Panel("decisions_per_second", "Decisions per second: the progress"),
     _Panel("rounds_per_decision", "Rounds per decision (log scale)", log=True),
     _Panel("fairness", "Fairness (1: all win equally often)"),
 )
+
+_PER_ROUND_TRIP: Final = _Panel(
+    "decisions_per_round_trip", "Decisions per round trip: the progress"
+)
+_SIMULATED_PANELS: Final = _PANELS[0], _PER_ROUND_TRIP, *_PANELS[2:]
 
 _STYLES: Final = {
     "naive": _Style("#b91c1c", 3, 0.5),
@@ -59,49 +76,65 @@ _LEGEND_INDENT, _LEGEND_SIZE = 46, 14
 
 
 def plot(results: Sequence[Result]) -> str:
-    """Return the plot of one or more results as SVG."""
-    styles = _styles(results)
-    labels = {strategy: f"{strategy}: {meaning(strategy)}" for strategy in styles}
-    widest = _LEGEND_INDENT + max(text_width(each, _LEGEND_SIZE) for each in labels.values())
+    """Return the plot of one or more results as SVG.
+
+    The x axis is the first option that varies. Any further one has a curve for each value.
+    """
+    has_counts = len({result.proposers for result in results}) > 1
+    axis, *others = [*varying(results), *[_PROPOSERS] * has_counts] or [_PROPOSERS]
+    curves = _curves(results, others)
+    widest = _LEGEND_INDENT + max(text_width(each.label, _LEGEND_SIZE) for each in curves)
     columns = 2 if _LEFT + _COLUMN + widest <= _WIDTH else 1
     legend = _TOP + 2 * _ROW - 20
-    title = f"Duelling proposers: {setting(results[0])}"
-    height = legend + 24 * math.ceil(len(styles) / columns) + 6
+    title = f"Duelling proposers: {setting(results)}"
+    height = legend + 24 * math.ceil(len(curves) / columns) + 6
     picture = Picture(title, max(_WIDTH, _LEFT + widest), height)
-    picture.text(_WIDTH / 2, 26, title, "middle", font_size=18, font_weight="bold")
-    for index, panel in enumerate(_PANELS):
+    size = min(18, int(_WIDTH / text_width(title, 1)))
+    picture.text(_WIDTH / 2, 26, title, "middle", font_size=size, font_weight="bold")
+    for index, panel in enumerate(_PANELS if results[0].seed is None else _SIMULATED_PANELS):
         left, top = _LEFT + index % 2 * _COLUMN, _TOP + index // 2 * _ROW
-        _panel(picture, panel, results, styles, left, top)
-    for index, (strategy, style) in enumerate(styles.items()):
+        _panel(picture, panel, axis, curves, left, top)
+    for index, curve in enumerate(curves):
         x, y = _LEFT + index % columns * _COLUMN, legend + index // columns * 24
-        _curve(picture, style, (x, y), (x + 36, y))
-        _marker(picture, style, x + 18, y)
-        picture.text(x + _LEGEND_INDENT, y, labels[strategy], font_size=_LEGEND_SIZE)
+        _curve(picture, curve.style, (x, y), (x + 36, y))
+        _marker(picture, curve.style, x + 18, y)
+        picture.text(x + _LEGEND_INDENT, y, curve.label, font_size=_LEGEND_SIZE)
     return str(picture)
 
 
-def _styles(results: Sequence[Result]) -> dict[str, _Style]:
-    """Return the style of each strategy that was measured."""
+def _curves(results: Sequence[Result], others: Sequence[Column]) -> list[_Curve]:
+    """Return a curve for each strategy, and each combination of the other options."""
     spare = zip(cycle(_CUSTOM_COLOURS), cycle(_CUSTOM_CORNERS))
-    strategies = dict.fromkeys(result.strategy for result in results)
-    return {each: _STYLES.get(each) or _Style(*next(spare), dashes="3 3") for each in strategies}
+    curves: dict[str, _Curve] = {}
+    for result in results:
+        values = ", ".join(f"{each.heading} {getattr(result, each.field):g}" for each in others)
+        label = f"{result.strategy}: {values or meaning(result.strategy)}"
+        if label not in curves:
+            if same := [c for c in curves.values() if c.results[0].strategy == result.strategy]:
+                dashes = f"{2 * len(same)} 3"
+                style = same[0].style._replace(corners=3 + len(same) % 4, dashes=dashes)
+            else:
+                style = _STYLES.get(result.strategy) or _Style(*next(spare), dashes="3 3")
+            curves[label] = _Curve(label, style, [])
+        curves[label].results.append(result)
+    return [*curves.values()]
 
 
 def _panel(
-    picture: Picture,
-    panel: _Panel,
-    results: Sequence[Result],
-    styles: Mapping[str, _Style],
-    left: int,
-    top: int,
+    picture: Picture, panel: _Panel, axis: Column, curves: Sequence[_Curve], left: int, top: int
 ) -> None:
-    counts = sorted({result.proposers for result in results})
-    values = {each: value for each in results if (value := getattr(each, panel.field)) is not None}
-    ticks = _ticks(max(values.values(), default=0.0), log=panel.log)
-    bottom = top + _PANEL_HEIGHT
+    results = [result for curve in curves for result in curve.results]
+    places = sorted({getattr(result, axis.field) for result in results})
+    limits: dict[float, int] = {}
+    if panel is _PER_ROUND_TRIP and results[0].far is None:
+        for each in sorted(results, key=_limit):
+            limits[getattr(each, axis.field)] = _limit(each)
+    highest = [*limits.values(), *(value for each in results for value in _runs(each, panel))]
+    ticks = _ticks(max(highest, default=0.0), log=panel.log)
+    bottom, step = top + _PANEL_HEIGHT, _PANEL_WIDTH / len(places)
 
-    def x(count: int) -> float:
-        return left + _PANEL_WIDTH * (counts.index(count) + 0.5) / len(counts)
+    def x(place: float) -> float:
+        return left + step * (places.index(place) + 0.5)
 
     def y(value: float) -> float:
         share = math.log(max(value, 1), ticks[-1]) if panel.log else value / ticks[-1]
@@ -111,16 +144,36 @@ def _panel(
     for tick in ticks:
         picture.line((left, y(tick)), (left + _PANEL_WIDTH, y(tick)), stroke=GRID)
         picture.text(left - 8, y(tick), f"{tick:,g}", "end")
-    for count in counts:
-        picture.text(x(count), bottom + 18, str(count), "middle")
-    picture.text(left + _PANEL_WIDTH / 2, bottom + 38, "proposers", "middle", fill=GREY)
-    for strategy, style in styles.items():
-        own = [each for each in values if each.strategy == strategy]
-        points = sorted((x(each.proposers), y(values[each])) for each in own)
+    for place in places:
+        picture.text(x(place), bottom + 18, f"{place:g}", "middle")
+    picture.text(left + _PANEL_WIDTH / 2, bottom + 38, axis.heading, "middle", fill=GREY)
+    if limits:
+        line = [(x(at) + side * step / 2, y(limits[at])) for at in places for side in (-1, 1)]
+        picture.line(*line, stroke=INK, stroke_width=1.2, stroke_dasharray="5 3")
+        picture.text(line[-1][0] + 4, line[-1][1], "limit")
+    for _, style, own in curves:
+        points = []
+        for each in own:
+            if (value := getattr(each, panel.field)) is not None:
+                at, runs = x(getattr(each, axis.field)), _runs(each, panel)
+                points.append((at, y(value)))
+                if min(runs) < max(runs):
+                    picture.line((at, y(min(runs))), (at, y(max(runs))), stroke=style.colour)
         if len(points) > 1:
-            _curve(picture, style, *points)
-        for point in points:
+            _curve(picture, style, *sorted(points))
+        for point in sorted(points):
             _marker(picture, style, *point)
+
+
+def _runs(result: Result, panel: _Panel) -> list[float]:
+    """Return a panel's figure in each repetition that has it."""
+    values = (getattr(run, panel.field) for run in result.runs or [result])
+    return [value for value in values if value is not None]
+
+
+def _limit(result: Result) -> int:
+    """Return the most decisions in a round trip: one for each key that is written."""
+    return min(result.keys, result.proposers)
 
 
 def _ticks(highest: float, *, log: bool) -> list[float]:

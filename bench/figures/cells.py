@@ -6,7 +6,7 @@ import math
 from collections.abc import Sequence
 from statistics import median
 
-from ..report import significant
+from .. import report
 from ..report.summary import Metric
 
 
@@ -15,9 +15,7 @@ def figure(values: Sequence[float | None], unit: str = "", *, with_range: bool =
     numbers = [value for value in values if value is not None and math.isfinite(value)]
     if len(numbers) < len(values):
         return "-"
-    text = significant(median(numbers)) + unit
-    low, high = significant(min(numbers)), significant(max(numbers))
-    return f"{text} ({low} to {high})" if with_range and low != high else text
+    return report.with_range(numbers if with_range else [median(numbers)], unit=unit)
 
 
 def verdict(metric: Metric, ours: Sequence[float], theirs: Sequence[float]) -> str:

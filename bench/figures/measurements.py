@@ -11,7 +11,8 @@ from dataclasses import asdict, dataclass
 from typing import Final
 
 from .. import report
-from ..duel.measure import ETCD, Plan, Result, measure_runs
+from ..duel.measure import measure_runs
+from ..duel.results import ETCD, Plan, Result
 from ..harness.load import FROM_DISK, Client, Load, Operation
 from ..harness.progress import say
 from ..report import Record

@@ -7,9 +7,9 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from functools import partial
 from typing import Any, Final, NamedTuple
 
-from ..duel.measure import Result, medians
 from ..duel.plot import plot
-from ..duel.table import COLUMNS, USAGES
+from ..duel.results import Result, medians
+from ..duel.table import COLUMNS, STARVED, USAGES
 from ..harness.ordinary import LIMIT, STORED
 from ..report import OURS, Record, head, row
 from ..report.summary import GAP, MEDIAN, PEER, THROUGHPUT, Line, Metric, latency
@@ -193,8 +193,10 @@ def _duel_table(records: Sequence[Record]) -> str:
         first = Result(**runs[0])
         links = f"{first.far} proposers" if first.far else "every link"
         text = f"{first.delay_ms:g} ms, {links}" if first.delay_ms else USAGES[first.strategy]
-        cells = [figure([run[field] for run in runs]) for field in fields]
-        lines.append(row([f"`{first.strategy}`", text, *cells]))
+        cells = {field: figure([run[field] for run in runs]) for field in fields}
+        if any(run["starved"] for run in runs):
+            cells["longest_wait_ms"] = STARVED
+        lines.append(row([f"`{first.strategy}`", text, *cells.values()]))
     return "\n".join(lines)
 
 

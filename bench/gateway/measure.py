@@ -12,7 +12,7 @@ from typing import Final, NamedTuple, TypeAlias
 
 import trio
 
-from ..harness.cluster import acceptor_processes
+from ..harness.cluster import measured_acceptors
 from ..harness.progress import say
 from ..harness.usage import cpu_time
 from .client import Connection, Endpoint
@@ -92,7 +92,7 @@ async def measure(plan: Plan, *, with_consul: bool) -> Samples:
 @asynccontextmanager
 async def _systems(with_consul: bool) -> AsyncIterator[list[System]]:
     async with AsyncExitStack() as stack:
-        acceptors = await stack.enter_async_context(acceptor_processes(3))
+        acceptors = await stack.enter_async_context(measured_acceptors(3))
         cluster = "--cluster", ",".join(each.address for each in acceptors)
         token = await add_token("bench", "--write", "", *cluster)
         (gateway,) = await stack.enter_async_context(gateway_processes(1, *cluster, token=token))

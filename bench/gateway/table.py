@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from statistics import median
 from typing import Final
 
-from ..report import head, row, significant
+from ..report import head, row, with_range
 from .measure import CONSUL, GATEWAY, Plan, Samples
 
 _ROWS: Final = {
@@ -23,7 +22,7 @@ _ROWS: Final = {
 
 
 def table(plan: Plan, samples: Samples) -> str:
-    """Return the medians. A ratio is the median of the ratios within each run."""
+    """Return the medians and ranges. A ratio is the median of the ratios within each run."""
     systems = [each for each in (GATEWAY, CONSUL) if ("wake", each) in samples]
     ratio = [f"{GATEWAY} / {CONSUL}"] if CONSUL in systems else []
     lines = head(["", *systems, *ratio])
@@ -36,4 +35,4 @@ def table(plan: Plan, samples: Samples) -> str:
 
 
 def _median(values: list[float]) -> str:
-    return significant(median(values)) if values else ""
+    return with_range(values) if values else ""

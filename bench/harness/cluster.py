@@ -15,6 +15,8 @@ from typing import NamedTuple
 
 import trio
 
+from . import health
+
 PAXOSKV = (sys.executable, "-m", "paxoskv")
 """The command `paxoskv`, run by the current interpreter."""
 
@@ -65,6 +67,17 @@ class Acceptor:
         self.address = address
         self.process = process
         self.said = said
+        self._was_signalled = False
+
+    @property
+    def log(self) -> Path:
+        """The file with its standard error."""
+        return _log_of(self.directory)
+
+    def check(self) -> None:
+        """Raise ``MemberError`` if it has ended or is stopped, unless :meth:`signal` was used."""
+        if not self._was_signalled:
+            health.check(f"the acceptor at {self.address}", self.process, self.log)
 
     @property
     def member_address(self) -> str:
@@ -76,6 +89,7 @@ class Acceptor:
     def signal(self, number: signal.Signals) -> None:
         """Send it a signal, if it still runs."""
         if self.process.poll() is None:
+            self._was_signalled = True
             os.kill(self.process.pid, number)
 
     async def kill(self) -> None:
@@ -136,7 +150,7 @@ async def start_acceptor(directory: Path, *options: str) -> Acceptor:
         trio.TooSlowError: it did neither within ``START_TIMEOUT``.
     """
     # A file, not a pipe: later output is not read, and a full pipe would block the acceptor.
-    log = directory.with_name(f"{directory.name}.log")
+    log = _log_of(directory)
     with log.open("wb") as file:
         process = await trio.lowlevel.open_process(
             [*PAXOSKV, "serve", str(directory), *options], stderr=file
@@ -150,6 +164,10 @@ async def start_acceptor(directory: Path, *options: str) -> Acceptor:
             await process.wait()
         raise
     return Acceptor(directory, options, said[-1].removeprefix(LISTENING), process, said)
+
+
+def _log_of(directory: Path) -> Path:
+    return directory.with_name(f"{directory.name}.log")
 
 
 async def _until_it_listens(process: trio.Process, log: Path) -> list[str]:
@@ -196,3 +214,12 @@ async def acceptor_processes(count: int = 3, *options: str) -> AsyncIterator[lis
                     acceptor.signal(signal.SIGCONT)
                     acceptor.signal(signal.SIGKILL)
                     await acceptor.process.wait()
+
+
+@asynccontextmanager
+async def measured_acceptors(count: int = 3, *options: str) -> AsyncIterator[list[Acceptor]]:
+    """Like :func:`acceptor_processes`, but :meth:`~Acceptor.check` each at the end of the block."""
+    async with acceptor_processes(count, *options) as acceptors:
+        yield acceptors
+        for acceptor in acceptors:
+            acceptor.check()

@@ -7,10 +7,12 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Sequence
+from importlib.util import find_spec
 from pathlib import Path
 from statistics import median
 from typing import TYPE_CHECKING, Any, Final
 
+from ..harness.progress import say
 from . import Record, by_workload
 
 if TYPE_CHECKING:
@@ -104,6 +106,10 @@ def draw(records: Sequence[Record], directory: Path) -> list[Path]:
     """
     measured = {name: own for name, own in by_workload(records).items() if name in PICTURES}
     if not measured:
+        return []
+
+    if not find_spec("matplotlib"):
+        say("the pictures are skipped: pip install matplotlib")
         return []
 
     import matplotlib as mpl

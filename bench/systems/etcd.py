@@ -43,6 +43,7 @@ class EtcdCluster(Processes):
 
     Attributes:
         client_urls: where clients reach them. With a delay, these lead through relays.
+        log: the file with the output of all members.
     """
 
     def __init__(
@@ -54,7 +55,7 @@ class EtcdCluster(Processes):
         log: Path,
     ) -> None:
         super().__init__(processes)
-        self._log = log
+        self.log = log
         self._urls = urls
         self.client_urls = client_urls
         self._certificates = certificates
@@ -95,7 +96,7 @@ class EtcdCluster(Processes):
             await process.wait()
         for number, process in enumerate(self.processes):
             command = cast("list[str]", process.args)
-            self.processes[number] = await start_process(command, self._log)
+            self.processes[number] = await start_process(command, self.log)
         await self.leader()
 
     async def replace_follower(self) -> float:
@@ -115,11 +116,11 @@ class EtcdCluster(Processes):
             if done.returncode:
                 raise RuntimeError(done.stderr.decode())
         command = [*command, "--initial-cluster-state=existing"]
-        new = self.processes[number] = await start_process(command, self._log)
+        new = self.processes[number] = await start_process(command, self.log)
         read = "get", "any", "--command-timeout=0.2s"
         while (await self._control([self._urls[number]], *read)).returncode:
             if new.poll() is not None:
-                raise RuntimeError(f"the new member has ended: {self._log.read_text()[-500:]}")
+                raise RuntimeError(f"the new member has ended: {self.log.read_text()[-500:]}")
         return trio.current_time() - began
 
     async def _statuses(self) -> list[dict[str, Any]]:

@@ -31,7 +31,7 @@ import trio
 from paxoskv import KV, open_kv
 from paxoskv.status import cluster_status
 
-from ..harness.cluster import Acceptor, acceptor_processes
+from ..harness.cluster import Acceptor, measured_acceptors
 from ..harness.progress import shown
 from ..harness.usage import disk, memory, usage
 
@@ -79,7 +79,7 @@ async def measure_growth(sizes: Sequence[int], emit: Callable[[dict[str, Any]], 
     """
     async with AsyncExitStack() as stack:
         clusters = [
-            _Cluster(await stack.enter_async_context(acceptor_processes()), keys) for keys in sizes
+            _Cluster(await stack.enter_async_context(measured_acceptors()), keys) for keys in sizes
         ]
         await _interleave("write", clusters, _Cluster.write)
         for cluster in clusters:

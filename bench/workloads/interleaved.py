@@ -74,9 +74,7 @@ class Conditions:
                 cluster = await stack.enter_async_context(system.start())
             if self.down:
                 leader = await cluster.leader() if system.has_leader else 0
-                follower = cluster.processes[leader - 1]
-                follower.kill()
-                await follower.wait()
+                await cluster.kill(leader - 1)
             yield cluster
 
 

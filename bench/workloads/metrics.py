@@ -16,7 +16,7 @@ import trio
 
 from paxoskv import KV, open_kv
 
-from ..harness.cluster import Acceptor, acceptor_processes
+from ..harness.cluster import Acceptor, measured_acceptors
 from ..harness.usage import cpu_time
 
 SCRAPE_INTERVAL: Final = 5.0
@@ -56,8 +56,8 @@ def metrics(seconds: float, callers: int) -> None:
 async def _compare(seconds: float, callers: int) -> tuple[int, float, float]:
     """Return the number of calls, and the members' CPU seconds without and with the option."""
     async with (
-        acceptor_processes(3) as plain,
-        acceptor_processes(3, "--metrics", "127.0.0.1:0") as scraped,
+        measured_acceptors(3) as plain,
+        measured_acceptors(3, "--metrics", "127.0.0.1:0") as scraped,
         open_kv([each.address for each in plain], timeout=60) as plain_kv,
         open_kv([each.address for each in scraped], timeout=60) as scraped_kv,
         trio.open_nursery() as nursery,

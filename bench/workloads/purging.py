@@ -20,8 +20,8 @@ from paxoskv.status import cluster_status
 
 from ..harness.cluster import (
     Acceptor,
-    acceptor_processes,
     free_addresses,
+    measured_acceptors,
     run_command,
     start_acceptor,
 )
@@ -55,7 +55,7 @@ def purge(jobs: int, every: int) -> None:
 async def _measure(jobs: int, every: int) -> None:
     states = []
     async with (
-        acceptor_processes() as acceptors,
+        measured_acceptors() as acceptors,
         open_kv([each.address for each in acceptors], timeout=TIMEOUT) as kv,
     ):
         for number in range(OPEN_JOBS):

@@ -21,7 +21,7 @@ import click
 import trio
 
 from ..harness.certificates import CA, CERT, KEY, Files, create
-from ..harness.cluster import Acceptor, acceptor_processes
+from ..harness.cluster import Acceptor, measured_acceptors
 from ..harness.progress import say
 from ..harness.running import run_measurement
 from ..harness.storm_worker import Plan
@@ -51,7 +51,7 @@ def storm(clients: int, leases: int, ttl: float, pause: float) -> None:
 
 async def _measure(tls: str, clients: int, leases: int, ttl: float, pause: float) -> str:
     files = Files(Path(tls, CA), Path(tls, CERT), Path(tls, KEY))
-    async with acceptor_processes(3, *files.options) as acceptors, trio.open_nursery() as nursery:
+    async with measured_acceptors(3, *files.options) as acceptors, trio.open_nursery() as nursery:
         addresses, workers = [each.address for each in acceptors], []
         processes = math.ceil(clients / CLIENTS_PER_PROCESS)
         for first in range(processes):

@@ -17,9 +17,9 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from bench.harness.simulated import Clock
 from paxoskv import KV, open_kv
 from tests.checkers.chaos.holder import Skew
-from tests.checkers.simulation.clock import Clock
 from tests.checkers.simulation.processes import HERE, Processes
 from tests.support.expiring import expiring
 from tests.support.network import ROUND_TRIP

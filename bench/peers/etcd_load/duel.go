@@ -8,6 +8,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"os"
+	"strconv"
 	"time"
 
 	"go.etcd.io/etcd/clientv3"
@@ -18,6 +19,7 @@ const (
 	valueBytes  = 100
 	warmUpReads = 20
 	warmUpTime  = time.Second
+	timeout     = 5 * time.Second // paxoskv's default
 )
 
 type job struct {
@@ -25,8 +27,10 @@ type job struct {
 	Key       string
 	Proposer  int64
 	Seconds   float64
-	Grace     float64
+	WarmUp    float64 `json:"warm_up"`
 	Callers   int
+	Work      float64
+	Pause     float64
 }
 
 type tally struct {
@@ -35,6 +39,8 @@ type tally struct {
 	Rounds    int        `json:"rounds"`
 	Latencies []float64  `json:"latencies"`
 	Winners   [][2]int64 `json:"winners"`
+	Earlier   [][2]int64 `json:"earlier_winners"`
+	Timeouts  int        `json:"timeouts"`
 }
 
 // propose makes one compare-and-set for a version, counted from 0. It returns the version that it
@@ -55,52 +61,74 @@ func propose(ctx context.Context, client *clientv3.Client, j job, ver int64) (in
 	return latest.Version - 1, winner, false, err
 }
 
-// compete runs the callers of a job, and sums up their tallies.
-func compete(client *clientv3.Client, j job) tally {
-	sum := tally{Began: sinceEpoch(), Latencies: []float64{}, Winners: [][2]int64{}}
+// compete runs the callers of a job, and sums up their tallies from the time `began` on.
+func compete(client *clientv3.Client, j job, began time.Time) tally {
+	sum := tally{Ended: j.Seconds, Latencies: []float64{}, Winners: [][2]int64{}, Earlier: [][2]int64{}}
 	tallies := make(chan tally)
 	for i := 0; i < j.Callers; i++ {
-		go func() { tallies <- keepProposing(client, j) }()
+		go func() { tallies <- keepProposing(client, j, began) }()
 	}
 	for i := 0; i < j.Callers; i++ {
 		t := <-tallies
 		sum.Rounds += t.Rounds
+		sum.Timeouts += t.Timeouts
 		sum.Latencies = append(sum.Latencies, t.Latencies...)
 		sum.Winners = append(sum.Winners, t.Winners...)
+		sum.Earlier = append(sum.Earlier, t.Earlier...)
 	}
-	sum.Ended = sinceEpoch()
 	return sum
 }
 
-func keepProposing(client *clientv3.Client, j job) tally {
-	lastWin := time.Now()
-	end := lastWin.Add(time.Duration(j.Seconds * float64(time.Second)))
-	ctx, cancel := context.WithDeadline(
-		context.Background(), end.Add(time.Duration(j.Grace*float64(time.Second))))
+func keepProposing(client *clientv3.Client, j job, began time.Time) tally {
+	lastWin, end := began, began.Add(duration(j.Seconds))
+	ctx, cancel := context.WithDeadline(context.Background(), end)
 	defer cancel()
+	wait := func(seconds float64) bool {
+		if seconds > 0 {
+			select {
+			case <-time.After(duration(seconds)):
+			case <-ctx.Done():
+			}
+		}
+		return time.Now().Before(end)
+	}
 	var t tally
-	for next := int64(0); time.Now().Before(end); {
-		t.Rounds++
+	for next := int64(0); wait(j.Work); wait(j.Pause) {
+		called := time.Now()
+		if called.After(began) {
+			t.Rounds++
+		}
 		ver, winner, won, err := propose(ctx, client, j, next)
+		now := time.Now()
+		if now.After(began) && now.Sub(called) > timeout {
+			t.Timeouts++
+		}
+		if !now.Before(end) {
+			break
+		}
 		if err != nil {
-			if time.Now().Before(end) {
+			// The server's copy of the deadline may pass a moment before ours.
+			if time.Until(end) > 10*time.Millisecond {
 				fail(err)
 			}
 			break
 		}
+		next = ver + 1
+		if !now.After(began) {
+			t.Earlier = append(t.Earlier, [2]int64{ver, winner})
+			continue
+		}
 		t.Winners = append(t.Winners, [2]int64{ver, winner})
 		if won {
-			now := time.Now()
 			t.Latencies = append(t.Latencies, now.Sub(lastWin).Seconds())
 			lastWin = now
 		}
-		next = ver + 1
 	}
 	return t
 }
 
-func sinceEpoch() float64 {
-	return float64(time.Now().UnixNano()) / 1e9
+func duration(seconds float64) time.Duration {
+	return time.Duration(seconds * float64(time.Second))
 }
 
 // serveJobs serves jobs until standard input is closed.
@@ -120,7 +148,9 @@ func serveJobs() {
 		}
 		fmt.Println("ready")
 		lines.Scan()
-		t := compete(client, j)
+		start, _ := strconv.ParseFloat(lines.Text(), 64)
+		time.Sleep(time.Until(time.Unix(0, int64(start*1e9))))
+		t := compete(client, j, time.Unix(0, int64((start+j.WarmUp)*1e9)))
 		client.Close()
 		if err := json.NewEncoder(os.Stdout).Encode(t); err != nil {
 			fail(err)

@@ -11,13 +11,13 @@ from random import Random
 
 import trio
 
+from bench.harness.simulated import Clock
 from paxoskv.paxos.eras import ballots_of
 from paxoskv.paxos.requests import PREPARE
 from paxoskv.wire.epochs import encode_notice
 from paxoskv.wire.frames import encode_requests
 from paxoskv.wire.greeting import encode_hello
 
-from .clock import Clock
 from .machines import Machine
 from .network import Network
 from .processes import Processes

@@ -13,9 +13,8 @@ from hashlib import blake2b
 
 import trio
 
+from bench.harness.simulated import Clock
 from tests.checkers.chaos.holder import Skew
-
-from .clock import Clock
 
 HERE: ContextVar[str] = ContextVar("HERE", default="")
 """The host on which a task runs. Its child tasks run there as well."""

@@ -7,9 +7,9 @@ from random import Random
 import pytest
 import trio
 
+from bench.harness.simulated import Clock
 from paxoskv._base.identity import Address
 
-from .clock import Clock
 from .network import Network, Weather
 from .trace import Trace
 

@@ -7,13 +7,12 @@ import re
 from ast import literal_eval
 from collections.abc import Callable, Iterator
 
+from bench.harness.simulated import Clock
 from paxoskv._base.identity import ID_BYTES
 from paxoskv.errors import PaxosKVError, StoreError
 from paxoskv.wire.epochs import open_notice
 from paxoskv.wire.frames import FrameBuffer, open_replies, open_requests
 from paxoskv.wire.greeting import decode_greeting, decode_hello
-
-from .clock import Clock
 
 
 class Trace:

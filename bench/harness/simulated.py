@@ -1,11 +1,17 @@
-"""Simulated time, which passes only when all tasks are blocked."""
+"""Simulated time and a repeatable order of tasks, for the simulated duel and for tests."""
 
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
+import sys
+import time
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
 from heapq import heappop, heappush
 from itertools import count
+from random import Random
+from types import SimpleNamespace
+from typing import Any
 
 import trio
 
@@ -73,3 +79,55 @@ class Clock(trio.abc.Clock):
         while calendar and calendar[0][0] <= self.now:
             heappop(calendar)[2]()
         return 0.0
+
+
+@contextmanager
+def simulated_clocks(now: Callable[[], float]) -> Iterator[None]:
+    """Replace the clocks of the ``time`` module, wherever the package has imported them.
+
+    With a real clock, a run would depend on the load of the machine.
+    """
+    clocks = dict.fromkeys(("time", "monotonic", "perf_counter", "thread_time"), now)
+    real = [getattr(time, name) for name in clocks]
+    double = SimpleNamespace(**vars(time) | clocks)
+    with ExitStack() as stack:
+        for module in [each for name, each in sys.modules.items() if name.startswith("paxoskv")]:
+            for name, value in [*vars(module).items()]:
+                if value is time:
+                    stack.enter_context(replaced(module, name, double))
+                elif any(value is clock for clock in real):
+                    stack.enter_context(replaced(module, name, now))
+        yield
+
+
+@contextmanager
+def replaced(owner: Any, name: str, double: object) -> Iterator[None]:
+    """Replace an attribute, which must be there, for the time of a block."""
+    original = vars(owner)[name]
+    setattr(owner, name, double)
+    try:
+        yield
+    finally:
+        setattr(owner, name, original)
+
+
+@contextmanager
+def scheduled(rng: Random) -> Iterator[None]:
+    """Let a generator decide in which order trio runs its tasks.
+
+    There is no public way. hypothesis and pytest-trio use the same private names, except
+    ``TheIOManager``. That is replaced only to save time: no socket is real here, so trio need not
+    ask the system for events at each pass of its scheduler.
+    """
+    run: Any = sys.modules["trio._core._run"]
+
+    class Unpolled(run.TheIOManager):  # type: ignore[misc]
+        def get_events(self, timeout: float) -> object:
+            return super().get_events(timeout) if timeout else []
+
+    with (
+        replaced(run, "_r", rng),
+        replaced(run, "_ALLOW_DETERMINISTIC_SCHEDULING", True),
+        replaced(run, "TheIOManager", Unpolled),
+    ):
+        yield

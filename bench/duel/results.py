@@ -1,0 +1,259 @@
+"""What a duel is asked to do, and its figures, whether it is real or simulated."""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import dataclass, fields, replace
+from statistics import median, median_low
+from typing import Any, Final
+
+from ..harness.statistics import jain, percentile
+from .proposer import Job, Tally
+
+ETCD: Final = "etcd"
+"""The name of the strategy that stands for etcd's compare-and-set."""
+
+MIN_DELAY_MS: Final = 0.1
+"""The least delay of a simulated link. Without one, simulated time would stand still."""
+
+WARM_UP_TRIPS: Final = 4
+"""A warm-up has so many round trips for each writer of a key: enough for all to have had a turn."""
+
+
+class DuelError(Exception):
+    """A duel has no valid result."""
+
+
+@dataclass(frozen=True)
+class Plan:
+    """Which duels to run: one for each number of proposers and each strategy.
+
+    Attributes:
+        proposers: the numbers of proposers.
+        strategies: the names of the strategies, which may include ``ETCD``.
+        acceptors: how many members a cluster has.
+        seconds: how long each duel is measured, after its warm-up.
+        keys: over how many keys the proposers are spread. Each proposer keeps to one.
+        delay_ms: the one-way delay on every link.
+        far: if not None, only the links of the first so many proposers have that delay.
+        repetitions: how often each duel is run.
+        callers: how many concurrent callers a proposer has, with ``ADD`` and ``ETCD``.
+        down: how many of the acceptors are stopped.
+        against: if not None, the strategy of all proposers but the first.
+        work_ms, pause_ms: how long a proposer waits before each write, and after each attempt.
+            With ``against``, only the first one does.
+        seed: that of the first repetition; None: the duels are real, and not simulated.
+        jitter_ms: by how much a simulated delay varies, to either side.
+    """
+
+    proposers: Sequence[int]
+    strategies: Sequence[str]
+    acceptors: int
+    seconds: float
+    keys: int
+    delay_ms: float
+    far: int | None = None
+    repetitions: int = 1
+    callers: int = 1
+    down: int = 0
+    against: str | None = None
+    work_ms: float = 0.0
+    pause_ms: float = 0.0
+    seed: int | None = None
+    jitter_ms: float = 0.0
+
+    @property
+    def round_trip(self) -> float:
+        """The seconds that the delay adds to a request and its reply."""
+        return 2 * max(self.delay_ms, 0.0 if self.seed is None else MIN_DELAY_MS) / 1e3
+
+    def warm_up(self, proposers: int) -> float:
+        """Return for how many seconds so many proposers compete before they are measured."""
+        return WARM_UP_TRIPS * math.ceil(proposers / self.keys) * self.round_trip
+
+    def jobs(
+        self, strategy: str, count: int, run: int, delayed: Sequence[str], direct: Sequence[str]
+    ) -> list[Job]:
+        """Return the jobs of one duel, given the cluster's addresses with and without the delay."""
+        first = Job(delayed, strategy, "", 0, self.seconds, self.warm_up(count), self.callers)
+        first = replace(first, work=self.work_ms / 1e3, pause=self.pause_ms / 1e3)
+        other = replace(first, strategy=self.against, work=0, pause=0) if self.against else first
+        return [
+            replace(
+                other if number else first,
+                addresses=delayed if self.far is None or number < self.far else direct,
+                key=f"{strategy}-{count}-{run * self.keys + number % self.keys}",
+                proposer=number,
+            )
+            for number in range(count)
+        ]
+
+
+@dataclass(frozen=True)
+class Result:
+    """The figures of one duel, under the names that ``--json`` gives them.
+
+    A figure that is not defined, as in a livelock without a decision, is None: ``-`` in the table,
+    and ``null`` in JSON. A median of repetitions is defined only if the figure is in every run.
+
+    Attributes:
+        strategy, proposers: the name of the strategy, and how many proposers competed.
+        rounds_per_second: fan-outs to the acceptors, as ``kv.rounds`` counts them: lookups are
+            included, and the messages for turns are not. For etcd: transactions.
+        decisions_per_second: versions that were chosen. One counts when its winner is first known.
+        rounds_per_decision: for a lone proposer, 2 with two phases and 1 with ballot 0.
+        ballots_per_decision: ballots begun, as ``kv.attempts`` counts them. etcd has none.
+        median_ms, p99_ms: the time from a proposer's win to its next, lost versions included.
+        longest_wait_ms: the longest time in which a proposer won nothing, even if no win followed.
+            If a proposer has starved, that is merely the length of the duel.
+        fairness: Jain's index of the wins: 1 if all win equally often, 1/N if one of N wins all.
+        rounds, decisions, seconds: the totals of the measured time, which follows the warm-up.
+        acceptors, keys, delay_ms, down, repetitions: as in :class:`Plan`.
+        far, against, work_ms, pause_ms, jitter_ms: likewise. JSON has them only if they are set.
+        other_cpu_percent: the share of the CPUs that unrelated processes used meanwhile.
+        decisions_per_round_trip: defined if there is a delay. Without ``far``, its limit is 1 for
+            each key.
+        turn_messages_per_decision: what :mod:`.turn_messages` counts.
+        timeouts: calls that lasted longer than the default timeout, and so would have failed.
+        wins: those of each proposer. Of repetitions: in the run with the median of ``decisions``.
+        starved: how many proposers never won. Of repetitions: the most in any run.
+        share: the first proposer's share of the wins.
+        seed: that of a simulated duel, or of its first repetition. JSON has it only then.
+        runs: the figures of each repetition.
+    """
+
+    strategy: str
+    proposers: int
+    rounds_per_second: float
+    decisions_per_second: float
+    rounds_per_decision: float | None
+    ballots_per_decision: float | None
+    median_ms: float | None
+    p99_ms: float | None
+    longest_wait_ms: float
+    fairness: float | None
+    rounds: int
+    decisions: int
+    seconds: float
+    acceptors: int
+    keys: int
+    delay_ms: float
+    other_cpu_percent: float
+    far: int | None = None
+    repetitions: int = 1
+    decisions_per_round_trip: float | None = None
+    turn_messages_per_decision: float | None = None
+    timeouts: int = 0
+    wins: tuple[int, ...] = ()
+    starved: int = 0
+    share: float | None = None
+    down: int = 0
+    against: str | None = None
+    work_ms: float = 0.0
+    pause_ms: float = 0.0
+    seed: int | None = None
+    jitter_ms: float = 0.0
+    runs: tuple[Result, ...] = ()
+
+
+def winners(keys: Sequence[str], tallies: Sequence[Tally]) -> list[int]:
+    """Return the winner of each version that was decided after the warm-up.
+
+    Args:
+        keys: the key of each proposer.
+        tallies: what each proposer has learned.
+
+    Raises:
+        DuelError: two proposers disagree about the winner of a version.
+    """
+    found: dict[tuple[str, int], int] = {}
+    for key, tally in zip(keys, tallies, strict=True):
+        for ver, winner in (*tally.earlier_winners, *tally.winners):
+            if (other := found.setdefault((key, ver), winner)) != winner:
+                raise DuelError(
+                    f"version {ver} of {key!r} had two winners: proposers {other} and {winner}"
+                )
+    for key, tally in zip(keys, tallies, strict=True):
+        for ver, _ in tally.earlier_winners:
+            found.pop((key, ver), None)
+    return list(found.values())
+
+
+def summarize(plan: Plan, jobs: Sequence[Job], tallies: Sequence[Tally], others: float) -> Result:
+    """Sum up a duel. ``others`` is the CPU share of unrelated processes, in percent.
+
+    Raises:
+        DuelError: a version had two winners.
+    """
+    wins = Counter(winners([job.key for job in jobs], tallies))
+    decisions = wins.total()
+    if decisions < sum(len(each.latencies) for each in tallies if jobs[0].callers > 1):
+        raise DuelError("two callers of one proposer have won the same version")
+    seconds = jobs[0].seconds
+    rounds = sum(each.rounds for each in tallies)
+    ballots = [each.ballots for each in tallies if each.ballots is not None]
+    latencies = [latency for each in tallies for latency in each.latencies]
+    turn_messages = sum(each.turn_messages for each in tallies)
+    own_wins = tuple(wins[job.proposer] for job in jobs)
+    # A proposer that starves has no latency to show, so the waits without an end count here.
+    unfinished = [each.ended - each.began - sum(each.latencies) for each in tallies]
+    return Result(
+        strategy=jobs[0].strategy,
+        proposers=len(jobs),
+        rounds_per_second=rounds / seconds,
+        decisions_per_second=decisions / seconds,
+        rounds_per_decision=rounds / decisions if decisions else None,
+        ballots_per_decision=sum(ballots) / decisions if decisions and ballots else None,
+        median_ms=percentile(latencies, 50) * 1e3 if latencies else None,
+        p99_ms=percentile(latencies, 99) * 1e3 if latencies else None,
+        longest_wait_ms=max(latencies + unfinished) * 1e3,
+        fairness=jain(own_wins) if decisions else None,
+        rounds=rounds,
+        decisions=decisions,
+        seconds=seconds,
+        acceptors=plan.acceptors,
+        keys=plan.keys,
+        delay_ms=plan.delay_ms,
+        other_cpu_percent=others,
+        far=plan.far,
+        decisions_per_round_trip=round(decisions / seconds * plan.round_trip, 9)
+        if plan.round_trip
+        else None,
+        turn_messages_per_decision=turn_messages / decisions if decisions and ballots else None,
+        timeouts=sum(each.timeouts for each in tallies),
+        wins=own_wins,
+        starved=own_wins.count(0),
+        share=own_wins[0] / decisions if decisions else None,
+        down=plan.down,
+        against=plan.against,
+        work_ms=plan.work_ms,
+        pause_ms=plan.pause_ms,
+        jitter_ms=plan.jitter_ms,
+    )
+
+
+def medians(runs: Sequence[Result]) -> Result:
+    """Return the median of each figure in the runs of one duel; None if a run lacks the figure."""
+
+    def middle(name: str) -> Any:
+        values = [getattr(run, name) for run in runs]
+        if None in values:
+            return None
+        return median(values) if isinstance(values[0], float) else median_low(values)
+
+    result = Result(*(middle(each.name) for each in fields(Result)))
+    return replace(
+        result,
+        repetitions=len(runs),
+        wins=next(run.wins for run in runs if run.decisions == result.decisions),
+        starved=max(run.starved for run in runs),
+        seed=runs[0].seed,
+        runs=tuple(runs),
+    )
+
+
+def other_cpu_percent(results: Sequence[Result]) -> float:
+    """Return how busy the machine was with other work during a run."""
+    return percentile([result.other_cpu_percent for result in results], 50)

@@ -1,0 +1,109 @@
+"""``--simulate``: a duel on the simulated network of :mod:`.network`."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Awaitable, Callable
+from dataclasses import replace
+from functools import partial
+from random import Random
+from typing import Final, TypeVar
+
+import trio
+
+from paxoskv._base.tasks import background_nursery, map_concurrently
+
+from ..harness.progress import shown
+from ..harness.relay import Link
+from .network import Network
+from .proposer import Job, Tally, compete, create
+from .results import DuelError, Plan, Result, summarize
+
+_ResultT = TypeVar("_ResultT")
+
+STALL_TIMEOUT: Final = 60.0
+"""For how many real seconds simulated time may stand still."""
+
+
+class _Jittery(Link):
+    """A link whose delay is drawn anew for each message, evenly around its mean."""
+
+    def __init__(self, delay: float, jitter: float, rng: Random) -> None:
+        super().__init__(delay)
+        self._jitter = jitter
+        self._rng = rng
+
+    def delay(self) -> float:
+        return super().delay() + self._rng.uniform(-self._jitter, self._jitter)
+
+
+async def simulate(network: Network, main: Callable[[Network], Awaitable[_ResultT]]) -> _ResultT:
+    """Run a function in a simulated world. It gets a thread, so that signals are still handled.
+
+    Raises:
+        DuelError: simulated time stands still.
+    """
+    is_wanted = True
+
+    async def while_wanted() -> _ResultT:
+        async def watch() -> None:
+            while is_wanted:  # noqa: ASYNC110 - another thread sets it
+                await trio.sleep(0.01)
+            raise DuelError("the simulation was abandoned")
+
+        async with background_nursery() as nursery:
+            nursery.start_soon(watch)
+            return await main(network)
+
+    async def notice_stall() -> None:
+        before = -math.inf
+        while network.clock.now > before:
+            before = network.clock.now
+            await trio.sleep(STALL_TIMEOUT)
+        raise DuelError(
+            f"simulated time has stood still for {STALL_TIMEOUT:.0f} s. "
+            "If the strategy is your own function, does that function return?"
+        )
+
+    try:
+        async with background_nursery() as nursery:
+            nursery.start_soon(notice_stall)
+            return await trio.to_thread.run_sync(network.run, while_wanted, abandon_on_cancel=True)
+    finally:
+        is_wanted = False
+
+
+async def duel(plan: Plan, strategy: str, count: int, run: int) -> Result:
+    """Simulate one duel, with the seed of its repetition."""
+    assert plan.seed is not None
+    seed = plan.seed + run
+    network, seconds = Network(seed), plan.warm_up(count) + plan.seconds
+    async with shown(lambda: f"{network.clock.now:.1f} of about {seconds:.1f} simulated seconds"):
+        result = await simulate(network, partial(_duel, plan, strategy, count))
+    return replace(result, seed=seed)
+
+
+async def _duel(plan: Plan, strategy: str, count: int, network: Network) -> Result:
+    jitter, offsets = network.rng("jitter"), network.rng("offsets")
+    all_ready, ready = trio.Event(), 0
+
+    def new_link(_: int) -> Link:
+        return _Jittery(plan.delay_ms / 1e3, plan.jitter_ms / 1e3, Random(jitter.random()))  # noqa: S311
+
+    async def start() -> float:
+        nonlocal ready
+        if (ready := ready + 1) == count:
+            all_ready.set()
+        await all_ready.wait()
+        now = trio.current_time()
+        await trio.sleep(offsets.uniform(0, plan.round_trip))  # no two machines are in lockstep
+        return now
+
+    async def propose(job: Job) -> Tally:
+        return await compete(job, start, network.rng(job.proposer).random())
+
+    async with network.acceptors(plan.acceptors, new_link, plan.down) as (addresses, direct):
+        jobs = plan.jobs(strategy, count, 0, addresses, direct)
+        await create(addresses, dict.fromkeys(job.key for job in jobs))
+        tallies = await map_concurrently(propose, jobs)
+    return summarize(plan, jobs, tallies, 0.0)
