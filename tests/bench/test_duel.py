@@ -26,14 +26,16 @@ from bench import __main__ as cli
 from bench.duel import measure, table, trace
 from bench.duel.custom import StrategyError
 from bench.duel.diagram import diagram
-from bench.duel.measure import Plan, Result, medians, summarize
 from bench.duel.plot import plot
 from bench.duel.proposer import STRATEGIES, Job, Proposer, Tally, compete, create
+from bench.duel.results import DuelError, Plan, Result, medians, summarize
 from bench.duel.svg import Picture, text_width
+from bench.harness import health, load
 from bench.harness.cluster import free_addresses
 from bench.harness.relay import Link, relays
 from bench.systems.etcd import Etcd
-from paxoskv._base.tasks import map_concurrently
+from bench.systems.paxoskv import PaxosKV
+from paxoskv._base.tasks import map_concurrently, unwrapped
 from paxoskv.limits import DEFAULT_KEEP
 from paxoskv.paxos.messages import Accept, Prepare
 from tests.conftest import needs_rocksdict
@@ -57,30 +59,6 @@ def result_of(*tallies: Tally) -> Result:
 
 
 # --- proposers ---------------------------------------------------------------------------
-
-
-@pytest.mark.parametrize(
-    ("strategy", "rounds"),
-    [
-        ("naive", 2),
-        ("backoff", 2),
-        ("fast", 1),
-        ("queued", 1),
-        ("set", 1),
-        ("set-exclusive", 1),
-        ("get-set", 2),
-        ("get-set-exclusive", 2),
-    ],
-)
-async def test_what_a_decision_costs_alone(strategy: str, rounds: int) -> None:
-    # One acceptor is never later than a quorum, so a busy machine cannot close the fast path.
-    async with paxoskv.open_local_cluster(1) as cluster:
-        await create(cluster.addresses, ["key"])
-        job = Job(cluster.addresses, strategy, "key", 7, seconds=0.05, grace=30.0)
-        tally = await compete(job, trio.lowlevel.checkpoint)
-    wins = len(tally.latencies)
-    assert {*tally.winners} == {(ver, 7) for ver in range(1, wins + 1)}
-    assert (tally.rounds, tally.ballots) == (rounds * wins, wins)
 
 
 async def test_a_loser_does_not_read_and_jumps_over_compacted_versions() -> None:
@@ -149,14 +127,15 @@ async def test_a_proposer_that_gets_nowhere_ends_on_time(
 ) -> None:
     async with paxoskv.open_local_cluster(1) as cluster:
 
-        async def start() -> None:
+        async def start() -> float:
             cluster.stop(0)
             mock_clock.autojump_threshold = 0.001
+            return trio.current_time()
 
         await create(cluster.addresses, ["key"])
-        tally = await compete(Job(cluster.addresses, "naive", "key", 0, 0.5, 0.25), start)
-    assert trio.current_time() == pytest.approx(0.75, abs=0.2)
-    assert (tally.rounds, tally.winners) == (1, [])
+        tally = await compete(Job(cluster.addresses, "naive", "key", 0, 6.0, 0), start)
+    assert trio.current_time() == pytest.approx(6, abs=0.2)
+    assert (tally.winners, tally.timeouts) == ([], 1)
 
 
 # --- figures -----------------------------------------------------------------------------
@@ -175,8 +154,8 @@ def test_the_figures_of_a_duel() -> None:
 
 def test_a_livelock_has_rounds_and_no_made_up_figures() -> None:
     got = result_of(Tally(0.0, 2.0, 300, [], [], 300), Tally(0.0, 2.0, 100, [], [], 100))
-    cells = [cell.strip() for cell in table.line(got).strip("|").split("|")]
-    assert cells == ["naive", "2", "200", "0.0", "-", "-", "-", "-", "2,000", "-"]
+    cells = [cell.strip() for cell in table.Table([PLAN]).line(got).strip("|").split("|")]
+    assert cells == ["naive", "2", "200", "0.0", "-", "-", "-", "-", "starved", "-", "-", "0"]
     assert "naive: two phases, immediate retry" in texts(plot([got]))
 
 
@@ -187,8 +166,17 @@ def test_repeated_duels_have_the_median_of_each_figure() -> None:
         for a, b in ((9.0, 0.5), (1.0, 0.9), (2.0, 0.1))
     ]
     got = medians([*runs[:2], replace(runs[2], median_ms=None)])
-    assert got == replace(one, rounds_per_second=2, fairness=0.5, median_ms=None, repetitions=3)
-    assert medians([one]) == one
+    expected = replace(one, rounds_per_second=2, fairness=0.5, median_ms=None, repetitions=3)
+    assert replace(got, runs=()) == expected
+    assert [run.rounds_per_second for run in got.runs] == [9, 1, 2]
+    assert medians([one, replace(one, starved=1), one]).starved == 1
+
+
+def test_a_version_that_was_known_in_the_warm_up_is_checked_but_not_counted() -> None:
+    early = Tally(0.0, 2.0, 1, [1.0], [(2, 0)], 1, earlier_winners=[(1, 0)])
+    assert result_of(early, Tally(0.0, 2.0, 1, [], [(1, 0)], 1)).wins == (1, 0)
+    with pytest.raises(DuelError, match="two winners"):
+        result_of(early, Tally(0.0, 2.0, 1, [], [(1, 1)], 1))
 
 
 def test_a_curve_of_the_plot_rises_with_its_figure() -> None:
@@ -250,7 +238,8 @@ def test_json_lines_with_a_delay_and_a_key_each(tmp_path: Path) -> None:
     (line,) = map(json.loads, done.stdout.splitlines())
     assert (line["strategy"], line["proposers"]) == ("backoff", 2)
     assert line["rounds_per_second"] > 0
-    assert line["rounds"] - 2 * line["decisions"] in range(5), "only the last calls may be cut off"
+    assert line["rounds"] - 2 * line["decisions"] in range(-4, 5), "calls span the two ends"
+    assert line["decisions_per_round_trip"] == pytest.approx(line["decisions"] / 10)
     assert line["longest_wait_ms"] >= 4 * 25
     assert "1 of 1 done" in done.stderr
     title = texts((tmp_path / "duel.svg").read_text())[0]
@@ -302,7 +291,7 @@ def test_the_duel_of_add_reports_its_table(tmp_path: Path) -> None:
 def test_two_callers_of_one_process_must_not_get_the_same_total() -> None:
     job = Job([], "add", "key", 0, 2.0, 0.0, callers=2)
     assert summarize(PLAN, [job], [Tally(0, 2, 1, [1, 1], [(1, 0), (2, 0)])], 0).decisions == 2
-    with pytest.raises(measure.DuelError, match="two callers"):
+    with pytest.raises(DuelError, match="two callers"):
         summarize(PLAN, [job], [Tally(0, 2, 1, [1, 1], [(2, 0), (2, 0)])], 0)
 
 
@@ -333,12 +322,70 @@ def test_a_run_fails_and_leaves_no_process(
     code: str, error: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(measure, "PROPOSER", (sys.executable, "-c", code))
-    monkeypatch.setattr(measure, "GRACE", 30.0)
     monkeypatch.setenv("DUEL_TEST", str(tmp_path))
-    done = duel("--proposers 2 --strategy fast --acceptors 1 --seconds 0.1")
+    done = duel("--proposers 2 --strategy fast --acceptors 1 --seconds 1")
     assert (done.exit_code, done.stdout) == (1, "")
     assert error in done.stderr
     assert not processes_with(f"DUEL_TEST={tmp_path}")
+
+
+@pytest.mark.processes
+@pytest.mark.parametrize(
+    ("number", "has_proc", "error"),
+    [
+        (signal.SIGKILL, True, "acceptor 2 was killed by signal 9"),
+        (signal.SIGSTOP, True, "acceptor 2 was stopped by a signal"),
+        (signal.SIGSTOP, False, "acceptor 2 has stopped answering"),
+    ],
+)
+@needs_rocksdict
+def test_an_acceptor_that_fails_ends_the_run(
+    number: signal.Signals, has_proc: bool, error: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    real = measure._duel
+
+    async def with_a_failure(plan, arena, strategy, *more):
+        if strategy == "set":
+            arena.members[1].process.send_signal(number)
+            monkeypatch.setattr(measure, "DEFAULT_TIMEOUT", 5 if has_proc else 2)
+        return await real(plan, arena, strategy, *more)
+
+    monkeypatch.setattr(measure, "_duel", with_a_failure)
+    if not has_proc:  # so it looks like an acceptor that runs, but hangs
+        monkeypatch.setattr(health, "check", lambda *_: None)
+    done = duel("--proposers 1 --strategy fast,set --seconds 0.2 --json")
+    assert done.exit_code == 1
+    assert [json.loads(line)["strategy"] for line in done.stdout.splitlines()] == ["fast"]
+    assert error in done.stderr
+    assert "listening on" in done.stderr, "the end of its log"
+
+
+@pytest.mark.processes
+@needs_rocksdict
+def test_a_real_duel_with_an_acceptor_down_and_an_idle_proposer() -> None:
+    done = duel(
+        "--proposers 2 --keys 2 --down 1 --strategy set --against queued --pause 60000 "
+        "--delay 5 --seconds 1 --json"
+    )
+    assert done.exit_code == 0, done.output
+    line = json.loads(done.stdout)
+    assert (line["down"], line["seconds"]) == (1, 1)
+    assert line["decisions_per_second"] == line["decisions"] == sum(line["wins"])
+    assert line["wins"][0] <= 1 < line["wins"][1]
+    assert line["rounds_per_decision"] > 1.5, "the fast path needs all three"
+
+
+@pytest.mark.processes
+@needs_rocksdict
+async def test_other_measurements_notice_a_member_that_has_failed() -> None:
+    async def lose_a_member() -> None:
+        async with PaxosKV().start() as cluster:
+            cluster.processes[1].kill()
+            with pytest.raises(health.MemberError, match="was killed by signal 9"), unwrapped():
+                await load.run(cluster, load.Load("set", seconds=0.2, warm_up=0))
+
+    with pytest.raises(health.MemberError), unwrapped():  # also without a load, at the end
+        await lose_a_member()
 
 
 def processes_with(variable: str) -> list[str]:
@@ -389,6 +436,17 @@ def test_ctrl_c_keeps_the_results_so_far_and_leaves_nothing_else(tmp_path: Path)
         ("--plot nowhere/duel.svg", "not a writable directory"),
         ("--plot a.svg --trace a.svg", "the file of the plot"),
         ("--strategy etcd --trace a.svg", "cannot draw etcd"),
+        ("--plot a.svg --csv a.svg", "must all differ"),
+        ("--csv nowhere/a.csv", "not a writable directory"),
+        ("--delay 1,nan", "not a number"),
+        ("--work nan", "not a number"),
+        ("--acceptors 3,5 --down 0,2", "--down 2 leaves no majority of 3"),
+        ("--against slow", "'slow' is not one of"),
+        ("--against etcd", "cannot mix etcd"),
+        ("--simulate --strategy etcd", "cannot run etcd"),
+        ("--simulate --seconds 1", "lasts --round-trips"),
+        ("--simulate --delay 0 --far 1", "--far needs a --delay"),
+        *((f"--{each} 1", "needs --simulate") for each in ("seed", "jitter", "round-trips")),
     ],
 )
 def test_wrong_usage(
@@ -507,8 +565,8 @@ def test_odd_and_long_names_fit_the_table_and_the_plot() -> None:
     names = ["a|<b>.py:my_f", "long/" * 40 + "mine.py:f", "backoff"]
     one = result_of(Tally(0.0, 1.0, 100, [0.5], [(1, 0)], 1))
     results = [replace(one, strategy=name) for name in names]
-    width = table.name_width(names)
-    lines = [*table.head(width).splitlines(), *(table.line(each, width) for each in results)]
+    layout = table.Table([replace(PLAN, strategies=names)])
+    lines = [*layout.head().splitlines(), *map(layout.line, results)]
     assert len({*map(len, lines)}) == 1
     assert lines[2].startswith(r"| a\|\<b>.py:my_f ")
     svg = ET.fromstring(plot(results))

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from bench.duel.measure import summarize
 from bench.duel.proposer import Job, Tally
+from bench.duel.results import summarize
 from bench.figures import command, documents, measurements
 from bench.figures.cells import figure, verdict
 from bench.figures.documents import PAGE, PLOT, README
