@@ -10,7 +10,7 @@ import click
 
 from ..harness.progress import say
 from ..harness.running import run_measurement
-from ..report import pages
+from ..report import pages, with_spread
 from ..report.machine import describe
 from ..report.provenance import command_line
 from .measure import Plan, measure
@@ -38,7 +38,8 @@ def gateway(smoke: bool, docs: bool) -> None:
         say("Consul is skipped: `consul` is not on the PATH")
     plan = SMOKE if smoke else Plan()
     samples = run_measurement(partial(measure, plan, with_consul=has_consul))
-    click.echo(table(plan, samples))
+    text = with_spread(partial(table, plan, samples), plan.runs)
+    click.echo(text)
     if docs:
-        text = f"{table(plan, samples)}\n\nConsul has version {consul_version()}."
+        text = f"{text}\n\nConsul has version {consul_version()}."
         pages.write_report("gateway", pages.section(text, describe(), command_line(), plan.runs))

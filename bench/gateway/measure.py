@@ -12,6 +12,7 @@ from typing import Final, NamedTuple, TypeAlias
 
 import trio
 
+from ..harness import health
 from ..harness.cluster import measured_acceptors
 from ..harness.progress import say
 from ..harness.usage import cpu_time
@@ -98,11 +99,14 @@ async def _systems(with_consul: bool) -> AsyncIterator[list[System]]:
         (gateway,) = await stack.enter_async_context(gateway_processes(1, *cluster, token=token))
         pids = [gateway.process.pid, *(each.process.pid for each in acceptors)]
         systems = [System(GATEWAY, gateway.endpoint, pids)]
+        servers = []
         if with_consul:
             servers = await stack.enter_async_context(consul_processes(3))
             pids = [each.process.pid for each in servers]
             systems.append(System(CONSUL, servers[0].endpoint, pids))
         yield systems
+        for server in servers:
+            health.check("a server of Consul", server.process)
 
 
 async def _fill(endpoint: Endpoint, keys: int) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from ..report import head, row, with_range
+from ..report import Cell, head, middle, row
 from .measure import CONSUL, GATEWAY, Plan, Samples
 
 _ROWS: Final = {
@@ -21,8 +21,8 @@ _ROWS: Final = {
 }
 
 
-def table(plan: Plan, samples: Samples) -> str:
-    """Return the medians and ranges. A ratio is the median of the ratios within each run."""
+def table(plan: Plan, samples: Samples, cell: Cell = middle) -> str:
+    """Return the medians, or other cells. A ratio is the median of the ratios within each run."""
     systems = [each for each in (GATEWAY, CONSUL) if ("wake", each) in samples]
     ratio = [f"{GATEWAY} / {CONSUL}"] if CONSUL in systems else []
     lines = head(["", *systems, *ratio])
@@ -30,9 +30,6 @@ def table(plan: Plan, samples: Samples) -> str:
         columns = [samples[figure, each] for each in systems]
         if ratio:
             columns.append([ours / theirs for ours, theirs in zip(*columns, strict=True) if theirs])
-        lines.append(row([label.format(queries=plan.queries), *map(_median, columns)]))
+        cells = (cell(values) if values else "" for values in columns)
+        lines.append(row([label.format(queries=plan.queries), *cells]))
     return "\n".join(lines)
-
-
-def _median(values: list[float]) -> str:
-    return with_range(values) if values else ""

@@ -8,6 +8,7 @@ and scrapes cost the same at any throughput, so their share is too high on a mac
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from itertools import count
 from typing import Final, NoReturn
 
@@ -17,6 +18,7 @@ import trio
 from paxoskv import KV, open_kv
 
 from ..harness.cluster import Acceptor, measured_acceptors
+from ..harness.running import run_measurement
 from ..harness.usage import cpu_time
 
 SCRAPE_INTERVAL: Final = 5.0
@@ -46,15 +48,15 @@ _keys: Final = count()
 )
 def metrics(seconds: float, callers: int) -> None:
     """Compare the members' CPU time per `set` with and without `serve --metrics`."""
-    calls, plain, scraped = trio.run(_compare, seconds, callers)
+    calls, plain, scraped, took = run_measurement(partial(_compare, seconds, callers))
     for what, used in ("without --metrics", plain), ("with --metrics", scraped):
-        click.echo(f"{what}: {used / calls * 1e6:.1f} µs per set, {used / seconds:.2f} cores")
+        click.echo(f"{what}: {used / calls * 1e6:.1f} µs per set, {used / took:.2f} cores")
     if plain:  # a system without /proc reports no CPU time
         click.echo(f"difference: {scraped / plain - 1:+.1%}, scraped every {SCRAPE_INTERVAL:g} s")
 
 
-async def _compare(seconds: float, callers: int) -> tuple[int, float, float]:
-    """Return the number of calls, and the members' CPU seconds without and with the option."""
+async def _compare(seconds: float, callers: int) -> tuple[int, float, float, float]:
+    """Return the calls, the members' CPU seconds without and with the option, and the duration."""
     async with (
         measured_acceptors(3) as plain,
         measured_acceptors(3, "--metrics", "127.0.0.1:0") as scraped,
@@ -74,7 +76,8 @@ async def _compare(seconds: float, callers: int) -> tuple[int, float, float]:
             for _ in range(batches):
                 await _write(scraped_kv, callers)
             calls += batches * callers
-        result = calls, _used(plain) - plain_before, _used(scraped) - scraped_before
+        took = seconds + trio.current_time() - end  # the last turn ends late
+        result = calls, _used(plain) - plain_before, _used(scraped) - scraped_before, took
         nursery.cancel_scope.cancel()
     return result
 

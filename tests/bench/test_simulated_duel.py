@@ -1,0 +1,196 @@
+"""The simulated duel repeats exactly, and its options do what they say."""
+
+from __future__ import annotations
+
+import csv
+import json
+import os
+import subprocess
+import sys
+import threading
+from pathlib import Path
+from types import SimpleNamespace
+from xml.etree import ElementTree as ET
+
+import pytest
+import trio
+
+from bench.duel import simulation
+from bench.duel.proposer import Proposer
+from paxoskv.acceptor.host import Host
+
+from .test_duel import ROOT, SVG, duel, texts
+
+
+def rows(options: str, *more: str | Path) -> list[dict]:
+    done = duel(f"--simulate --json --round-trips 20 {options}", *more)
+    assert done.exit_code == 0, done.output
+    return [json.loads(line) for line in done.stdout.splitlines()]
+
+
+def cells(options: str) -> list[dict[str, str]]:
+    done = duel(f"--simulate --round-trips 20 {options}")
+    assert done.exit_code == 0, done.output
+    *lines, _, note = done.stdout.splitlines()
+    assert "CPU and disk cost nothing" in note
+    head, _, *body = ([cell.strip() for cell in line.split("|")[1:-1]] for line in lines)
+    return [dict(zip(head, each, strict=True)) for each in body]
+
+
+@pytest.mark.parametrize(
+    ("strategy", "rounds"),
+    [
+        *((each, 2) for each in ("naive", "backoff", "get-set", "get-set-exclusive")),
+        *((each, 1) for each in ("fast", "queued", "set", "set-exclusive")),
+    ],
+)
+def test_what_a_decision_costs_alone(strategy: str, rounds: int) -> None:
+    (row,) = rows(f"--proposers 1 --strategy {strategy}")
+    assert (row["seconds"], row["rounds"], row["wins"]) == (0.4, 20, [20 // rounds])
+    assert row["decisions_per_round_trip"] == 1 / rounds
+    assert (row["ballots_per_decision"], row["turn_messages_per_decision"]) == (1, 0)
+
+
+@pytest.mark.processes
+def test_a_seed_gives_the_same_bytes_in_any_process(tmp_path: Path) -> None:
+    (tmp_path / "mine.py").write_text("import random\ndef f(n, trip): return random.random() / 9")
+    options = "--simulate --json --proposers 3 --jitter 4 --round-trips 20 --seed 7 --strategy"
+    command = [sys.executable, "-m", "bench", "duel", *options.split(), f"set,{tmp_path}/mine.py:f"]
+    outputs = []
+    for hash_seed in "12":
+        files = "--plot", tmp_path / "plot.svg", "--trace", tmp_path / "trace.svg"
+        environment = {**os.environ, "PYTHONHASHSEED": hash_seed}
+        done = subprocess.run(
+            [*command, *files], cwd=ROOT, env=environment, capture_output=True, check=True
+        )
+        outputs.append((done.stdout, files[-1].read_text()))
+    assert outputs[0] == outputs[1]
+    assert any(label.startswith("backs off") for label in texts(outputs[0][1]))
+
+
+def test_repetitions_use_consecutive_seeds_and_show_their_spread() -> None:
+    options = "--proposers 2 --strategy backoff --jitter 9"
+    (row,) = rows(f"{options} --seed 4 --repetitions 3")
+    assert [run["seed"] for run in row["runs"]] == [4, 5, 6]
+    assert row["runs"][1] == rows(f"{options} --seed 5")[0]["runs"][0]
+    assert sum(row["wins"]) == row["decisions"]
+    low, _, high = sorted(run["decisions_per_second"] for run in row["runs"])
+    (line,) = cells(f"{options} --seed 4 --repetitions 3")
+    assert low < high
+    assert line["decisions/s, all runs"] == f"{low:.1f} to {high:.1f}"
+
+
+def test_lists_give_a_row_for_each_combination(tmp_path: Path) -> None:
+    file = tmp_path / "rows.csv"
+    got = rows("--proposers 1 --strategy set --acceptors 3,5 --down 0,1 --csv", file)
+    figures = [(row["acceptors"], row["down"], row["decisions_per_round_trip"]) for row in got]
+    assert figures == [(3, 0, 1), (3, 1, 0.5), (5, 0, 1), (5, 1, 1)]
+    with file.open() as lines:
+        written = [(row["down"], row["wins"]) for row in csv.DictReader(lines)]
+    assert written == [("0", "20"), ("1", "10"), ("0", "20"), ("1", "20")]
+    assert {"acceptors", "set: down 0", "set: down 1"} <= {
+        *texts((tmp_path / "duel.svg").read_text())
+    }
+
+
+def test_each_key_has_its_own_limit(tmp_path: Path) -> None:
+    lines = cells("--proposers 3 --strategy fast --keys 1,2,3")
+    assert [(each["keys"], each["dec./trip"]) for each in lines][1:] == [
+        ("2", "2.00"),
+        ("3", "3.00"),
+    ]
+    svg = (tmp_path / "duel.svg").read_text()
+    assert {"keys", "limit"} <= {*texts(svg)}
+    lines = ET.fromstring(svg).iter(f"{SVG}polyline")
+    (limit,) = (each for each in lines if each.get("stroke-dasharray") == "5 3")
+    assert len({point.split(",")[1] for point in limit.get("points").split()}) == 3
+
+
+def test_no_link_is_faster_than_a_tenth_of_a_millisecond() -> None:
+    without, usual = rows("--proposers 1 --strategy set --delay 0,10")
+    assert (without["median_ms"], usual["median_ms"]) == pytest.approx((0.2, 20))
+
+
+def test_only_the_far_proposers_have_the_delay() -> None:
+    (row,) = rows("--proposers 2 --keys 2 --strategy set --delay 0.5 --far 1")
+    assert row["wins"] == pytest.approx([20, 100], abs=1)
+
+
+@pytest.mark.parametrize("strategy", ["set", "queued"])
+@pytest.mark.parametrize("option", ["--work", "--pause"])
+def test_all_proposers_wait_or_only_the_first(option: str, strategy: str) -> None:
+    options = f"--proposers 2 --keys 2 --strategy {strategy} {option} 60"
+    assert rows(options)[0]["wins"] == [5, 5]
+    assert rows(f"{options} --against backoff")[0]["wins"] == [5, 10]
+    assert cells(f"{options} --against backoff")[0]["first's share"] == "0.33"
+
+
+async def test_work_comes_between_the_read_and_the_write(autojump_clock: object) -> None:
+    times = []
+
+    async def call(*_: object, **__: object) -> None:
+        times.append(trio.current_time())
+
+    await Proposer(SimpleNamespace(get=call, set=call), "key", 0, work=3).get_and_set()
+    assert times == [0, 3]
+
+
+def test_a_proposer_that_never_wins_has_starved() -> None:
+    options = "--proposers 2 --strategy fast --against fast --work 50"
+    (line,) = cells(options)
+    assert (line["max wait ms"], line["first's share"]) == ("starved", "0.00")
+    assert rows(options)[0]["longest_wait_ms"] == pytest.approx(400)
+
+
+def test_the_messages_for_turns_are_counted() -> None:
+    racing, queued, setting = rows("--proposers 4 --strategy backoff,queued,set")
+    field = "turn_messages_per_decision"
+    assert 0 == racing[field] < queued[field] < setting[field]
+
+
+def test_a_call_that_would_have_timed_out_is_counted(tmp_path: Path) -> None:
+    (tmp_path / "mine.py").write_text("def f(*_): return 6")
+    options = "--proposers 2 --delay 200 --strategy"
+    patient, queued = rows(options, f"{tmp_path}/mine.py:f,queued")
+    assert patient["timeouts"] > queued["timeouts"] == 0
+
+
+def test_two_winners_end_the_run(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Proposer, "_value", lambda _: "0 0")
+    done = duel("--simulate --proposers 2 --strategy fast --round-trips 5")
+    assert (done.exit_code, done.stdout) == (1, "")
+    assert "had two winners" in done.stderr
+
+
+def test_an_acceptor_that_fails_ends_the_run(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def fail(_: Host) -> None:
+        raise AssertionError("a broken rule")
+
+    monkeypatch.setattr(Host, "run_maintenance", fail)
+    done = duel("--simulate --proposers 1 --acceptors 1")
+    assert (done.exit_code, done.stdout) == (1, "")
+    assert "acceptor 1 has failed" in done.stderr
+    assert "AssertionError: a broken rule" in done.stderr
+
+
+def test_a_function_that_fails_or_hangs_ends_the_run(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    options = "--simulate --proposers 2 --strategy"
+    (file := tmp_path / "mine.py").write_text("def f(lost, trip): return 0 / (trip < 0.005)")
+    assert "failed in line 1: ZeroDivisionError" in duel(options, f"{file}:f").stderr
+
+    go_on, ended, run = threading.Event(), threading.Event(), simulation.Network.run
+
+    def hang(*arguments: object) -> None:
+        go_on.wait()
+        try:
+            run(*arguments)
+        finally:
+            ended.set()
+
+    monkeypatch.setattr(simulation, "STALL_TIMEOUT", 0.01)
+    monkeypatch.setattr(simulation.Network, "run", hang)
+    assert "time has stood still" in duel(options, "set", "--round-trips=1000000").stderr
+    go_on.set()
+    assert ended.wait(60), "an abandoned simulation ends by itself"
