@@ -22,7 +22,7 @@ import trio
 
 from paxoskv import leases
 from paxoskv._base import identity
-from paxoskv._base.tasks import background_nursery, leaves, unwrapped
+from paxoskv._base.tasks import background_nursery, leaves
 from paxoskv.acceptor.host import Host
 from paxoskv.jobs.background import Background
 from paxoskv.links import _dial
@@ -126,9 +126,11 @@ class Network:
             scheduled(_InOrder()),
             turn_messages.counting(),
             _seeded(self._seed),
-            unwrapped(),
         ):
-            return trio.run(main, clock=self.clock)
+            try:
+                return trio.run(main, clock=self.clock)
+            except ExceptionGroup as errors:  # one fault may show in many tasks at the same instant
+                raise next(leaves(errors)) from None
 
     @asynccontextmanager
     async def acceptors(

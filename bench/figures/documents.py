@@ -56,7 +56,8 @@ def load(directory: Path, name: str) -> Saved:
 def table(name: str, records: Sequence[Record]) -> str:
     """Return a table, with a note if the machine was busy with other work."""
     fields = "others", "other_cpu_percent"
-    shares = [each[field] for each in records for field in fields if field in each]
+    real = [each for each in records if each.get("seed") is None]
+    shares = [each[field] for each in real for field in fields if field in each]
     return f"{TABLES[name].text(records)}\n\n{busy_note(median(shares or [0]))}".strip()
 
 

@@ -7,7 +7,7 @@ any is measured again. A slow minute of the machine then widens their ranges, an
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from typing import Final
 
 from .. import report
@@ -78,12 +78,16 @@ async def duel(size: Size) -> list[Record]:
 
 
 async def distant_duel(size: Size) -> list[Record]:
-    """Measure the duel with a delay on every link, and on those of a quarter of the proposers."""
+    """Measure the duel with a delay on every link, and on those of a quarter of the proposers.
+
+    Some of the first are simulated too, to show how true the simulation is.
+    """
     strategies = "queued", "set", "set-exclusive", "get-set", ETCD
     far = max(1, size.processes // 4)
     return [
         *await _duels(size, [size.processes], strategies, 8, DELAY_MS),
         *await _duels(size, [size.processes], ("queued", ETCD), 6, 2 * DELAY_MS, far),
+        *await _duels(size, [size.processes], ("queued", "set", "get-set"), 8, DELAY_MS, seed=0),
     ]
 
 
@@ -185,8 +189,9 @@ async def _duels(
     seconds: float,
     delay_ms: float = 0,
     far: int | None = None,
+    seed: int | None = None,
 ) -> list[Record]:
     results: list[Result] = []
     plan = Plan(proposers, strategies, 3, size.cap(seconds), 1, delay_ms, far, size.repetitions)
-    await measure_runs(plan, results.extend)
+    await measure_runs(replace(plan, seed=seed), results.extend)
     return [asdict(result) for result in results]

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from functools import partial
+from statistics import median
 from typing import Any, Final, NamedTuple
 
 from ..duel.plot import plot
@@ -139,7 +140,7 @@ _REPLACEMENT: Final = (
 
 TABLES: Final = {
     "duel": Table(measurements.duel, 2.8),
-    "distant-duel": Table(measurements.distant_duel, 3.5),
+    "distant-duel": Table(measurements.distant_duel, 5.0),
     "processes": Table(measurements.processes, 4.5, _PROCESSES),
     "one-process": Table(measurements.one_process, 2.2, _ONE_PROCESS),
     "latency": Table(measurements.latency, 2.0, _LATENCY),
@@ -189,7 +190,8 @@ def _duel_table(records: Sequence[Record]) -> str:
     fields = *_RATES, "longest_wait_ms", "fairness"
     detail = "delay" if records[0]["delay_ms"] else "call"
     lines = head(["strategy", detail, *(_HEADINGS[field] for field in fields)], texts=2)
-    for runs in _most_contended(records):
+    real = _most_contended([each for each in records if each["seed"] is None])
+    for runs in real:
         first = Result(**runs[0])
         links = f"{first.far} proposers" if first.far else "every link"
         text = f"{first.delay_ms:g} ms, {links}" if first.delay_ms else USAGES[first.strategy]
@@ -197,7 +199,24 @@ def _duel_table(records: Sequence[Record]) -> str:
         if any(run["starved"] for run in runs):
             cells["longest_wait_ms"] = STARVED
         lines.append(row([f"`{first.strategy}`", text, *cells.values()]))
+    if simulated := _by_duel(each for each in records if each["seed"] is not None):
+        lines += "", *_gaps(real, simulated)
     return "\n".join(lines)
+
+
+def _gaps(real: Sequence[Sequence[Record]], simulated: Sequence[Sequence[Record]]) -> list[str]:
+    """Return a table that compares simulated duels with the same ones between processes."""
+    counterparts = {runs[0]["strategy"]: runs for runs in real if not runs[0]["far"]}
+    lines = head(["decisions per round trip", "processes", "simulated", "gap"])
+    for runs in simulated:
+        strategy = runs[0]["strategy"]
+        measured, expected = (
+            median(run["decisions_per_round_trip"] for run in each)
+            for each in (counterparts[strategy], runs)
+        )
+        gap = f"{100 * (expected / measured - 1):+.0f} %" if measured else "-"
+        lines.append(row([f"`{strategy}`", f"{measured:.2f}", f"{expected:.2f}", gap]))
+    return lines
 
 
 def _most_contended(records: Sequence[Record]) -> list[list[Record]]:

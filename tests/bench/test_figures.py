@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 import re
 import shutil
+from dataclasses import replace as replace_fields
 from itertools import count
 from pathlib import Path
 
@@ -44,7 +45,8 @@ def root(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
             for strategy in plan.strategies:
                 jobs = proposers * [Job([], strategy, "key", 0, 1.0, 0.0)]
                 tallies = proposers * [Tally(0.0, 1.0, int(next(numbers)), [0.5], [(1, 0)], 1)]
-                report(plan.repetitions * [summarize(plan, jobs, tallies, 11.0)])
+                result = replace_fields(summarize(plan, jobs, tallies, 11.0), seed=plan.seed)
+                report(plan.repetitions * [result])
 
     async def replace(sizes, _versions, runs, _beside):
         return {sizes[0]: {name: runs * [wiped.Times(1, 2)] for name in ("paxoskv", "etcd")}}
@@ -113,6 +115,7 @@ def test_the_readme_repeats_rows_of_the_page(root: Path) -> None:
     assert (len(speed), len(duel)) == (8, 6)
     assert all(row[1:] in [each[1:] for each in published] for row in speed)
     assert all(row in [each[:4] + each[5:] for each in published] for row in duel)
+    assert "| `get-set` | 0.04 | 0.04 | +0 % |" in page
     assert page.count("Measured on") == 1
     assert page.count("Other processes used 11 %") == 2
     assert "Rounds per second" in (root / PLOT).read_text(encoding="utf-8")

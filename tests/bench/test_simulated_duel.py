@@ -167,7 +167,7 @@ def test_an_acceptor_that_fails_ends_the_run(monkeypatch: pytest.MonkeyPatch) ->
         raise AssertionError("a broken rule")
 
     monkeypatch.setattr(Host, "run_maintenance", fail)
-    done = duel("--simulate --proposers 1 --acceptors 1")
+    done = duel("--simulate --proposers 1")
     assert (done.exit_code, done.stdout) == (1, "")
     assert "acceptor 1 has failed" in done.stderr
     assert "AssertionError: a broken rule" in done.stderr
