@@ -1,0 +1,63 @@
+"""Run the simulated duels of ``docs/duel.md``, and renew their outputs and pictures.
+
+Run ``python -m docs.experiments`` after a change to the client, and then read the page: its answers
+are written by hand. A test fails if an output is outdated.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Final
+
+DOCS: Final = Path(__file__).resolve().parent
+PAGE: Final = DOCS / "duel.md"
+
+OUTPUT: Final = re.compile(
+    r"```sh\n(?P<command>[^`]*)```\n\n<!-- output -->\n\n(?P<output>.*?)\n<!-- end of output -->",
+    re.DOTALL,
+)
+"""A command, and what it prints."""
+
+PICTURE: Final = re.compile(r"```sh\n(?P<command>[^`]*)```\n\n!\[[^]]*]\((?P<file>[^)]*)\)")
+"""A command, and the plot that it draws."""
+
+
+def run(command: str, plot: Path | None = None) -> str:
+    """Run a command beside the page's ``mine.py``. Return its output, and copy its plot."""
+    _, *arguments = shlex.split(command.replace("\\\n", ""))
+    (code,) = re.findall(r"```python\n(.*?)```", PAGE.read_text(encoding="utf-8"), re.DOTALL)
+    with TemporaryDirectory() as scratch:
+        Path(scratch, "mine.py").write_text(code, encoding="utf-8")
+        output = subprocess.check_output(  # noqa: S603 - a command of the manual
+            [sys.executable, *arguments, "--plot=plot.svg"],
+            cwd=scratch,
+            env={**os.environ, "PYTHONPATH": str(DOCS.parent)},
+            text=True,
+        )
+        if plot is not None:
+            shutil.copyfile(Path(scratch, "plot.svg"), plot)
+    return output
+
+
+def main() -> None:
+    """Renew the outputs, and then the pictures, which take longer."""
+
+    def renewed(found: re.Match[str]) -> str:
+        before = found.string[found.start() : found.start("output")]
+        return f"{before}{run(found['command'])}\n<!-- end of output -->"
+
+    page = OUTPUT.sub(renewed, PAGE.read_text(encoding="utf-8"))
+    PAGE.write_text(page, encoding="utf-8")
+    for found in PICTURE.finditer(page):
+        run(found["command"], DOCS / found["file"])
+
+
+if __name__ == "__main__":
+    main()
