@@ -150,7 +150,7 @@ def _panel(
     if limits:
         line = [(x(at) + side * step / 2, y(limits[at])) for at in places for side in (-1, 1)]
         picture.line(*line, stroke=INK, stroke_width=1.2, stroke_dasharray="5 3")
-        picture.text(line[-1][0] + 4, line[-1][1], "limit")
+        picture.text(line[-1][0] + 16, line[-1][1] + 12, "limit", "end")
     for _, style, own in curves:
         points = []
         for each in own:
