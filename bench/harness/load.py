@@ -171,9 +171,6 @@ class Target(Protocol):
     def pids(self) -> list[int]:
         """The process ids of the members that run."""
 
-    def check(self) -> None:
-        """Raise ``MemberError`` if a member has failed, and not on purpose."""
-
 
 def options(load: Load) -> list[str]:
     """Return a load as options for a client process."""
@@ -234,7 +231,7 @@ async def run(
         meanwhile: starts when the measurement begins, and runs concurrently with the load.
 
     Raises:
-        RuntimeError: a client process or a member failed.
+        RuntimeError: a client process failed.
         trio.TooSlowError: a client process took too long.
     """
     processes: list[trio.Process] = []
@@ -274,7 +271,6 @@ async def run(
                     nursery.start_soon(meanwhile)
                 await trio.sleep(load.seconds)
                 used = usage(target.pids, pids) - before
-            target.check()
             for process in processes:
                 if await process.wait() != 0:
                     raise RuntimeError(f"a client of {type(target).__name__} failed")

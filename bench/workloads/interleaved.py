@@ -133,6 +133,7 @@ class Interleaved:
         if load.client in ("leader", "follower", "aetcd") and not self.conditions.down:
             await cluster.leader()  # it may have changed
         measured = await run(cluster, replace(load, name=f"{self.workload}{next(_names)}"))
+        cluster.check()
         if load.operation == "lock":
             measured = handoffs(measured)
         record = self.describe(load) | summarize(measured)

@@ -30,9 +30,10 @@ from bench.duel.plot import plot
 from bench.duel.proposer import STRATEGIES, Job, Proposer, Tally, compete, create
 from bench.duel.results import DuelError, Plan, Result, medians, summarize
 from bench.duel.svg import Picture, text_width
-from bench.harness import health, load
+from bench.harness import health
 from bench.harness.cluster import free_addresses
 from bench.harness.relay import Link, relays
+from bench.systems import Processes
 from bench.systems.etcd import Etcd
 from bench.systems.paxoskv import PaxosKV
 from paxoskv._base.tasks import map_concurrently, unwrapped
@@ -380,11 +381,15 @@ def test_a_real_duel_with_an_acceptor_down_and_an_idle_proposer() -> None:
 async def test_other_measurements_notice_a_member_that_has_failed() -> None:
     async def lose_a_member() -> None:
         async with PaxosKV().start() as cluster:
+            await cluster.kill(0)
+            cluster.check()
             cluster.processes[1].kill()
-            with pytest.raises(health.MemberError, match="was killed by signal 9"), unwrapped():
-                await load.run(cluster, load.Load("set", seconds=0.2, warm_up=0))
+            await cluster.processes[1].wait()
+            for check in cluster.check, partial(Processes.check, cluster):  # the latter: etcd's
+                with pytest.raises(health.MemberError, match="was killed by signal 9"):
+                    check()
 
-    with pytest.raises(health.MemberError), unwrapped():  # also without a load, at the end
+    with pytest.raises(health.MemberError), unwrapped():  # the end of the block checks too
         await lose_a_member()
 
 

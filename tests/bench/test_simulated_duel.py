@@ -5,6 +5,7 @@ from __future__ import annotations
 import csv
 import json
 import os
+import re
 import subprocess
 import sys
 import threading
@@ -169,7 +170,7 @@ def test_an_acceptor_that_fails_ends_the_run(monkeypatch: pytest.MonkeyPatch) ->
     monkeypatch.setattr(Host, "run_maintenance", fail)
     done = duel("--simulate --proposers 1")
     assert (done.exit_code, done.stdout) == (1, "")
-    assert "acceptor 1 has failed" in done.stderr
+    assert re.search(r"Error: acceptor \d has failed", done.stderr)
     assert "AssertionError: a broken rule" in done.stderr
 
 
