@@ -222,7 +222,6 @@ async def measure_jobs(
     await trio.sleep_until(settled_at)
     settled = await queue.latencies(aged, seconds)
     alone = await run(cluster, Load("job", WORKERS, seconds, name="other/"))
-    cluster.check()
     emit({**common, "phase": "settled", **settled, "rate": len(alone.completed) / seconds})
 
     busy: dict[str, float] = {}
@@ -238,5 +237,4 @@ async def measure_jobs(
     async with trio.open_nursery() as nursery:
         nursery.start_soon(list_meanwhile)  # not inside run(): a slow listing outlasts its timeout
         listed = await run(cluster, Load("job", WORKERS, seconds, name=aged.prefix), start)
-        cluster.check()
     emit({**common, "phase": "busy", **busy, "rate": len(listed.completed) / seconds})

@@ -23,6 +23,11 @@ from paxoskv.acceptor.host import Host
 from .test_duel import ROOT, SVG, duel, texts
 
 
+@pytest.fixture(autouse=True)
+def _own_path(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sys, "path", [*sys.path])  # a user's strategy adds its directory
+
+
 def rows(options: str, *more: str | Path) -> list[dict]:
     done = duel(f"--simulate --json --round-trips 20 {options}", *more)
     assert done.exit_code == 0, done.output
