@@ -41,6 +41,9 @@ MAIN_STRATEGIES: Final = "naive", "backoff", "fast", "queued", "set", ETCD
 DELAY_MS: Final = 20
 """The one-way delay of a link to a distant machine."""
 
+VERSIONS: Final = 3
+"""How many versions each key has in the second replacement of a member."""
+
 
 @dataclass(frozen=True)
 class Size:
@@ -148,12 +151,12 @@ async def scans(size: Size) -> list[Record]:
 
 async def replacement(size: Size) -> list[Record]:
     """Measure how soon a member that has lost its disk is back."""
-    samples = await wiped.measure([size.keys], 1, size.repetitions, None)
-    return [
-        {"system": system, **times._asdict()}
-        for system, runs in samples[size.keys].items()
-        for times in runs
-    ]
+    records: list[Record] = []
+    for versions in 1, VERSIONS:
+        samples = await wiped.measure([size.keys], versions, size.repetitions, None)
+        for system, runs in samples[size.keys].items():
+            records += [{"system": system, "versions": versions, **each._asdict()} for each in runs]
+    return records
 
 
 def _writes(callers: int, seconds: float, etcd: Client) -> list[Load]:

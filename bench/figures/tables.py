@@ -17,7 +17,7 @@ from ..report.summary import GAP, MEDIAN, PEER, THROUGHPUT, Line, Metric, latenc
 from ..workloads import LONG_HOLD, STALLED
 from . import measurements
 from .cells import figure, verdict
-from .measurements import DELAY_MS, FULL, MAIN_STRATEGIES, Size
+from .measurements import DELAY_MS, FULL, MAIN_STRATEGIES, VERSIONS, Size
 
 
 class Row(NamedTuple):
@@ -133,9 +133,13 @@ _SCANS: Final = (
         operation="scan-10k-disk",
     ),
 )
-_REPLACEMENT: Final = (
-    _row(f"until it votes, {FULL.keys:,} keys", latency("votes")._replace(unit=" s")),
-    _row(f"until it is ready, {FULL.keys:,} keys", latency("ready")._replace(unit=" s")),
+_REPLACEMENT: Final = tuple(
+    _row(f"until it {what}, {keys}", latency(field)._replace(unit=" s"), versions=versions)
+    for versions, keys in [
+        (1, f"{FULL.keys:,} keys"),
+        (VERSIONS, f"{FULL.keys:,} keys with {VERSIONS} versions"),
+    ]
+    for what, field in [("votes", "votes"), ("is ready", "ready")]
 )
 
 TABLES: Final = {
@@ -147,7 +151,7 @@ TABLES: Final = {
     "failover": Table(measurements.failover, 1.5, _FAILOVER),
     "lock": Table(measurements.lock, 0.9, _LOCK),
     "scans": Table(measurements.scans, 1.2, _SCANS),
-    "replacement": Table(measurements.replacement, 2.0, _REPLACEMENT),
+    "replacement": Table(measurements.replacement, 4.5, _REPLACEMENT),
 }
 """The tables, under their names in ``--only`` and in the page's comments."""
 
