@@ -331,6 +331,15 @@ def test_a_member_that_is_down_is_not_needed_and_not_dialed(site, kv, attempts):
     assert not attempts
 
 
+def test_a_view_reads_directly_unless_its_timeout_is_too_short_for_that(site, kv):
+    assert is_direct(kv.with_timeout(600))
+    site.responses(Traffic.WAITS, 0, 1)
+    before = rounds(kv).direct_count
+    with pytest.raises(Unavailable, match=r"^get 'k': not done within 0\.05 s"):
+        kv.with_timeout(0.05).get("k")
+    assert rounds(kv).direct_count == before
+
+
 def test_without_a_quorum_a_read_ends_within_one_timeout(site, monkeypatch):
     direct.MIN_WAIT = 0.3
     with site.client(timeout=2) as kv:

@@ -1,4 +1,4 @@
-"""The views that `namespaced` returns, for threads and for asyncio."""
+"""The views that `namespaced` and `with_timeout` return, for threads and for asyncio."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ from typing import Any
 import pytest
 import trio
 
-from paxoskv import Entry, TooLarge, sync
+from paxoskv import Entry, TooLarge, Unavailable, sync
 from paxoskv.limits import MAX_KEY_BYTES
 
-from .apis import both, close, leaves_nothing, result, using
+from .apis import both, close, leaves_nothing, result, stop_two, using
 from .scripts import run
 
 
@@ -79,7 +79,9 @@ def test_views_keep_their_client_and_survive_a_fork(paxoskv_cluster: sync.LocalC
         import gc, resource
         from paxoskv import sync
         resource.setrlimit(resource.RLIMIT_NOFILE, (64, 64))
-        views = [*map(sync.connect(timeout=30).namespaced, [f"{n}/" for n in range(150)])]
+        patient = sync.connect(timeout=10).with_timeout(30)
+        views = [*map(patient.namespaced, [f"{n}/" for n in range(150)])]
+        del patient
         gc.collect()
         def count():
             with views[0].lock("l"):
@@ -89,3 +91,45 @@ def test_views_keep_their_client_and_survive_a_fork(paxoskv_cluster: sync.LocalC
         count()
     """
     assert run(script, paxoskv_cluster.addresses).split() == ["{1}", "{2}", "{3}"]
+
+
+@both
+@leaves_nothing
+async def test_a_timeout_survives_namespaces_and_pickles(
+    api: Any, paxoskv_cluster: sync.LocalCluster
+) -> None:
+    original = api.connect(paxoskv_cluster.addresses, namespace="t/", timeout=30)
+    made = (
+        original.with_timeout(0.05),
+        original.with_timeout(0.05).namespaced("a/"),
+        original.namespaced("a").with_timeout(9).namespaced("/").with_timeout(0.05),
+    )
+    kv, *views = pickle.loads(pickle.dumps((original, *made)))
+    assert [each.namespace for each in views] == ["t/", "t/a/", "t/a/"]
+    async with using(kv):
+        assert [await result(each.with_timeout(30).add("n")) for each in views] == [1, 1, 2]
+        stop_two(paxoskv_cluster)
+        for view in views:
+            with pytest.raises(Unavailable, match=r"^get 'n': not done within 0\.05 s"):
+                await result(view.get("n"))
+        for block in view.lock("l"), pickle.loads(pickle.dumps((kv, view.lock("l"))))[1]:
+            with pytest.raises(Unavailable, match=r"^lock 'l': not done within 0\.05 s"):
+                await using(block).__aenter__()
+        await close(block._client._root)
+        with pytest.raises(Unavailable, match=r"within 0\.05 s"):
+            await using(view.mirror("")).__aenter__()
+        with pytest.raises(Unavailable, match=r"within 0\.05 s"):
+            await result((next if api is sync else anext)(view.scan()))
+        paxoskv_cluster.start(0)
+        await close(views[0])
+        with pytest.raises(trio.ClosedResourceError, match="this view is closed: call with_time"):
+            await result(views[0].get("n"))
+        assert (await result(kv.get("n"))).val == 1
+
+
+@both
+def test_only_a_view_with_a_timeout_needs_this_release_to_unpickle(api: Any) -> None:
+    kv = api.connect("127.0.0.1:1")
+    assert b"with_timeout" not in pickle.dumps((kv, kv.namespaced("a/")))
+    with pytest.raises(ValueError, match="a timeout is more than 0"):
+        kv.with_timeout(0)

@@ -100,6 +100,9 @@ class _Adapter:
         self._runtime = runtime
         self._kv = kv
 
+    def with_timeout(self, seconds: float) -> _Adapter:
+        return _Adapter(self._runtime, self._kv.with_timeout(seconds))
+
     async def in_child(self, function: Callable[[Any], object]) -> None:
         """Fork, and call a function with the sync client in the child, which then closes that."""
 

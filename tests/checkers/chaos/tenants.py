@@ -101,7 +101,11 @@ class Tenants:
             await trio.sleep(self._rng.uniform(0.0, 0.3))
             with suppress(Unavailable, WrongCluster):
                 async with connect(5.0) as patient, connect(self._rng.choice((0.1, 0.5))) as hasty:
-                    await map_concurrently(partial(self._count, marker), [patient, hasty] * 3)
+                    clients = [patient, hasty] * 2 + [
+                        patient.with_timeout(0.1),
+                        hasty.with_timeout(5),
+                    ]
+                    await map_concurrently(partial(self._count, marker), clients)
                     if await _is_marked(patient, marker):
                         await self._clear(patient.namespaced(NAMESPACE))
                         await self._clear_cache(patient.namespaced(NAMESPACE))

@@ -211,10 +211,9 @@ class Clients:
                 yield workload
                 return
             namespace = self._keys[0][0]
-            async with self._cluster.client(
-                addresses, timeout, rng, namespace, backoff
-            ) as namespaced:
-                workload.kv = through_namespace(workload.kv, namespaced, namespace)
+            async with self._cluster.client(addresses, 1.0, rng, namespace, backoff) as namespaced:
+                view = namespaced.with_timeout(timeout)
+                workload.kv = through_namespace(workload.kv, view, namespace)
                 yield workload
 
     async def _work(self, workload: Workload, ends: float) -> None:

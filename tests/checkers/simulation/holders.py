@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from contextlib import AbstractAsyncContextManager
+from dataclasses import replace
 from itertools import count
 from random import Random
 
@@ -94,7 +95,7 @@ class Holders:
         self._network.kill(host, power=self._rng.random() < 0.5)
 
     async def _live(self, host: str) -> None:
-        async def work() -> None:
+        async def work(holder: Holder) -> None:
             while True:
                 await holder.step(rng, self._ttls)
 
@@ -107,8 +108,9 @@ class Holders:
             holder = Holder(kv, host, trio.current_time, self._processes.skew(host), self._write)
             holder.connect, holder.pace = connect, self._pace
             holder.all_calls = self._all_calls
-            for _ in range(rng.choice((1, 2, 3))):
-                nursery.start_soon(work)
+            in_view = replace(holder, kv=kv.with_timeout(0.3))
+            for each in (holder, holder, in_view)[: rng.choice((1, 2, 3))]:
+                nursery.start_soon(work, each)
 
     def _write(self, event: Event) -> None:
         self.events.append(event)
