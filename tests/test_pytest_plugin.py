@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import subprocess
 import sys
 
@@ -45,6 +46,25 @@ async def test_members_stop_and_start(paxoskv_cluster: sync.LocalCluster) -> Non
     async with paxoskv.open_kv(paxoskv_cluster.addresses) as kv:
         with trio.fail_after(10):
             assert await kv.get("a") is not None
+
+
+@pytest.fixture
+def _production_shell():
+    shell = {f"PAXOSKV_{name}": "/nonexistent" for name in ("CA", "CERT", "KEY", "CLIENT_CA")}
+    shell["PAXOSKV_CLUSTER"] = "127.0.0.1:1"
+    with pytest.MonkeyPatch.context() as patch:
+        for name, value in shell.items():
+            patch.setenv(name, value)
+        yield
+        assert shell.items() <= os.environ.items(), "the variables are restored"
+
+
+@pytest.mark.usefixtures("_production_shell")
+def test_the_environment_leads_to_the_cluster_of_the_test(paxoskv_environment, paxoskv_cluster):
+    assert "/nonexistent" not in [os.environ[name] for name in os.environ if "PAXOSKV" in name]
+    with sync.open_kv() as kv:
+        assert sorted(kv.members()) == sorted(paxoskv_cluster.addresses)
+    assert paxoskv_environment is paxoskv_cluster
 
 
 def test_it_loads_nothing_for_those_who_do_not_use_it() -> None:
