@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 from collections.abc import Callable
 
 import pytest
 import trio
 
-from paxoskv import sync
+from paxoskv import WrongCluster, sync
 from paxoskv.aio import open_kv
+from tests.support.calls import CALLS
 
 from .apis import Broken, leaves_nothing, stop_two
 
@@ -105,3 +107,19 @@ async def test_another_loop_may_end_before_its_call(paxoskv_cluster: sync.LocalC
             await asyncio.to_thread(asyncio.run, begin())
         paxoskv_cluster.start(0)
         assert await kv.get("a") is None
+
+
+def test_a_refused_call_lets_other_tasks_run(paxoskv_cluster: sync.LocalCluster) -> None:
+    async def test() -> None:
+        async with open_kv(paxoskv_cluster.addresses) as kv:
+            await kv.get("k")
+            kv._inner._whole.rounds.links_changed = lambda: None
+            kv._inner._whole.rounds.refusal = WrongCluster("as if the members had been replaced")
+            for call in CALLS.values():
+                other = asyncio.create_task(asyncio.sleep(0))
+                with pytest.raises(WrongCluster):
+                    await call(kv)
+                assert inspect.getcoroutinestate(other.get_coro()) != inspect.CORO_CREATED
+                await other
+
+    asyncio.run(test())
