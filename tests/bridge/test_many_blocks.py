@@ -7,9 +7,11 @@ from contextlib import AsyncExitStack, ExitStack, contextmanager
 from threading import Timer
 
 import pytest
+import trio
 
 import paxoskv
 from paxoskv import LeaseLost, leases, sync
+from paxoskv.locks import entered_blocks
 from tests.support.expiring import expiring
 from tests.support.waiting import until
 
@@ -99,3 +101,10 @@ def test_a_loss_among_many_blocks_ends_the_current_or_the_next_call(paxoskv_clus
         with pytest.raises(LeaseLost, match="'l2'"):
             blocks.close()
         assert kv.get("k") is None
+
+
+async def test_renewed_leases_count_as_valid_after_their_first_ttl(autojump_clock):
+    async with expiring(1) as (_, kv), kv.lock("l", ttl=3):
+        assert entered_blocks().are_valid()
+        await trio.sleep(5)
+        assert entered_blocks().are_valid()
