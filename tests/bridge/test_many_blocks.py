@@ -103,6 +103,20 @@ def test_a_loss_among_many_blocks_ends_the_current_or_the_next_call(paxoskv_clus
         assert kv.get("k") is None
 
 
+@both
+@in_asyncio
+async def test_the_lease_of_a_claim_counts_too(api, paxoskv_cluster, monkeypatch):
+    async with using(api.connect(paxoskv_cluster.addresses, timeout=10)) as kv:
+        await result(kv.put("jobs/1", 0))
+        with pytest.raises(LeaseLost, match="jobs/1#lock"):  # noqa: PT012
+            async with using(kv.with_timeout(30).claim("jobs/", ttl=60)):
+                assert entered_blocks().are_valid()
+                now = leases.now
+                monkeypatch.setattr(leases, "now", lambda: now() + 100)
+                await result(kv.put("late", 1))
+        assert [*await result(kv.get_many(["late", "jobs/1"]))] == ["jobs/1"]
+
+
 async def test_renewed_leases_count_as_valid_after_their_first_ttl(autojump_clock):
     async with expiring(1) as (_, kv), kv.lock("l", ttl=3):
         assert entered_blocks().are_valid()
