@@ -55,6 +55,17 @@ def test_a_job_stays_after_an_error_an_abandoned_generator_or_a_lost_lock(kv):
     assert [*kv.scan()] == [entry]
 
 
+def test_two_bare_entries_of_one_object_are_refused(kv):
+    kv.put("jobs/1", 1)
+    other, block = kv.put("jobs/2", 2), kv.claim("jobs/")
+    block.__enter__()
+    with pytest.raises(RuntimeError, match="again for each job"):
+        block.__enter__()
+    block.__exit__(None, None, None)
+    with kv.claim("jobs/") as job:
+        assert job.entry == other
+
+
 def test_a_deletion_that_is_not_confirmed_raises(paxoskv_cluster, kv):
     def stop_a_majority():
         paxoskv_cluster.stop(0)
