@@ -82,6 +82,8 @@ async def start_member(
     replacement = Replacement(host, encrypt) if joins else None
     health = Health(host, path, tls, replacement)
     host.why_unready = health.problem
+    if tls:
+        host.trusted = tls.trusted
     address: str = await nursery.start(server.serve, listeners)
     jobs = [*JOBS, health.probe, replacement.run] if replacement else [*JOBS, health.probe]
     if http_listeners:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from datetime import datetime
+from hashlib import sha256
 from typing import Final, NamedTuple
 
 _VERSION_TAG: Final = 0xA0
@@ -62,6 +63,12 @@ def read_uris(der: bytes) -> Iterator[str]:
 def signed_part(der: bytes) -> bytes:
     """Return a certificate's fields, without its signature and any trust settings after it."""
     return _contents(_contents(der))
+
+
+def fingerprint(der: bytes) -> bytes:
+    """Return the SHA-256 of a certificate, without any trust settings after it."""
+    contents = _contents(der)
+    return sha256(der[: der.index(contents) + len(contents)]).digest()
 
 
 def _contents(der: bytes) -> bytes:

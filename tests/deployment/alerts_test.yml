@@ -32,6 +32,9 @@ tests:
       - {series: 'paxoskv_connections_limit{job="paxoskv", instance="bad"}', values: 4096x20}
       - {series: 'paxoskv_certificate_expiry_timestamp_seconds{job="paxoskv", instance="good"}', values: 2000000x20}
       - {series: 'paxoskv_certificate_expiry_timestamp_seconds{job="paxoskv", instance="bad"}', values: 1000000x20}
+      - {series: 'paxoskv_refusals_total{job="paxoskv", instance="good", reason="protocol"}', values: 0x8 500x11}
+      - {series: 'paxoskv_refusals_total{job="paxoskv", instance="good", reason="stalled"}', values: 0+5x20}
+      - {series: 'paxoskv_refusals_total{job="paxoskv", instance="bad", reason="protocol"}', values: 0+1x20}
       - {series: 'paxoskv_certificate_reload_failed{job="paxoskv", instance="good"}', values: 1 0x19}
       - {series: 'paxoskv_certificate_reload_failed{job="paxoskv", instance="bad"}', values: 1x20}
       - {series: 'paxoskv_client_certificate_expiry_timestamp_seconds{job="paxoskv", instance="good", client="due"}', values: 9000x20}
@@ -45,6 +48,7 @@ tests:
         eval_time: 15m
         exp_samples:
           - {labels: '{alertname="PaxoskvClientCertificateExpiring", severity="warning"}', value: 1}
+          - {labels: '{alertname="PaxoskvClientsRefused", severity="warning", instance="bad"}', value: 1}
           - {labels: '{alertname="PaxoskvCertificateRejected", severity="warning", instance="bad"}', value: 1}
           - {labels: '{alertname="PaxoskvMemberDown", severity="warning", instance="bad"}', value: 1}
           - {labels: '{alertname="PaxoskvNotReady", severity="critical", instance="bad"}', value: 1}
