@@ -3,8 +3,9 @@
 Everything is built in the folder ``founding``, and nothing outside that folder is ever deleted:
 
 - ``promise``: the id that the member has told ``bootstrap``, and later the founding record
-- ``backup``: the backup of that record, as far as it has arrived
-- ``building``: an incomplete data directory, which the next attempt discards
+- ``backup``: the backup of that record, as far as it has arrived. Building uses it up, so that the
+  volume needs no room for both; after a failure or a kill, ``bootstrap`` sends it again.
+- ``building``: an incomplete data directory, which the next process discards
 - ``prepared``: the same, renamed once it is complete
 - ``launched``: the same, renamed once it may serve. Its entries then move up into the volume, with
   ``acceptor.toml`` last. A process that finds ``launched`` finishes that move.
@@ -13,8 +14,10 @@ Everything is built in the folder ``founding``, and nothing outside that folder 
 from __future__ import annotations
 
 import fcntl
+import mmap
 import os
 import shutil
+import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import partial
@@ -30,10 +33,10 @@ from .._primitives.advice import WHEN_READY
 from ..backup.file import BackupEntry, BackupError, BackupReader
 from ..backup.restore import load_backup
 from ..errors import DirectoryError, ProtocolError, StoreError
-from ..limits import MAX_ENVELOPE_DEPTH
+from ..limits import JOURNAL_FILE_BYTES, MAX_ENVELOPE_DEPTH, MIB
 from ..storage.binding import DirectoryReplacedError, OpenDirectory
 from ..storage.creation import init_member
-from ..storage.files import exists, sync_all, sync_directory
+from ..storage.files import exists, free_bytes, sync_all, sync_directory
 from ..storage.identity_file import IDENTITY_FILE
 from ..wire.fields import Record, optional
 from ..wire.founding import RECORD, Founding
@@ -45,6 +48,7 @@ WORK_FOLDER: Final = "founding"
 _WORK_FILES: Final = {"promise", "promise.new", "backup", "building", "prepared", "launched"}
 _PROMISE: Final = Record(lambda *fields: fields, ID, optional(RECORD))
 _CHECKSUM_BYTES: Final = sha256().digest_size
+_JOURNAL_BYTES: Final = 2 * JOURNAL_FILE_BYTES
 
 
 class VolumeNotEmptyError(DirectoryError):
@@ -69,14 +73,19 @@ class Volume(Protocol):
     def promise(self, acceptor: bytes, record: Founding | None) -> None:
         """Durably store an id, and a record if there is one."""
 
+    def check_room(self, record: Founding) -> None:
+        """Raise ``DirectoryError`` if the next step of a restore certainly does not fit."""
+
     def append(self, data: bytes) -> None:
         """Add the next piece of the backup."""
 
     async def prepare(self) -> None:
         """Durably build the data directory for the record, whose backup must have arrived.
 
+        If this fails, the backup may have to be sent again.
+
         Raises:
-            BackupError: the backup is damaged, and was discarded.
+            BackupError: the backup is damaged.
         """
 
     def launch(self) -> None:
@@ -101,6 +110,7 @@ class DiskVolume:
         self.is_prepared = self.record is not None and exists(self._work / "prepared")
         backup = self._work / "backup"
         self.received = backup.stat().st_size if exists(backup) else 0
+        shutil.rmtree(self._work / "building", ignore_errors=True)  # the backup needs its room
 
     def promise(self, acceptor: bytes, record: Founding | None) -> None:
         """See :meth:`Volume.promise`."""
@@ -114,6 +124,22 @@ class DiskVolume:
             self._rename("promise.new", "promise")
         self.acceptor, self.record = acceptor, record
 
+    def check_room(self, record: Founding) -> None:
+        """See :meth:`Volume.check_room`.
+
+        The size of the store is not known beforehand: a backup may have a key many times, and the
+        store adds more to a small key than to a large one.
+        """
+        needed = record.size - self.received
+        purpose = f"the backup, and then {_mib(_JOURNAL_BYTES)} beside a store that may be larger"
+        if self.is_prepared:
+            needed, purpose = _JOURNAL_BYTES, "its journal, beside the restored store"
+        if record.checksum and (free := free_bytes(self._path)) is not None and free < needed:
+            raise DirectoryError(
+                f"its disk is too small: it has {free // MIB} MiB free, and needs at least "
+                f"{_mib(needed)} for {purpose}"
+            )
+
     def append(self, data: bytes) -> None:
         """See :meth:`Volume.append`. The file needs no sync, because its checksum is checked."""
         with _reporting(self._path), (self._work / "backup").open("ab") as file:
@@ -123,31 +149,40 @@ class DiskVolume:
 
     async def prepare(self) -> None:
         """See :meth:`Volume.prepare`."""
-        with _reporting(self._path):
-            await trio.to_thread.run_sync(self.prepare_in_thread)
+        size, free = self.received, free_bytes(self._path)
+        try:
+            with _reporting(self._path):
+                await trio.to_thread.run_sync(self.prepare_in_thread)
+        except DirectoryError as error:
+            if not size or free is None:
+                raise
+            raise DirectoryError(
+                f"it had {_mib(size + free)} of room to restore a backup of {_mib(size)}, whose "
+                f"store may be several times as large: {error}"
+            ) from None
 
     def prepare_in_thread(self) -> None:
         """Do the work of :meth:`prepare`, in a thread that trio has started."""
         record, backup = self.record, self._work / "backup"
         assert record is not None
         assert self.acceptor is not None
-        with ExitStack() as opened:
+        with ExitStack() as on_failure, ExitStack() as opened:
             load = None
             if record.checksum:
-                file = opened.enter_context(backup.open("rb"))
+                file = opened.enter_context(backup.open("r+b"))
+                backup.unlink()
+                on_failure.callback(setattr, self, "received", 0)
                 if file_digest(file, sha256).digest() != record.checksum:
-                    backup.unlink()
-                    self.received = 0
                     raise BackupError("its copy of the backup does not match the checksum")
                 file.seek(0)
                 # All members must give the restored values the same proposal ids, so those are
                 # derived from the cluster's id.
-                load = partial(load_backup, _CancellableReader(file, "the backup"), record.cluster)
+                load = partial(load_backup, _ConsumingReader(file, "the backup"), record.cluster)
             with self._building() as directory:
                 init_member(directory, record.identity(self.acceptor), load=load)
-        self._rename("building", "prepared")
+                self._rename("building", "prepared")
+            on_failure.pop_all()
         self.is_prepared = True
-        backup.unlink(missing_ok=True)
 
     def launch(self) -> None:
         """See :meth:`Volume.launch`."""
@@ -221,13 +256,28 @@ class DiskVolume:
         sync_directory(self._work)
 
 
-class _CancellableReader(BackupReader):
-    """Lets SIGTERM stop a member in the middle of a large backup."""
+class _ConsumingReader(BackupReader):
+    """Frees the disk space of what it has read, and lets SIGTERM stop it at any block."""
 
     def batches(self) -> Iterator[list[BackupEntry]]:
+        freed = 0
         for batch in super().batches():
             trio.from_thread.check_cancelled()
+            if size := (self._file.tell() - freed) // MIB * MIB:
+                _punch_hole(self._file.fileno(), freed, size)
+                freed += size
             yield batch
+
+
+def _punch_hole(descriptor: int, offset: int, size: int) -> None:
+    """Free a part of a file, if its file system can. Python has no ``fallocate`` for that."""
+    if sys.platform == "linux":
+        with suppress(OSError), mmap.mmap(descriptor, size, offset=offset) as part:
+            part.madvise(mmap.MADV_REMOVE)
+
+
+def _mib(size: int) -> str:
+    return f"{-(-size // MIB)} MiB"
 
 
 @contextmanager

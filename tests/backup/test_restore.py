@@ -18,6 +18,7 @@ from paxoskv.limits import MAX_VALUE_BYTES
 from paxoskv.storage.directory import hold_directory
 
 from ..cli.shell import command
+from ..founding.backups import backup_of
 from .files import make, read
 
 ADDRESSES = "127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"
@@ -179,3 +180,12 @@ def test_a_backup_needs_a_source_and_a_place(tmp_path):
     ]:
         done = command("backup", *args, terminal="utf-8")
         assert (done.code, said in done.error) == (code, True)
+
+
+def test_copies_that_cannot_fit_are_refused_with_their_size(tmp_path, monkeypatch) -> None:
+    (tmp_path / "backup").write_bytes(backup_of("x" * 900_000))
+    monkeypatch.setattr("paxoskv.storage.disk.free_bytes", lambda _: 2**20)
+    done = command("restore", str(tmp_path / "backup"), str(tmp_path / "new"), "a:1", "b:1", "c:1")
+    assert done.code == 6
+    assert re.search(r"need another \d MiB, but only 1 MiB are free", done.error)
+    assert [each.name for each in tmp_path.iterdir()] == ["backup"]

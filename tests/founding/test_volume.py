@@ -6,18 +6,23 @@ import os
 import shutil
 import sys
 from collections.abc import Callable
+from contextlib import closing
 from hashlib import sha256
+from io import BytesIO
 from pathlib import Path
+from typing import Any
 
 import pytest
 import trio
 
 from paxoskv._base.identity import Address, new_cluster
-from paxoskv.backup.file import BackupError
+from paxoskv.backup.file import BackupError, BackupWriter, Guarantee
+from paxoskv.backup.restore import load_backup
 from paxoskv.errors import DirectoryError
 from paxoskv.founding.volume import hold_volume
 from paxoskv.storage.creation import init_cluster
 from paxoskv.storage.directory import hold_directory
+from paxoskv.values import encode_value
 from paxoskv.wire.founding import Founding
 from tests.storage.conftest import engine  # noqa: F401 - a fixture
 from tests.support.directories import fingerprint, put_at
@@ -171,7 +176,7 @@ async def test_r10_each_step_of_a_launch_is_on_disk_before_the_next(tmp_path: Pa
     with recorded_steps(tmp_path) as steps:
         await trio.to_thread.run_sync(found, tmp_path)
     assert steps[steps.index("rename to founding/prepared") + 1 :] == [
-        *("sync founding", "delete founding/backup"),
+        "sync founding",
         *("rename to founding/launched", "sync founding"),
         *("delete founding/promise", "sync founding"),
         *("rename to store", "sync ."),
@@ -231,3 +236,38 @@ def test_a_blank_member_builds_nothing_that_a_restart_would_miss(
                 step()
     with hold_volume(path) as volume:
         volume.check_path()
+
+
+@only_linux
+async def test_the_backup_gives_its_room_to_the_store(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    values, file = {f"key{n}": encode_value(os.urandom(500_000)) for n in range(16)}, BytesIO()
+    writer = BackupWriter(file)
+    writer.begin(bytes(16), 0)
+    for key, value in values.items():
+        writer.add(key, 0, value)
+    writer.finish(Guarantee.SNAPSHOT)
+    data, sizes = file.getvalue(), []
+
+    def measure(*args: Any) -> None:
+        load_backup(*args)
+        sizes.append(512 * os.fstat(copy.fileno()).st_blocks)
+
+    monkeypatch.setattr("paxoskv.founding.volume.load_backup", measure)
+    with hold_volume(tmp_path) as volume:
+        volume.promise(ME.acceptor, RECORD._replace(checksum=sha256(data).digest(), size=len(data)))
+        volume.append(data)
+        with (tmp_path / "founding/backup").open("rb") as copy:
+            await volume.prepare()
+        volume.launch()
+    assert sizes[0] < len(data) / 4
+    with hold_directory(tmp_path) as directory, closing(directory.disk()) as disk:
+        keys, _ = disk.open()
+        assert {key: keys.get(key).latest_chosen().proposal.value for key in values} == values
+
+
+def test_a_killed_build_leaves_its_room_to_the_next_transfer(tmp_path: Path) -> None:
+    (tmp_path / "founding/building/store").mkdir(parents=True)
+    with hold_volume(tmp_path):
+        assert listing(tmp_path) == ["founding"]

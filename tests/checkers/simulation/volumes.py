@@ -127,14 +127,21 @@ class Node(Machine):
         self.acceptor, self.record = acceptor, record
         self._site.moments.unpark_all()
 
+    def check_room(self, record: Founding) -> None:
+        """This disk has no size: it is full at random moments."""
+
     def append(self, data: bytes) -> None:
         self._access()
         self._backup += data
 
     async def prepare(self) -> None:
         record, built = self.record, Disk(self._rng, 0.0, None)
-        await trio.sleep(self._rng.expovariate(10.0))
-        self._access()
+        try:
+            await trio.sleep(self._rng.expovariate(10.0))
+            self._access()
+        except BaseException:
+            self._backup = b""  # building uses it up
+            raise
         if record.checksum:
             assert sha256(self._backup).digest() == record.checksum
             keys = Keys(built.open_rows())
