@@ -50,11 +50,14 @@ _JSON_AFTER_PREAMBLE: Final = re.compile(
     re.VERBOSE,
 )
 
-_AFTER_DASHES: Final = "paxoskv.after_dashes"
-"""The key in a context's ``meta`` for the names of the arguments that follow ``--``."""
-
 _WARNINGS: Final = "paxoskv.warnings"
 """The key in a context's ``meta`` for the warnings about the VALUE."""
+
+
+class _AfterDashes(str):
+    """A word that follows ``--``, and thus is no option. click does not tell which words do."""
+
+    __slots__ = ()
 
 
 class WithValue(click.Command):
@@ -66,16 +69,11 @@ class WithValue(click.Command):
         super().__init__(name, context_settings=context, **settings)
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Record which arguments follow ``--``, because click does not expose that."""
-        before = args[: args.index("--")] if "--" in args else [*args]
-        asks_for_help = "-h" in before
+        """Mark the words that follow ``--``, and parse all."""
+        end = args.index("--") + 1 if "--" in args else len(args)
+        asks_for_help = "-h" in args[:end]
         try:
-            if "--" in args:
-                found, _, _ = self.make_parser(ctx).parse_args(before)
-                ctx.meta[_AFTER_DASHES] = {
-                    each.name for each in self.params if not isinstance(found.get(each.name), str)
-                }
-            return super().parse_args(ctx, args)
+            return super().parse_args(ctx, [*args[:end], *map(_AfterDashes, args[end:])])
         except click.UsageError:
             if not asks_for_help:
                 raise
@@ -97,13 +95,9 @@ class WithValue(click.Command):
         return super().invoke(ctx)
 
 
-def may_be_option(ctx: click.Context, name: str, text: str) -> bool:
+def may_be_option(word: str) -> bool:
     """Return whether an argument looks like an option, and does not come after ``--``."""
-    return text.startswith("-") and not _follows_dashes(ctx, name)
-
-
-def _follows_dashes(ctx: click.Context, name: str) -> bool:
-    return name in ctx.meta.get(_AFTER_DASHES, ())
+    return word.startswith("-") and not isinstance(word, _AfterDashes)
 
 
 def with_value(command: CommandT) -> CommandT:
@@ -120,7 +114,13 @@ def with_value(command: CommandT) -> CommandT:
             metavar="PATH",
             help="Read the value from this file; - means standard input.",
         ),
-        click.argument("value", required=False, metavar="VALUE", callback=_from_argument),
+        click.argument(
+            "value",
+            type=click.UNPROCESSED,
+            required=False,
+            metavar="VALUE",
+            callback=_from_argument,
+        ),
     ):
         command = parameter(command)
     return command
@@ -136,16 +136,16 @@ def _from_argument(ctx: click.Context, parameter: click.Parameter, text: str | N
     if file is not None:
         raise click.UsageError("give VALUE or --file, not both", ctx)
     warnings = ctx.meta[_WARNINGS] = []
-    if text == "-" and may_be_option(ctx, "value", text):
+    if text == "-" and may_be_option(text):
         warnings.append("the value is a minus sign; for standard input, write --file - instead")
     is_text = bool(ctx.params.get("string"))
-    if _OPTION.fullmatch(text) and not is_text and not _follows_dashes(ctx, "value"):
+    if _OPTION.fullmatch(text) and not is_text and not isinstance(text, _AfterDashes):
         warnings.append(
             f"{text} is not an option of this command, and is written as the value; see --help, "
             "or add --string if that is intended"
         )
     try:
-        return _parse(text, is_text, warnings)
+        return _parse(str(text), is_text, warnings)
     except ValueError as error:
         raise click.BadParameter(str(error)) from None
 

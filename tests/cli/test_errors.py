@@ -10,8 +10,11 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
+import click
 import pytest
 
+import paxoskv
+from paxoskv import sync
 from paxoskv.cli import cli
 from paxoskv.sync import LocalCluster
 
@@ -188,3 +191,44 @@ def test_the_demo_is_plain_text_in_a_pipe() -> None:
         assert step in shown
     assert "await kv.get('foo', 1)  ->  7" in shown
     assert b"\x1b[" in command("demo", terminal="utf-8").output
+
+
+@pytest.mark.parametrize(
+    "name", ["CA", "CERT", "KEY", "CLIENT_CA", "ADDRESS", "LISTEN", "METRICS", "RESERVE"]
+)
+def test_a_carriage_return_in_a_variable_is_shown(name: str, tmp_path: Path) -> None:
+    """A shell leaves one when it reads a file with CRLF line ends."""
+    folder = tmp_path / "a:b c"  # a variable is one path, not a list
+    command("cert", str(folder), "127.0.0.1")
+    values = {"CA": "ca.pem", "CERT": "127.0.0.1.pem", "KEY": "127.0.0.1.key"}
+    values = {each: str(folder / file) for each, file in values.items()}
+    values |= dict.fromkeys(["ADDRESS", "LISTEN", "METRICS"], NOBODY)
+    values |= {"CLIENT_CA": str(folder / "client-ca.pem"), "RESERVE": "1GiB"}
+    values[name] += "\r"
+    variables = {f"PAXOSKV_{each}": value for each, value in values.items()}
+    done = command("start", str(tmp_path / "data"), cluster=[NOBODY], **variables)
+    assert (done.code, repr(values[name]) in done.error, "\r" in done.error) == (2, True, False)
+
+
+def test_the_library_explains_a_carriage_return_too(monkeypatch: pytest.MonkeyPatch) -> None:
+    for name, value in {"CLUSTER": NOBODY, "CA": "ca.pem", "CERT": "a.pem", "KEY": "a.key"}.items():
+        monkeypatch.setenv(f"PAXOSKV_{name}", f"{value}\r")
+    with pytest.raises(ValueError, match=r"ca\.pem\\r'.*Unix line ends"):
+        sync.connect().close()
+
+
+@pytest.mark.parametrize(
+    "args", [["inspect"], ["serve"], ["put", "--cluster", NOBODY, "k", "--file"]]
+)
+def test_no_message_has_a_raw_carriage_return(args: list[str]) -> None:
+    done = command(*args, "missing\r")
+    assert (r"missing\r" in done.error, "\r" in done.error) == (True, False)
+
+
+def test_nothing_that_click_calls_private_or_deprecated_is_used() -> None:
+    names = {"make_parser", "add_to_parser"}  # they belong to the parser that click 9 removes
+    for kind in click.Command, click.Group, click.Context, click.Parameter, click.Option:
+        members = vars(kind).items()
+        names |= {name for name, each in members if ":meta private:" in (each.__doc__ or "")}
+    for file in Path(paxoskv.__file__).with_name("cli").glob("*.py"):
+        assert not names & {*re.findall(r"(?:def |\.)(\w+)\(", file.read_text())}, file
