@@ -1,7 +1,7 @@
 """``python -m bench purge``: a job queue that purges does not grow, and what the purges cost.
 
 Each job creates a key of its own, takes a lock with a name of its own, and deletes the key. So it
-leaves two deleted keys.
+leaves two deleted keys. With ``--workers``, the jobs wait in a queue, and clients ``claim`` them.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ import click
 import trio
 
 from paxoskv import KV, open_kv
+from paxoskv._base.tasks import map_concurrently
 from paxoskv.status import cluster_status
 
 from ..harness.cluster import (
@@ -29,6 +30,7 @@ from ..harness.usage import cpu_time
 from .growth import TIMEOUT, VALUE, for_each
 
 PREFIX: Final = "jobs/"
+QUEUE: Final = f"{PREFIX}queued/"
 OPEN_JOBS: Final = 100
 WORKERS: Final = 64
 
@@ -44,15 +46,30 @@ WORKERS: Final = 64
     show_default=True,
     help="After how many jobs to purge. Each job leaves two deleted keys.",
 )
-def purge(jobs: int, every: int) -> None:
+@click.option(
+    "--workers",
+    type=click.IntRange(1),
+    help="Queue all jobs up to the next purge first, let so many clients claim them, and print "
+    "their writes and rounds per job.",
+)
+@click.option(
+    "--backlog",
+    type=click.IntRange(0),
+    default=0,
+    show_default=True,
+    help="With --workers: how many further jobs wait in the queue all the time.",
+)
+def purge(jobs: int, every: int, workers: int | None, backlog: int) -> None:
     """Run a job queue with purges, and compare its cluster after the first and the last one.
 
     CPU times are those of the client and the three members together.
     """
-    trio.run(_measure, jobs, every)
+    if backlog and workers is None:
+        raise click.UsageError("--backlog needs --workers")
+    trio.run(_measure, jobs, every, workers, backlog)
 
 
-async def _measure(jobs: int, every: int) -> None:
+async def _measure(jobs: int, every: int, workers: int | None, backlog: int) -> None:
     states = []
     async with (
         measured_acceptors() as acceptors,
@@ -63,7 +80,10 @@ async def _measure(jobs: int, every: int) -> None:
         for first in range(0, jobs, every):
             numbers = range(first, min(first + every, jobs))
             async with _timed(f"jobs {first + 1:,} to {numbers.stop:,}", acceptors):
-                await for_each(iter(numbers), partial(_job, kv), WORKERS)
+                if workers is None:
+                    await for_each(iter(numbers), partial(_job, kv), WORKERS)
+                else:
+                    await _claim(kv, acceptors, numbers, workers, backlog)
             async with _timed(f"purge of {2 * len(numbers):,} keys", acceptors):
                 if (count := await kv.purge(PREFIX, enable=True)) != 2 * len(numbers):
                     click.echo(f"it has forgotten {count:,} keys")
@@ -77,11 +97,57 @@ async def _measure(jobs: int, every: int) -> None:
         )
 
 
+def _key(number: int) -> str:
+    return f"{QUEUE}{number:09}"
+
+
 async def _job(kv: KV, number: int) -> None:
-    key = f"{PREFIX}queued/{number:09}"
+    key = _key(number)
     await kv.create(key, VALUE)
     async with kv.lock(f"{PREFIX}locks/{number:09}", ttl=TIMEOUT):
         await kv.delete(key)
+
+
+async def _claim(
+    kv: KV, acceptors: Sequence[Acceptor], numbers: range, workers: int, backlog: int
+) -> None:
+    """Queue jobs, let workers with a client each claim as many, and print what that cost them."""
+    done: set[str] = set()
+    turns, queued = iter(numbers), range(numbers.stop + backlog)
+
+    async def put(number: int) -> None:
+        await kv.create(_key(number), VALUE)
+
+    async def work(_: int) -> int:
+        async with open_kv([each.address for each in acceptors], timeout=TIMEOUT) as worker:
+            for _ in turns:
+                async with worker.claim(QUEUE, ttl=TIMEOUT) as job:
+                    done.add(job.entry.key)
+            return worker.rounds
+
+    await for_each(iter(queued[-len(numbers) :] if numbers.start else queued), put, WORKERS)
+    before = await _versions(kv, queued)
+    rounds = sum(await map_concurrently(work, range(workers)))
+    writes = await _versions(kv, queued) - before
+    if len(done) != len(numbers):
+        raise click.ClickException(f"{len(numbers) - len(done):,} jobs have run twice")
+    click.echo(
+        f"{workers} workers, {backlog + len(done):,} to {backlog:,} waiting jobs: "
+        f"{writes / len(done):.1f} writes and {rounds / len(done):.1f} rounds per job"
+    )
+
+
+async def _versions(kv: KV, numbers: range) -> int:
+    """Return how many versions the keys of some jobs and of their locks have had in all."""
+    counts = []
+
+    async def count(number: int) -> None:
+        for key in _key(number), f"{_key(number)}#lock":
+            latest = await kv.latest(key)
+            counts.append(latest.ver + 1 if latest else 0)
+
+    await for_each(iter(numbers), count, WORKERS)
+    return sum(counts)
 
 
 @asynccontextmanager
