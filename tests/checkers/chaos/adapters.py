@@ -42,6 +42,10 @@ def opener(api: Feature, rng: Random) -> Opener:
     return partial(_open_kv, _Threads() if api is Feature.SYNC else _Tasks(), rng)
 
 
+class _AbortedError(Exception):
+    """Ends a block of the runtime whose block on trio has not succeeded."""
+
+
 class _Threads:
     """Uses the sync client."""
 
@@ -55,11 +59,12 @@ class _Threads:
     def connected(*args: Any, **kwargs: Any) -> Any:
         return closing(sync.connect(*args, **kwargs))
 
-    def hold(self, manager: Any, entered: Future[Any], leave: Future[None]) -> Future[None]:
+    def hold(self, manager: Any, entered: Future[Any], leave: Future[bool]) -> Future[None]:
         def block() -> None:
-            with manager as value:
+            with suppress(_AbortedError), manager as value:
                 entered.set_result(value)
-                leave.result()
+                if not leave.result():
+                    raise _AbortedError
 
         return self.call(block)
 
@@ -84,11 +89,13 @@ class _Tasks:
 
         return asyncio.run_coroutine_threadsafe(task(), self._loop)
 
-    def hold(self, manager: Any, entered: Future[Any], leave: Future[None]) -> Future[None]:
+    def hold(self, manager: Any, entered: Future[Any], leave: Future[bool]) -> Future[None]:
         async def block() -> None:
-            async with manager as value:
-                entered.set_result(value)
-                await asyncio.shield(asyncio.wrap_future(leave))
+            with suppress(_AbortedError):
+                async with manager as value:
+                    entered.set_result(value)
+                    if not await asyncio.shield(asyncio.wrap_future(leave)):
+                        raise _AbortedError
 
         return self.call(block)
 
@@ -102,6 +109,9 @@ class _Adapter:
 
     def with_timeout(self, seconds: float) -> _Adapter:
         return _Adapter(self._runtime, self._kv.with_timeout(seconds))
+
+    def namespaced(self, namespace: str) -> _Adapter:
+        return _Adapter(self._runtime, self._kv.namespaced(namespace))
 
     async def in_child(self, function: Callable[[Any], object]) -> None:
         """Fork, and call a function with the sync client in the child, which then closes that."""
@@ -124,7 +134,7 @@ class _Adapter:
         runtime, method = self._runtime, getattr(self._kv, name)
 
         def call(*args: Any, **kwargs: Any) -> Any:
-            if name in {"lock", "semaphore", "keep", "mirror"}:
+            if name in {"lock", "semaphore", "keep", "claim", "mirror"}:
                 return _adapted_block(runtime, method(*args, **kwargs))
             if name in {"scan", "watch", "watch_prefix"}:
                 return _Entries(runtime, method(*args, **kwargs))
@@ -187,22 +197,24 @@ async def _call(runtime: _Threads | _Tasks, function: Callable[[], Any]) -> Any:
 async def _block(runtime: _Threads | _Tasks, manager: Any) -> AsyncIterator[Any]:
     """Keep a context manager of the runtime open for the time of a block."""
     entered: Future[Any] = Future()
-    leave: Future[None] = Future()
+    leave: Future[bool] = Future()
     ended = runtime.hold(manager, entered, leave)
     try:
         await _first_of(entered, ended)
     except trio.Cancelled:
-        leave.set_result(None)
+        leave.set_result(False)
         ended.cancel()
-        if isinstance(manager, sync.Block):
+        if isinstance(manager, sync.Block | sync.ClaimBlock):
             manager.cancel()
         raise
     if not entered.done():
         ended.result()  # raises why
+    has_succeeded = False
     try:
         yield entered.result()
+        has_succeeded = True
     finally:
-        leave.set_result(None)
+        leave.set_result(has_succeeded)
         with trio.CancelScope(shield=True):
             await _first_of(ended)
     ended.result()

@@ -34,6 +34,7 @@ class Feature(StrEnum):
     RIGHTS = "rights"  # with TLS: most clients, the backups and the gateways are limited
     PURGES = "purges"
     STANDBYS = "standbys"  # all members are far away, and writers pass a turn on by Await
+    CLAIMS = "claims"  # the clients put jobs, and claim them
 
 
 Features = frozenset[Feature]

@@ -102,21 +102,21 @@ class Holder:
         lock = self.kv.lock(LOCK, ttl=ttl, wait=wait, owner=self.name)
         if isinstance(lock, Block):
             lock = self._locks.setdefault((ttl, wait), lock)  # all its tasks share one
-        return await self._hold(lock, ttl, seconds)
+        return await self.hold(lock, ttl, seconds)
 
     async def permit(
         self, ttl: float, seconds: float, wait: float = math.inf, n: int = PERMITS
     ) -> bool:
         """Hold a permit of the semaphore for so many seconds. Return whether all went well."""
         permit = self.kv.semaphore(SEMAPHORE, n, ttl=ttl, wait=wait, owner=self.name)
-        return await self._hold(permit, ttl, seconds)
+        return await self.hold(permit, ttl, seconds)
 
     async def keep(self, key: str, ttl: float, seconds: float, *, restore: bool = False) -> bool:
         """Keep a value that looks like a line of one. Return whether all went well."""
         kept = self.kv.keep(key, [self.name], ttl=ttl, restore=restore)
-        return await self._hold(kept, ttl, seconds, restore=restore, changes=self.all_calls)
+        return await self.hold(kept, ttl, seconds, restore=restore, changes=self.all_calls)
 
-    async def _hold(
+    async def hold(
         self,
         block: AbstractAsyncContextManager[TrioHeld],
         ttl: float,
@@ -125,6 +125,8 @@ class Holder:
         restore: bool = False,
         changes: bool = False,
     ) -> bool:
+        """Run any block for so many seconds, and record it. Return whether all went well."""
+
         def begin() -> Hold:
             return Hold(held.key, self.clock(), self.name, held.token, ttl, -math.inf, -math.inf)
 

@@ -16,6 +16,9 @@ EXPIRING = "~ttl."
 PERMANENT = "~permanent."
 """The prefix of values that have no TTL, and that no client deletes or overwrites."""
 
+QUEUE = "~queue/"
+"""The namespace of the jobs that workers claim, and of their locks."""
+
 HTTP = "~http/"
 """The prefix of the keys that clients of the gateways use."""
 

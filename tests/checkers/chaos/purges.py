@@ -18,13 +18,13 @@ from paxoskv.client.client import Client
 from paxoskv.members import purging
 from paxoskv.members.decisions import end_step
 
-from .keys import EXPIRING, HTTP, LOCK, PERMANENT, SEMAPHORE, UNRECORDED
+from .keys import EXPIRING, HTTP, LOCK, PERMANENT, QUEUE, SEMAPHORE, UNRECORDED
 from .tenants import NAMESPACE
 
 JOBS = f"{UNRECORDED}jobs/"
 """The prefix of the keys that only this module writes."""
 
-OTHERS = LOCK, SEMAPHORE, EXPIRING, PERMANENT, HTTP, NAMESPACE
+OTHERS = LOCK, SEMAPHORE, EXPIRING, PERMANENT, HTTP, NAMESPACE, QUEUE
 """Prefixes of other workloads, whose own checks must hold under purges."""
 
 

@@ -27,6 +27,7 @@ from tests.checkers.linearizability.versions import check
 
 from . import checks
 from .backups import Backups
+from .claims import check_claims
 from .client import Spec
 from .cluster import Cluster, open_cluster
 from .features import APIS, Feature, Features
@@ -176,11 +177,14 @@ async def run(
     steps["direct reads"] = len([*read_events(scratch.glob("*.direct"))])
     awaited = read_events(scratch.glob("*.awaited"))
     steps["awaited"] = len({(each["key"], each["ver"]) for each in awaited})
+    jobs = [*read_events(sorted(scratch.glob("*.jobs")))]
+    steps.update(f"jobs {each['event']}" for each in jobs)
     if not interrupted.is_set():
         problems += checks.tracebacks(sorted(scratch.glob("*.log")))
         problems += check(history)
         problems += check_holds(held)
         problems += check_permits(held, SEMAPHORE, PERMITS)
+        problems += check_claims(jobs)
         problems += backups.check(history)
     return Result(problems, history, held, http, steps, faults, recovery, interrupted.is_set())
 

@@ -34,6 +34,7 @@ async def test_a_short_run(tmp_path: Path) -> None:
     assert result.history, report
     assert result.steps["added"], report
     assert result.steps["awaited"], report
+    assert result.steps["jobs succeeded"], report
 
 
 @needs_openssl
@@ -79,6 +80,7 @@ async def test_all_features_together_survive_every_fault(tmp_path: Path) -> None
     assert result.http.keys() >= {"hold", "add", "list", "change"}, report
     assert result.steps["added"] > 1, report  # one is made after the faults
     assert result.steps["awaited"], report
+    assert result.steps["jobs succeeded"], report
 
 
 @pytest.mark.slow

@@ -76,6 +76,11 @@ class Holders:
 
     async def run(self, nursery: trio.Nursery, until: float) -> None:
         """Start processes in a nursery, kill and replace them until a time, and then kill all."""
+        await self._replace(nursery, until)
+        for host in [*self.hosts]:
+            self._kill(host)
+
+    async def _replace(self, nursery: trio.Nursery, until: float) -> None:
         rng = self._rng
         many, pause = rng.choice((2, 3, 4)), rng.choice((1.0, 3.0, 100.0))
         with trio.move_on_at(until):
@@ -85,8 +90,6 @@ class Holders:
                     nursery.start_soon(self._live, self.hosts[-1])
                 await trio.sleep(rng.expovariate(1.0) * pause)
                 self._kill(rng.choice(self.hosts))
-        for host in [*self.hosts]:
-            self._kill(host)
 
     def _kill(self, host: str) -> None:
         self._network.trace.note(host, "is killed")

@@ -1,0 +1,125 @@
+"""Producers and workers of a job queue, and their check. The simulation runs them too.
+
+All times are those of one clock. An event has the ``key`` and ``ver`` of a job, and is one of:
+
+- "put": a producer's write was acknowledged;
+- "began": a block has got the job, with a ``token``;
+- "succeeded": the block is about to end without an error;
+- "deleted": its end has raised nothing either, and was over before its lease could run out.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
+from contextlib import asynccontextmanager, suppress
+from itertools import count
+from random import Random
+
+import trio
+
+from paxoskv import Entry, LeaseLost, LockTimeout, TrioJob, Unavailable
+from tests.checkers.linearizability.history import Event
+
+from .holder import Holder
+from .keys import QUEUE
+from .watcher import RETRY_PAUSE
+
+PREFIX = "jobs/"
+"""That of the jobs, in the namespace ``QUEUE``."""
+
+MAX_BURST = 4
+"""How many jobs a producer puts in a row, at most."""
+
+
+class _JobFailedError(Exception):
+    pass
+
+
+class Claims:
+    """What one process does with the queue.
+
+    Args:
+        holder: has the client, and runs and records the blocks.
+        write: records the events of the jobs.
+
+    Attributes:
+        is_calm: whether all blocks succeed, and no further job is put.
+    """
+
+    def __init__(self, holder: Holder, write: Callable[[Event], object], rng: Random) -> None:
+        self.is_calm = False
+        self._holder = holder
+        self._write = write
+        self._rng = rng
+        self._kv = holder.kv.namespaced(QUEUE)
+        self._serials = count()
+
+    async def produce(self) -> None:
+        """Put some new jobs."""
+        for _ in range(self._rng.randint(1, MAX_BURST)):
+            await self._put(f"{PREFIX}{next(self._serials):04}.{self._holder.name}")
+
+    async def step(self, ttls: Sequence[float], waits: Sequence[float]) -> None:
+        """Claim a job. Sometimes its block fails, is cancelled, or puts the job again."""
+        rng, ttl = self._rng, self._rng.choice(ttls)
+        seconds = ttl * rng.choice((0.0, 0.0, 0.0, 0.1, 1.0)) * rng.random()
+        is_cancelled = rng.random() < 0.2 and not self.is_calm
+        with trio.move_on_after(ttl * 10 ** rng.uniform(-2, 0) if is_cancelled else math.inf):
+            with suppress(_JobFailedError):
+                if await self._holder.hold(self._claim(ttl, rng.choice(waits)), ttl, seconds):
+                    return
+            await trio.sleep(RETRY_PAUSE)
+
+    async def drain(self, ttl: float) -> None:
+        """Do jobs until none is left, not even with another worker."""
+        self.is_calm = True
+        while True:
+            try:
+                async with self._claim(ttl, wait=RETRY_PAUSE):
+                    pass
+            except LockTimeout as error:
+                if not error.held:
+                    return
+            except (LeaseLost, Unavailable, *self._holder.tolerated):
+                await trio.sleep(RETRY_PAUSE)
+
+    @asynccontextmanager
+    async def _claim(self, ttl: float, wait: float) -> AsyncIterator[TrioJob]:
+        holder, kv = self._holder, self._kv
+        if not self.is_calm and self._rng.random() < 0.3:
+            kv = kv.with_timeout(ttl)
+        async with kv.claim(PREFIX, ttl=ttl, wait=wait, owner=holder.name) as job:
+            self._note("began", job.entry, token=job.token)
+            yield job
+            if not self.is_calm and self._rng.random() < 0.2:
+                await self._put(job.entry.key)
+            if not self.is_calm and self._rng.random() < 0.2:
+                raise _JobFailedError
+            until = holder.skew.true(job.until)
+            self._note("succeeded", job.entry)
+        if holder.clock() < until:  # otherwise the next holder may have read the job first
+            self._note("deleted", job.entry, token=job.token)
+
+    async def _put(self, key: str) -> None:
+        self._note("put", await self._kv.put(key, [self._holder.name]))
+
+    def _note(self, event: str, job: Entry, **more: int) -> None:
+        self._write(
+            {"event": event, "who": self._holder.name, "key": job.key, "ver": job.ver} | more
+        )
+
+
+def check_claims(events: Iterable[Event]) -> Iterator[str]:
+    """Yield what is wrong with the events of all processes, once the queue is empty."""
+    by_key: dict[str, list[Event]] = {}
+    for event in events:
+        by_key.setdefault(event["key"], []).append(event)
+    for ours in by_key.values():
+        last = max(ours, key=lambda each: (each["ver"], each["event"] == "succeeded"))
+        if last["event"] != "succeeded":  # an earlier version may have been overwritten
+            yield f"a job is lost: no block has succeeded after {last}"
+        for deleted in (each for each in ours if each["event"] == "deleted"):
+            for run in (each for each in ours if each["event"] == "began"):
+                if run["token"] > deleted["token"] and run["ver"] <= deleted["ver"]:
+                    yield f"a finished job runs again: {deleted}, then {run}"

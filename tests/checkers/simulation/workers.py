@@ -1,0 +1,113 @@
+"""The clients of a run with claims: they put jobs, claim them, and are killed."""
+
+from __future__ import annotations
+
+import math
+from contextlib import suppress
+from random import Random
+
+import trio
+
+from paxoskv import Unavailable
+from paxoskv._base.rights import Rights
+from tests.checkers.chaos.claims import PREFIX, Claims, check_claims
+from tests.checkers.chaos.holder import Holder
+from tests.checkers.chaos.keys import QUEUE
+from tests.checkers.linearizability.history import Event
+from tests.checkers.linearizability.holds import check_holds, holds
+
+from .cluster import Cluster
+from .holders import TTLS, Holders
+from .network import Network
+from .observer import Observer
+from .processes import HERE, Processes
+
+PRODUCER = "j1"
+
+
+class Workers(Holders):
+    """The hosts that share a job queue. Most have a limited certificate.
+
+    Attributes:
+        jobs: the events of the jobs.
+    """
+
+    def __init__(
+        self, rng: Random, cluster: Cluster, network: Network, processes: Processes
+    ) -> None:
+        super().__init__(rng, cluster, network, processes)
+        self.jobs: list[Event] = []
+        self._until = math.inf
+        self._kills_next_holder = False
+
+    async def run(self, nursery: trio.Nursery, until: float) -> None:
+        """Kill and replace processes until a time. The last ones go on, and wait without a limit.
+
+        So a worker that sleeps while a job is free keeps the queue from draining.
+        """
+        self._until = until
+        await self._replace(nursery, until)
+
+    async def _live(self, host: str) -> None:
+        HERE.set(host)
+        rng = Random(self._rng.random())
+        if rng.random() < 0.7:
+            self._network.rights[host] = Rights((QUEUE,), (QUEUE,))
+        while True:  # a client ends if all members that it knows are replaced
+            timeout = rng.choice((1.0, 5.0, math.inf))
+            async with (
+                self._cluster.client(self._cluster.addresses, timeout, rng) as kv,
+                trio.open_nursery() as nursery,
+            ):
+                holder = Holder(
+                    kv, host, trio.current_time, self._processes.skew(host), self._write
+                )
+                claims = Claims(holder, self._write_job, rng)
+                nursery.start_soon(self._produce, claims, rng)
+                for _ in range(rng.choice((1, 2))):
+                    nursery.start_soon(self._work, claims)
+
+    async def _produce(self, claims: Claims, rng: Random) -> None:
+        with trio.move_on_at(self._until):
+            while True:
+                with suppress(Unavailable):
+                    await claims.produce()
+                await trio.sleep(rng.expovariate(0.5))
+        claims.is_calm = True
+
+    async def _work(self, claims: Claims) -> None:
+        while not claims.is_calm:
+            await claims.step(TTLS, (0.0, 1.0, math.inf))
+        while True:
+            await claims.step(TTLS[-1:], [math.inf])
+
+    def _write_job(self, event: Event) -> None:
+        self.jobs.append(event)
+        self._network.trace.note(event["who"], "job", event)
+        if event["event"] == "began" and self._kills_next_holder:
+            self._kills_next_holder = False
+            self._kill(event["who"])
+
+    async def finish(self, observer: Observer) -> None:
+        """Wait for the queue to drain. Then add a job, which must outlive its first worker."""
+        await self._drain(observer)
+        HERE.set(PRODUCER)
+        self._kills_next_holder = True
+        async with self._cluster.client(self._cluster.addresses, math.inf, self._rng) as kv:
+            await kv.put(f"{QUEUE}{PREFIX}last", None)
+        await self._drain(observer)
+
+    async def _drain(self, observer: Observer) -> None:
+        while self._left(observer):  # noqa: ASYNC110
+            await trio.sleep(1)
+
+    def _left(self, observer: Observer) -> list[str]:
+        """Return the jobs and their locks that exist."""
+        latest = {key: each.proposal.value for (key, _), each in sorted(observer.chosen.items())}
+        return [key for key, value in latest.items() if key.startswith(QUEUE) and value is not None]
+
+    def check(self, observer: Observer) -> list[str]:
+        """Return what is wrong, once the queue must be empty."""
+        if left := self._left(observer):
+            return [f"the queue does not drain: {left}"]
+        return [*check_holds(holds(self.events)), *check_claims(self.jobs)]
