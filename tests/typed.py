@@ -54,6 +54,15 @@ async def semaphore(kv: paxoskv.KV, threads: paxoskv.sync.KV, tasks: paxoskv.aio
     assert_type(threads.semaphore("foo", 2)(len)([]), int)
 
 
+async def claim(kv: paxoskv.KV, threads: paxoskv.sync.KV, tasks: paxoskv.aio.KV) -> paxoskv.Job:
+    async with kv.claim("jobs/") as first, tasks.with_timeout(1).claim("jobs/") as second:
+        assert_type(first.entry, paxoskv.Entry)
+        assert_type(await second.wait_lost(), bool)
+    kv.claim("jobs/")(len)  # type: ignore[operator]
+    with threads.claim("jobs/", wait=0) as third:
+        return third
+
+
 async def held(kv: paxoskv.KV, threads: paxoskv.sync.KV, tasks: paxoskv.aio.KV) -> paxoskv.Held:
     async with kv.keep("foo", 1) as first, tasks.keep("foo", 1) as second:
         await first.set(2)
