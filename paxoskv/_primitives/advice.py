@@ -30,6 +30,9 @@ REPLACE_MEMBER: Final = (
 
 FREE_SPACE: Final = (
     "enlarge the disks, or delete keys and run `paxoskv compact`. Tiny values need `paxoskv purge` "
-    "too, after every 100,000 deletions"
+    "too"
 )
 """How to end a shortage of disk space. It continues a sentence."""
+
+END_SHORTAGE: Final = f"lower --reserve if `paxoskv status` shows it too large, or {FREE_SPACE}"
+"""The same for a writer, who does not know the cause. It continues a sentence."""

@@ -14,7 +14,7 @@ import trio
 
 from .._base.naming import about
 from .._base.tasks import map_concurrently
-from .._primitives.advice import FREE_SPACE
+from .._primitives.advice import END_SHORTAGE
 from ..errors import NoSpace
 from ..links.cluster import Cluster
 from ..paxos.messages import Instance, Read, Report
@@ -50,7 +50,7 @@ def demand_space(cluster: Cluster, what: str, *remarks: str) -> None:
     """
     if cluster.is_short(lambda link: link.may_connect):
         short = ", ".join(str(link.reached) for link in cluster.links.values() if link.is_short)
-        text = f"no disk space for new data on {short}, so nothing was written; {FREE_SPACE}"
+        text = f"no disk space for new data on {short}, so nothing was written; {END_SHORTAGE}"
         if absent := cluster.absent(()):
             text += f". Also, {absent}"
         raise NoSpace(about(what, ". ".join([text, *remarks])))

@@ -25,6 +25,11 @@ MAX_HEARTBEAT_TTL: Final = 300.0
 more likely the entry of a cache, of which there may be millions."""
 
 
+def row_bytes(key: str) -> int:
+    """Return the size of a row with a key and no value. A :class:`.Room` counts in this unit."""
+    return len(key.encode()) + 32
+
+
 def adds_data(key: str, previous: Proposal | None, value: bytes | None, *, is_lease: bool) -> bool:
     """Return whether a write must wait until the members have space again.
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 import click
 import pytest
 import trio
@@ -51,4 +53,6 @@ async def test_a_short_member_is_ready_and_says_that_it_is_short() -> None:
             assert (done.returncode, b"disk space for new data" in done.stderr) == (code, True)
         metrics = await fetch("/metrics")
         assert b"\npaxoskv_disk_space_short 1" in metrics
+        reserve = re.search(rb"\npaxoskv_disk_reserve_bytes (.*)", metrics)
+        assert float(reserve[1]) == 9999 * 2**40
         assert b"\npaxoskv_ready 1" in metrics

@@ -60,6 +60,38 @@ tests:
           - {labels: '{alertname="PaxoskvConnectionsNearLimit", severity="warning", instance="bad"}', value: 1}
           - {labels: '{alertname="PaxoskvCertificateExpiring", severity="warning", instance="bad"}', value: 1}
 
+  - name: a disk is low before its reserve is reached, whatever that is
+    interval: 1m
+    input_series:
+      - {series: 'up{job="paxoskv", instance="near"}', values: 1x5}
+      - {series: 'paxoskv_store_bytes{job="paxoskv", instance="near"}', values: 1000x5}
+      - {series: 'paxoskv_disk_free_bytes{job="paxoskv", instance="near"}', values: 5905580032x5}
+      - {series: 'paxoskv_disk_reserve_bytes{job="paxoskv", instance="near"}', values: 5368709120x5}
+      - {series: 'up{job="paxoskv", instance="far"}', values: 1x5}
+      - {series: 'paxoskv_store_bytes{job="paxoskv", instance="far"}', values: 1000x5}
+      - {series: 'paxoskv_disk_free_bytes{job="paxoskv", instance="far"}', values: 7516192768x5}
+      - {series: 'paxoskv_disk_reserve_bytes{job="paxoskv", instance="far"}', values: 5368709120x5}
+      - {series: 'up{job="paxoskv", instance="default"}', values: 1x5}
+      - {series: 'paxoskv_store_bytes{job="paxoskv", instance="default"}', values: 53687091200x5}
+      - {series: 'paxoskv_disk_free_bytes{job="paxoskv", instance="default"}', values: 2415919104x5}
+      - {series: 'paxoskv_disk_reserve_bytes{job="paxoskv", instance="default"}', values: 2147483648x5}
+      - {series: 'up{job="paxoskv", instance="off"}', values: 1x5}
+      - {series: 'paxoskv_store_bytes{job="paxoskv", instance="off"}', values: 1000x5}
+      - {series: 'paxoskv_disk_free_bytes{job="paxoskv", instance="off"}', values: 209715200x5}
+      - {series: 'paxoskv_disk_reserve_bytes{job="paxoskv", instance="off"}', values: 0x5}
+      - {series: 'up{job="paxoskv", instance="both"}', values: 1x5}
+      - {series: 'paxoskv_store_bytes{job="paxoskv", instance="both"}', values: 1000x5}
+      - {series: 'paxoskv_disk_free_bytes{job="paxoskv", instance="both"}', values: 1000x5}
+      - {series: 'paxoskv_disk_reserve_bytes{job="paxoskv", instance="both"}', values: 5368709120x5}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 5m
+        exp_samples:
+          - {labels: '{alertname="PaxoskvDiskLow", severity="warning", instance="near"}', value: 1}
+          - {labels: '{alertname="PaxoskvDiskLow", severity="warning", instance="default"}', value: 1}
+          - {labels: '{alertname="PaxoskvDiskLow", severity="warning", instance="off"}', value: 1}
+          - {labels: '{alertname="PaxoskvDiskLow", severity="warning", instance="both"}', value: 1}
+
   - name: one member after the other goes down
     interval: 1m
     input_series:

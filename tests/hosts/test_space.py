@@ -17,20 +17,16 @@ from ..storage.conftest import engine  # noqa: F401 - a fixture
 from .tools import Security
 from .volumes import member_on
 
-SLICE = 100_000
-"""After how many deletions the error message advises a purge."""
 
-
-async def run_away(kv: KV, value: bytes) -> int:
+async def run_away(kv: KV, padding: int, value: bytes) -> int:
     """Write new keys until that is refused, and return how many were written."""
-    begun = written = 0
+    written = 0
 
     async def write() -> None:
-        nonlocal begun, written
+        nonlocal written
         with suppress(NoSpace):
             while True:
-                begun += 1
-                await kv.put(f"junk/{begun // SLICE}/{begun:07}", value)
+                await kv.set(f"junk/{os.urandom(8 + padding // 2).hex()}", 0, value)
                 written += 1
 
     async with trio.open_nursery() as nursery:
@@ -39,31 +35,50 @@ async def run_away(kv: KV, value: bytes) -> int:
     return written
 
 
+async def get_out(kv: KV, *, purge: bool) -> None:
+    """Do what the messages say."""
+    for _ in range(20):
+        is_done = False
+        with suppress(NoSpace):
+            await kv.delete_prefix("junk/")
+            is_done = True
+        assert await kv.compact() == []
+        if purge:
+            await kv.purge("junk/", enable=True)
+        if is_done:
+            return
+    pytest.fail("the deletion does not end")
+
+
 @pytest.mark.slow
 @pytest.mark.usefixtures("engine")
 @pytest.mark.parametrize(
-    ("kind", "size", "free"),
-    [("tmpfs", 10**6, 236), ("ext4", 10**6, 236), ("ext4", 1000, 236), ("ext4", 20, 96)],
+    ("kind", "padding", "size", "free", "restart"),
+    [
+        ("tmpfs", 0, 10**6, 236, ()),
+        ("ext4", 0, 10**6, 236, ()),
+        ("ext4", 0, 1000, 236, ()),
+        ("ext4", 0, 20, 96, ()),
+        ("tmpfs", 980, 1, 236, ()),
+        ("ext4", 980, 1, 236, ("--reserve=9999T",)),
+    ],
 )
 async def test_a_runaway_writer_leaves_room_to_get_out(
-    kind: str, size: int, free: int, tmp_path: Path
+    kind: str, padding: int, size: int, free: int, restart: tuple[str, ...], tmp_path: Path
 ) -> None:
     value = os.urandom(size)
     async with member_on(kind, tmp_path, Security(None)) as (member, volume):
         acceptor = await member.start(options=())
         volume.fill(leave=free * MIB)
         async with open_kv([member.address], timeout=60) as kv, kv.lock("lock", ttl=60):
-            written = await run_away(kv, value)
-            assert written * (size + 500) > free * MIB / 8, "it was refused too early"
+            written = await run_away(kv, padding, value)
+            assert written * (size + 8 * padding + 500) > free * MIB / 8, "it was refused too early"
             assert "The largest recent writers: '127.0.0.1'" in member.log()
             await acceptor.kill()
-            await member.start(options=())
+            await member.start(options=restart)
             await run_command("backup", str(tmp_path / "backup"), "--cluster", member.address)
-            for number in range(written // SLICE + 2):
-                written -= await kv.delete_prefix(f"junk/{number}/")
-                if size < 100:
-                    await kv.purge("junk/", enable=True)
-            assert written == 0
-            assert await kv.compact() == []
-            await kv.put("after", value)
+            await get_out(kv, purge=size < 100)
+            assert [entry async for entry in kv.scan("junk/")] == []
+            if not restart:
+                await kv.put("after", value)
         assert "cannot serve" not in member.log()

@@ -57,6 +57,7 @@ def test_a_call_on_a_busy_key_waits_for_one_pass_through_the_queue(call):
             for _ in range(3):
                 with trio.fail_after((WRITERS + 20) * TRIP):
                     assert await call(kv)
+                await trio.sleep(3 * TRIP)  # until a deleted key has a value again
 
     run(0, scene)
 
