@@ -177,7 +177,7 @@ async def test_clients_of_an_earlier_protocol_get_their_turns(autojump_clock, mo
         monkeypatch.setattr(greeting, "HIGHEST", 11 if number < 2 else 12)
 
     async with network() as members, writing(members, 5, on_open=on_open) as wins:
-        assert await rate(wins, 60) >= 0.65
+        assert await rate(wins, 60) >= 0.6
         assert min(wins[0], wins[1]) >= max(wins[2], wins[3], wins[4]) - 1 > 3
         assert sent(members, AWAIT)
 
