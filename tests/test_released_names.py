@@ -18,9 +18,6 @@ from paxoskv.client.namespace import in_namespace
 from paxoskv.paxos.messages import Proposal, ProposalId
 from paxoskv.values import to_entry
 
-PICKLED = Path(__file__).with_name("released-0.7.0.pickle")
-"""What release 0.7.0 has made of :func:`picklable`. Never replace it: add a file for new names."""
-
 LOGGERS = """
 acceptor._expiring acceptor._upkeep acceptor.attestation acceptor.background acceptor.catchup
 acceptor.expiry acceptor.host acceptor.listening acceptor.peers acceptor.reconfiguration
@@ -32,7 +29,7 @@ playground.server storage._upgrade storage.binding storage.disk tooz wire.tls
 """
 
 
-def picklable(addresses: list[str]) -> list[object]:
+def since_0_7_0(addresses: list[str]) -> list[object]:
     """Return an object of each kind whose pickle names something internal."""
     proposal = Proposal(ProposalId(bytes(16), 1), None)
     with pytest.raises(Unavailable) as unknown, in_namespace("shop/", "a") as key:
@@ -49,6 +46,22 @@ def picklable(addresses: list[str]) -> list[object]:
     return values
 
 
+def since_0_8_0(addresses: list[str]) -> list[object]:
+    """Likewise, for claims and for views with a timeout."""
+    with sync.connect(addresses) as connected:
+        connected.put("jobs/1", "work")
+        with connected.claim("jobs/") as job:
+            values: list[object] = [job]
+    for api in sync, aio:
+        kv = api.connect(["kv-0.invalid:3331"])
+        values += kv.claim("jobs/"), kv.with_timeout(1), kv.namespaced("shop/").with_timeout(1)
+    return values
+
+
+PICKLES = {"0.7.0": since_0_7_0, "0.8.0": since_0_8_0}
+"""A file has what each release has made of its objects. Never replace one: add another."""
+
+
 class Recorder(pickle.Unpickler):
     """Notes the names of this package that a pickle contains."""
 
@@ -62,10 +75,13 @@ class Recorder(pickle.Unpickler):
         return super().find_class(module, name)
 
 
-def test_pickles_name_what_earlier_releases_have(paxoskv_cluster: sync.LocalCluster) -> None:
+@pytest.mark.parametrize("release", PICKLES)
+def test_pickles_name_what_earlier_releases_have(
+    paxoskv_cluster: sync.LocalCluster, release: str
+) -> None:
     """Task queues pass these between releases, in both directions."""
-    old = Recorder(PICKLED.read_bytes())
-    new = Recorder(pickle.dumps(picklable(paxoskv_cluster.addresses)))
+    old = Recorder(Path(__file__).with_name(f"released-{release}.pickle").read_bytes())
+    new = Recorder(pickle.dumps(PICKLES[release](paxoskv_cluster.addresses)))
     assert [*map(type, old.load())] == [*map(type, new.load())]
     assert new.names == old.names
 
