@@ -14,10 +14,10 @@ from trio.testing import wait_all_tasks_blocked
 from paxoskv import Unavailable, open_kv, open_local_cluster
 from paxoskv.byhand import ManualProposer, Phases, open_proposer
 from paxoskv.limits import MAX_BALLOT_BY_HAND, MAX_VERSION
+from paxoskv.member.storage.keys import Keys
 from paxoskv.paxos.keyspace import Acceptor
 from paxoskv.paxos.messages import Ballot, Commit, Instance, Proposal, ProposalId
 from paxoskv.paxos.quorums import Quorums
-from paxoskv.storage.keys import Keys
 from paxoskv.values import encode_value
 
 ME, OTHER = b"m" * 16, b"o" * 16

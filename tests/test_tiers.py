@@ -54,7 +54,7 @@ def test_a_session_runs_each_tier_and_each_folder_that_is_not_collected() -> Non
     for tier in tiers.TIERS:
         assert f"'-m', '{tier}" in sessions["check" if tier == "quick" else tier]
     for folder in tiers.OWN_SESSIONS:
-        assert re.search(f"'tests[./]{folder}'", sessions[folder.partition("/")[0]])
+        assert any(re.search(f"'tests[./]{folder}'", code) for code in sessions.values())
     for conftest in ROOT.glob("tests/*/**/conftest.py"):
         if "collect_ignore" in conftest.read_text():
             assert conftest.parent.name in tiers.OWN_SESSIONS

@@ -11,12 +11,13 @@ from typing import Final
 
 import click
 
-from ..harness.progress import say
-from ..harness.running import run_until_signal
-from ..report import Column, head, pages, row, with_range
-from ..report.machine import describe
-from ..report.provenance import MIN_RUNS, command_line
-from ..systems.etcd import Etcd
+from bench.harness.progress import say
+from bench.harness.running import run_until_signal
+from bench.report import Column, head, pages, row, with_range
+from bench.report.machine import describe
+from bench.report.provenance import MIN_RUNS, command_line
+from bench.systems.etcd import Etcd
+
 from .command import MAX_PROPOSERS, MAX_SECONDS, explained, number
 from .measure import measure
 from .proposer import ADD

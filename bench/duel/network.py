@@ -20,19 +20,19 @@ from typing import Any, Final, TypeVar
 
 import trio
 
+from bench.harness.relay import Link
+from bench.harness.simulated import Clock, replaced, scheduled, simulated_clocks
 from paxoskv import leases
 from paxoskv._base import identity
 from paxoskv._base.tasks import background_nursery, leaves
-from paxoskv.acceptor.host import Host
-from paxoskv.jobs.background import Background
-from paxoskv.links import _dial
-from paxoskv.links._names import Endpoint, Resolved
-from paxoskv.server.server import Server
-from paxoskv.storage.keys import Memory
+from paxoskv.client.links import _dial
+from paxoskv.client.links._names import Endpoint, Resolved
+from paxoskv.member.acceptor.host import Host
+from paxoskv.member.jobs.background import Background
+from paxoskv.member.server.server import Server
+from paxoskv.member.storage.keys import Memory
 from paxoskv.wire.stream import Stream
 
-from ..harness.relay import Link
-from ..harness.simulated import Clock, replaced, scheduled, simulated_clocks
 from . import turn_messages
 from .results import MIN_DELAY_MS, DuelError
 

@@ -10,7 +10,8 @@ from collections.abc import Sequence
 from itertools import cycle
 from typing import Final, NamedTuple
 
-from ..report import Column
+from bench.report import Column
+
 from .results import Result
 from .svg import GREY, GRID, INK, Picture, text_width
 from .table import COLUMNS, meaning, setting, varying

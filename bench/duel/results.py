@@ -9,7 +9,8 @@ from dataclasses import dataclass, fields, replace
 from statistics import median, median_low
 from typing import Any, Final
 
-from ..harness.statistics import jain, percentile
+from bench.harness.statistics import jain, percentile
+
 from .proposer import Job, Tally
 
 ETCD: Final = "etcd"

@@ -11,10 +11,10 @@ from typing import Final, TypeVar
 
 import trio
 
+from bench.harness.progress import shown
+from bench.harness.relay import Link
 from paxoskv._base.tasks import background_nursery, map_concurrently
 
-from ..harness.progress import shown
-from ..harness.relay import Link
 from .network import Network
 from .proposer import Job, Tally, compete, create
 from .results import DuelError, Plan, Result, summarize

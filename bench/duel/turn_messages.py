@@ -12,11 +12,10 @@ from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Final
 
-from paxoskv.links._sending import InFlight
-from paxoskv.links.pending import Pending
+from bench.harness.simulated import replaced
+from paxoskv.client.links._sending import InFlight
+from paxoskv.client.links.pending import Pending
 from paxoskv.paxos.requests import ACCEPT, COMMIT, FIND, KIND, PREPARE
-
-from ..harness.simulated import replaced
 
 _OF_PAXOS: Final = frozenset({PREPARE, ACCEPT, COMMIT, FIND})
 

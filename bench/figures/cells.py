@@ -6,8 +6,8 @@ import math
 from collections.abc import Sequence
 from statistics import median
 
-from .. import report
-from ..report.summary import Metric
+from bench import report
+from bench.report.summary import Metric
 
 
 def figure(values: Sequence[float | None], unit: str = "", *, with_range: bool = True) -> str:

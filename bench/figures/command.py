@@ -12,12 +12,13 @@ from typing import Final
 import click
 import trio
 
-from .. import report
-from ..harness.progress import say
-from ..harness.running import run_until_signal
-from ..report import Record
-from ..report.machine import describe, sentence, versions
-from ..systems.etcd import Etcd, aetcd_missing
+from bench import report
+from bench.harness.progress import say
+from bench.harness.running import run_until_signal
+from bench.report import Record
+from bench.report.machine import describe, sentence, versions
+from bench.systems.etcd import Etcd, aetcd_missing
+
 from . import documents
 from .measurements import FULL, SMOKE, Size
 from .tables import TABLES, Table

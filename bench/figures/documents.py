@@ -15,9 +15,10 @@ from typing import Final, NamedTuple
 
 import click
 
-from ..report import Record
-from ..report.pages import measured_on, paragraph
-from ..report.provenance import PROGRAM, busy_note
+from bench.report import Record
+from bench.report.pages import measured_on, paragraph
+from bench.report.provenance import PROGRAM, busy_note
+
 from .measurements import FULL
 from .tables import TABLES, duel_plot, duel_summary, speed_summary
 

@@ -10,17 +10,17 @@ from collections.abc import Iterable, Sequence
 from dataclasses import asdict, dataclass, replace
 from typing import Final
 
-from .. import report
-from ..duel.measure import measure_runs
-from ..duel.results import ETCD, Plan, Result
-from ..harness.load import FROM_DISK, Client, Load, Operation
-from ..harness.progress import say
-from ..report import Record
-from ..report.provenance import MIN_RUNS
-from ..systems import System
-from ..systems.etcd import Etcd
-from ..systems.paxoskv import PaxosKV
-from ..workloads import (
+from bench import report
+from bench.duel.measure import measure_runs
+from bench.duel.results import ETCD, Plan, Result
+from bench.harness.load import FROM_DISK, Client, Load, Operation
+from bench.harness.progress import say
+from bench.report import Record
+from bench.report.provenance import MIN_RUNS
+from bench.systems import System
+from bench.systems.etcd import Etcd
+from bench.systems.paxoskv import PaxosKV
+from bench.workloads import (
     CONTENDED_WARM_UP,
     EVENTS,
     LONG_HOLD,
@@ -31,7 +31,7 @@ from ..workloads import (
     ordinary,
     wiped,
 )
-from ..workloads.interleaved import Conditions, Interleaved
+from bench.workloads.interleaved import Conditions, Interleaved
 
 SYSTEMS: Final[tuple[System, ...]] = PaxosKV(), Etcd()
 

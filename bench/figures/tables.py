@@ -8,13 +8,14 @@ from functools import partial
 from statistics import median
 from typing import Any, Final, NamedTuple
 
-from ..duel.plot import plot
-from ..duel.results import Result, medians
-from ..duel.table import COLUMNS, STARVED, USAGES
-from ..harness.ordinary import LIMIT, STORED
-from ..report import OURS, Record, head, row
-from ..report.summary import GAP, MEDIAN, PEER, THROUGHPUT, Line, Metric, latency
-from ..workloads import LONG_HOLD, STALLED
+from bench.duel.plot import plot
+from bench.duel.results import Result, medians
+from bench.duel.table import COLUMNS, STARVED, USAGES
+from bench.harness.ordinary import LIMIT, STORED
+from bench.report import OURS, Record, head, row
+from bench.report.summary import GAP, MEDIAN, PEER, THROUGHPUT, Line, Metric, latency
+from bench.workloads import LONG_HOLD, STALLED
+
 from . import measurements
 from .cells import figure, verdict
 from .measurements import DELAY_MS, FULL, MAIN_STRATEGIES, VERSIONS, Size

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 import h11
 import trio
 
-from ..harness.cluster import Address
+from bench.harness.cluster import Address
 
 
 class Reply(NamedTuple):

@@ -8,11 +8,12 @@ from typing import Final
 
 import click
 
-from ..harness.progress import say
-from ..harness.running import run_measurement
-from ..report import pages, with_spread
-from ..report.machine import describe
-from ..report.provenance import command_line
+from bench.harness.progress import say
+from bench.harness.running import run_measurement
+from bench.report import pages, with_spread
+from bench.report.machine import describe
+from bench.report.provenance import command_line
+
 from .measure import Plan, measure
 from .servers import consul_version
 from .table import table

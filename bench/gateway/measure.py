@@ -12,10 +12,11 @@ from typing import Final, NamedTuple, TypeAlias
 
 import trio
 
-from ..harness import health
-from ..harness.cluster import measured_acceptors
-from ..harness.progress import say
-from ..harness.usage import cpu_time
+from bench.harness import health
+from bench.harness.cluster import measured_acceptors
+from bench.harness.progress import say
+from bench.harness.usage import cpu_time
+
 from .client import Connection, Endpoint
 from .servers import add_token, consul_processes, gateway_processes
 

@@ -14,9 +14,10 @@ from typing import Final, NamedTuple
 
 import trio
 
-from ..harness.certificates import Files
-from ..harness.cluster import PAXOSKV, START_TIMEOUT, Address, free_addresses
-from ..systems import processes_in_scratch, start_process
+from bench.harness.certificates import Files
+from bench.harness.cluster import PAXOSKV, START_TIMEOUT, Address, free_addresses
+from bench.systems import processes_in_scratch, start_process
+
 from .client import Endpoint
 
 SERVING: Final = re.compile(rb"^listening on https?://.*:(\d+)\n", re.MULTILINE)

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from ..report import Cell, head, middle, row
+from bench.report import Cell, head, middle, row
+
 from .measure import CONSUL, GATEWAY, Plan, Samples
 
 _ROWS: Final = {

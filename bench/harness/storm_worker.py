@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 import trio
 
 from paxoskv import KV, LeaseLost, Unavailable, open_kv
-from paxoskv.cli._process import raise_open_file_limit
+from paxoskv.tools.cli._process import raise_open_file_limit
 
 from .certificates import client_context
 

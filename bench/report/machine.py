@@ -10,8 +10,7 @@ from importlib.metadata import PackageNotFoundError, version
 from pathlib import Path
 
 import paxoskv
-
-from ..systems.zookeeper import JAR
+from bench.systems.zookeeper import JAR
 
 
 def describe() -> dict[str, str]:

@@ -8,8 +8,9 @@ from statistics import median
 from textwrap import fill
 from typing import Final
 
-from .. import report
-from ..harness.progress import say
+from bench import report
+from bench.harness.progress import say
+
 from . import Record, plain_table
 from .machine import sentence, versions
 from .provenance import Measurement, source

@@ -12,7 +12,8 @@ from pathlib import Path
 from statistics import median
 from typing import TYPE_CHECKING, Any, Final
 
-from ..harness.progress import say
+from bench.harness.progress import say
+
 from . import Record, by_workload
 
 if TYPE_CHECKING:

@@ -12,7 +12,8 @@ from contextlib import asynccontextmanager
 
 import trio
 
-from ..harness.load import Load, Operation
+from bench.harness.load import Load, Operation
+
 from . import Processes, processes_in_scratch, start_process
 
 START_TIMEOUT = 30.0

@@ -23,10 +23,11 @@ from typing import Any, cast
 import click
 import trio
 
-from ..harness.certificates import CA, CERT, KEY
-from ..harness.cluster import free_addresses
-from ..harness.load import ORDINARY, Load, Operation
-from ..harness.relay import Link, relays
+from bench.harness.certificates import CA, CERT, KEY
+from bench.harness.cluster import free_addresses
+from bench.harness.load import ORDINARY, Load, Operation
+from bench.harness.relay import Link, relays
+
 from . import Processes, processes_in_scratch, start_process
 
 SOURCE = Path(__file__).parents[1] / "peers" / "etcd_load"

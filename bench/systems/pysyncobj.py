@@ -15,8 +15,9 @@ from pathlib import Path
 
 import trio
 
-from ..harness.cluster import free_addresses
-from ..harness.load import Load, Operation
+from bench.harness.cluster import free_addresses
+from bench.harness.load import Load, Operation
+
 from . import Processes, processes_in_scratch, start_process
 
 START_TIMEOUT = 60.0

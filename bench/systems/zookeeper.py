@@ -15,8 +15,9 @@ from pathlib import Path
 
 import trio
 
-from ..harness.cluster import Address, free_addresses
-from ..harness.load import Load, Operation
+from bench.harness.cluster import Address, free_addresses
+from bench.harness.load import Load, Operation
+
 from . import Processes, processes_in_scratch, start_process
 
 JAR = Path("/usr/share/java/zookeeper.jar")

@@ -14,11 +14,11 @@ from typing import Any
 
 import trio
 
+from bench.harness.cluster import PAXOSKV, Acceptor, free_addresses, start_acceptor
+from bench.harness.progress import shown
+from bench.harness.usage import cpu_time, memory
 from paxoskv import open_kv
 
-from ..harness.cluster import PAXOSKV, Acceptor, free_addresses, start_acceptor
-from ..harness.progress import shown
-from ..harness.usage import cpu_time, memory
 from .growth import TIMEOUT, VALUE, key
 
 MIB = 2**20

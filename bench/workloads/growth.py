@@ -28,12 +28,11 @@ from typing import Any, Final, TypeAlias
 
 import trio
 
+from bench.harness.cluster import Acceptor, measured_acceptors
+from bench.harness.progress import shown
+from bench.harness.usage import disk, memory, usage
 from paxoskv import KV, open_kv
 from paxoskv.status import cluster_status
-
-from ..harness.cluster import Acceptor, measured_acceptors
-from ..harness.progress import shown
-from ..harness.usage import disk, memory, usage
 
 VALUE: Final = b"v" * 100
 """What each key holds."""

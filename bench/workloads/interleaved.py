@@ -17,12 +17,12 @@ from typing import Any, Final, TypeAlias
 
 import trio
 
-from ..harness import certificates
-from ..harness.load import HOLD, Client, Load, run
-from ..harness.statistics import fairness, handoffs, summarize
-from ..systems import Cluster, System
-from ..systems.etcd import Etcd
-from ..systems.paxoskv import PaxosKV
+from bench.harness import certificates
+from bench.harness.load import HOLD, Client, Load, run
+from bench.harness.statistics import fairness, handoffs, summarize
+from bench.systems import Cluster, System
+from bench.systems.etcd import Etcd
+from bench.systems.paxoskv import PaxosKV
 
 Record: TypeAlias = dict[str, Any]
 Emit: TypeAlias = Callable[[Record], None]

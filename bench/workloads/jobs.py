@@ -20,10 +20,10 @@ from typing import Any, Final, Protocol, TypeAlias
 
 import trio
 
+from bench.harness.load import Load, Target, run
+from bench.harness.progress import shown
 from paxoskv import open_kv
 
-from ..harness.load import Load, Target, run
-from ..harness.progress import shown
 from .growth import TIMEOUT, VALUE, for_each
 
 LIVE: Final = 10
@@ -118,13 +118,13 @@ class EtcdQueue:
     """A queue at the member of etcd with this URL. aetcd runs on asyncio, in a thread."""
 
     def __init__(self, url: str) -> None:
-        from ..peers.aetcd_load import connect  # aetcd is optional
+        from bench.peers.aetcd_load import connect  # aetcd is optional
 
         self._connect = partial(connect, url)
 
     async def fill(self, jobs: Jobs) -> None:
         """Write and delete the keys in transactions, which saves time that is not measured."""
-        from ..peers.aetcd_load import TRANSACTION
+        from bench.peers.aetcd_load import TRANSACTION
 
         async def fill() -> None:
             live = jobs.live

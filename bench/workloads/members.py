@@ -13,16 +13,16 @@ from typing import Any, Final
 
 import trio
 
-from paxoskv import KV, open_kv
-
-from ..harness.cluster import (
+from bench.harness.cluster import (
     PAXOSKV,
     Acceptor,
     free_addresses,
     run_command,
     start_acceptor,
 )
-from ..harness.progress import shown
+from bench.harness.progress import shown
+from paxoskv import KV, open_kv
+
 from .growth import TIMEOUT, VALUE, key
 
 CALLERS: Final = 16

@@ -15,11 +15,10 @@ from typing import Final, NoReturn
 import click
 import trio
 
+from bench.harness.cluster import Acceptor, measured_acceptors
+from bench.harness.running import run_measurement
+from bench.harness.usage import cpu_time
 from paxoskv import KV, open_kv
-
-from ..harness.cluster import Acceptor, measured_acceptors
-from ..harness.running import run_measurement
-from ..harness.usage import cpu_time
 
 SCRAPE_INTERVAL: Final = 5.0
 """Seconds between two scrapes of each member: three times as often as is usual."""

@@ -18,10 +18,11 @@ from typing import Final
 
 import trio
 
-from ..harness.load import FROM_DISK, READING, Client, Load, Ordinary, run
-from ..harness.ordinary import KEYS_PER_SAMPLE
-from ..harness.usage import cpu_time
-from ..systems import Cluster, System
+from bench.harness.load import FROM_DISK, READING, Client, Load, Ordinary, run
+from bench.harness.ordinary import KEYS_PER_SAMPLE
+from bench.harness.usage import cpu_time
+from bench.systems import Cluster, System
+
 from .interleaved import Emit, Interleaved, Record, supports
 
 PROCESSES: Final = {"put-shared": 4, "watch-1": 2}

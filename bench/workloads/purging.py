@@ -15,18 +15,18 @@ from typing import Final
 import click
 import trio
 
-from paxoskv import KV, open_kv
-from paxoskv._base.tasks import map_concurrently
-from paxoskv.status import cluster_status
-
-from ..harness.cluster import (
+from bench.harness.cluster import (
     Acceptor,
     free_addresses,
     measured_acceptors,
     run_command,
     start_acceptor,
 )
-from ..harness.usage import cpu_time
+from bench.harness.usage import cpu_time
+from paxoskv import KV, open_kv
+from paxoskv._base.tasks import map_concurrently
+from paxoskv.status import cluster_status
+
 from .growth import TIMEOUT, VALUE, for_each
 
 PREFIX: Final = "jobs/"

@@ -19,15 +19,15 @@ from typing import Any, Final, NamedTuple
 
 import trio
 
+from bench.harness.cluster import Acceptor
+from bench.harness.load import Load, run
+from bench.harness.progress import shown
+from bench.harness.usage import cpu_time
+from bench.systems.paxoskv import PaxosKVCluster
 from paxoskv._base.tasks import map_concurrently
-from paxoskv.storage.directory import hold_directory
+from paxoskv.member.storage.directory import hold_directory
 from paxoskv.wire.messages import Cursor
 
-from ..harness.cluster import Acceptor
-from ..harness.load import Load, run
-from ..harness.progress import shown
-from ..harness.usage import cpu_time
-from ..systems.paxoskv import PaxosKVCluster
 from .growth import key, until_caught_up, write
 
 ORDERS: Final[dict[str, Callable[[int], str]]] = {"ascending": "{:08x}".format, "scattered": key}

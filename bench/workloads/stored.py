@@ -16,11 +16,11 @@ from typing import Any, Final
 
 import trio
 
+from bench.harness.progress import shown
+from bench.harness.usage import cpu_time, usage
+from bench.systems.paxoskv import PaxosKVCluster
 from paxoskv import KV, open_kv
 
-from ..harness.progress import shown
-from ..harness.usage import cpu_time, usage
-from ..systems.paxoskv import PaxosKVCluster
 from .growth import TIMEOUT, VALUE, for_each, get, key
 from .restart import until_idle
 

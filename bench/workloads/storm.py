@@ -20,11 +20,11 @@ from typing import Final
 import click
 import trio
 
-from ..harness.certificates import CA, CERT, KEY, Files, create
-from ..harness.cluster import Acceptor, measured_acceptors
-from ..harness.progress import say
-from ..harness.running import run_measurement
-from ..harness.storm_worker import Plan
+from bench.harness.certificates import CA, CERT, KEY, Files, create
+from bench.harness.cluster import Acceptor, measured_acceptors
+from bench.harness.progress import say
+from bench.harness.running import run_measurement
+from bench.harness.storm_worker import Plan
 
 CLIENTS_PER_PROCESS: Final = 125
 

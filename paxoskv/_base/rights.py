@@ -10,8 +10,9 @@ from collections.abc import Iterable
 from typing import Final, NamedTuple
 from urllib.parse import quote, unquote
 
-from ..errors import Denied
-from ..limits import KIB
+from paxoskv.errors import Denied
+from paxoskv.limits import KIB
+
 from .naming import about
 
 _SCHEME: Final = "paxoskv:"

@@ -7,7 +7,8 @@ import math
 
 import trio
 
-from ..limits import COMPLAINT_INTERVAL
+from paxoskv.limits import COMPLAINT_INTERVAL
+
 from .logs import BackgroundLogger
 
 

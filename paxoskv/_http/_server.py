@@ -11,9 +11,10 @@ from typing import Final, NoReturn
 
 import trio
 
-from .._base.throttled_log import ThrottledLog
-from ..errors import ProtocolError
-from ..wire.accepting import accept_forever
+from paxoskv._base.throttled_log import ThrottledLog
+from paxoskv.errors import ProtocolError
+from paxoskv.wire.accepting import accept_forever
+
 from ._connection import HttpConnection, Limits
 from ._messages import Handler, HttpError, Request, Response
 

@@ -17,12 +17,13 @@ from typing import NamedTuple
 
 import trio
 
-from ..links.cluster import Cluster
-from ..links.link import Link
-from ..links.pending import Frame, Pending
-from ..paxos.messages import AcceptorId
-from ..paxos.quorums import Quorums
+from paxoskv.paxos.messages import AcceptorId
+from paxoskv.paxos.quorums import Quorums
+
 from .fanout import Count, FanOut
+from .links.cluster import Cluster
+from .links.link import Link
+from .links.pending import Frame, Pending
 
 
 class Hedge(NamedTuple):

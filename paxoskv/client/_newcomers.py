@@ -15,12 +15,13 @@ from typing import Final
 
 import trio
 
-from .._base.tasks import map_concurrently
-from ..links.cluster import Cluster
-from ..paxos.messages import AcceptorId
-from ..wire.codec import to_array
-from ..wire.messages import PROTOCOL_10, AskFilled, Filled
+from paxoskv._base.tasks import map_concurrently
+from paxoskv.paxos.messages import AcceptorId
+from paxoskv.wire.codec import to_array
+from paxoskv.wire.messages import PROTOCOL_10, AskFilled, Filled
+
 from ._hedging import Hedge
+from .links.cluster import Cluster
 
 AVOID_TIME: Final = 5.0
 """For how many seconds a client relies on the reply that a member is not filled."""

@@ -1,4 +1,4 @@
-"""Refuses new data while no quorum has disk space for it; see `paxoskv.acceptor.space`.
+"""Refuses new data while no quorum has disk space for it; see `paxoskv.member.acceptor.space`.
 
 A call is refused before its proposal is sent, because afterwards only Paxos can tell the outcome
 (rule R7). And it first reads from a quorum: a call that would write nothing, such as the ``create``
@@ -12,16 +12,17 @@ from typing import Final
 
 import trio
 
-from .._base.naming import about
-from .._base.tasks import map_concurrently
-from .._primitives.advice import END_SHORTAGE
-from ..errors import NoSpace
-from ..links.cluster import Cluster
-from ..paxos.messages import Instance, Read, Report
-from ..paxos.operation import Done
-from ..paxos.requests import READ
+from paxoskv._base.naming import about
+from paxoskv._base.tasks import map_concurrently
+from paxoskv._primitives.advice import END_SHORTAGE
+from paxoskv.errors import NoSpace
+from paxoskv.paxos.messages import Instance, Read, Report
+from paxoskv.paxos.operation import Done
+from paxoskv.paxos.requests import READ
+
 from ._call import Call
 from ._rounds import Rounds
+from .links.cluster import Cluster
 
 REFUSAL_PAUSE: Final = 0.1
 """Seconds before a call raises ``NoSpace``, so that a loop that retries it does not spin. The call

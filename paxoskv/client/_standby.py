@@ -15,12 +15,13 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from ..limits import KIB
-from ..links.cluster import Cluster
-from ..links.pending import Pending
-from ..paxos.messages import AcceptorId, Chosen, Observation, Report, Vote
-from ..paxos.operation import VALUE, Known, to_known
-from ..wire.messages import AWAIT, PROTOCOL_12
+from paxoskv.limits import KIB
+from paxoskv.paxos.messages import AcceptorId, Chosen, Observation, Report, Vote
+from paxoskv.paxos.operation import VALUE, Known, to_known
+from paxoskv.wire.messages import AWAIT, PROTOCOL_12
+
+from .links.cluster import Cluster
+from .links.pending import Pending
 
 MAX_STANDBY_VALUE_BYTES: Final = 16 * KIB
 """A standby receives the value from every acceptor. With larger values, that would take longer than

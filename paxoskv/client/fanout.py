@@ -15,9 +15,10 @@ from typing import TypeAlias
 
 import trio
 
-from ..links.link import Link
-from ..links.pending import Frame, Pending
-from ..paxos.messages import AcceptorId
+from paxoskv.paxos.messages import AcceptorId
+
+from .links.link import Link
+from .links.pending import Frame, Pending
 
 Count: TypeAlias = Callable[[AcceptorId, Pending], bool]
 """Counts the response of an acceptor, and returns whether the round needs no further one."""

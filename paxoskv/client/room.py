@@ -1,4 +1,4 @@
-"""Stops the deletion of many keys before it fills a disk; see `paxoskv.acceptor.space`.
+"""Stops the deletion of many keys before it fills a disk; see `paxoskv.member.acceptor.space`.
 
 A deletion frees nothing until its key is compacted or purged, and both need some free space. So the
 members are asked what they can spare. Any one of them stops the deletion, because a purge needs
@@ -14,16 +14,17 @@ from typing import Final
 
 import trio
 
-from .._base.naming import about, call_name
-from .._base.tasks import map_concurrently
-from ..errors import NoSpace
-from ..limits import KIB
-from ..links.link import Link
-from ..paxos.messages import AcceptorId
-from ..wire.messages import PROTOCOL_12, AskRoom, Room
-from ..wire.space import row_bytes
+from paxoskv._base.naming import about, call_name
+from paxoskv._base.tasks import map_concurrently
+from paxoskv.errors import NoSpace
+from paxoskv.limits import KIB
+from paxoskv.paxos.messages import AcceptorId
+from paxoskv.wire.messages import PROTOCOL_12, AskRoom, Room
+from paxoskv.wire.space import row_bytes
+
 from ._space import REFUSAL_PAUSE
 from .client import Client
+from .links.link import Link
 
 _MOST_UNASKED: Final = 512 * KIB  # of keys between two questions: other clients take space too
 _ANSWER_WAIT: Final = 2.0  # seconds for a busy member, besides the usual wait for a slow one

@@ -24,7 +24,8 @@ from typing import Final
 
 import trio
 
-from ..limits import KIB
+from paxoskv.limits import KIB
+
 from .client import Client
 
 MAX_SMALL_VALUE_BYTES: Final = 2 * KIB

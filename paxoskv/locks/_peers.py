@@ -16,8 +16,8 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from .. import leases
-from ..client.client import NOTHING, TOMBSTONE, Computed
+from paxoskv import leases
+from paxoskv.client.client import NOTHING, TOMBSTONE, Computed
 
 
 class _Seen(NamedTuple):

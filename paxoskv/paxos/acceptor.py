@@ -9,7 +9,8 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple, assert_never
 
-from ..limits import ID_BYTES
+from paxoskv.limits import ID_BYTES
+
 from .messages import (
     FAST,
     Accept,

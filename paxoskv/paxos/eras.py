@@ -15,7 +15,7 @@ was chosen before it is copied to the new members. From then on, votes of earlie
 
 from __future__ import annotations
 
-from ..limits import ERA_BALLOTS, FIRST_ERA_BALLOTS
+from paxoskv.limits import ERA_BALLOTS, FIRST_ERA_BALLOTS
 
 
 def is_change(epoch: int) -> bool:

@@ -13,7 +13,8 @@ from typing import Final, TypeAlias
 
 import trio
 
-from ..errors import ProtocolError
+from paxoskv.errors import ProtocolError
+
 from ._tls_stream import TLSStream, describe_error
 from .certificates import is_for_another_host
 from .stream import Stream

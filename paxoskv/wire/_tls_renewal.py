@@ -17,10 +17,11 @@ from weakref import WeakKeyDictionary
 
 import trio
 
-from .._base.identity import parse_address
-from .._base.logs import BackgroundLogger
-from ..errors import ProtocolError
-from ..limits import GREETING_TIMEOUT
+from paxoskv._base.identity import parse_address
+from paxoskv._base.logs import BackgroundLogger
+from paxoskv.errors import ProtocolError
+from paxoskv.limits import GREETING_TIMEOUT
+
 from ._tls_handshake import connect, refusal
 from ._tls_stream import TLSStream
 from .certificates import Credentials

@@ -11,9 +11,10 @@ from typing import Any
 
 import trio
 
-from .._base.rights import is_right
-from ..errors import ProtocolError
-from ..limits import RECEIVE_BYTES
+from paxoskv._base.rights import is_right
+from paxoskv.errors import ProtocolError
+from paxoskv.limits import RECEIVE_BYTES
+
 from .certificates import (
     EXPIRED,
 )

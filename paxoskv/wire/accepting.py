@@ -16,7 +16,7 @@ from typing import Final, NoReturn
 
 import trio
 
-from ..limits import CONNECT_TIMEOUT
+from paxoskv.limits import CONNECT_TIMEOUT
 
 MAX_BATCH: Final = 64
 """The most connections in a batch."""

@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from ..errors import ProtocolError
-from ..limits import MAX_KEY_BYTES, MAX_VERSION
-from ..paxos.messages import PURGES
+from paxoskv.errors import ProtocolError
+from paxoskv.limits import MAX_KEY_BYTES, MAX_VERSION
+from paxoskv.paxos.messages import PURGES
 
 _END: Final = b"\xff"
 

@@ -8,11 +8,12 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from .._base.identity import Epoch, Member, parse_address
-from .._base.strictcbor import NO_TAGS, decode_one, encode_one
-from ..errors import ProtocolError
-from ..limits import MAX_ACCEPTORS, MAX_ENVELOPE_DEPTH, MAX_EPOCH, MAX_NUMBER
-from ..paxos.eras import is_change
+from paxoskv._base.identity import Epoch, Member, parse_address
+from paxoskv._base.strictcbor import NO_TAGS, decode_one, encode_one
+from paxoskv.errors import ProtocolError
+from paxoskv.limits import MAX_ACCEPTORS, MAX_ENVELOPE_DEPTH, MAX_EPOCH, MAX_NUMBER
+from paxoskv.paxos.eras import is_change
+
 from .fields import array_of, identifier, integer
 from .frames import frame
 

@@ -12,8 +12,8 @@ from itertools import chain
 from operator import call
 from typing import Any, NamedTuple, TypeAlias
 
-from ..errors import ProtocolError
-from ..limits import ID_BYTES, MAX_REASON_LENGTH
+from paxoskv.errors import ProtocolError
+from paxoskv.limits import ID_BYTES, MAX_REASON_LENGTH
 
 # --- Fields ------------------------------------------------------------------------
 

@@ -14,10 +14,11 @@ from __future__ import annotations
 
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from .._base.identity import Address, Epoch, Identity, Member, parse_address
-from .._base.strictcbor import NO_TAGS, decode_one, encode_one
-from ..errors import ProtocolError
-from ..limits import MAX_ACCEPTORS, MAX_ENVELOPE_DEPTH, MAX_REASON_LENGTH, MIB
+from paxoskv._base.identity import Address, Epoch, Identity, Member, parse_address
+from paxoskv._base.strictcbor import NO_TAGS, decode_one, encode_one
+from paxoskv.errors import ProtocolError
+from paxoskv.limits import MAX_ACCEPTORS, MAX_ENVELOPE_DEPTH, MAX_REASON_LENGTH, MIB
+
 from .epochs import epoch_array, read_epoch
 from .fields import ItemField, Record, array_of, binary, many, nested, optional, printable, text
 from .frames import frame

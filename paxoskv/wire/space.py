@@ -9,12 +9,12 @@ from __future__ import annotations
 
 from typing import Final
 
-from .._base.gateway_keys import is_reserved, may_be_marked, to_content
-from ..leases import bare, lease_of
-from ..limits import KIB
-from ..paxos.messages import Proposal
-from ..paxos.purging import PURGED
-from ..values import decode_or_none
+from paxoskv._base.gateway_keys import is_reserved, may_be_marked, to_content
+from paxoskv.leases import bare, lease_of
+from paxoskv.limits import KIB
+from paxoskv.paxos.messages import Proposal
+from paxoskv.paxos.purging import PURGED
+from paxoskv.values import decode_or_none
 
 WAITING_LIST: Final = "#waiters-"
 """What follows the name of a semaphore in the key of its waiting list."""

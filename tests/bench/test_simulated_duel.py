@@ -18,7 +18,7 @@ import trio
 
 from bench.duel import simulation
 from bench.duel.proposer import Proposer
-from paxoskv.acceptor.host import Host
+from paxoskv.member.acceptor.host import Host
 
 from .test_duel import ROOT, SVG, duel, texts
 

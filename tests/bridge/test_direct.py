@@ -20,12 +20,12 @@ from paxoskv._base.identity import Address, new_cluster
 from paxoskv._base.tasks import background_nursery
 from paxoskv._bridge import direct
 from paxoskv._bridge.portal import Portal
-from paxoskv.acceptor.host import Host
 from paxoskv.byhand import open_proposer
+from paxoskv.client.links.link import Link
 from paxoskv.limits import MAX_KEY_BYTES
-from paxoskv.links.link import Link
-from paxoskv.server.server import Server
-from paxoskv.storage.keys import Memory
+from paxoskv.member.acceptor.host import Host
+from paxoskv.member.server.server import Server
+from paxoskv.member.storage.keys import Memory
 from paxoskv.values import Encoded
 from paxoskv.wire.tls import reloading_context
 from tests.checkers.chaos.proxy import Traffic, open_proxy

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import Browser, ConsoleMessage, Page, expect, sync_playwright
 
-from paxoskv.playground.lessons import EXPLOITS, LESSONS
+from paxoskv.tools.playground.lessons import EXPLOITS, LESSONS
 
 SCREENSHOTS = Path(__file__).parents[2] / "build" / "screenshots"
 

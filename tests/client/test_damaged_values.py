@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from paxoskv import ProtocolError, open_kv
-from paxoskv.backup.contents import KeyKind
-from paxoskv.transfer.holders import kind_of
+from paxoskv.member.backup.contents import KeyKind
+from paxoskv.tools.transfer.holders import kind_of
 from paxoskv.values import Encoded, encode_value
 from tests.support.expiring import expiring
 

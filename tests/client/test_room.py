@@ -11,16 +11,16 @@ import trio
 from paxoskv import NoSpace, open_kv
 from paxoskv._base.identity import Address
 from paxoskv._base.tasks import map_concurrently
-from paxoskv.acceptor import space
-from paxoskv.cli._delete import delete_prefix
 from paxoskv.client._space import REFUSAL_PAUSE
-from paxoskv.gateway.server import Gateway
 from paxoskv.limits import KIB, MIB, MIN_FREE_BYTES
-from paxoskv.server.listening import closed_at_the_end, listen
+from paxoskv.member.acceptor import space
+from paxoskv.member.server.listening import closed_at_the_end, listen
 from paxoskv.status import cluster_status
+from paxoskv.tools.cli._delete import delete_prefix
+from paxoskv.tools.gateway.server import Gateway
 from paxoskv.wire.messages import ASK_ROOM
-from tests.members.lettered import at, lettered_cluster
-from tests.storage.conftest import engine  # noqa: F401 - a fixture
+from tests.client.admin.lettered import at, lettered_cluster
+from tests.member.storage.conftest import engine  # noqa: F401 - a fixture
 from tests.support.waiting import eventually
 
 from .steps import warm
@@ -147,7 +147,9 @@ async def test_a_purge_frees_even_a_little_space_while_a_member_is_short(members
 async def test_the_gateway_says_how_far_it_got(members, kv, monkeypatch, caplog):
     await fill(kv, 5)
     rooms = iter([2 * 37] * 3)
-    monkeypatch.setattr("paxoskv.acceptor._handlers.room_for_deletions", lambda _: next(rooms, 0))
+    monkeypatch.setattr(
+        "paxoskv.member.acceptor._handlers.room_for_deletions", lambda _: next(rooms, 0)
+    )
     listeners = await listen(Address("127.0.0.1", 0))
     with closed_at_the_end(listeners):
         async with trio.open_nursery() as nursery:
@@ -171,7 +173,7 @@ async def test_a_slow_member_is_waited_for_if_it_is_short(monkeypatch, autojump_
         nodes["c"].run_short_of_space()
         await trio.sleep(0.1)
         nodes["c"].delay = 0.5
-        monkeypatch.setattr("paxoskv.acceptor._handlers.room_for_deletions", lambda _: 0)
+        monkeypatch.setattr("paxoskv.member.acceptor._handlers.room_for_deletions", lambda _: 0)
         with pytest.raises(NoSpace, match="c:1"):
             await kv.delete_prefix("a/")
 

@@ -15,20 +15,20 @@ from trio.testing import MockClock
 from bench.harness.cluster import free_addresses
 from paxoskv import KV, NoSpace, Unavailable, VersionTaken, open_kv
 from paxoskv._base.identity import Address, new_cluster
-from paxoskv.acceptor.counters import Reason
-from paxoskv.acceptor.host import Host
 from paxoskv.client._space import REFUSAL_PAUSE
-from paxoskv.gateway.server import Gateway
-from paxoskv.jobs.background import Background
-from paxoskv.jobs.expiry import expire
-from paxoskv.jobs.peers import report_peers
+from paxoskv.member.acceptor.counters import Reason
+from paxoskv.member.acceptor.host import Host
+from paxoskv.member.jobs.background import Background
+from paxoskv.member.jobs.expiry import expire
+from paxoskv.member.jobs.peers import report_peers
+from paxoskv.member.server.listening import closed_at_the_end, listen
+from paxoskv.member.server.server import Server
+from paxoskv.member.storage.disk import Disk
 from paxoskv.paxos.messages import FAST, NO_TOP, Accept, Instance, Proposal, ProposalId
-from paxoskv.server.listening import closed_at_the_end, listen
-from paxoskv.server.server import Server
 from paxoskv.status import cluster_status
-from paxoskv.storage.disk import Disk
+from paxoskv.tools.gateway.server import Gateway
 from paxoskv.values import encode_value
-from tests.members.lettered import at, lettered_cluster
+from tests.client.admin.lettered import at, lettered_cluster
 from tests.support.directories import use_small_journals
 from tests.support.network import STRANGER
 from tests.support.waiting import eventually

@@ -11,9 +11,9 @@ import pytest
 import trio
 
 from paxoskv import Compacted, VersionTaken, open_kv
-from paxoskv.acceptor.host import Host
 from paxoskv.client._standby import MAX_STANDBY_VALUE_BYTES, await_votes
 from paxoskv.limits import MAX_TURN_TIME, MAX_VALUE_BYTES
+from paxoskv.member.acceptor.host import Host
 from paxoskv.paxos.messages import FAST, Accept, Instance, Proposal, ProposalId
 from paxoskv.paxos.requests import ACCEPT
 from paxoskv.wire import greeting

@@ -7,8 +7,8 @@ import trio
 from paxoskv import open_kv
 from paxoskv._base.identity import Address, new_cluster
 from paxoskv.limits import COMMIT_DELAY
-from tests.acceptor.serving import SlowDisk
-from tests.storage.disks import PAGE
+from tests.member.acceptor.serving import SlowDisk
+from tests.member.storage.disks import PAGE
 from tests.support.network import ROUND_TRIP, in_memory
 
 from .steps import addresses, warm
@@ -22,8 +22,8 @@ async def run_at_once(function):
 async def test_a_get_and_a_set_take_one_fsync_and_watchers_still_see_the_write(
     autojump_clock, monkeypatch
 ):
-    monkeypatch.setattr("paxoskv.storage.journal.MAX_RECORD_BYTES", 15 * PAGE)
-    monkeypatch.setattr("paxoskv.acceptor._group_commit.run_in_thread", run_at_once)
+    monkeypatch.setattr("paxoskv.member.storage.journal.MAX_RECORD_BYTES", 15 * PAGE)
+    monkeypatch.setattr("paxoskv.member.acceptor._group_commit.run_in_thread", run_at_once)
     async with in_memory() as network:
         identities = new_cluster([Address(f"member{number}", 1) for number in range(3)])
         members = [network.run(each, storage=SlowDisk()) for each in identities]

@@ -14,7 +14,7 @@ from subprocess import CompletedProcess
 import pytest
 
 from bench.harness.cluster import free_addresses
-from tests.backup.files import read
+from tests.member.backup.files import read
 
 from .tools import (
     ROOT,

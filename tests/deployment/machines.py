@@ -15,8 +15,8 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-from tests.cli.documents import ROOT
 from tests.hosts.__main__ import UNSHARE
+from tests.tools.cli.documents import ROOT
 
 MEMBERS = "kv-0", "kv-1", "kv-2"
 YOURS = "yours"

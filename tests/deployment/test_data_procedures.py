@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.cli.documents import ROOT, blocks
+from tests.tools.cli.documents import ROOT, blocks
 
 from .machines import YOURS, Machines, powered
 from .test_procedures import OBSTACLE, call, printed

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.cli.documents import ROOT, blocks
 from tests.hosts.__main__ import obstacle
+from tests.tools.cli.documents import ROOT, blocks
 
 from .machines import MEMBERS, YOURS, Machines, powered
 

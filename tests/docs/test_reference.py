@@ -9,7 +9,7 @@ import pytest
 
 import paxoskv
 from docs.generate import COMMAND, DOCS, PAGES, updated
-from paxoskv.cli import _exits, cli, load_commands
+from paxoskv.tools.cli import _exits, cli, load_commands
 
 load_commands()
 

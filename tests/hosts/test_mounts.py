@@ -9,11 +9,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.founding.site import DEADLINE, Node, Site, founded
+from tests.member.founding.site import DEADLINE, Node, Site, founded
+from tests.member.storage.conftest import engine  # noqa: F401 - a fixture
 from tests.support.directories import fingerprint
 from tests.support.waiting import until
 
-from ..storage.conftest import engine  # noqa: F401 - a fixture
 from .tools import run
 
 

@@ -12,8 +12,8 @@ import trio
 from bench.harness.cluster import run_command
 from paxoskv import KV, NoSpace, open_kv
 from paxoskv.limits import MIB
+from tests.member.storage.conftest import engine  # noqa: F401 - a fixture
 
-from ..storage.conftest import engine  # noqa: F401 - a fixture
 from .tools import Security
 from .volumes import member_on
 

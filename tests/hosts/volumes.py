@@ -13,7 +13,7 @@ import trio
 from bench.harness.cluster import Acceptor, free_addresses, start_acceptor
 from paxoskv import KV, open_kv
 from paxoskv.limits import MIB
-from paxoskv.storage.creation import init_cluster
+from paxoskv.member.storage.creation import init_cluster
 
 from .tools import Security, run
 

@@ -1,4 +1,4 @@
-"""The HTTP server, on real sockets. tests/monitoring has its answers to malformed heads."""
+"""The HTTP server, on real sockets. tests/member/monitoring has its answers to malformed heads."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from paxoskv._http import (
     Response,
     is_loopback_name,
 )
-from paxoskv.server.listening import closed_at_the_end, listen
+from paxoskv.member.server.listening import closed_at_the_end, listen
 from paxoskv.wire.certificates import https_context
 
 LIMITS = Limits(connections=2, body_bytes=10, timeout=1000, idle_timeout=1000)

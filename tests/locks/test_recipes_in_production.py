@@ -21,8 +21,8 @@ from trio.testing import MockClock
 from paxoskv import KV, LeaseLost, leases, open_kv
 from paxoskv._base.rights import Rights
 from paxoskv._base.tasks import background_nursery
-from paxoskv.jobs.expiry import expire
-from paxoskv.jobs.settling import settle
+from paxoskv.member.jobs.expiry import expire
+from paxoskv.member.jobs.settling import settle
 from tests.rights.clusters import certified, guarded
 from tests.support.network import ROUND_TRIP, Member
 from tests.support.recipes import RECIPES_PAGE, recipe

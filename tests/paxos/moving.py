@@ -1,4 +1,4 @@
-"""What `paxoskv.members` does to change the members, without its awaits.
+"""What `paxoskv.client.admin` does to change the members, without its awaits.
 
 Nothing is copied ahead here: all is read in the change, as after a gap in a trail.
 """

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from paxoskv.member.storage.keys import Keys
 from paxoskv.paxos.keyspace import Acceptor
 from paxoskv.paxos.messages import (
     Accept,
@@ -17,7 +18,6 @@ from paxoskv.paxos.messages import (
     answers,
 )
 from paxoskv.paxos.operation import Backoff, Done, Operation, ResultT
-from paxoskv.storage.keys import Keys
 
 MAX_STEPS = 50
 

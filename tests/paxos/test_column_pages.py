@@ -15,6 +15,7 @@ from paxoskv.limits import (
     MAX_PAGE_KEYS,
     MAX_VERSION,
 )
+from paxoskv.member.storage.keys import Keys
 from paxoskv.paxos.ballots import Ballots
 from paxoskv.paxos.keyspace import Acceptor
 from paxoskv.paxos.messages import (
@@ -32,7 +33,6 @@ from paxoskv.paxos.messages import (
 )
 from paxoskv.paxos.quorums import Quorums
 from paxoskv.paxos.scanner import Merged, Scanner
-from paxoskv.storage.keys import Keys
 from paxoskv.wire.codec import read_reply, to_array
 
 ME = b"m" * 16

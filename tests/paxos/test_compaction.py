@@ -6,6 +6,7 @@ import pytest
 
 from paxoskv.errors import ProtocolError
 from paxoskv.limits import MAX_MISSED_KEYS
+from paxoskv.member.storage.keys import Keys
 from paxoskv.paxos.acceptor import Register
 from paxoskv.paxos.ballots import Ballots
 from paxoskv.paxos.keyspace import Acceptor, Key
@@ -34,7 +35,6 @@ from paxoskv.paxos.operation import Done, Latest
 from paxoskv.paxos.proposer import Proposer
 from paxoskv.paxos.quorums import Quorums
 from paxoskv.paxos.reader import Finder, Reader
-from paxoskv.storage.keys import Keys
 
 from .pure import Acceptors, proposal_of
 

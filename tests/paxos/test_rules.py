@@ -10,6 +10,7 @@ import pytest
 
 from paxoskv.errors import ProtocolError
 from paxoskv.limits import MAX_BACKOFF_ROUND_TRIPS, MAX_BALLOT, MAX_BALLOT_BY_HAND
+from paxoskv.member.storage.keys import Keys
 from paxoskv.paxos.acceptor import BLANK, Register, answer
 from paxoskv.paxos.ballots import Ballots
 from paxoskv.paxos.keyspace import Acceptor
@@ -35,7 +36,6 @@ from paxoskv.paxos.operation import Backoff, Done, Operation
 from paxoskv.paxos.proposer import Proposer
 from paxoskv.paxos.quorums import Quorums
 from paxoskv.paxos.reader import Reader
-from paxoskv.storage.keys import Keys
 
 FOO = Instance("foo", 0)
 X, Y = b"x" * 16, b"y" * 16

@@ -14,10 +14,10 @@ from typing import TypeAlias
 import pytest
 
 from paxoskv import byhand, open_local_cluster
+from paxoskv.member.storage.keys import Keys
 from paxoskv.paxos.keyspace import Acceptor
 from paxoskv.paxos.messages import Accept, Ballot, Instance, Prepare, Reply, Vote
 from paxoskv.paxos.quorums import Quorums
-from paxoskv.storage.keys import Keys
 from paxoskv.values import encode_value
 
 SCENARIOS = sorted(Path(__file__).with_name("scenarios").glob("*.txt"))

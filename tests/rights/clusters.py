@@ -16,11 +16,11 @@ from paxoskv import KV, open_kv
 from paxoskv._base.identity import Address, new_cluster
 from paxoskv._base.rights import Rights
 from paxoskv._base.tasks import background_nursery
-from paxoskv.acceptor.host import Host
-from paxoskv.jobs.background import Background, Job
-from paxoskv.jobs.settling import settle
-from paxoskv.server.server import Server
-from paxoskv.storage.keys import Memory
+from paxoskv.member.acceptor.host import Host
+from paxoskv.member.jobs.background import Background, Job
+from paxoskv.member.jobs.settling import settle
+from paxoskv.member.server.server import Server
+from paxoskv.member.storage.keys import Memory
 from paxoskv.wire.stream import Stream
 from paxoskv.wire.tls import Certificates, client_context
 from tests.support.network import Member, network

@@ -10,15 +10,15 @@ import trio
 
 from paxoskv import Delete, Denied, Unavailable, VersionTaken, leases, open_kv
 from paxoskv._base.rights import Rights
-from paxoskv.acceptor.counters import Reason
-from paxoskv.backup.file import Guarantee
+from paxoskv.member.acceptor.counters import Reason
+from paxoskv.member.backup.file import Guarantee
 from paxoskv.paxos.ballots import MAX_STEP
 from paxoskv.paxos.eras import ballots_of
 from paxoskv.paxos.messages import FAST, Accept, Ballot, Instance, Prepare, Proposal, ProposalId
 from paxoskv.paxos.requests import PREPARE, SETTLE
 from paxoskv.status import cluster_status
 from paxoskv.values import encode_value
-from tests.backup.files import Recording
+from tests.member.backup.files import Recording
 from tests.support.network import STRANGER
 from tests.support.waiting import eventually
 

@@ -9,11 +9,11 @@ import trio
 
 from paxoskv import leases, open_kv
 from paxoskv._base.tasks import background_nursery
-from paxoskv.jobs.background import Background
-from paxoskv.jobs.catchup import catch_up
-from paxoskv.jobs.expiry import expire
-from paxoskv.jobs.settling import settle
 from paxoskv.limits import MAX_ROUND_CALLS
+from paxoskv.member.jobs.background import Background
+from paxoskv.member.jobs.catchup import catch_up
+from paxoskv.member.jobs.expiry import expire
+from paxoskv.member.jobs.settling import settle
 from paxoskv.paxos.eras import ballots_of
 from paxoskv.paxos.messages import (
     FAST,

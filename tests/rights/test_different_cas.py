@@ -13,16 +13,16 @@ from cryptography.hazmat.primitives.hashes import SHA256
 
 from paxoskv._base.identity import Address, new_cluster
 from paxoskv._base.tasks import background_nursery
-from paxoskv._member_tasks import start_member
-from paxoskv.acceptor.counters import Reason
-from paxoskv.acceptor.host import Host
+from paxoskv.member.acceptor.counters import Reason
+from paxoskv.member.acceptor.host import Host
+from paxoskv.member.storage.keys import Memory
+from paxoskv.member.tasks import start_member
 from paxoskv.status import AcceptorStatus, ClusterStatus
-from paxoskv.storage.keys import Memory
 from paxoskv.wire import greeting
 from paxoskv.wire._x509 import fingerprint
 from paxoskv.wire.pem import parse_pem
-from tests.cli.shell import command
 from tests.support.waiting import eventually
+from tests.tools.cli.shell import command
 
 from .clusters import files_of, member_certificates
 

@@ -17,10 +17,10 @@ from bench.harness.cluster import PAXOSKV
 from paxoskv import Denied, ProtocolError, aio, open_kv, sync
 from paxoskv._base.environment import TLS_VARIABLES
 from paxoskv._base.tasks import background_nursery
-from tests.cli.shell import command
 from tests.conftest import needs_openssl
-from tests.monitoring.test_metrics import scrape
+from tests.member.monitoring.test_metrics import scrape
 from tests.support import waiting
+from tests.tools.cli.shell import command
 
 from .clusters import tls_member
 
@@ -177,7 +177,7 @@ async def test_a_rejected_file_shows_until_it_is_put_back(member, tmp_path, capl
 
 
 async def test_the_metric_keeps_the_most_urgent_clients(member, issue, monkeypatch, caplog):
-    monkeypatch.setattr("paxoskv.monitoring._metrics.MAX_NAMES", 1)
+    monkeypatch.setattr("paxoskv.member.monitoring._metrics.MAX_NAMES", 1)
     issue("brief", days=(-0.1, 0.1))
     async with member.client("brief") as one, member.client("first") as two:
         for kv in one, two:

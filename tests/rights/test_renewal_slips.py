@@ -11,9 +11,9 @@ from cryptography import x509
 
 from bench.harness.certificates import certify, make_ca
 from paxoskv import Denied, ProtocolError
-from tests.cli.documents import ROOT, run
-from tests.cli.shell import command
 from tests.conftest import needs_openssl
+from tests.tools.cli.documents import ROOT, run
+from tests.tools.cli.shell import command
 
 from .clusters import tls_member
 

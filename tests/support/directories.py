@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from paxoskv.limits import MIB
-from paxoskv.storage import journal
+from paxoskv.member.storage import journal
 
 from .waiting import until
 

@@ -19,13 +19,13 @@ from trio.testing import lockstep_stream_pair, memory_stream_pair
 
 from paxoskv._base.identity import Address, Identity, new_cluster
 from paxoskv._base.tasks import unwrapped
-from paxoskv.acceptor.host import Host
+from paxoskv.client.links._names import Endpoint, Resolved
 from paxoskv.limits import DEFAULT_KEEP
-from paxoskv.links._names import Endpoint, Resolved
+from paxoskv.member.acceptor.host import Host
+from paxoskv.member.server.server import Server
+from paxoskv.member.storage.keys import Memory
 from paxoskv.paxos.messages import Chosen, Instance, Read, Reply, Request
 from paxoskv.paxos.requests import implicit_reply
-from paxoskv.server.server import Server
-from paxoskv.storage.keys import Memory
 from paxoskv.wire.codec import to_array
 from paxoskv.wire.epochs import NOTICE
 from paxoskv.wire.frames import FrameBuffer, encode_requests, open_replies, open_requests
@@ -282,8 +282,8 @@ async def in_memory() -> AsyncIterator[Network]:
     async with trio.open_nursery() as nursery:
         network = Network(nursery)
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr("paxoskv.links._dial.look_up", _itself)
-            patch.setattr("paxoskv.links._dial._connect", network.connect)
+            patch.setattr("paxoskv.client.links._dial.look_up", _itself)
+            patch.setattr("paxoskv.client.links._dial._connect", network.connect)
             yield network
             nursery.cancel_scope.cancel()
 

@@ -12,15 +12,15 @@ import pytest
 
 from paxoskv import PaxosKVError
 from paxoskv._base.tasks import unwrapped
-from paxoskv.acceptor._purging import must_wait
-from paxoskv.members._copier import Copier
-from paxoskv.members.decisions import abort
-from paxoskv.members.purging import _Run
+from paxoskv.client.admin._copier import Copier
+from paxoskv.client.admin.decisions import abort
+from paxoskv.client.admin.purging import _Run
+from paxoskv.member.acceptor._purging import must_wait
+from paxoskv.member.storage import purging
+from paxoskv.member.storage.keys import Keys
 from paxoskv.paxos.purging import Listing, deleted_at, judge
 from paxoskv.paxos.requests import ACCEPT, FIND, PREPARE, READ
 from paxoskv.paxos.scanner import Scanner
-from paxoskv.storage import purging
-from paxoskv.storage.keys import Keys
 
 _HANDOVER = Copier._copy_purged_ranges
 _WRITE = "_write(keys, batch)"

@@ -12,8 +12,8 @@ import signal
 from typing import Any
 
 from paxoskv._start import main
-from paxoskv.acceptor.host import Host
-from paxoskv.jobs import catchup
+from paxoskv.member.acceptor.host import Host
+from paxoskv.member.jobs import catchup
 
 
 def handle_signals() -> None:

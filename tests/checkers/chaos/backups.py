@@ -11,11 +11,11 @@ from pathlib import Path
 
 import trio
 
-from paxoskv.backup.file import reading
+from paxoskv.member.backup.file import reading
 from paxoskv.values import to_entry
-from tests.backup.files import Contents, read
 from tests.checkers.linearizability.history import Operation, token_of
 from tests.checkers.linearizability.versions import SHOWN
+from tests.member.backup.files import Contents, read
 
 from .checks import MAX_EXAMPLES
 from .cluster import Cluster

@@ -14,13 +14,13 @@ from typing import Any, NamedTuple
 import trio
 
 from paxoskv._start import main
-from paxoskv.gateway import _kv_endpoints, _listings, _writes
-from paxoskv.gateway._keys import KeyOperations
-from paxoskv.gateway._kv_endpoints import Store
-from paxoskv.gateway._listings import Listings
-from paxoskv.gateway._queries import digest_index
-from paxoskv.gateway._sessions import Sessions
-from paxoskv.gateway.limits import HIGH_INDEX
+from paxoskv.tools.gateway import _kv_endpoints, _listings, _writes
+from paxoskv.tools.gateway._keys import KeyOperations
+from paxoskv.tools.gateway._kv_endpoints import Store
+from paxoskv.tools.gateway._listings import Listings
+from paxoskv.tools.gateway._queries import digest_index
+from paxoskv.tools.gateway._sessions import Sessions
+from paxoskv.tools.gateway.limits import HIGH_INDEX
 
 _put, _create = KeyOperations.put, Sessions.create
 

@@ -7,8 +7,8 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from paxoskv._base.identity import Epoch, Identity, Member
-from paxoskv.founding import blank
-from paxoskv.founding.volume import DiskVolume
+from paxoskv.member.founding import blank
+from paxoskv.member.founding.volume import DiskVolume
 
 from .acceptor import run
 

@@ -12,7 +12,7 @@ from pathlib import Path
 import trio
 
 from paxoskv import KV
-from paxoskv.links.link import Link
+from paxoskv.client.links.link import Link
 from paxoskv.paxos.messages import Chosen, Compacted, Instance, Read
 from paxoskv.paxos.operation import VERSION
 from tests.checkers.linearizability.history import Event, Operation

@@ -16,7 +16,7 @@ import trio
 
 from paxoskv import KV, open_kv
 from paxoskv._base.identity import Address
-from paxoskv.storage.creation import init_cluster
+from paxoskv.member.storage.creation import init_cluster
 
 from .features import Feature, Features
 from .machines import PATIENCE, Acceptor, Command, ending, start_all

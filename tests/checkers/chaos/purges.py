@@ -14,9 +14,9 @@ import trio
 
 from paxoskv import KV, Compacted, Entry, Unavailable, VersionTaken, WrongCluster
 from paxoskv._base.tasks import map_concurrently
+from paxoskv.client.admin import purging
+from paxoskv.client.admin.decisions import end_step
 from paxoskv.client.client import Client
-from paxoskv.members import purging
-from paxoskv.members.decisions import end_step
 
 from .keys import EXPIRING, HTTP, LOCK, PERMANENT, QUEUE, SEMAPHORE, UNRECORDED
 from .tenants import NAMESPACE

@@ -8,7 +8,7 @@ from typing import NoReturn
 
 import trio
 
-from tests.monitoring.scraping import Page, get
+from tests.member.monitoring.scraping import Page, get
 
 from .keys import LOCK, MARKER
 from .machines import Acceptor

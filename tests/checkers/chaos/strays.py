@@ -12,7 +12,7 @@ import trio
 
 from paxoskv import open_kv
 from paxoskv._base.identity import Address
-from paxoskv.storage.creation import init_cluster
+from paxoskv.member.storage.creation import init_cluster
 
 from .keys import FOREIGN, LOCK, PERMANENT
 from .machines import PATIENCE, Acceptor, ending, start_all

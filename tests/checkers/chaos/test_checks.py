@@ -10,9 +10,9 @@ import trio
 import trio.testing
 
 from paxoskv import Entry, Unavailable, open_kv, open_local_cluster
-from tests.backup.files import make, read
 from tests.checkers.linearizability.history import Entry as Shown
 from tests.checkers.linearizability.history import Operation, Outcome, Recorder
+from tests.member.backup.files import make, read
 
 from . import backups, checks
 from .client import Spec

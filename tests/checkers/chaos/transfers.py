@@ -11,7 +11,7 @@ import trio
 
 from paxoskv import KV, Unavailable, WrongCluster
 from paxoskv._base.tasks import map_concurrently
-from tests.transfer.files import export_lines, import_values
+from tests.tools.transfer.files import export_lines, import_values
 
 from .cluster import Cluster
 from .keys import MARKER, UNRECORDED

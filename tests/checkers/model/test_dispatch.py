@@ -11,7 +11,8 @@ from collections.abc import Sequence
 from random import Random
 
 from paxoskv._base.identity import Address, Epoch, new_cluster
-from paxoskv.acceptor.host import Host
+from paxoskv.member.acceptor.host import Host
+from paxoskv.member.storage.keys import Memory
 from paxoskv.paxos.eras import ballots_of, is_change
 from paxoskv.paxos.keyspace import Key
 from paxoskv.paxos.messages import END, MEMBERS, NO_TOP, Reply
@@ -28,7 +29,6 @@ from paxoskv.paxos.requests import (
     Array,
     implicit_reply,
 )
-from paxoskv.storage.keys import Memory
 from paxoskv.wire.epochs import NOTICE
 from paxoskv.wire.frames import FrameBuffer, encode_requests, open_replies
 from tests.paxos.frames import KEY, Marks, Member

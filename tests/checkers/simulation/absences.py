@@ -15,12 +15,12 @@ from typing import Any
 import trio
 
 from paxoskv import KV, PaxosKVError
-from paxoskv.acceptor import _log_server
-from paxoskv.acceptor._log_server import LogServer
 from paxoskv.client.client import Client
-from paxoskv.jobs import catchup
-from paxoskv.jobs._learner import Learner
-from paxoskv.storage import changelog
+from paxoskv.member.acceptor import _log_server
+from paxoskv.member.acceptor._log_server import LogServer
+from paxoskv.member.jobs import catchup
+from paxoskv.member.jobs._learner import Learner
+from paxoskv.member.storage import changelog
 from paxoskv.wire.messages import LogPage, ReadLog
 
 from .cluster import Cluster

@@ -9,10 +9,10 @@ from random import Random
 import trio
 
 from paxoskv import Unavailable
-from paxoskv.backup.file import Guarantee
+from paxoskv.member.backup.file import Guarantee
 from paxoskv.paxos.messages import NO_TOP, Instance
 from paxoskv.paxos.purging import PURGED
-from tests.backup.files import Contents, Recording
+from tests.member.backup.files import Contents, Recording
 
 from .cluster import Cluster
 from .network import Network

@@ -12,21 +12,26 @@ from typing import Any, NamedTuple
 import cbor2
 import trio
 
-from paxoskv import KV, Unavailable, VersionTaken, members
+from paxoskv import KV, Unavailable, VersionTaken
 from paxoskv._base.identity import ID_BYTES
-from paxoskv.acceptor import answers
-from paxoskv.acceptor._checkpointer import Checkpointer
-from paxoskv.acceptor._commits import CommitTracker
-from paxoskv.acceptor._records import RecordBuffer
-from paxoskv.acceptor._vote_log import VoteLog
-from paxoskv.acceptor.answers import Answers
-from paxoskv.acceptor.host import Host
+from paxoskv.client import admin as members
+from paxoskv.client.admin import _copier
+from paxoskv.client.admin._copier import Copier
 from paxoskv.client.client import Client
+from paxoskv.client.links import cluster
 from paxoskv.errors import ProtocolError, StoreError
-from paxoskv.jobs import background
-from paxoskv.links import cluster
-from paxoskv.members import _copier
-from paxoskv.members._copier import Copier
+from paxoskv.member.acceptor import answers
+from paxoskv.member.acceptor._checkpointer import Checkpointer
+from paxoskv.member.acceptor._commits import CommitTracker
+from paxoskv.member.acceptor._records import RecordBuffer
+from paxoskv.member.acceptor._vote_log import VoteLog
+from paxoskv.member.acceptor.answers import Answers
+from paxoskv.member.acceptor.host import Host
+from paxoskv.member.jobs import background
+from paxoskv.member.storage import _stored, membership
+from paxoskv.member.storage.checkpoint import Checkpoint
+from paxoskv.member.storage.journal import Journal
+from paxoskv.member.storage.keys import Keys
 from paxoskv.paxos import acceptor, keyspace
 from paxoskv.paxos.acceptor import BLANK, Register
 from paxoskv.paxos.appender import Appender
@@ -38,10 +43,6 @@ from paxoskv.paxos.quorums import Joint, Quorums
 from paxoskv.paxos.reader import Reader
 from paxoskv.paxos.requests import COMMIT, DROP
 from paxoskv.paxos.round import Round
-from paxoskv.storage import _stored, membership
-from paxoskv.storage.checkpoint import Checkpoint
-from paxoskv.storage.journal import Journal
-from paxoskv.storage.keys import Keys
 from paxoskv.wire.frames import open_requests
 from paxoskv.wire.messages import Pass
 from tests.paxos import breaks as pure

@@ -1,4 +1,4 @@
-"""The disk of a machine: that of `tests.storage.disks`, where things take time, and fail."""
+"""The disk of a machine: that of `tests.member.storage.disks`, where things take time, and fail."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ import trio
 from sortedcontainers import SortedDict
 
 from paxoskv._base.identity import Epoch
-from paxoskv.storage.changelog import NEW_LOG
-from paxoskv.storage.journal import Journal
-from paxoskv.storage.keys import Keys
-from paxoskv.storage.membership import membership_row
-from paxoskv.storage.records import COUNT, JOURNAL, MEMBERSHIP
-from tests.storage import disks
+from paxoskv.member.storage.changelog import NEW_LOG
+from paxoskv.member.storage.journal import Journal
+from paxoskv.member.storage.keys import Keys
+from paxoskv.member.storage.membership import membership_row
+from paxoskv.member.storage.records import COUNT, JOURNAL, MEMBERSHIP
+from tests.member.storage import disks
 
 FILE_BYTES = 32 * disks.PAGE
 """The size of each file of the journal: so small that the files turn often."""

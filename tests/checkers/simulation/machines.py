@@ -8,10 +8,10 @@ from random import Random
 import trio
 
 from paxoskv._base.identity import Address, Identity
-from paxoskv._member_tasks import RunningMember, start_member
-from paxoskv.acceptor import _commits
-from paxoskv.acceptor.host import Host
 from paxoskv.errors import DirectoryError, StoreDamaged, StoreError
+from paxoskv.member.acceptor import _commits
+from paxoskv.member.acceptor.host import Host
+from paxoskv.member.tasks import RunningMember, start_member
 
 from .disk import Disk, Killed
 from .network import Listener, Network

@@ -13,12 +13,12 @@ from random import Random
 import trio
 
 from paxoskv._base.identity import Address, Identity, new_cluster, new_id
-from paxoskv.acceptor.host import Host
-from paxoskv.jobs.background import Background
 from paxoskv.leases import leased
+from paxoskv.member.acceptor.host import Host
+from paxoskv.member.jobs.background import Background
+from paxoskv.member.server.server import Server
+from paxoskv.member.storage.keys import Memory
 from paxoskv.paxos.messages import Commit, Instance, Proposal, ProposalId
-from paxoskv.server.server import Server
-from paxoskv.storage.keys import Memory
 from paxoskv.values import encode_value
 from tests.checkers.chaos.holder import LOCK
 from tests.checkers.chaos.workload import HOT

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from paxoskv.backup.online import _SnapshotAttempt
+from paxoskv.member.backup.online import _SnapshotAttempt
 from tests.checkers.conftest import Search
 
 from .run import simulate

@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 
-from paxoskv.acceptor._log_server import LogServer
 from paxoskv.client._unanimity import Unanimity
-from paxoskv.storage.changelog import ChangeLog
+from paxoskv.member.acceptor._log_server import LogServer
+from paxoskv.member.storage.changelog import ChangeLog
 from tests.checkers.conftest import Search
 
 from .run import simulate

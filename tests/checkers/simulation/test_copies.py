@@ -8,12 +8,12 @@ from typing import Any
 
 import pytest
 
-from paxoskv.acceptor._group_commit import GroupCommit
-from paxoskv.acceptor._records import RecordBuffer
-from paxoskv.acceptor._recovery import LoadedState
-from paxoskv.acceptor.witness import WITNESS, Gate, Witness
-from paxoskv.storage.checkpoint import Checkpoint
-from paxoskv.storage.history import History, Point
+from paxoskv.member.acceptor._group_commit import GroupCommit
+from paxoskv.member.acceptor._records import RecordBuffer
+from paxoskv.member.acceptor._recovery import LoadedState
+from paxoskv.member.acceptor.witness import WITNESS, Gate, Witness
+from paxoskv.member.storage.checkpoint import Checkpoint
+from paxoskv.member.storage.history import History, Point
 from paxoskv.wire.messages import Attest, Attested
 from tests.checkers.conftest import Search
 

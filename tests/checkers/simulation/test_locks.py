@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 import trio
 
-from paxoskv.jobs.catchup import CatchUp
+from paxoskv.member.jobs.catchup import CatchUp
 from tests.checkers.conftest import Search
 from tests.locks.breaks import BREAKS, SIMULATED
 

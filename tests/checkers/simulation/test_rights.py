@@ -6,8 +6,8 @@ import re
 
 import pytest
 
-from paxoskv.acceptor.host import Host
 from paxoskv.limits import FIRST_ERA_BALLOTS
+from paxoskv.member.acceptor.host import Host
 from paxoskv.paxos.ballots import MAX_STEP, Ballots
 from tests.checkers.conftest import Search
 from tests.paxos.breaks import BREAKS, Break

@@ -6,8 +6,8 @@ from collections.abc import Iterable, Iterator, Mapping
 
 import pytest
 
-from paxoskv.members import compaction
-from paxoskv.members._copier import commit_frames
+from paxoskv.client.admin import compaction
+from paxoskv.client.admin._copier import commit_frames
 from paxoskv.paxos import scanner
 from paxoskv.paxos.acceptor import Register
 from paxoskv.paxos.keyspace import Key, Scanned

@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from paxoskv.limits import MAX_TURN_TIME
-from paxoskv.server._connection import Connection
+from paxoskv.member.server._connection import Connection
 from tests.checkers.conftest import Search
 from tests.paxos.breaks import Break
 from tests.tiers import sample

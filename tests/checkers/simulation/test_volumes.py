@@ -11,13 +11,13 @@ from typing import Any
 import pytest
 
 from paxoskv._base.identity import Epoch, Identity, Member
-from paxoskv.founding import replacement
-from paxoskv.founding.blank import BlankServer
-from paxoskv.founding.bootstrap import Bootstrap
-from paxoskv.founding.replacement import Replacement
-from paxoskv.jobs import abandoned
-from paxoskv.members import _reconfigure
-from paxoskv.storage.keys import Keys
+from paxoskv.client.admin import _reconfigure
+from paxoskv.member.founding import replacement
+from paxoskv.member.founding.blank import BlankServer
+from paxoskv.member.founding.bootstrap import Bootstrap
+from paxoskv.member.founding.replacement import Replacement
+from paxoskv.member.jobs import abandoned
+from paxoskv.member.storage.keys import Keys
 from tests.checkers.conftest import Search
 from tests.tiers import sample
 

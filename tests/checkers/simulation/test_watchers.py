@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from paxoskv.client.following import ClientPrefixWatch
-from paxoskv.jobs import settling
-from paxoskv.links.link import Link
+from paxoskv.client.links.link import Link
+from paxoskv.member.jobs import settling
 from tests.checkers.conftest import Search
 
 from .run import simulate

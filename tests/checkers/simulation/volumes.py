@@ -1,7 +1,7 @@
 """Members that run as under ``paxoskv start``: they are bootstrapped, and their volumes are wiped.
 
 The blank member, the bootstrap and the replacement are the real code. Only the files of a volume
-are simulated; ``tests/founding/test_volume.py`` interrupts the real ones at every step.
+are simulated; ``tests/member/founding/test_volume.py`` interrupts the real ones at every step.
 """
 
 from __future__ import annotations
@@ -18,14 +18,14 @@ import trio
 
 from paxoskv import PaxosKVError, open_kv
 from paxoskv._base.identity import Address, Epoch, Identity, Member, parse_address
-from paxoskv.backup.file import BackupReader, BackupWriter, Guarantee
-from paxoskv.backup.restore import load_backup
 from paxoskv.errors import DirectoryError, StoreError
-from paxoskv.founding.blank import BlankServer
-from paxoskv.founding.bootstrap import Backup, Bootstrap, BootstrapError
-from paxoskv.founding.replacement import Replacement
+from paxoskv.member.backup.file import BackupReader, BackupWriter, Guarantee
+from paxoskv.member.backup.restore import load_backup
+from paxoskv.member.founding.blank import BlankServer
+from paxoskv.member.founding.bootstrap import Backup, Bootstrap, BootstrapError
+from paxoskv.member.founding.replacement import Replacement
+from paxoskv.member.storage.keys import Keys
 from paxoskv.paxos.messages import Instance, Proposal, ProposalId
-from paxoskv.storage.keys import Keys
 from paxoskv.values import encode_value
 from paxoskv.wire.founding import BLANK_NOTICE, Founding
 

@@ -11,7 +11,7 @@ share that ballot 0. It can therefore have several proposals, which has three co
 
 from __future__ import annotations
 
-from ..logic import (
+from tests.checkers.proof.logic import (
     GROUP,
     Action,
     Effect,
@@ -27,6 +27,7 @@ from ..logic import (
     not_,
     some_group,
 )
+
 from .plain import (
     BALLOT,
     B,

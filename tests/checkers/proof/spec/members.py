@@ -17,7 +17,7 @@ The code also waits for a majority of the old ones, so the theorem covers whatev
 
 from __future__ import annotations
 
-from ..logic import (
+from tests.checkers.proof.logic import (
     GROUP,
     NODE,
     Action,
@@ -38,6 +38,7 @@ from ..logic import (
     state,
     variables,
 )
+
 from .fast import FastPaxos, fast
 from .plain import (
     BALLOT,

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from functools import cache
 
-from ..logic import (
+from tests.checkers.proof.logic import (
     GROUP,
     NODE,
     Action,

@@ -1,0 +1,352 @@
+"""Copies all data from the old members of a cluster to the new ones.
+
+Rule R13 requires every instance to be read from a majority of the old members *during the joint
+epoch*. Done literally, that epoch would last minutes. So everything is pre-copied, while the old
+members record the instances that they vote on in a vote log. A key that appears in a log is
+*dirty*, and is copied again. An instance that is in no log when the joint epoch starts has not
+changed since it was copied, so only the dirty keys and the purged ranges are left for that epoch.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import OrderedDict
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from functools import partial
+from typing import Any, Final, TypeAlias
+
+import trio
+
+from paxoskv._base.logs import BackgroundLogger
+from paxoskv._base.progress import REPORT_INTERVAL, ProgressTimer
+from paxoskv._base.tasks import map_concurrently
+from paxoskv.client.client import Client
+from paxoskv.errors import ProtocolError, Unavailable
+from paxoskv.limits import (
+    COPY_REST,
+    MAX_BATCH_BYTES,
+    MAX_FRAME_REQUESTS,
+    MAX_PAGE_KEYS,
+    MAX_VERSION,
+    MAX_WRITTEN_KEYS,
+)
+from paxoskv.paxos import purging
+from paxoskv.paxos.handover import Gap, compare, compare_pages
+from paxoskv.paxos.messages import (
+    MEMBERS,
+    NO_TOP,
+    PURGES,
+    AcceptorId,
+    Commit,
+    Compacted,
+    Copy,
+    Drop,
+    Fetch,
+    Instance,
+    Read,
+    Request,
+    Scan,
+    Survey,
+)
+from paxoskv.wire.messages import PROTOCOL_10, Status
+
+from ._participants import Participants
+from .decisions import thawing
+from .vote_logs import VoteLogReader
+
+logger: Final = BackgroundLogger("paxoskv.members._copier")
+
+Pause: TypeAlias = Callable[[], Awaitable[None]]
+
+_FIRST: Final = Instance("", 0)
+# The reply to a Commit does not wait for the disk, but a Read waits for the fsync of all earlier
+# requests. So each batch of Commits ends with this Read.
+_SYNC_BARRIER: Final = Read(Instance(MEMBERS, MAX_VERSION))
+_SCAN_RETRY: Final = 16  # steps by Survey, after a scan that has copied few keys
+_SETTLE_BATCH: Final = 32  # instances settled concurrently; their values may be large
+_DIRTY_ALLOWANCE: Final = 32_768  # dirty keys tolerated at the start, when few were copied
+_SHORT_PASS: Final = 1.0  # seconds; after such a pass, the next can run in the joint epoch
+_LOG_INTERVAL: Final = 1.0  # seconds between reads of the vote logs, while a page is being copied
+
+
+class Copier:
+    """Makes the new members learn every chosen value. Safe to cancel at any point.
+
+    All methods raise the errors of :meth:`.Participants.ask`.
+
+    Args:
+        is_urgent: whether a newcomer waits to vote while the survivors compare their keys. The
+            pre-copy then runs without pauses, even while clients write.
+    """
+
+    def __init__(
+        self, client: Client, participants: Participants, *, is_urgent: bool = False
+    ) -> None:
+        self._client = client
+        self._participants = participants
+        self._is_urgent = is_urgent
+        self._is_filling = False
+        self._next: Instance | None = _FIRST  # the position of the full pass; None: complete
+        self._surveys_due = 1  # steps of that pass before it tries a scan
+        self._dirty: OrderedDict[str, int] = OrderedDict()  # keys to copy again, from a version
+        self._vote_logs = VoteLogReader(participants.ask, self._mark_dirty, self._mark_gap)
+        self._has_gap = False  # whether a vote log had a gap, and the full pass has yet to restart
+        self._log_interval = _LOG_INTERVAL  # infinite once the logs have ended
+        self._keys = 0  # keys in the cluster
+        self._done = 0  # keys compared so far
+        self._progress = ProgressTimer()
+
+    async def check_participants(self) -> None:
+        """Check which participants respond, and find out how many keys there are."""
+        states = await self._participants.ask_all(Status())
+        self._keys = max(state.keys for state in states.values())
+
+    async def precopy(self) -> None:
+        """Copy before the joint epoch, until little is left or the writers outpace the copy."""
+        await self._check_releases()
+        await self._read_vote_logs()
+        duration, may_pause = math.inf, True
+        while (self._next is not None or duration > _SHORT_PASS) and not self._is_falling_behind(
+            1.0
+        ):
+            if self._next is not None:
+                await self._precopy_step(may_pause=not self._is_falling_behind(0.5))
+                continue
+            # Each pass copies what was written during the one before, so they must get shorter.
+            started, before = trio.current_time(), duration
+            for _ in range(0, len(self._dirty), MAX_PAGE_KEYS):
+                await self._precopy_step(may_pause=may_pause)
+            duration = trio.current_time() - started
+            if duration > before * 3 / 4:
+                if not may_pause:
+                    return
+                may_pause = False
+
+    def _is_falling_behind(self, fraction: float) -> bool:
+        """Return whether the dirty keys exceed this fraction of the keys copied so far."""
+        return len(self._dirty) > fraction * min(self._done + _DIRTY_ALLOWANCE, MAX_WRITTEN_KEYS)
+
+    async def _precopy_step(self, *, may_pause: bool) -> None:
+        """Copy a page. If clients wrote in the meantime, pause to limit the impact on them."""
+        started, votes = trio.current_time(), self._vote_logs.votes
+        await self._step()
+        await self._read_vote_logs()
+        if may_pause and not self._is_urgent and self._vote_logs.votes > votes:
+            await trio.sleep(min(COPY_REST * (trio.current_time() - started), REPORT_INTERVAL))
+
+    async def finish(self) -> None:
+        """Copy the remainder, in the joint epoch. The vote logs end where that epoch started."""
+        await self._read_vote_logs()
+        self._log_interval = math.inf
+        await self._copy_purged_ranges()
+        while self._next is not None or self._dirty:
+            await self._step()
+
+    async def fill(self, pause: Pause) -> None:
+        """Copy each key once, without vote logs: the learners are members, and get new writes."""
+        self._log_interval = math.inf
+        self._is_filling = True
+        await self._copy_purged_ranges(pause)
+        self._done = 0  # the full pass meets those keys again
+        while self._next is not None:
+            await self._step()
+            if not self._is_chasing(self._done):
+                await pause()
+
+    def _is_chasing(self, seen: int) -> bool:
+        """Return whether a pass that has seen this many keys is mostly meeting new ones.
+
+        Clients may create ascending keys, such as numbered jobs, faster than a pass with pauses
+        advances. That pass would never end, so it must stop pausing.
+        """
+        return seen > 2 * self._keys
+
+    async def _read_vote_logs(self) -> None:
+        """Read the logs between two steps. If one has had a gap, restart the full pass."""
+        await self._vote_logs.read(self._participants.old)
+        if self._has_gap:
+            self._next, self._done, self._has_gap = _FIRST, 0, False
+            self._dirty.clear()
+
+    def _mark_dirty(self, instances: Iterable[Instance]) -> None:
+        for key, ver in instances:
+            self._dirty[key] = min(ver, self._dirty.get(key, ver))
+
+    def _mark_gap(self, _: AcceptorId) -> None:
+        self._has_gap = True
+
+    async def _step(self) -> None:
+        """Copy the next page of the full pass or, once that is complete, a page of dirty keys."""
+        if self._next is not None:
+            self._next = await self._copy_from(self._next)
+            left = max(self._keys - self._done, 0) + len(self._dirty)
+        else:
+            count = min(len(self._dirty), MAX_PAGE_KEYS)
+            await self._copy_keys(
+                [Instance(*self._dirty.popitem(last=False)) for _ in range(count)]
+            )
+            left = len(self._dirty)
+        if self._progress.should_report():
+            done = self._done
+            verb = "compared" if self._is_urgent else "copied"
+            total = done + left
+            logger.info("%s %d of %d keys (%d %%)", verb, done, total, 100 * done // (total or 1))
+
+    async def _copy_from(self, start: Instance) -> Instance | None:
+        """Copy a page of the full pass, and return where the next one starts.
+
+        A scan is several times cheaper than a Survey and a Fetch, but only for keys whose only
+        version is 0. And it makes every participant send the values. So it is tried after a Survey
+        that has covered many keys, and repeated while it copies many.
+        """
+        many, before = 3 * MAX_PAGE_KEYS // 4, self._done
+        if self._surveys_due or start.key >= PURGES:
+            end = await self._copy(Survey(start, ()))
+            self._surveys_due = max(self._surveys_due - 1, int(self._done - before < many))
+            return end
+        # The scan begins after `start`. Only Surveys show the members that the change is not
+        # abandoned, so a step must take no more round trips than one by Survey.
+        steps: list[Callable[[], Awaitable[Any]]] = [
+            partial(self._participants.ask_all, Scan("", start.key)),
+            partial(self._copy_keys, [start]),
+        ]
+        pages, _ = await map_concurrently(lambda step: step(), steps)
+        count, missing, others, last = compare_pages(pages, self._participants.new)
+        frames = [(member, each) for member in missing for each in commit_frames(missing[member])]
+        await map_concurrently(lambda each: self._participants.ask(each[0], *each[1]), frames)
+        self._done += count
+        self._surveys_due = 0 if count >= many else _SCAN_RETRY
+        await self._copy_keys([Instance(key, 0) for key in sorted(others)])
+        self._done -= 1  # the next step counts `last` again
+        return Instance(PURGES if last is None else last, 0)
+
+    async def _copy_keys(self, keys: Sequence[Instance]) -> None:
+        """Copy these keys, each from the given version on."""
+        for at in range(0, len(keys), MAX_PAGE_KEYS):
+            some = (*sorted(keys[at : at + MAX_PAGE_KEYS]),)
+            start: Instance | None = _FIRST
+            while start is not None:
+                start = await self._copy(Survey(start, some))
+
+    async def _check_releases(self) -> None:
+        """Refuse to add a member of an earlier release to a cluster that has purged."""
+        links = [self._participants.links[each] for each in self._participants.new]
+        old = ", ".join(str(link.reached) for link in links if link.protocol < PROTOCOL_10)
+        if old and await self._next_purged("") < PURGES:
+            raise Unavailable(f"this cluster purges deleted keys, so upgrade paxoskv at {old}")
+
+    async def _next_purged(self, start: str) -> str:
+        """Return the first key from ``start`` on that an old member has purged, or ``PURGES``."""
+        participants, request = self._participants, purging.ListRange(start, PURGES, False)
+        asked = [id_ for id_ in participants.old if participants.links[id_].protocol >= PROTOCOL_10]
+        async with thawing(self._client):
+            listings = await map_concurrently(lambda each: participants.ask(each, request), asked)
+        starts = [each.end if each.ver == NO_TOP else start for each in listings if each]
+        return min(starts, default=PURGES)
+
+    async def _copy_purged_ranges(self, pause: Pause = trio.lowlevel.checkpoint) -> None:
+        """Tell the new members what any participant has purged. No Survey or vote log shows that.
+
+        Members that stay are told too: one may be a newcomer that is not filled yet.
+        """
+        participants, start, seen = self._participants, "", 0
+        while start < PURGES and (start := await self._next_purged(start)) < PURGES:
+            listings = await participants.ask_all(purging.ListRange(start, PURGES))
+            keys, end = purging.compare(listings.values())
+            purges = {id_: each.as_purge(start, end) for id_, each in listings.items()}
+            for purge in dict.fromkeys(each for each in purges.values() if each.ver != NO_TOP):
+                for member in participants.new:
+                    if purges[member] != purge:
+                        await participants.ask(member, purge)
+            # Those Purges skip every key with a record, even a mere promise. So copy such floors.
+            floors = {name: {each.floor for each in states} for name, states in keys.items()}
+            await self._copy_keys([Instance(name, 0) for name in keys if len(floors[name]) > 1])
+            if self._progress.should_report():
+                logger.info("copied the purged ranges up to %r", start)
+            seen += len(keys)
+            if not self._is_chasing(seen):
+                await pause()
+            start = end
+
+    async def _copy(self, survey: Survey) -> Instance | None:
+        """Copy what the new members are missing of one page. Return where the next starts."""
+        inventories = await self._participants.ask_all(survey)
+        gaps, end = compare(
+            inventories, self._participants.new, inventories.keys() - self._participants.old
+        )
+        undecided = [gap for gap in gaps if gap.source is None]
+        for at in range(0, len(undecided), _SETTLE_BATCH):
+            some = undecided[at : at + _SETTLE_BATCH]
+            await self._commit(some, await map_concurrently(self._settle, some))
+        for source in inventories:
+            left = [gap for gap in gaps if gap.source == source]
+            while left:
+                fetch = Fetch(tuple(gap.instance for gap in left[:MAX_PAGE_KEYS]))
+                fetched = await self._participants.ask(source, fetch)
+                if fetched is None or None in fetched.items:
+                    return survey.start  # retry the page: other participants have it too
+                await self._commit(left, fetched.items)
+                del left[: len(fetched.items)]
+        keys = {key for inventory in inventories.values() for key, _, _ in inventory.items}
+        self._done += sum(end is None or key < end.key for key in keys)
+        return end
+
+    async def _settle(self, gap: Gap) -> Copy | None:
+        """Resolve an instance that has only votes. None: those votes can never choose a value.
+
+        A faulty writer can make its own key undecidable. A fill skips such a key, or that writer
+        could keep a member from ever being ready.
+        """
+        key, ver = gap.instance
+        try:
+            decision = await self._client.settle(key, ver, None)
+        except ProtocolError as error:
+            self._client.check_usable()  # if the members refuse the client, the key is not at fault
+            if not self._is_filling:  # a handover must not skip what may be chosen (R13)
+                raise ProtocolError(f"cannot copy {key!r}: {error}") from None
+            logger.warning("cannot copy %r: %s", key, error)
+            return None
+        if not isinstance(decision, Compacted):
+            return None if decision is None else Copy(ver, decision, is_floor=False)
+        for acceptor in [*self._participants.links]:
+            fetched = await self._participants.ask(acceptor, Fetch((gap.instance,)))
+            copy = None if fetched is None else next(iter(fetched.items))
+            if isinstance(copy, Copy):
+                return copy
+        raise Unavailable(f"only acceptors that were unreachable know version {ver} of {key!r}")
+
+    async def _commit(self, gaps: Sequence[Gap], copies: Sequence[Copy | None]) -> None:
+        """Durably commit each copy on the members that lack it. Extra ``gaps`` are ignored."""
+
+        async def commit_on(member: AcceptorId) -> None:
+            missing = [
+                (gap.instance.key, copy)
+                for gap, copy in zip(gaps, copies, strict=False)
+                if copy is not None and member in gap.learners
+            ]
+            for requests in commit_frames(missing):
+                await self._participants.ask(member, *requests)
+
+        await map_concurrently(commit_on, self._participants.new)
+        # On a slow network, a page of large values takes minutes. Meanwhile an unread log would
+        # overflow or be dropped, and every such page would restart the full pass. A gap that this
+        # read finds takes effect after the step, which would overwrite the position of the pass.
+        if self._log_interval < math.inf:
+            await self._vote_logs.read(self._participants.old, every=self._log_interval)
+
+
+def commit_frames(copies: Iterable[tuple[str, Copy]]) -> Iterator[list[Request]]:
+    """Yield batches of requests that durably commit these versions and floors on an acceptor."""
+    requests: list[Request] = []
+    size = 0
+    for key, (ver, proposal, is_floor) in copies:
+        instance = Instance(key, ver)
+        requests.append(Commit(instance, proposal.id, proposal))
+        if is_floor:
+            requests.append(Drop(instance))
+        size += len(proposal.value or b"")
+        if size >= MAX_BATCH_BYTES or len(requests) >= MAX_FRAME_REQUESTS // 2:
+            yield [*requests, _SYNC_BARRIER]
+            requests, size = [], 0
+    if requests:
+        yield [*requests, _SYNC_BARRIER]

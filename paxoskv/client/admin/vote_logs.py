@@ -1,0 +1,82 @@
+"""Reading the vote logs of acceptors, to find the keys that changed while all keys were copied.
+
+Reconfigurations and backups both do this. An acceptor starts its log when it is first asked for it,
+and keeps only the latest votes, in memory. So a log has a *gap* at the first read, after a restart,
+and if its reader is too slow.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Awaitable, Callable, Iterable
+from typing import Final
+
+import trio
+
+from paxoskv._base.tasks import map_concurrently
+from paxoskv.limits import MAX_VOTE_LOG_PAGE
+from paxoskv.paxos.messages import AcceptorId, Instance
+from paxoskv.wire.messages import Trace, Traced
+
+START_LOG: Final = Trace(b"", 0)
+"""The first request to an acceptor. The reply is a gap, and says where the log ends."""
+
+
+class VoteLogReader:
+    """Follows the vote logs of several acceptors.
+
+    Args:
+        ask: returns an acceptor's reply to a request; None: read no further in its log.
+        on_votes: called with the keys of each page, each with its lowest version there.
+        on_gap: called with an acceptor whose log has a gap, so that any key may have changed.
+
+    Attributes:
+        votes: how many votes have been read, in all logs.
+    """
+
+    def __init__(
+        self,
+        ask: Callable[[AcceptorId, Trace], Awaitable[Traced | None]],
+        on_votes: Callable[[Iterable[Instance]], None],
+        on_gap: Callable[[AcceptorId], None],
+    ) -> None:
+        self.votes = 0
+        self._ask = ask
+        self._on_votes = on_votes
+        self._on_gap = on_gap
+        self._positions: dict[AcceptorId, Trace] = {}  # the request for each log's next page
+        self._read_at = -math.inf  # when the latest read ended
+
+    def continue_after(self, acceptor: AcceptorId, page: Traced) -> None:
+        """Let the next read of a log begin where a page has ended."""
+        self._positions[acceptor] = Trace(page.incarnation, page.offset)
+
+    async def read(self, acceptors: Iterable[AcceptorId], *, every: float = 0.0) -> None:
+        """Read some logs to their ends, concurrently. If this is cancelled, no vote is skipped.
+
+        Args:
+            acceptors: whose logs to read.
+            every: do nothing if the latest read ended less than this many seconds ago.
+
+        Raises:
+            Exception: the first error of ``ask`` or of a callback.
+        """
+        if trio.current_time() - self._read_at >= every:
+            await map_concurrently(self._read_log, acceptors)
+            self._read_at = trio.current_time()
+
+    async def _read_log(self, acceptor: AcceptorId) -> None:
+        while True:
+            position = self._positions.get(acceptor, START_LOG)
+            page = await self._ask(acceptor, position)
+            if page is None:
+                return
+            self.continue_after(acceptor, page)
+            if page.keys is None:
+                self._on_gap(acceptor)
+                return
+            self._on_votes(page.keys)
+            votes = page.offset - position.offset
+            self.votes += votes
+            if votes < MAX_VOTE_LOG_PAGE:
+                return

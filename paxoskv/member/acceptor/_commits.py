@@ -1,0 +1,183 @@
+"""How an acceptor learns what is chosen from the commit notices of its clients (rule R8).
+
+A Commit for each write would repeat its key and version, and double the number of requests. So a
+notice only names an earlier frame of the same client: ``[17, 2]`` means "all proposals of frame 17
+are chosen, except the one at index 2", which took the slow path. The acceptor therefore remembers
+the Accepts of each frame until its notice arrives.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterable, Iterator
+from typing import Any, Final
+
+from paxoskv.leases import LEASED
+from paxoskv.limits import MAX_GROUP_COMMIT_BYTES, MAX_TRACKED_VOTES, MAX_UNCOMMITTED_BYTES
+from paxoskv.member.storage.keys import Keys
+from paxoskv.paxos.acceptor import Register
+from paxoskv.paxos.keyspace import Acceptor, FlatVote
+from paxoskv.paxos.messages import ProposalId
+from paxoskv.paxos.requests import ACCEPT, COMMIT, KIND
+from paxoskv.wire.frames import requests_payload
+
+from ._expiring import Expiring
+from ._records import RecordBuffer
+from .watches import AcceptorWatches
+
+_REQUEST_BYTES: Final = 256  # the approximate size of a request in memory, without its value
+_UNKNOWN: Final = -1  # the rotation of a frame that is not tracked
+
+# Indexes in the array of an Accept.
+_KEY: Final = 1
+_VERSION: Final = 2
+_VALUE: Final = 6
+
+# Indexes in a `FlatVote`.
+_ID_END: Final = 2  # the proposal id comes first: proposer and serial
+_VOTED_VALUE: Final = 2
+
+
+class CommitTracker:
+    """Tracks the frames whose outcome is not known yet, and applies the commit notices for them.
+
+    Args:
+        acceptor: the Paxos state.
+        record: the next record of the journal.
+        watches: is notified of each chosen version.
+        expiring: is notified of each chosen value that starts or stops a timer.
+    """
+
+    def __init__(
+        self,
+        acceptor: Acceptor,
+        keys: Keys,
+        record: RecordBuffer,
+        watches: AcceptorWatches,
+        expiring: Expiring,
+    ) -> None:
+        self._acceptor = acceptor
+        self._keys = keys
+        self._record = record
+        self._watches = watches
+        self._expiring = expiring
+        # By sender and frame number: the journal's rotation count when the frame arrived, and its
+        # requests without their values.
+        self._pending: dict[tuple[bytes, int], tuple[int, list[Any]]] = {}
+        self._pending_bytes = 0
+        # Votes that may need settling: a whole frame as (sender, number), or a single vote as
+        # (key, version). Each call of `old_votes` yields `_older`, and moves `_recent` there.
+        self._recent: deque[tuple[bytes | str, int]] = deque(maxlen=MAX_TRACKED_VOTES)
+        self._older: deque[tuple[bytes | str, int]] = deque()
+
+    def track(self, sender: bytes, number: int, requests: list[Any]) -> None:
+        """Remember the requests of a frame until its commit notice arrives. Strip their values."""
+        self._untrack(sender, number)
+        for request in requests:
+            if request[KIND] == ACCEPT:
+                request[_VALUE] = None  # the vote holds the value
+        self._pending[sender, number] = self._record.rotations, requests
+        self._pending_bytes += _REQUEST_BYTES * len(requests)
+        self._recent.append((sender, number))
+        while self._pending_bytes > MAX_UNCOMMITTED_BYTES:
+            _, oldest = self._untrack(*next(iter(self._pending)))
+            self._recent += instances_in(oldest)  # these votes may still need settling
+
+    def _untrack(self, sender: bytes, number: int) -> tuple[int, list[Any]]:
+        """Forget a frame. Return the rotation in which it arrived, and its requests."""
+        rotation, requests = self._pending.pop((sender, number), (_UNKNOWN, []))
+        self._pending_bytes -= _REQUEST_BYTES * len(requests)
+        return rotation, requests
+
+    def learn(self, sender: bytes, notices: list[list[int]]) -> None:
+        """Apply commit notices. Each is a frame number, followed by the indexes to leave out.
+
+        The acceptor learns only proposals that it has voted for. Otherwise a replay, which may
+        still track a frame that the original run had evicted, could learn a version too early. It
+        would then refuse an append below that version, for which the acceptor has voted (R7).
+        """
+        acceptor, keys, record = self._acceptor, self._keys, self._record
+        hot, changed = keys.hot, keys.changed
+        for number, *slow_path in notices:
+            rotation, requests = self._untrack(sender, number)
+            # A replay may not see a frame from before the last rotation, so its notice is
+            # journaled as explicit Commits. These need room in the record.
+            needs_commits = rotation < record.rotations
+            if rotation == _UNKNOWN or (needs_commits and record.size >= MAX_GROUP_COMMIT_BYTES):
+                acceptor.missed_unknown = True
+                continue
+            commits = []
+            for index, request in enumerate(requests):
+                if request[KIND] != ACCEPT:
+                    continue
+                _, name, ver, _, owner, serial, _, _ = request
+                if index in slow_path:
+                    self._recent.append((name, ver))
+                    continue
+                if name not in hot:
+                    keys.prefetch([name])
+                key = changed[name] = hot[name]
+                proposal_id = owner or sender, serial
+                vote = key.registers.get(ver)
+                if isinstance(vote, Register):
+                    vote = _flatten(vote)
+                if vote and vote[:_ID_END] == proposal_id:
+                    value = vote[_VOTED_VALUE]
+                    may_be_dead_or_leased = not value or value[0] == LEASED
+                    if ver not in key.chosen:
+                        key.learn(ver, vote, acceptor.keep)
+                else:
+                    may_be_dead_or_leased = True
+                    if not key.commit(ver, ProposalId(*proposal_id), None, acceptor.keep):
+                        acceptor.miss(name)
+                if name in self._watches or self._watches.feed:
+                    self._watches.notify(name, key.latest)
+                if may_be_dead_or_leased or name in self._expiring:
+                    keys.mark_changed(name, key)  # the key may be deleted now
+                    self._expiring.update(name, key)
+                if needs_commits:
+                    commits.append((COMMIT, name, ver, owner, serial))
+            if commits:
+                record.add(sender, requests_payload(number, commits), len(commits))
+
+    def learn_latest(self, name: str, ver: int, proposal: FlatVote) -> None:
+        """Learn a version above the top of a key that is in memory, as a Commit would."""
+        keys, value = self._keys, proposal[_VOTED_VALUE]
+        key = keys.changed[name] = keys.hot[name]
+        key.learn(ver, proposal, self._acceptor.keep)
+        if name in self._watches or self._watches.feed:
+            self._watches.notify(name, ver)
+        if not value or value[0] == LEASED or name in self._expiring:
+            keys.mark_changed(name, key)  # the key may be deleted now
+            self._expiring.update(name, key)
+
+    def old_votes(self) -> Iterator[tuple[str, int]]:
+        """Yield the key and version of each vote that arrived before the previous call, once.
+
+        Votes whose outcome is known are skipped. The caller may await between two items.
+        """
+        old, self._older = self._older, self._recent
+        self._recent = deque(maxlen=MAX_TRACKED_VOTES)
+        for sender_or_key, number in old:
+            if isinstance(sender_or_key, str):
+                instances = [(sender_or_key, number)]
+            else:
+                _, requests = self._pending.get((sender_or_key, number), (_UNKNOWN, ()))
+                instances = instances_in(requests)
+            for name, ver in instances:
+                key = self._keys.hot.get(name)
+                if key is None or key.latest < ver:
+                    yield name, ver
+
+
+def _flatten(register: Register) -> FlatVote | None:
+    """Return the proposal of a register's vote in the form in which a chosen one is kept."""
+    if register.voted is None:
+        return None
+    (proposer, serial), value = register.voted.proposal
+    return proposer, serial, value, False, 0
+
+
+def instances_in(requests: Iterable[Any]) -> list[tuple[str, int]]:
+    """Return the keys and versions of the Accepts among some requests."""
+    return [(each[_KEY], each[_VERSION]) for each in requests if each[KIND] == ACCEPT]

@@ -1,0 +1,182 @@
+"""Background maintenance of the store, which keeps its cost proportional to the live data.
+
+- Deleted keys that an earlier format stored among the live keys are migrated, once.
+- When checkpointed keys are deleted, scans must skip their rows until the next checkpoint, which an
+  idle acceptor would never reach. So the acceptor requests an early checkpoint.
+- After ``compact`` or ``purge`` has dropped versions, the store is compacted to free their space.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from typing import Final
+
+import trio
+
+from paxoskv._base.tasks import leaves, run_in_thread
+from paxoskv.errors import StoreDamaged, StoreError
+from paxoskv.limits import REPAIR_INTERVAL
+from paxoskv.member.storage.keys import Keys
+from paxoskv.member.storage.migration import migrate
+
+from .failures import Lifetime, Trouble
+
+logger: Final = logging.getLogger("paxoskv.acceptor._upkeep")
+
+MAX_OBSOLETE_ROWS: Final = 128
+"""Once this many rows of live keys are obsolete, a checkpoint begins early."""
+
+OBSOLETE_INTERVAL: Final = 6.0
+"""Seconds between two checks for obsolete rows. An early checkpoint begins only if a whole interval
+has passed without any checkpoint, because each one may cause a compaction."""
+
+MIGRATED_KEYS: Final = 64
+"""How many keys the migration examines before yielding to other tasks."""
+
+MIGRATION_PAUSE: Final = 9.0
+"""While clients are active, the migration pauses for this multiple of the time that it worked."""
+
+RECLAIM_TIMEOUT: Final = 60.0
+"""How many seconds space reclamation waits for a checkpoint before it fails."""
+
+FAILURE_TIME: Final = 5.0
+"""For how many seconds a failed reclamation is reported, before a request begins another."""
+
+_POLL: Final = 0.1  # seconds between checks whether a checkpoint or a compaction has ended
+
+
+class Upkeep:
+    """The background work on the store of one acceptor.
+
+    Args:
+        keys: the keys in that store.
+
+    Attributes:
+        has_garbage: whether versions may have been dropped since space was last freed.
+    """
+
+    def __init__(self, keys: Keys) -> None:
+        self.has_garbage = True
+        self._keys = keys
+        self._logged_at_purge = 0
+        self._trouble: Trouble | None = None  # None until `run` has begun
+        self._reclaiming = trio.Event()  # set while space is to be freed
+        self._failure = ""  # why the last attempt to free space has failed, or ""
+
+    def on_purge(self) -> None:
+        """Count the change log so far as garbage too, because it has the names of purged keys.
+
+        A purge needs every member, so all have been able to read that log.
+        """
+        self.has_garbage = True
+        self._logged_at_purge = 0 if self._keys.log is None else self._keys.log.end
+
+    def reclaim(self) -> tuple[bool, str]:
+        """Begin to free the space of dropped versions.
+
+        Returns:
+            Whether the work has ended, and a problem or "". If the work has ended, the problem is
+            why it has failed; otherwise, what holds it up.
+        """
+        if self.has_garbage and self._trouble is not None:
+            self._reclaiming.set()
+        return (False, self.problem()) if self._reclaiming.is_set() else (True, self._failure)
+
+    def problem(self) -> str:
+        """Return what is wrong with the disk, or "": it lacks space, or delays a checkpoint."""
+        if self._keys.rows is None or self._trouble is None:
+            return ""
+        return self._keys.rows.shortage() or self._trouble.not_checkpointing or ""
+
+    async def run(
+        self,
+        lifetime: Lifetime,
+        is_busy: Callable[[], bool],
+        on_freed: Callable[[], None] = lambda: None,
+    ) -> None:
+        """Work until cancelled, or return if there is no store.
+
+        Args:
+            lifetime: is ended if the store is damaged. Other disk failures are retried, and left
+                for checkpoints to report.
+            is_busy: returns whether clients are active.
+            on_freed: called when space was freed, before :meth:`reclaim` reports that.
+
+        Raises:
+            StoreDamaged: the data on disk is corrupt.
+        """
+        if self._keys.rows is None:
+            return
+        self._trouble = lifetime.trouble
+        while True:
+            try:
+                async with trio.open_nursery() as nursery:
+                    nursery.start_soon(self._migrate, is_busy)
+                    nursery.start_soon(self._checkpoint_deletions)
+                    nursery.start_soon(self._reclaim_on_request, on_freed)
+            except* StoreDamaged as group:
+                damage = next(leaves(group))
+                assert isinstance(damage, StoreDamaged)
+                raise lifetime.fail(damage) from None
+            except* StoreError:
+                await trio.sleep(REPAIR_INTERVAL)
+
+    async def _migrate(self, is_busy: Callable[[], bool]) -> None:
+        assert self._keys.rows is not None
+        while True:
+            began = trio.current_time()
+            if self._keys.rows.backlog():
+                await trio.sleep(_POLL)
+            elif migrate(self._keys, MIGRATED_KEYS):
+                await trio.sleep(MIGRATION_PAUSE * (trio.current_time() - began) * is_busy())
+            else:
+                return
+
+    async def _checkpoint_deletions(self) -> None:
+        keys = self._keys
+        while True:
+            before = keys.checkpoints
+            await trio.sleep(OBSOLETE_INTERVAL)
+            if keys.obsolete >= MAX_OBSOLETE_ROWS and keys.checkpoints == before:
+                keys.request_checkpoint(keys.checkpoints + 1)
+
+    async def _reclaim_on_request(self, on_freed: Callable[[], None]) -> None:
+        while True:
+            await self._reclaiming.wait()
+            self.has_garbage, self._failure = False, ""
+            self._keys.deleted_bytes = 0
+            try:
+                await self._wait_for_checkpoint()  # the checkpoint deletes the rows
+                await self._compact()
+                on_freed()
+            except StoreDamaged:
+                raise
+            except StoreError as error:
+                logger.warning("cannot free the space of dropped versions: %s", error)
+                self._failure = str(error)
+            self._reclaiming = trio.Event()
+            # Allow a retry only after a while. If the very next request began one, a client that
+            # polls would never see the failure.
+            if self._failure:
+                with trio.move_on_after(FAILURE_TIME):
+                    await self._reclaiming.wait()
+                self.has_garbage = True
+
+    async def _wait_for_checkpoint(self) -> None:
+        number = self._keys.next_checkpoint
+        with trio.move_on_after(RECLAIM_TIMEOUT):
+            while not self._keys.request_checkpoint(number):  # noqa: ASYNC110 - it has no event
+                await trio.sleep(_POLL)
+            return
+        raise StoreError(self.problem() or "no checkpoint came about: the machine is too busy")
+
+    async def _compact(self) -> None:
+        """Compact the whole store, in steps between which the acceptor can stop."""
+        assert self._keys.rows is not None
+        assert self._keys.log is not None
+        self._keys.log.trim(self._logged_at_purge)
+        start: bytes | None = b""
+        while start is not None:
+            await trio.lowlevel.checkpoint()
+            start = await run_in_thread(self._keys.rows.compact, start)

@@ -1,0 +1,417 @@
+"""Dispatch: how an acceptor answers the frames of its clients, without I/O.
+
+Validating a request field by field and finding its handler (:mod:`._handlers`) costs more than
+answering it. So the most common requests take a fast path, which has the same effect as their
+handlers:
+
+- the first Accept for a new version, at ballot 0;
+- a Find from a client that already knows the latest version;
+- a Commit with its value for a version above all others, which is how a newcomer is filled;
+- a Prepare, and an Accept of the sender's own proposal above ballot 0, which go straight to the
+  rule of Paxos. While a member is down, every write sends these two. Without the fast path, a
+  ``set`` of 64 concurrent callers would then cost an acceptor 1.4 times the CPU.
+
+The fast path gives only implicit replies. If the rule gives another reply, the handler answers the
+request once more. That is safe, because a repeated request changes nothing.
+
+A frame that changes anything is journaled verbatim (:mod:`._records`). After a restart, a *replay*
+answers the same frames again, in the same order, each in its epoch. A refused request is refused
+again, because promises are never withdrawn. A change is applied again, unless the checkpoint
+already has it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import suppress
+from itertools import chain
+from types import NoneType
+from typing import Any, Final, NamedTuple
+
+from paxoskv._base.identity import Epoch
+from paxoskv.errors import PaxosKVError, ProtocolError
+from paxoskv.limits import (
+    ID_BYTES,
+    MAX_BALLOT,
+    MAX_BATCH_BYTES,
+    MAX_ENCODED_VALUE_BYTES,
+    MAX_KEY_BYTES,
+    MAX_SEARCHES,
+    MAX_VERSION,
+)
+from paxoskv.member.storage.keys import Keys
+from paxoskv.member.storage.membership import MembershipState
+from paxoskv.paxos.eras import ballots_of, is_change, zero_of
+from paxoskv.paxos.keyspace import Acceptor
+from paxoskv.paxos.messages import (
+    END,
+    Accept,
+    Ballot,
+    Chosen,
+    Commit,
+    Find,
+    Instance,
+    Prepare,
+    Proposal,
+    ProposalId,
+    Read,
+)
+from paxoskv.paxos.quorums import Quorums
+from paxoskv.paxos.requests import ACCEPT, COMMIT, FIND, KIND, PREPARE, implicit_reply
+from paxoskv.wire.codec import read_request
+from paxoskv.wire.epochs import NOTICE, encode_notice, notice_payload, open_notice
+from paxoskv.wire.frames import encode_replies, open_requests, requests_payload
+from paxoskv.wire.messages import (
+    DEFER,
+    JOURNAL,
+    PURGE,
+    REQUESTS,
+    SYNC,
+    AnyReply,
+    AnyRequest,
+    kinds_with,
+    size_of,
+)
+
+from ._commits import CommitTracker, instances_in
+from ._expiring import Expiring
+from ._handlers import Handlers
+from ._records import RecordBuffer, decode_record
+from .watches import AcceptorWatches
+from .witness import WITNESS
+from .writer_queues import WriterQueues
+
+_KEY: Final = 1  # the index of the key in the array of a request
+_ACCEPT_TYPES: Final = [  # with a value, or with a tombstone
+    [int, str, int, int, NoneType, int, value, bool] for value in (bytes, NoneType)
+]
+_COMMIT_TYPES: Final = [[int, str, int, bytes, int, value] for value in (bytes, NoneType)]
+_FIND_OR_PREPARE_TYPES: Final = [int, str, int, int]
+_JOURNALED: Final = kinds_with(JOURNAL)
+_SYNCED: Final = kinds_with(SYNC)
+_DEFERRED: Final = {REQUESTS[kind].message for kind in kinds_with(DEFER)}
+
+
+class Answer(NamedTuple):
+    """The answer to a frame.
+
+    Attributes:
+        number: the number of the frame.
+        replies: the replies that are not implicit, each with the index of its request.
+        deferred: the requests whose replies are still to be built, with their indexes. Their
+            changes are applied already. They need a search or a wait, or their replies would take
+            too much memory together.
+        size: the approximate size of the replies, in bytes.
+        request_count: how many requests the frame had.
+        needs_sync: whether a reply may depend on unsynced state. The acknowledgement of a Commit
+            does not, and neither does a chosen value sent with a write turn or a watch (R8).
+        epoch: the number of the epoch in which the frame was answered; None: it was rejected.
+        written: how many bytes the frame has added to the journal.
+    """
+
+    number: int
+    replies: list[tuple[int, AnyReply]]
+    deferred: list[tuple[int, AnyRequest]]
+    size: int
+    request_count: int
+    needs_sync: bool
+    epoch: int | None
+    written: int = 0
+
+
+class Answers:
+    """Answers frames from an acceptor's state, and collects the frames that must be journaled.
+
+    Args:
+        acceptor: the Paxos state.
+        queues: the clients that wait for their turn to write a key.
+        watches: the clients that wait for newer versions.
+        expiring: the values that expire.
+        membership: the acceptor's epoch.
+
+    Attributes:
+        record: the next record of the journal.
+        commits: applies commit notices.
+        handlers: answers the requests that do not take the fast path.
+    """
+
+    def __init__(
+        self,
+        acceptor: Acceptor,
+        keys: Keys,
+        queues: WriterQueues,
+        watches: AcceptorWatches,
+        expiring: Expiring,
+        membership: MembershipState,
+    ) -> None:
+        self.record = RecordBuffer()
+        self.commits = CommitTracker(acceptor, keys, self.record, watches, expiring)
+        self.handlers = Handlers(acceptor, keys, queues, watches, expiring)
+        self._acceptor = acceptor
+        self._keys = keys
+        self._queues = queues
+        self._membership = membership
+        self._adopt_epoch()
+
+    def enter(self, epoch: Epoch) -> bool:
+        """Enter an epoch if it is newer than the current one, and return whether it was."""
+        if not self._membership.enter(epoch):
+            return False
+        self._adopt_epoch()
+        self.record.add(b"", notice_payload(epoch), 1)
+        return True
+
+    def _adopt_epoch(self) -> None:
+        epoch, count = self._membership.epoch, len(self._membership.epoch.members)
+        self._acceptor.epoch = epoch.number
+        if self._keys.log is not None:
+            self._keys.log.is_unanimous = Quorums(count).fast_quorum == count
+
+    def answer(self, sender: bytes, payload: bytes) -> Answer:
+        """Answer a frame. The answer may be sent only once the record is durable (R1).
+
+        Args:
+            sender: the id of the client.
+            payload: the payload of the frame.
+
+        Raises:
+            ProtocolError: the frame is malformed. The requests before the first invalid one
+                have taken effect, and are in the record.
+            StoreError: the disk cannot be read.
+        """
+        epoch, number, requests, chosen = open_requests(payload)
+        current = self._acceptor.epoch
+        if epoch == current and not self._membership.is_removed:
+            return self._dispatch(sender, payload, number, requests, chosen)
+        if epoch > current:
+            raise ProtocolError(f"a frame of epoch {epoch} came before a notice of that epoch")
+        # Reject the frame, but apply its commits: they hold in every epoch, and are not resent.
+        commits = [each for each in requests if isinstance(read_request(each, sender), Commit)]
+        if self._membership.is_member:
+            payload = requests_payload(number, commits, chosen, epoch)
+            self._dispatch(sender, payload, number, commits, chosen)
+        return Answer(number, [], [], 0, len(requests), needs_sync=True, epoch=None)
+
+    def _dispatch(
+        self,
+        sender: bytes,
+        payload: bytes,
+        number: int,
+        requests: list[Any],
+        chosen: list[list[int]],
+    ) -> Answer:
+        """Answer the requests of a decoded frame, in the acceptor's epoch."""
+        epoch, keys = self._acceptor.epoch, self._keys
+        zero, ballots, is_stable = zero_of(epoch), ballots_of(epoch), not is_change(epoch)
+        keys.evict(len(payload))
+        replies: list[tuple[int, AnyReply]] = []
+        deferred: list[tuple[int, AnyRequest]] = []
+        needs_sync = has_accepts = False
+        has_changes, size, index = bool(chosen), 0, 0
+        try:
+            if chosen:
+                self.commits.learn(sender, chosen)
+            hot = self._prefetch(requests)
+            for index, request in enumerate(requests):
+                types = [*map(type, request)] if type(request) is list else []
+                if types in _ACCEPT_TYPES:
+                    needs_sync = has_accepts = True
+                    if self._try_vote(request, sender, hot, zero, ballots, is_stable):
+                        continue
+                elif types == _FIND_OR_PREPARE_TYPES and request[KIND] == FIND:
+                    needs_sync = True
+                    _, name, below, known = request
+                    key = hot[name]
+                    if below == END and (key.top <= known or key.top_from(zero) <= known):
+                        continue  # fast path: the client is up to date
+                elif types == _FIND_OR_PREPARE_TYPES and request[KIND] == PREPARE:
+                    needs_sync = True
+                    if self._try_promise(request, sender, hot, zero, ballots):
+                        has_changes = True
+                        continue
+                elif types in _COMMIT_TYPES and self._try_learn(request, hot):
+                    has_changes = True
+                    continue
+                message, kind = read_request(request, sender), request[KIND]
+                has_accepts = has_accepts or kind == ACCEPT
+                has_changes = has_changes or kind in _JOURNALED
+                needs_sync = needs_sync or kind in _SYNCED
+                if _is_deferred(message) or (
+                    size >= MAX_BATCH_BYTES and isinstance(message, Read | Find)
+                ):
+                    deferred.append((index, message))
+                    continue
+                reply = self.handlers.reply(message, sender)
+                if kind == PURGE:  # it has evicted the keys of its range
+                    self._prefetch(requests)
+                if reply == implicit_reply(request):
+                    continue
+                if size >= MAX_BATCH_BYTES:  # requests are idempotent, so it can be answered again
+                    deferred.append((index, message))
+                    continue
+                if type(reply) is Chosen and type(message) is Accept:
+                    reply = keys.get(message.instance.key).with_latest(message, reply)
+                replies.append((index, reply))
+                size += size_of(reply)
+        except PaxosKVError:
+            del requests[index:]
+            raise
+        finally:
+            if has_changes or has_accepts:
+                self.record.add(sender, payload, len(requests))
+            if has_accepts:
+                self._track_votes(sender, number, requests, is_stable)
+        written = len(payload) if has_changes or has_accepts else 0
+        return Answer(number, replies, deferred, size, len(requests), needs_sync, epoch, written)
+
+    def _track_votes(
+        self, sender: bytes, number: int, requests: list[Any], is_stable: bool
+    ) -> None:
+        """Remember the Accepts of a frame, for its commit notice and for the vote log."""
+        self.commits.track(sender, number, requests)
+        # In a joint epoch, the new members receive the Accepts themselves.
+        if self.handlers.vote_log is not None and is_stable:
+            self.handlers.vote_log.add(instances_in(requests))
+
+    def _try_vote(
+        self,
+        request: Any,
+        sender: bytes,
+        hot: dict[str, Any],
+        zero: int,
+        ballots: range,
+        is_stable: bool,
+    ) -> bool:
+        """Return whether an Accept has got its vote on the fast path, as an unopposed one does."""
+        kind, name, ver, ballot, _, serial, value, append = request
+        if not (
+            kind == ACCEPT
+            and (is_stable if ballot == 0 else ballot in ballots)
+            # Anything that may be out of bounds is left to `read_request`.
+            and 0 < len(name) <= MAX_KEY_BYTES // 4
+            and 0 <= ver <= MAX_VERSION
+            and 0 < serial <= MAX_BALLOT
+            and len(value or b"") <= MAX_ENCODED_VALUE_BYTES
+            and not self._queues.is_contended(name, sender)
+        ):
+            return False
+        keys, key = self._keys, hot[name]
+        if ballot == 0:
+            has_voted: bool = key.vote(ver, (sender, serial, value, append, zero))
+        else:
+            proposal = Proposal(ProposalId(sender, serial), value)
+            accept = Accept(Instance(name, ver), Ballot(ballot, sender), proposal, append)
+            has_voted = key.answer(accept, zero) == implicit_reply(request)
+            if has_voted and keys.log is not None:
+                keys.log.slow_votes.add(name)  # a member may miss this version
+        if has_voted:
+            keys.changed[name] = key
+            self._queues.on_vote(name, ver, sender)
+        return has_voted
+
+    def _try_promise(
+        self, request: Any, sender: bytes, hot: dict[str, Any], zero: int, ballots: range
+    ) -> bool:
+        """Return whether a Prepare has got a promise that has nothing to report."""
+        _, name, ver, ballot = request
+        if not (
+            ballot in ballots and 0 < len(name) <= MAX_KEY_BYTES // 4 and 0 <= ver <= MAX_VERSION
+        ):
+            return False
+        key, prepare = hot[name], Prepare(Instance(name, ver), Ballot(ballot, sender))
+        if key.answer(prepare, zero) != implicit_reply(request):
+            return False
+        self._keys.mark_changed(name, key)
+        return True
+
+    def _try_learn(self, request: Any, hot: dict[str, Any]) -> bool:
+        """Return whether a Commit was for a version above the top, and has been applied."""
+        kind, name, ver, owner, serial, value = request
+        if not (
+            kind == COMMIT
+            and hot[name].top < ver <= MAX_VERSION
+            and 0 < len(name) <= MAX_KEY_BYTES // 4
+            and len(owner) == ID_BYTES
+            and 0 < serial <= MAX_BALLOT
+            and len(value or b"") <= MAX_ENCODED_VALUE_BYTES
+        ):
+            return False
+        self.commits.learn_latest(name, ver, (owner, serial, value, False, 0))
+        return True
+
+    def pieces(self, answer: Answer, sender: bytes) -> Iterator[bytes]:
+        """Yield the frames of an answer. The caller may await between two of them.
+
+        If the answer's epoch has ended, a notice of the new epoch replaces the rest (R13).
+
+        Raises:
+            StoreError: the disk cannot be read.
+        """
+        pieces = self._pieces(answer, sender)
+        while answer.epoch == self._acceptor.epoch:
+            part, more = next(pieces)
+            yield encode_replies(answer.number, part, more=more)
+            if not more:
+                return
+        yield encode_notice(self._membership.epoch, answer.number)
+
+    def _pieces(
+        self, answer: Answer, sender: bytes
+    ) -> Iterator[tuple[list[tuple[int, AnyReply]], bool]]:
+        """Yield the parts of an answer, each with whether another one follows."""
+        part: list[tuple[int, AnyReply]] = []
+        size = searches = 0
+        for index, item in chain(answer.replies, answer.deferred):
+            if isinstance(item, AnyRequest):
+                searches += _is_deferred(item)
+                item = self.handlers.reply(item, sender)
+            part.append((index, item))
+            size += size_of(item)
+            if size >= MAX_BATCH_BYTES or searches >= MAX_SEARCHES:
+                yield part, True
+                part = []
+                size = searches = 0
+        yield part, False
+
+    def replay(self, body: bytes) -> None:
+        """Apply a record of the journal again.
+
+        Raises:
+            StoreError: the disk cannot be read.
+        """
+        acceptor = self._acceptor
+        current_keep = acceptor.keep
+        # With a higher `keep` than at the time, dropped versions could come back.
+        acceptor.keep, frames = decode_record(body)
+        for sender, payload in frames:
+            with suppress(ProtocolError):  # the original run rejected it too
+                if sender == WITNESS:
+                    self._keys.attestations = payload
+                elif payload.startswith(NOTICE):
+                    epoch, _ = open_notice(payload)
+                    self.enter(epoch)
+                else:
+                    acceptor.epoch, number, requests, chosen = open_requests(payload)
+                    self._dispatch(sender, payload, number, requests, chosen)
+        acceptor.keep, acceptor.epoch = current_keep, self._membership.epoch.number
+        self.record.clear()
+
+    def _prefetch(self, requests: list[Any]) -> dict[str, Any]:
+        """Load the keys of all requests with one read of the store, and return the cache."""
+        hot = self._keys.hot
+        absent = [
+            request[_KEY]
+            for request in requests
+            if type(request) is list
+            and len(request) > 2
+            and type(request[_KEY]) is str
+            and request[_KEY] not in hot
+        ]
+        if absent:
+            self._keys.prefetch(absent)
+        return hot
+
+
+def _is_deferred(message: AnyRequest) -> bool:
+    """Return whether a request searches the store or concerns a wait. None changes a key."""
+    return type(message) in _DEFERRED or (type(message) is Find and message.below < END)

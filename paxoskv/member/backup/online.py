@@ -1,0 +1,303 @@
+"""A backup of a running cluster, made by a client. It needs only protocol 6.
+
+Copying all keys takes a while, and clients keep writing. To get a snapshot nevertheless, the backup
+must learn which keys have changed since it read them, and read those again.
+
+So all requests go to one fixed quorum, the *sources*, which log their votes meanwhile. Any two
+quorums overlap, so every chosen value has the vote of a source. There are two cases:
+
+- The source voted before it listed the key. Then the backup sees the vote, and settles it: it
+  decides that version, so that the vote cannot help to choose a value later, unnoticed.
+- The source voted afterwards. Then the vote is in the source's vote log, and the key is read again.
+
+Once the vote logs contain no further key, the file is a snapshot of the moment at which they were
+last read. Keys that are still changing after the last pass are listed as uncertain.
+
+If a source fails or the members change, the backup starts over. If that happens again, it falls
+back to an ordinary scan, which still sees everything that was chosen before it began (rule R6).
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any, Final, NoReturn
+
+import trio
+
+from paxoskv._base.tasks import map_concurrently
+from paxoskv.client.admin import current_epoch
+from paxoskv.client.admin.vote_logs import START_LOG, VoteLogReader
+from paxoskv.client.client import Client
+from paxoskv.errors import ProtocolError, Unavailable
+from paxoskv.limits import MAX_COPY_TIMEOUT, MIB
+from paxoskv.paxos.messages import (
+    END,
+    MEMBERS,
+    NO_TOP,
+    PURGES,
+    AcceptorId,
+    Compacted,
+    Find,
+    Found,
+    Instance,
+    Proposal,
+    Scan,
+)
+from paxoskv.paxos.operation import VALUE, VERSION, Latest
+from paxoskv.paxos.scanner import compare
+from paxoskv.wire.messages import AnyRequest, Status, Trace, Traced
+
+from ._progress import Progress
+from .file import BackupSummary, BackupWriter, Guarantee
+
+logger: Final = logging.getLogger("paxoskv.backup.online")
+
+MAX_ATTEMPTS: Final = 2
+"""How many times a snapshot is attempted before the backup falls back to an ordinary scan."""
+
+MAX_PASSES: Final = 8
+"""The most passes that re-read the keys written during the backup."""
+
+MAX_CHANGED_BYTES: Final = 64 * MIB
+"""The memory limit for the names of those keys. Above it, the backup is not a snapshot."""
+
+_NAME_BYTES: Final = 128  # the memory overhead of a key in a set
+_CONCURRENT_LOOKUPS: Final = 64  # replies awaited at a time; each may have a value of 1 MiB
+_FEW_KEYS: Final = 256  # with fewer changed keys, passes go on even if their number does not fall
+_VOTE_LOG_INTERVAL: Final = 0.2  # seconds between two reads of the vote logs
+
+
+class _SourceLostError(Exception):
+    """A source has failed or lost its vote log, or the epoch is over. The message says which."""
+
+
+async def back_up(client: Client, writer: BackupWriter) -> BackupSummary:
+    """Write the latest version of every key, tombstones included, while other clients keep writing.
+
+    Raises:
+        Unavailable: there is no quorum. Other errors are those of any call, and of the writer.
+    """
+    after: str | None = ""
+    for _ in range(MAX_ATTEMPTS):
+        epoch = await current_epoch(client)
+        client.cluster.demand("backup", "", write=False)
+        writer.begin(client.cluster.id, client.cluster.token_base)
+        if epoch.coming:  # vote logs are kept in stable epochs only
+            logger.warning("the members are changing, so this backup cannot be a snapshot")
+            after = ""
+            break
+        snapshot = _SnapshotAttempt(client, writer)
+        try:
+            return writer.finish(await snapshot.take())
+        except _SourceLostError as error:
+            logger.warning("the snapshot was interrupted: %s", error)
+            after = snapshot.after
+    progress = Progress("reading the remaining keys")
+    while after is not None:
+        page, after = await client.page("", after)
+        for key, latest in page.items():
+            if isinstance(latest, ProtocolError):
+                raise latest
+            writer.add(key, latest[VERSION], latest[VALUE])
+        progress.advance(len(page))
+    return writer.finish(Guarantee.ACKNOWLEDGED)
+
+
+class _SnapshotAttempt:
+    """One attempt at a snapshot, in the current epoch of the client, which must be stable.
+
+    Attributes:
+        after: all keys up to this one are in the file; None: all keys are.
+    """
+
+    def __init__(self, client: Client, writer: BackupWriter) -> None:
+        self.after: str | None = ""
+        self._client = client
+        self._writer = writer
+        self._links = client.cluster.links
+        self._quorums = client.cluster.quorums
+        self._sources: list[AcceptorId] = []
+        self._vote_logs = VoteLogReader(self._ask_for_votes, self._mark_changed, self._on_gap)
+        self._changed: set[str] = set()  # keys that may have changed since they were read
+        self._changed_bytes = 0
+
+    async def take(self) -> Guarantee:
+        """Write all keys, and return the guarantee that holds for them.
+
+        Raises:
+            _SourceLostError: this attempt has failed.
+        """
+        progress = Progress("reading the keys", await self._choose_sources())
+        while self.after is not None:
+            progress.advance(await self._copy_page(self.after))
+            await self._vote_logs.read(self._sources, every=_VOTE_LOG_INTERVAL)
+        await self._vote_logs.read(self._sources)
+        before = math.inf
+        for _ in range(MAX_PASSES):
+            if self._has_overflowed or not 0 < len(self._changed) < max(before, _FEW_KEYS):
+                break
+            before = len(self._changed)
+            await self._copy_changed()
+        if self._has_overflowed:
+            logger.warning("clients write too many keys for this backup to be a snapshot")
+            return Guarantee.ACKNOWLEDGED
+        for key in sorted(self._changed):
+            self._writer.add_uncertain(key)
+        return Guarantee.SNAPSHOT
+
+    # --- sources and their vote logs -------------------------------------------------
+
+    async def _choose_sources(self) -> int:
+        """Start the vote logs of the first quorum to reply. Return its approximate key count."""
+        keys = 0
+        failures = []
+
+        async def invite(acceptor: AcceptorId) -> None:
+            nonlocal keys
+            try:
+                state, traced = await self._ask(acceptor, [Status(), START_LOG])
+            except _SourceLostError as error:
+                failures.append(str(error))
+                return
+            if not self._quorums.reached(self._sources):
+                self._sources.append(acceptor)
+                self._vote_logs.continue_after(acceptor, traced)
+                keys = max(keys, state.keys)
+            if self._quorums.reached(self._sources):
+                nursery.cancel_scope.cancel()
+
+        async with trio.open_nursery() as nursery:
+            for acceptor in self._links:
+                nursery.start_soon(invite, acceptor)
+        if not self._quorums.reached(self._sources):
+            raise _SourceLostError("; ".join(failures))
+        return keys
+
+    async def _ask(self, acceptor: AcceptorId, requests: Sequence[AnyRequest]) -> list[Any]:
+        """Return the replies of one acceptor to some requests."""
+        client, link = self._client, self._links[acceptor]
+        timeout = min(client.timeout, MAX_COPY_TIMEOUT)
+        response = await client.cluster.ask(link, requests, self._quorums.epoch, timeout=timeout)
+        if response.rejected:
+            raise _SourceLostError("the members have changed")
+        if not response.answered.is_set():
+            raise _SourceLostError(f"{link.reached}: {link.explain()}")
+        return response.all_replies
+
+    async def _ask_all(self, requests: Sequence[AnyRequest]) -> list[dict[AcceptorId, Any]]:
+        """Return for each request the replies of all sources."""
+        answers = await map_concurrently(lambda each: self._ask(each, requests), self._sources)
+        return [dict(zip(self._sources, each, strict=True)) for each in zip(*answers, strict=True)]
+
+    @property
+    def _has_overflowed(self) -> bool:
+        return self._changed_bytes > MAX_CHANGED_BYTES
+
+    async def _ask_for_votes(self, acceptor: AcceptorId, trace: Trace) -> Traced | None:
+        if self._has_overflowed:
+            return None
+        replies: list[Traced] = await self._ask(acceptor, [trace])
+        return replies[0]
+
+    def _mark_changed(self, instances: Iterable[Instance]) -> None:
+        for key, _ in instances:
+            # Later pages show the votes for keys that are still ahead.
+            is_behind = self.after is None or key <= self.after
+            if is_behind and key not in self._changed and key not in (MEMBERS, PURGES):
+                self._changed.add(key)
+                self._changed_bytes += _NAME_BYTES + len(key)
+
+    def _on_gap(self, acceptor: AcceptorId) -> NoReturn:
+        address = self._links[acceptor].reached
+        raise _SourceLostError(f"{address} has restarted, or could not keep up")
+
+    # --- copying -----------------------------------------------------------------------
+
+    async def _copy_page(self, after: str) -> int:
+        """Copy the keys that the next pages of all sources cover. Return their number."""
+        (pages,) = await self._ask_all([Scan("", after)])
+        agreed, disputed, end = compare(pages)
+        for key, (ver, _, _, value) in agreed.items():
+            self._writer.add(key, ver, value)
+        undecided = []
+        for key, shown in disputed.items():
+            ver = max(found.ver for found in shown.values())
+            chosen = self._quorums.chosen(
+                {
+                    acceptor: found.observation
+                    for acceptor, found in shown.items()
+                    if found.ver == ver and found.observation is not None
+                }
+            )
+            if chosen is None or len(shown) < len(pages):  # another source may have purged it
+                undecided.append(key)
+            else:
+                self._writer.add(key, ver, chosen.value)
+        for batch in self._batches(undecided):
+            await self._copy_keys(batch)
+        self.after = end
+        return len(agreed) + len(disputed)
+
+    async def _copy_changed(self) -> None:
+        """Copy the keys that have changed, and collect those that change in the meantime."""
+        keys, self._changed, self._changed_bytes = sorted(self._changed), set(), 0
+        progress = Progress("reading again what was written meanwhile", len(keys), quiet=True)
+        for batch in self._batches(keys):
+            await self._copy_keys(batch)
+            await self._vote_logs.read(self._sources, every=_VOTE_LOG_INTERVAL)
+            progress.advance(len(batch))
+        await self._vote_logs.read(self._sources)
+
+    def _batches(self, keys: list[str]) -> list[list[str]]:
+        size = _CONCURRENT_LOOKUPS // len(self._sources)
+        return [keys[start : start + size] for start in range(0, len(keys), size)]
+
+    async def _copy_keys(self, keys: list[str]) -> None:
+        replies = await self._ask_all([Find(key, END) for key in keys])
+        found = dict(zip(keys, replies, strict=True))
+        results = await map_concurrently(lambda key: self._latest(key, found[key]), keys)
+        for key, latest in zip(keys, results, strict=True):
+            if latest is not None:
+                self._writer.add(key, latest.ver, latest.proposal.value)
+
+    async def _settle(self, key: str, ver: int) -> Proposal | Compacted | None:
+        try:
+            return await self._client.settle(key, ver, None)
+        except Unavailable as error:
+            if self._client.cluster.rights is None:
+                raise
+            # For a client that may not write, only a source that has voted can settle.
+            raise _SourceLostError(str(error)) from None
+
+    async def _latest(
+        self, key: str, replies: Mapping[AcceptorId, Found | Compacted]
+    ) -> Latest | None:
+        """Return the latest version of a key, and settle all votes of the sources above it.
+
+        An ordinary read ignores a vote whose value is not chosen yet. That value could be chosen
+        later without a new vote in any source's log, and the snapshot would miss it.
+        """
+        while True:
+            found = {}
+            for acceptor, reply in replies.items():
+                if isinstance(reply, Compacted):  # one of the settled versions was chosen since
+                    return Latest(reply.latest, reply.proposal)
+                found[acceptor] = reply
+            top = max(each.ver for each in found.values())
+            if top == NO_TOP:
+                return None
+            observations = {
+                acceptor: observation
+                for acceptor, (ver, observation, _) in found.items()
+                if ver == top and observation
+            }
+            decision = self._quorums.chosen(observations) or await self._settle(key, top)
+            if isinstance(decision, Proposal):
+                return Latest(top, decision)
+            if isinstance(decision, Compacted):
+                return Latest(decision.latest, decision.proposal)
+            if top == 0:
+                return None
+            (replies,) = await self._ask_all([Find(key, top)])

@@ -1,0 +1,321 @@
+"""A backup from the surviving data directories of a cluster that has lost its majority.
+
+Opening a directory replays its journal and may upgrade its format, but the survivors must stay
+unchanged. So a copy of each is opened. The copy's keys go to a temporary file in order, and these
+files are merged at the end, so that only one copy exists at a time.
+
+For each key, a directory contributes its *top*: the highest version of which it knows anything.
+
+A directory that has purged a key has no top for it, but outdates all up to its range version.
+
+Votes count, not only what is known to be chosen: an acceptor learns that a write is chosen after
+the writer does, so the last acknowledged writes exist on the acceptor only as votes.
+
+The directories may contradict each other. If a majority was started from old copies and served
+clients, a key has two histories, each with acknowledged writes. A backup can hold only one, and
+nothing tells which is wanted. So every such key is named, and listed as uncertain.
+"""
+
+from __future__ import annotations
+
+import logging
+import pickle
+import shutil
+import tempfile
+from collections import defaultdict
+from collections.abc import Generator, Iterator, Sequence
+from contextlib import AbstractContextManager, ExitStack, closing, suppress
+from heapq import merge
+from itertools import groupby, takewhile
+from operator import attrgetter
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+from paxoskv.errors import DirectoryError, StoreDamaged, StoreError
+from paxoskv.limits import KIB
+from paxoskv.member.acceptor.host import Host
+from paxoskv.member.storage.binding import OpenDirectory, with_user_paths
+from paxoskv.member.storage.directory import REFUSED_MARK, Directory, hold_directory
+from paxoskv.member.storage.disk import Disk
+from paxoskv.member.storage.files import exists
+from paxoskv.member.storage.history import History
+from paxoskv.member.storage.identity_file import IDENTITY_FILE
+from paxoskv.paxos.eras import zero_of
+from paxoskv.paxos.keyspace import Key
+from paxoskv.paxos.messages import NO_TOP, PURGES, AcceptorId
+from paxoskv.paxos.purging import Ranges
+
+from ._progress import Progress
+from .file import BackupError, BackupSummary, BackupWriter, Guarantee
+
+logger: Final = logging.getLogger("paxoskv.backup.survivors")
+
+MAX_NAMED_KEYS: Final = 100
+"""How many of the keys that are based only on votes are logged. The file lists all of them."""
+
+_BATCH_BYTES: Final = 256 * KIB  # of the tops that are written to a temporary file at a time
+_TOP_BYTES: Final = 128  # the overhead of a top or one of its versions, besides key and value
+
+
+class _Top(NamedTuple):
+    """The highest version of a key for which one acceptor has a vote, or knows what is chosen.
+
+    Attributes:
+        versions: for this version and the kept ones below it, the id of the proposal, and whether
+            that is known to be chosen.
+        source: the path of the acceptor's directory.
+    """
+
+    key: str
+    ver: int
+    is_chosen: bool
+    ballot: tuple[object, ...]
+    proposal_id: tuple[object, ...]
+    value: bytes | None
+    versions: dict[int, tuple[tuple[object, ...], bool]]
+    source: str
+
+    @property
+    def vote(self) -> tuple[object, ...]:
+        """Identifies the vote: acceptors that have cast the same vote have equal tuples."""
+        return self.ver, self.ballot, self.proposal_id
+
+
+class _Survivor(NamedTuple):
+    """What was extracted from one directory.
+
+    Attributes:
+        tops: its keys, in order.
+        history: the starts of its acceptor.
+        attestations: what the other survivors have told it about their own disks (rule R10).
+        is_refused: whether it is marked as an old copy.
+        ranges: what it has purged.
+    """
+
+    tops: Generator[_Top, None, None]
+    history: History
+    attestations: list[bytes]
+    is_refused: bool
+    ranges: Ranges
+
+
+def back_up_directories(paths: Sequence[Path], writer: BackupWriter) -> BackupSummary:
+    """Write the latest version of every key in these directories, without changing them.
+
+    Raises:
+        BackupError: the directories belong to different clusters, or one is not a data directory,
+            is damaged or cannot be copied.
+        DirectoryError: one of them is in use, or its identity cannot be read.
+    """
+    with ExitStack() as stack:
+        distinct = {path.resolve(): path for path in paths}.values()
+        directories = [stack.enter_context(_hold(each)) for each in distinct]
+        first, *others = directories
+        for other in others:
+            if other.identity.cluster != first.identity.cluster:
+                raise BackupError(
+                    f"{first.path} and {other.path} belong to different clusters; give "
+                    "directories of one cluster only"
+                )
+        writer.begin(first.identity.cluster, first.identity.token_base)
+        scratch = Path(stack.enter_context(_scratch_directory()))
+        acceptors = [directory.identity.acceptor for directory in directories]
+        survivors = [
+            _extract(directory, scratch / str(number), acceptors)
+            for number, directory in enumerate(directories)
+        ]
+        streams = [stack.enter_context(closing(each.tops)) for each in survivors]
+        pairs, has_old_copy = zip(directories, survivors, strict=True), _has_old_copy(survivors)
+        ranges = {str(directory.path): each.ranges for directory, each in pairs}
+        keys = _unpurged(streams, ranges, has_old_copy=has_old_copy)
+        _merge(keys, writer, has_old_copy=has_old_copy)
+    return writer.finish(Guarantee.SURVIVORS)
+
+
+def _unpurged(
+    streams: Sequence[Iterator[_Top]], ranges: dict[str, Ranges], *, has_old_copy: bool
+) -> Iterator[list[_Top]]:
+    """Yield the tops of each key, except those that another directory knows to be purged."""
+    for key, group in groupby(merge(*streams, key=attrgetter("key")), attrgetter("key")):
+        tops = [*group]
+        lacking = ranges.keys() - {top.source for top in tops}
+        purged = max([ranges[source].version_of(key) for source in lacking], default=NO_TOP)
+        # A member that served from an old copy may have a value that the purge never saw.
+        for top in tops if has_old_copy else ():
+            if top.ver <= purged and top.value is not None:
+                logger.warning(
+                    "the backup omits the purged key %r; compare version %d in %s",
+                    *(key, top.ver, top.source),
+                )
+        if newer := [top for top in tops if top.ver > purged]:
+            yield newer
+
+
+def _merge(keys: Iterator[list[_Top]], writer: BackupWriter, *, has_old_copy: bool) -> None:
+    """Write the likeliest top of each key, and name the keys for which that may be wrong."""
+    progress = Progress("writing the backup")
+    unconfirmed = disputed = 0
+    for tops in keys:
+        best = _likeliest(tops)
+        key = best.key
+        writer.add(key, best.ver, best.value)
+        if _is_disputed(tops, best, has_old_copy=has_old_copy):
+            writer.add_uncertain(key)
+            disputed += 1
+            others = [f"version {top.ver} in {top.source}" for top in tops if top is not best]
+            logger.warning(
+                "the directories disagree on %r: the backup has version %d from %s; compare %s",
+                *(key, best.ver, best.source, ", ".join(others)),
+            )
+        elif not best.is_chosen:
+            writer.add_uncertain(key)
+            unconfirmed += 1
+            if unconfirmed <= MAX_NAMED_KEYS:
+                logger.info("version %d of %r rests on votes alone", best.ver, key)
+        progress.advance(1)
+    if disputed:
+        logger.warning(
+            "the backup may lack acknowledged writes to the keys on which the directories disagree "
+            "(%d), because a member has run from an old copy. Keep the directories. To see the "
+            "values in one of them, back it up alone, and use `paxoskv export --from`",
+            disputed,
+        )
+
+
+def _has_old_copy(survivors: list[_Survivor]) -> bool:
+    """Return whether one of the acceptors is known to have forgotten its votes (rule R10)."""
+    attestations = [each for survivor in survivors for each in survivor.attestations]
+    return any(each.is_refused or any(map(each.history.lacks, attestations)) for each in survivors)
+
+
+def _is_disputed(tops: list[_Top], best: _Top, *, has_old_copy: bool) -> bool:
+    """Return whether a directory may have an acknowledged write from another history than ``best``.
+
+    Two different chosen proposals for one version prove that there are two histories. Other
+    differences are normally harmless: a differing vote has simply lost, and a much older version
+    belongs to a member that lags. But if a member has run from an old copy, either may be an
+    acknowledged write of the other history.
+    """
+    proposals = defaultdict(set)
+    for top in tops:
+        for ver, (proposal_id, is_chosen) in top.versions.items():
+            if is_chosen or has_old_copy:
+                proposals[ver].add(proposal_id)
+    return any(len(each) > 1 for each in proposals.values()) or (
+        has_old_copy and any(top.ver not in best.versions for top in tops)
+    )
+
+
+def _scratch_directory() -> AbstractContextManager[str]:
+    try:
+        return tempfile.TemporaryDirectory(prefix="paxoskv-backup-")
+    except OSError as error:
+        raise BackupError(
+            f"cannot make a temporary directory: {error.strerror}; set TMPDIR to a writable one"
+        ) from None
+
+
+def _hold(path: Path) -> AbstractContextManager[Directory]:
+    # `hold_directory` would suggest serving or creating a directory, which is wrong here.
+    with suppress(OSError):  # which `hold_directory` reports
+        if not (path / IDENTITY_FILE).exists():
+            raise BackupError(
+                f"{path} is not a data directory: it has no {IDENTITY_FILE}; give the directory of "
+                "each surviving acceptor with a --from of its own"
+            )
+    return hold_directory(path, sync=False)
+
+
+def _likeliest(tops: list[_Top]) -> _Top:
+    """Return the highest version's chosen value, or else the likeliest to be chosen (rule R4)."""
+    # Only ballot 0 can have votes for several proposals. Then the most frequent one wins.
+    votes = [top.vote for top in tops]
+    return max(tops, key=lambda top: (top.ver, top.is_chosen, top.ballot, votes.count(top.vote)))
+
+
+def _extract(directory: Directory, scratch: Path, acceptors: list[AcceptorId]) -> _Survivor:
+    """Read a directory, and save its tops in a new scratch directory."""
+    progress = Progress(f"reading {directory.path}")
+    copy, tops = scratch / "copy", scratch / "tops"
+    try:
+        is_refused = exists(directory.bound / REFUSED_MARK)
+        copy.mkdir(parents=True)
+        directory.copy_to(copy)
+        with (
+            closing(OpenDirectory(copy, name=directory.path)) as opened,
+            closing(Disk(opened.bound, directory.identity)) as disk,
+            tops.open("wb") as file,
+        ):
+            host = Host(directory.identity, disk)
+            _warn_unless_member(host, directory.path)
+            for batch in _batches(host):
+                pickle.dump(batch, file)
+                progress.advance(len(batch))
+        shutil.rmtree(copy)
+    except (DirectoryError, StoreDamaged) as error:
+        raise BackupError(
+            f"cannot read {directory.path}: {error.args[0]}; make the backup from the other "
+            "directories"
+        ) from None
+    except (StoreError, OSError) as error:
+        raise BackupError(
+            f"cannot make a temporary copy of {directory.path}: {with_user_paths(error)}; if "
+            f"there is no room for it in {tempfile.gettempdir()}, set TMPDIR"
+        ) from None
+    attestations = [*map(host.witness.kept, acceptors)]
+    return _Survivor(
+        _load(tops, directory.path), host.witness.history, attestations, is_refused, host.ranges
+    )
+
+
+def _warn_unless_member(host: Host, path: Path) -> None:
+    if host.membership.is_removed:
+        logger.warning("%s was removed from the cluster, and lacks what was written since", path)
+    if not host.is_filled:
+        logger.warning(
+            "%s had not finished joining the cluster, and may lack any key: it is not filled", path
+        )
+
+
+def _batches(host: Host) -> Iterator[list[tuple[Any, ...]]]:
+    """Yield the fields of the tops of an acceptor, in the order of the keys."""
+    zero = zero_of(host.membership.epoch.number)
+    batch: list[tuple[Any, ...]] = []
+    size = 0
+    for name, key in host.acceptor.keys.after("", ""):
+        if name == PURGES:
+            break
+        ver = key.top_from(zero)
+        if ver == NO_TOP:  # the key has no vote here, but its record shows that it was not purged
+            batch.append((name, ver, False, (), (), None, {}))
+            continue
+        _, vote, proposal = key.register(ver)  # as stored, so the ballots of later eras are higher
+        versions = _versions(key, ver, zero)
+        if proposal is not None:
+            batch.append((name, ver, True, (), (*proposal.id,), proposal.value, versions))
+        else:
+            assert vote is not None, "the top has a vote, or is known as chosen"
+            ballot, proposal = (*vote.ballot,), vote.proposal
+            batch.append((name, ver, False, ballot, (*proposal.id,), proposal.value, versions))
+        size += _TOP_BYTES * len(versions) + len(name) + len(proposal.value or b"")
+        if size >= _BATCH_BYTES:
+            yield batch
+            batch, size = [], 0
+    yield batch
+
+
+def _versions(key: Key, top: int, zero: int) -> dict[int, tuple[tuple[object, ...], bool]]:
+    """Return :attr:`_Top.versions`, without the votes that a reconfiguration has made void."""
+    versions: dict[int, tuple[tuple[object, ...], bool]] = {}
+    for ver in (top, *takewhile(lambda ver: ver >= key.floor, key.registers.below(top))):
+        _, vote, chosen = key.register(ver, zero)
+        if proposal := chosen or (vote and vote.proposal):
+            versions[ver] = (*proposal.id,), chosen is not None
+    return versions
+
+
+def _load(path: Path, source: Path) -> Generator[_Top, None, None]:
+    with path.open("rb") as file:
+        while file.peek(1):
+            for fields in pickle.load(file):  # noqa: S301 - this process wrote it
+                yield _Top._make((*fields, str(source)))

@@ -1,0 +1,99 @@
+"""Tracks the members that an acceptor cannot reach, or reaches at the wrong address."""
+
+from __future__ import annotations
+
+from random import Random
+from typing import Final, NoReturn
+
+import trio
+
+from paxoskv._base.logs import BackgroundLogger
+from paxoskv.client.client import Client
+from paxoskv.client.links.link import Link
+from paxoskv.errors import WrongCluster
+from paxoskv.limits import PEER_CHECK_INTERVAL
+from paxoskv.member.acceptor.host import Host
+from paxoskv.paxos.messages import AcceptorId
+
+logger: Final = BackgroundLogger("paxoskv.acceptor.peers")
+
+_CHECKS_UNTIL_LOST: Final = 3  # failed checks in a row; a quick reconnect is not worth a warning
+_REMINDER_INTERVAL: Final = 3600.0  # seconds between two warnings of the same wrong address
+
+
+async def report_addresses(host: Host, client: Client, _: Random) -> NoReturn:
+    """Warn of members that answer elsewhere than at their listed addresses, until cancelled.
+
+    Clients find such a member by its id, so the cluster works. But attestations are exchanged only
+    at the listed addresses, so nobody would notice an old copy of that member's directory.
+    """
+    due: dict[AcceptorId, float] = {}  # when to warn of each such member next
+    while True:
+        await trio.sleep(PEER_CHECK_INTERVAL)
+        now, listed = trio.current_time(), host.membership.epoch.all_members
+        elsewhere = {
+            member: link.reached
+            for member, link in client.cluster.links.items()
+            if link.up and listed.get(member, link.reached) != link.reached
+        }
+        due = {member: due.get(member, now) for member in elsewhere}
+        for member, address in elsewhere.items():
+            if now >= due[member]:
+                due[member] = now + _REMINDER_INTERVAL
+                logger.warning(
+                    "acceptor %s answers at %s, but is listed at %s, so an old copy of its "
+                    "directory would not be detected. Check that each member has the right volume, "
+                    "and that all members have the same addresses in acceptor.toml",
+                    member.hex(),
+                    address,
+                    listed[member],
+                )
+
+
+async def report_peers(host: Host, client: Client, _: Random) -> NoReturn:
+    """Log whenever a member becomes unreachable or reachable again, until cancelled.
+
+    A member counts as lost until it answers a request: one that only sends a greeting may be hung.
+    """
+    checks: dict[Link, int] = {}  # the number of consecutive failed checks of each link
+    reported: dict[Link, str] = {}  # links logged as lost, with why the peer is refused, or ""
+    host.unreachable = lambda: [link.acceptor for link in reported if link.acceptor and not link.up]
+    host.space.is_cluster_short = lambda: client.cluster.is_short(lambda _: True)
+    while True:
+        await trio.sleep(PEER_CHECK_INTERVAL)
+        links = [] if host.membership.is_removed else client.cluster.members()
+        # A newcomer finds itself at the address of the member that it replaces.
+        links = [link for link in links if not _is_predecessor(host, link)]
+        checks = {link: checks.get(link, 0) + 1 for link in links if link.failed}
+        for link in [link for link in reported if link not in checks]:
+            del reported[link]
+            if link in links:
+                logger.info("reaches the member at %s again", link.reached)
+        for link, count in checks.items():
+            refusal = str(link.refused or "")
+            # A member that has just sent its greeting gets twice as long to answer.
+            is_lost = count >= _CHECKS_UNTIL_LOST * (2 if link.up else 1)
+            if is_lost and reported.get(link) != refusal:
+                reported[link] = refusal
+                _warn(host, link)
+
+
+def _is_predecessor(host: Host, link: Link) -> bool:
+    me, epoch = host.identity, host.membership.epoch
+    is_newcomer = me.acceptor not in dict(epoch.members)
+    return is_newcomer and link.acceptor != me.acceptor and link.reached == me.address
+
+
+def _warn(host: Host, link: Link) -> None:
+    if isinstance(link.refused, WrongCluster):
+        logger.warning(
+            "ignores the acceptor at %s, which is not the member expected there: %s. This member "
+            "belongs to cluster %s; check that both serve the right directory. If the other "
+            "acceptor is a newcomer that replaces a member, add it with `paxoskv members`; with "
+            "`paxoskv start`, it does that by itself",
+            link.reached,
+            link.refused,
+            host.identity.cluster.hex(),
+        )
+    else:
+        logger.warning("cannot reach the member at %s: %s", link.reached, link.explain())

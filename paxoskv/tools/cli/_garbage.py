@@ -1,0 +1,36 @@
+"""Garbage collector tuning for acceptor processes, where a collection stalls all requests.
+
+An acceptor holds many small, acyclic objects and replaces them constantly. Python mistakes that for
+heap growth and runs full collections again and again. Each pauses for up to 0.2 s, frees nothing,
+and hits all members at the same moment. So a full collection is run only when the number of objects
+has really grown.
+"""
+
+from __future__ import annotations
+
+import gc
+import sys
+from typing import Final, NoReturn
+
+import trio
+
+from paxoskv.limits import MAX_OBJECTS
+
+_YOUNG_THRESHOLD: Final = 2_000  # allocations between young collections
+_FULL_THRESHOLD: Final = 100_000  # finite, because some builds cannot count their objects
+_CHECK_INTERVAL: Final = 1.0  # seconds between object counts
+
+
+def defer_full_collections() -> None:
+    """Leave full collections in this process to :func:`collect_old_objects`."""
+    gc.set_threshold(_YOUNG_THRESHOLD, 0, _FULL_THRESHOLD)
+
+
+async def collect_old_objects() -> NoReturn:
+    """Run a full collection whenever there are too many objects, until cancelled."""
+    limit = MAX_OBJECTS
+    while True:
+        await trio.sleep(_CHECK_INTERVAL)
+        if sys.getallocatedblocks() > limit:
+            gc.collect()
+            limit = max(MAX_OBJECTS, 2 * sys.getallocatedblocks())

@@ -1,0 +1,296 @@
+"""The guard process, which lets a command run only while a lock is held.
+
+The *holder*, ``paxoskv lock``, must end its command before the lease expires. But the holder may be
+killed or stopped, and the command would then run on while another client has the lock. So a second
+process, the guard, starts the command. The holder tells the guard a new deadline after each
+renewal. If a deadline passes or the holder is gone, the guard kills the command and all its
+descendants. If the guard itself is killed, the holder kills the command.
+
+Only on Linux can the guard adopt orphans. Elsewhere, a process ceases to be the guard's descendant
+when its parent exits, so the guard notes all descendants before it sends a signal.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import select
+import signal
+import socket
+import struct
+import subprocess
+import sys
+import time
+from collections.abc import Collection, Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Any, Final, NamedTuple, NoReturn
+
+from paxoskv import leases
+
+EXIT_COMMAND_NOT_FOUND: Final = 127
+EXIT_NOT_EXECUTABLE: Final = 126
+
+_MAX_SLEEP: Final = 0.5  # seconds; select's clock stops while the machine is suspended
+_KILL_POLL_INTERVAL: Final = 0.005  # seconds between checks for surviving processes
+
+# Signals meant for the command only. A terminal sends some of them to the whole process group.
+_COMMAND_SIGNALS: Final = (
+    signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM, signal.SIGTSTP, signal.SIGTTIN,
+    signal.SIGTTOU,
+)  # fmt: skip
+_PR_SET_PDEATHSIG: Final = 1
+_PR_SET_CHILD_SUBREAPER: Final = 36
+_THREADS_FIELD: Final = 15  # num_threads in /proc/PID/stat, counted from the field after ppid
+_START_FIELD: Final = 17  # starttime, likewise
+
+
+class Instruction(NamedTuple):
+    """A message from the lock holder to the guard. The first one starts the command.
+
+    Attributes:
+        token: the fencing token, passed to the command in ``PAXOSKV_TOKEN``.
+        terminate_at: when to send SIGTERM, on the clock of :func:`.leases.now`.
+        kill_at: when to send SIGKILL.
+        signal: a signal to forward to the command, or 0.
+    """
+
+    token: int
+    terminate_at: float
+    kill_at: float
+    signal: int = 0
+
+
+_INSTRUCTION: Final = struct.Struct(">QddB")
+
+
+class _Process(NamedTuple):
+    """A process. Ids are reused, so its start time is needed to tell it from a later one."""
+
+    id: int
+    started: str
+
+
+class Guard:
+    """The lock holder's handle on the guard. It forks, so create it before any threads.
+
+    Attributes:
+        socket: becomes readable when the command has exited. It then yields two bytes: the exit
+            code, and whether the guard terminated the command because the lease was not renewed.
+        instruction: the latest instruction; None: the command has not started.
+    """
+
+    def __init__(self, command: tuple[str, ...]) -> None:
+        self.instruction: Instruction | None = None
+        self.socket, guard_end = socket.socketpair()
+        _prctl(_PR_SET_CHILD_SUBREAPER, 1)
+        sys.stdout.flush()
+        sys.stderr.flush()
+        self._process = os.fork()
+        if not self._process:
+            self.socket.close()
+            _guard(guard_end, command)
+        guard_end.close()
+
+    def send(self, instruction: Instruction) -> None:
+        """Send an instruction to the guard. If the guard is gone, do nothing."""
+        self.instruction = instruction
+        with suppress(OSError):
+            self.socket.send(_INSTRUCTION.pack(*instruction))
+
+    @contextmanager
+    def kill_on_error(self) -> Iterator[None]:
+        """If the block raises, kill the guard, the command and all its descendants."""
+        try:
+            yield
+        except BaseException:
+            _kill_all()
+            raise
+
+    def close(self) -> None:
+        """Tell the guard to exit, and wait for it."""
+        self.socket.close()
+        with suppress(ChildProcessError):  # it was killed
+            os.waitpid(self._process, 0)
+
+
+def _guard(holder: socket.socket, command: tuple[str, ...]) -> NoReturn:
+    """The main function of the guard process."""
+    status = 1
+    try:
+        _supervise(holder, command)
+        status = 0
+    finally:
+        os._exit(status)
+
+
+def _supervise(holder: socket.socket, command: tuple[str, ...]) -> None:
+    """Supervise the command until it exits, and send its exit code to the holder."""
+    _prctl(_PR_SET_CHILD_SUBREAPER, 1)
+    # Some may already be ignored, as under nohup. The command inherits that.
+    ignored = [each for each in _COMMAND_SIGNALS if signal.getsignal(each) is signal.SIG_IGN]
+    for number in _COMMAND_SIGNALS:
+        signal.signal(number, signal.SIG_IGN)
+    interrupts = _Interrupts()
+    if signal.SIGINT not in ignored:
+        signal.signal(signal.SIGINT, interrupts.note)
+    wakeup_reader, wakeup_writer = os.pipe()
+    os.set_blocking(wakeup_writer, False)
+    signal.signal(signal.SIGCHLD, lambda *_: None)
+    signal.set_wakeup_fd(wakeup_writer, warn_on_full_buffer=False)
+    child = 0
+    instruction = Instruction(0, float("inf"), float("inf"))
+    terminating = False  # whether SIGTERM was sent, and the lease was not renewed since
+    expired = False  # whether that ever happened
+    signalled = False  # whether a signal was forwarded
+    family: set[_Process] = set()  # the descendants at the latest signal
+    while True:
+        due = (instruction.kill_at if terminating else instruction.terminate_at) - leases.now()
+        sources: list[Any] = [holder, wakeup_reader]
+        ready, _, _ = select.select(sources, [], [], min(max(due, 0), _MAX_SLEEP))
+        if wakeup_reader in ready:
+            os.read(wakeup_reader, 4096)
+            if (code := _reap(child)) is not None:
+                if expired or signalled or code < 0:  # a shell may exit before its children
+                    _kill_all(family)
+                holder.send(bytes([code if code >= 0 else 128 - code, expired]))  # as in a shell
+                return
+        if holder in ready:
+            data = holder.recv(_INSTRUCTION.size * 64)
+            if not data:
+                break
+            for fields in _INSTRUCTION.iter_unpack(data):
+                instruction = Instruction(*fields)
+                child = child or _start(command, instruction.token, ignored)
+                terminating = terminating and leases.now() >= instruction.terminate_at
+                if instruction.signal:
+                    signalled, family = True, _descendants(family)
+                    if instruction.signal != signal.SIGINT or not interrupts.came_from_terminal():
+                        _send_signal(child, instruction.signal)
+        if not terminating and leases.now() >= instruction.terminate_at:
+            terminating = expired = True
+            family = _descendants(family)
+            _send_signal(child, signal.SIGTERM)
+        if leases.now() >= instruction.kill_at:
+            break
+    _kill_all(family)
+    holder.send(bytes([128 + signal.SIGKILL, True]))
+
+
+class _Interrupts:
+    """Distinguishes ``kill -INT`` from Ctrl-C, which also reaches the guard and the command."""
+
+    def __init__(self) -> None:
+        self._unmatched = False
+
+    def note(self, *_: object) -> None:
+        """Record that the guard itself received a SIGINT."""
+        self._unmatched = True
+
+    def came_from_terminal(self) -> bool:
+        """Return whether the SIGINT that the holder just received also reached the command."""
+        got_one, self._unmatched = self._unmatched, False
+        return got_one and _in_foreground()
+
+
+def _in_foreground() -> bool:
+    """Return whether Ctrl-C in a terminal reaches the command directly."""
+    try:
+        with Path(os.ctermid()).open("rb", buffering=0) as terminal:
+            return os.tcgetpgrp(terminal.fileno()) == os.getpgrp()
+    except OSError:  # no controlling terminal
+        return False
+
+
+def _start(command: tuple[str, ...], token: int, ignored: list[signal.Signals]) -> int:
+    """Start the command with only the given signals ignored, and return its process id."""
+    program, *_ = command
+    guard = os.getpid()
+    child = os.fork()
+    if child:
+        return child
+    try:
+        _prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
+        if os.getppid() != guard:
+            os._exit(1)
+        signal.set_wakeup_fd(-1)
+        # Python ignores SIGPIPE and SIGXFSZ, and the command would inherit that.
+        for number in (*_COMMAND_SIGNALS, signal.SIGPIPE, signal.SIGXFSZ):
+            if number not in ignored:
+                signal.signal(number, signal.SIG_DFL)
+        os.environ["PAXOSKV_TOKEN"] = str(token)
+        os.execvp(program, command)  # noqa: S606
+    except OSError as error:
+        sys.stderr.write(f"paxoskv: cannot run {program}: {error.strerror}\n")
+        sys.stderr.flush()
+        os._exit(
+            EXIT_COMMAND_NOT_FOUND if isinstance(error, FileNotFoundError) else EXIT_NOT_EXECUTABLE
+        )
+    finally:
+        os._exit(1)
+
+
+def _reap(child: int) -> int | None:
+    """Reap all exited children. If ``child`` is one, return its exit code, or minus its signal."""
+    found = None
+    with suppress(ChildProcessError):
+        while True:
+            process, status = os.waitpid(-1, os.WNOHANG)
+            if not process:
+                break
+            if process == child:
+                found = os.waitstatus_to_exitcode(status)
+    return found
+
+
+def _kill_all(family: Collection[_Process] = ()) -> None:
+    """Kill all descendants, and ``family`` with its descendants; wait until they are dead."""
+    while family := _descendants(family):
+        for process in family:
+            _send_signal(process.id, signal.SIGKILL)
+        time.sleep(_KILL_POLL_INTERVAL)
+        _reap(0)
+
+
+def _descendants(known: Collection[_Process]) -> set[_Process]:
+    """Return the live descendants of this process and of ``known``, and ``known`` if alive."""
+    parents = {each: parent for each, alive, parent in _processes() if alive}
+    found = parents.keys() & known
+    while True:
+        ids = {os.getpid(), *(each.id for each in found)}
+        more = {each for each, parent in parents.items() if parent in ids} - found
+        if not more:
+            return found
+        found |= more
+
+
+def _processes() -> Iterator[tuple[_Process, bool, int]]:
+    """Yield every process, whether it is alive, and the id of its parent."""
+    if sys.platform != "linux":
+        command = ["/bin/ps", "-A", "-o", "pid=,state=,ppid=,lstart="]
+        ps = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)  # noqa: S603
+        output, _ = ps.communicate()
+        for line in output.splitlines():
+            process, state, parent, started = line.split(maxsplit=3)
+            if int(process) != ps.pid:  # `ps` lists itself, and would count as a survivor
+                yield _Process(int(process), started), not state.startswith(("Z", "X")), int(parent)
+        return
+    for file in Path("/proc").glob("[0-9]*/stat"):
+        with suppress(OSError):  # the process has just exited
+            _, _, after_name = file.read_text(errors="replace").rpartition(")")
+            state, parent, *rest = after_name.split()
+            found = _Process(int(file.parent.name), rest[_START_FIELD])
+            threads = int(rest[_THREADS_FIELD])
+            # The state is that of the main thread, which may have exited before the others.
+            yield found, state not in "ZX" or threads > 1, int(parent)
+
+
+def _send_signal(process: int, number: int) -> None:
+    with suppress(OSError):
+        os.kill(process, number)
+
+
+def _prctl(option: int, value: int) -> None:
+    """Call ``prctl``, which only Linux has."""
+    if sys.platform == "linux":
+        ctypes.CDLL(None).prctl(option, value, 0, 0, 0)

@@ -1,0 +1,188 @@
+"""``paxoskv lock`` runs a command while it holds a lock; ``contenders`` lists the lock's queue."""
+
+from __future__ import annotations
+
+import json
+import logging
+import math
+import signal
+import sys
+from collections.abc import AsyncIterator, Callable
+from typing import Final
+
+import click
+import trio
+
+from paxoskv._base.naming import naming
+from paxoskv._base.tasks import unwrapped
+from paxoskv.client.client import Client
+from paxoskv.errors import PaxosKVError
+from paxoskv.kv import KV
+from paxoskv.locks import Block, Held, check_owner, no_lock, owner_of, to_queue, to_waiters
+from paxoskv.paxos.operation import VALUE
+
+from ._client import ClientOptions, with_client
+from ._exits import EXIT_ERROR, EXIT_NOT_FOUND
+from ._guard import Guard, Instruction
+from ._output import note, warn
+from ._params import JSON_OPTION, KEY, TTL, WAIT
+
+# Fractions of the TTL.
+_TERM_MARGIN: Final = 0.2  # SIGTERM is sent this long before the lease expires
+_KILL_MARGIN: Final = 0.05  # SIGKILL is sent this long before the lease expires
+_UPDATE_INTERVAL: Final = 0.05  # the interval at which the guard is informed of renewals
+
+
+def _check_owner(_context: click.Context, _option: click.Parameter, owner: object) -> str | None:
+    try:
+        return check_owner(owner)
+    except ValueError as error:
+        raise click.BadParameter(str(error)) from None
+
+
+@click.command()
+@click.argument("name", type=KEY)
+@click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)
+@click.option(
+    "--wait",
+    type=WAIT,
+    default=math.inf,
+    metavar="SECONDS",
+    help="How long to wait for the lock; 0: do not wait.  [default: no limit]",
+)
+@click.option(
+    "--ttl",
+    type=TTL,
+    default=10.0,
+    show_default=True,
+    metavar="SECONDS",
+    help="Lease duration: how long a dead or partitioned holder keeps the lock.",
+)
+@click.option(
+    "--owner",
+    callback=_check_owner,
+    metavar="NAME",
+    help="Name of this process in `paxoskv contenders`.  [default: HOST:PID]",
+)
+@with_client
+def lock(
+    name: str,
+    command: tuple[str, ...],
+    wait: float,
+    ttl: float,
+    owner: str | None,
+    client: ClientOptions,
+) -> int:
+    """Run a command while holding a lock.
+
+    Write -- before COMMAND. The exit code is that of COMMAND, or 3 if the lock NAME is not acquired
+    within --wait. If the lease cannot be renewed, COMMAND gets SIGTERM and then SIGKILL, before any
+    other client can acquire the lock. It is killed immediately if this process dies. COMMAND finds
+    the fencing token in PAXOSKV_TOKEN.
+    """
+
+    def locked(kv: KV) -> Block:
+        return kv.lock(name, ttl=ttl, wait=wait, owner=owner)
+
+    # This command reports a loss itself. Without a handler, Python would print the log record too.
+    logging.getLogger("paxoskv.locks").addHandler(logging.NullHandler())
+    guard = Guard(command)
+    try:
+        with unwrapped():
+            code = trio.run(_run, guard, locked, ttl, client)
+    except _Interrupted as interrupted:
+        code = 128 + interrupted.signal
+    except TypeError as error:  # the key holds data other than a lock
+        raise PaxosKVError(str(error)) from None
+    finally:
+        guard.close()
+    return code
+
+
+@click.command()
+@click.argument("name", type=KEY)
+@JSON_OPTION
+@with_client
+def contenders(name: str, as_json: bool, client: ClientOptions) -> int:
+    """Print the holder of a lock, and then its waiters.
+
+    Exits with 1 if the lock NAME is free. The permits of a semaphore are the locks NAME/0, NAME/1,
+    and so on.
+    """
+    latest = client.operate(lambda inner: _read_lock(inner, name))
+    queue = to_queue(latest)
+    if queue is None:
+        raise PaxosKVError(str(no_lock(name)))
+    owners = [*map(owner_of, queue)]
+    holders = 0 if to_waiters(latest) else 1  # nobody holds the waiting list of a semaphore
+    for position, owner in enumerate(owners):
+        holds = position < holders
+        if as_json or not sys.stdout.isatty():
+            click.echo(json.dumps({"owner": owner, "holds": holds}, separators=(",", ":")))
+        else:
+            click.echo(f"{'holds' if holds else 'waits'}  {owner}")
+    if owners:
+        return 0
+    note(f"the lock {name!r} is free")
+    return EXIT_NOT_FOUND
+
+
+async def _read_lock(client: Client, name: str) -> bytes | None:
+    with naming(f"contenders of {name!r}"):
+        latest = await client.get(name)
+    return None if latest is None else latest[VALUE]
+
+
+class _Interrupted(Exception):  # noqa: N818 - not an error
+    """A signal interrupted the wait for the lock."""
+
+    def __init__(self, number: int) -> None:
+        super().__init__(number)
+        self.signal = number
+
+
+async def _run(
+    guard: Guard, locked: Callable[[KV], Block], ttl: float, client: ClientOptions
+) -> int:
+    """Acquire the lock, run the command, and return its exit code."""
+    handled = [signal.SIGHUP, signal.SIGINT, signal.SIGTERM]
+    handled = [each for each in handled if signal.getsignal(each) is not signal.SIG_IGN]
+    with trio.open_signal_receiver(*handled) as signals:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(_forward_signals, signals, guard)
+            async with client.open() as kv, locked(kv) as held:
+                with guard.kill_on_error():  # before the lock is released
+                    code = await _wait(guard, held, ttl)
+            nursery.cancel_scope.cancel()
+    return code
+
+
+async def _forward_signals(signals: AsyncIterator[int], guard: Guard) -> None:
+    """Forward signals to the command. If it has not started yet, stop waiting for the lock."""
+    async for number in signals:
+        if not guard.instruction:
+            raise _Interrupted(number)
+        guard.send(guard.instruction._replace(signal=number))
+
+
+async def _wait(guard: Guard, held: Held, ttl: float) -> int:
+    """Wait for the command to exit, and return its exit code: never 0 if the lease ran out.
+
+    Raises:
+        PaxosKVError: the guard process was killed. The caller must kill the command.
+    """
+    while True:
+        instruction = Instruction(
+            held.token, held.until - _TERM_MARGIN * ttl, held.until - _KILL_MARGIN * ttl
+        )
+        if instruction != guard.instruction:
+            guard.send(instruction)
+        with trio.move_on_after(_UPDATE_INTERVAL * ttl):
+            await trio.lowlevel.wait_readable(guard.socket)
+            result = guard.socket.recv(2)
+            if not result:
+                raise PaxosKVError("the process that guards the command was killed")
+            code, expired = result
+            if expired:
+                warn(f"{held} was lost because it was not renewed in time; the command was ended")
+            return code or (EXIT_ERROR if expired else 0)

@@ -1,0 +1,220 @@
+"""Output formats: human-readable in a terminal, otherwise one JSON object per line."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import sys
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, suppress
+from dataclasses import asdict
+from typing import Any, Final, TextIO
+
+import click
+
+from paxoskv._base.identity import Epoch
+from paxoskv._base.jsonvalues import jsonable
+from paxoskv.entry import Entry
+from paxoskv.status import ClusterStatus
+from paxoskv.wire.messages import Trusted
+
+_CHANGING: Final = "the members are changing; if `paxoskv members` was interrupted, run it again"
+
+_CONTROL: Final = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f]")  # all but tab and newline
+
+
+def show_entry(entry: Entry, as_json: bool) -> None:
+    """Print an entry on standard output."""
+    if as_json or not sys.stdout.isatty():
+        fields = {"key": entry.key, "ver": entry.ver, "val": jsonable(entry.val)}
+        if entry.deleted:
+            fields["deleted"] = True
+        if entry.ttl is not None:
+            fields["ttl"] = entry.ttl
+        click.echo(_dump(fields))
+    else:
+        key = click.style(_dump(entry.key) if _needs_quotes(entry.key) else entry.key, bold=True)
+        shown = "is deleted" if entry.deleted else f"= {_dump(jsonable(entry.val))}"
+        if entry.ttl is not None:
+            shown += f", with a ttl of {entry.ttl:g} s"
+        click.echo(f"{key} version {entry.ver} {shown}")
+
+
+def show_key(key: str, as_json: bool) -> None:
+    """Print a key on a line of its own. One that could be misread is printed as a JSON string."""
+    if as_json:
+        click.echo(_dump({"key": key}))
+    else:
+        click.echo(_dump(key) if _needs_quotes(key) or key.startswith('"') else key)
+
+
+def show_deleted(prefix: str, deleted: int, as_json: bool, *, dry_run: bool) -> None:
+    """Print how many keys with a prefix were deleted."""
+    text = f"deleted {count(deleted, 'key')} with the prefix {_dump(prefix)}"
+    show_result({"prefix": prefix, "deleted": deleted}, text, as_json, dry_run=dry_run)
+
+
+def show_result(fields: dict[str, Any], text: str, as_json: bool, *, dry_run: bool = False) -> None:
+    """Print the result of a command: the text in a terminal, and otherwise the fields."""
+    if as_json or not sys.stdout.isatty():
+        click.echo(_dump({**fields, "dry_run": True} if dry_run else fields))
+    else:
+        click.echo(f"without --dry-run, this would have {text}" if dry_run else text)
+
+
+def show_raw(value: Any) -> None:
+    """Print text or bytes verbatim, and anything else as JSON, without a trailing newline."""
+    if not isinstance(value, bytes):
+        text = value if isinstance(value, str) else json.dumps(jsonable(value), ensure_ascii=False)
+        value = text.encode()
+    click.echo(value, nl=False)
+
+
+def show_nothing(key: str, ver: int | None) -> None:
+    """Report on standard error that there is nothing to print."""
+    what = "value" if ver is None else f"version {ver}"
+    note(f"{_dump(key)} has no {what}")
+
+
+def show_status(status: ClusterStatus, as_json: bool) -> None:
+    """Print the state of each acceptor, one per line."""
+    if status.changing:
+        warn(_CHANGING)
+    for each in status.acceptors:
+        if each.unreachable:
+            warn(f"{each.address} cannot reach {', '.join(each.unreachable)}; its log says why")
+        if each.disk_problem:
+            warn(f"{each.address} may soon refuse requests: {each.disk_problem}")
+        if not each.is_filled:
+            warn(f"{each.address} is not ready: it is new, and still copies the keys")
+        if each.frozen:
+            start, end = each.frozen
+            warn(
+                f"{each.address} keeps the keys from {start!r} to {end!r} frozen for an "
+                "interrupted purge, so their clients wait; run `paxoskv purge` again to thaw them"
+            )
+        if "cannot serve now" in each.problem:  # it runs, so starting it would not help
+            warn(f"the disk of {each.address} is full or failing: {each.problem}")
+    if as_json or not sys.stdout.isatty():
+        for each in status.acceptors:
+            fields = asdict(each)
+            del fields["disk_problem"], fields["is_filled"]
+            del fields["is_ready"], fields["why_unready"]
+            for name in "unreachable", "frozen":
+                if not fields[name]:
+                    del fields[name]
+            if each.problem:  # its other fields are unknown
+                fields = {name: value or None for name, value in fields.items()}
+            if status.purged:
+                fields["purged"] = status.purged
+            fields["ready"] = not each.problem and each.is_ready
+            click.echo(_dump({"up": not each.problem, **fields}))
+        return
+    width = max(len(each.address) for each in status.acceptors)
+    for each in status.acceptors:
+        address = click.style(f"{each.address:{width}}", bold=True)
+        if each.problem:
+            click.echo(f"{address}  {click.style('down', fg='red')}  {each.problem}")
+        else:
+            where = f"{each.size / 1e6:.1f} MB" if each.size else "in memory"
+            readiness = {True: "  ready", False: f"  not ready: {each.why_unready}", None: ""}
+            click.echo(
+                f"{address}  {click.style('up', fg='green')}    {each.round_trip * 1e3:.1f} ms  "
+                f"{count(each.keys, 'key')}  {where}  paxoskv {each.release}  id {each.acceptor}"
+                f"{readiness[each.is_ready]}"
+            )
+    if status.purged:
+        click.echo(f"purging is enabled for {', '.join(map(repr, status.purged))}")
+    if status.cluster:
+        note(f"cluster {status.cluster}")
+    if not status.available:
+        answering = sum(not each.problem for each in status.acceptors)
+        n, quorum = len(status.acceptors), status.quorum
+        counted = f"{answering} of {n} acceptors answered, and {quorum} are needed"
+        note(counted if answering else "no acceptor answered")
+
+
+def warn_of_different_cas(members: Mapping[str, Trusted]) -> None:
+    """Warn of each CA that only some of the members, given by address, have in an option."""
+    for option, files in (
+        ("--ca", {address: {*each.cas} for address, each in members.items()}),
+        ("--client-ca", {address: {*each.client_cas} for address, each in members.items()}),
+    ):
+        for ca in sorted({ca for file in files.values() for ca in file}):
+            if lacking := [address for address in files if ca not in files[address]]:
+                having = [address for address in files if address not in lacking]
+                fingerprint, name = ca
+                warn(
+                    f"the members trust different CAs: {name!r} (SHA-256 fingerprint "
+                    f"{fingerprint[:6].hex(':').upper()}...) is in the {option} of "
+                    f"{', '.join(having)}, but not of {', '.join(lacking)}. Give all members the "
+                    "same file: until then, that CA's certificates work with only some of them"
+                )
+
+
+def show_members(epoch: Epoch, as_json: bool) -> None:
+    """Print the members of an epoch, one per line."""
+    old, new = dict(epoch.members), dict(epoch.coming or epoch.members)
+    width = max(len(str(address)) for address in epoch.all_members.values())
+    for id_, address in epoch.all_members.items():
+        state = "joining" if id_ not in old else "leaving" if id_ not in new else "member"
+        if as_json or not sys.stdout.isatty():
+            click.echo(_dump({"address": str(address), "acceptor": id_.hex(), "state": state}))
+        else:
+            click.echo(
+                f"{click.style(f'{address!s:{width}}', bold=True)}  {state:7}  id {id_.hex()}"
+            )
+    if epoch.coming:
+        warn(_CHANGING)
+
+
+def count(number: int, what: str) -> str:
+    """Return "1 key", or "2 keys"."""
+    return f"{number} {what}" if number == 1 else f"{number} {what}s"
+
+
+def _dump(item: Any) -> str:
+    """Return an item as one line of JSON, escaped to ASCII unless standard output can show it."""
+    text = json.dumps(item, ensure_ascii=False, separators=(",", ":"))
+    if sys.stdout.encoding.lower().replace("-", "") == "utf8" and text.isprintable():
+        return text
+    return json.dumps(item, separators=(",", ":"))
+
+
+def _needs_quotes(key: str) -> bool:
+    """Return whether a key is ambiguous, has control characters, or cannot be encoded."""
+    try:
+        key.encode(sys.stdout.encoding)
+    except UnicodeEncodeError:
+        return True
+    return not key.isprintable() or key != key.strip()
+
+
+def note(text: str) -> None:
+    """Print a line on standard error, if that can be written.
+
+    Control characters are escaped: a carriage return in a path would overwrite the message.
+    """
+    with ignoring_stderr_errors():
+        click.echo(_CONTROL.sub(lambda found: repr(found[0])[1:-1], text), err=True)
+
+
+def warn(what: str) -> None:
+    """Print a warning on standard error. It does not affect the exit code."""
+    note(f"paxoskv: warning: {what}")
+
+
+@contextmanager
+def ignoring_stderr_errors() -> Iterator[None]:
+    """Ignore a failure to write to standard error, so that the exit code is preserved."""
+    try:
+        yield
+    except OSError:
+        discard_output(sys.stderr)
+
+
+def discard_output(output: TextIO) -> None:
+    """Redirect a failed stream to /dev/null, so that the flush at exit does not fail again."""
+    with suppress(OSError):  # out of file descriptors: the flush may fail after all
+        os.dup2(os.open(os.devnull, os.O_WRONLY), output.fileno())

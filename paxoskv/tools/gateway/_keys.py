@@ -1,0 +1,240 @@
+"""Consul's operations on one key.
+
+Consul's clients compare and set by a key's ModifyIndex, and paxoskv has versions instead. So
+**ModifyIndex = token base + version + 2.** The 2 is needed because clients take the index 0 for
+"none", and a key that was never written needs an index too: with the base 0, it has 1, and its
+version 0 has 2. Versions continue after a delete or a purge, so no index is reused. A restore
+raises the base, so every ``cas`` with an index from before the restore fails.
+
+**High indexes.** Some watchers of a prefix handle only the keys whose ModifyIndex is above the
+index of their last listing. They work if every ModifyIndex is above every listing's index: then all
+keys look changed. Listings stay below ``HIGH_INDEX``, and a base from the clock is above it. For a
+cluster with the base 0, ``--high-indexes`` adds ``HIGH_INDEX`` to what clients see, and stores
+nothing. That is safe for each use of an index:
+
+- A client may send a ``cas`` with an index that it read before the flag was turned on. Such an
+  index is below ``HIGH_INDEX``, and the gateway adds ``HIGH_INDEX`` to it. So any number names at
+  most one version, and an outdated ``cas`` still fails. A gateway without the flag takes a high
+  index for a version that is 2**50 writes away, so that ``cas`` fails too.
+- Fencing tokens jump up once. They would go back if a gateway without the flag answered later.
+  No gateway can see the others, so the operator must switch all at once, and never back. A restore
+  does not lower them: its base, the microseconds since 1970, has exceeded ``HIGH_INDEX`` since
+  2005.
+- A session records the cluster's token base, and counts as ended under any other base. The flag
+  does not change that base, so all sessions and their locks survive the switch.
+
+**A key never has two holders.** A key names one session, and ``acquire`` replaces only a session
+that has ended. ``acquire`` reads the key, then its own session, and then writes the next version of
+the key. If that write succeeds, the key was unchanged all along, so the key was free at a moment
+when the new session lived.
+
+**Readers free locks.** When a session ends, its keys still name it, and no background task cleans
+them up. Instead, any request that finds such a key releases or deletes the key before doing
+anything else. That is a write, so the index changes whenever the answer does. The freed key
+remembers the ended session until the session's lock-delay is over.
+
+**These locks and ``KV.lock`` refuse each other.** ``acquire`` fails for a value with a TTL, and
+``KV.lock`` fails for a value that it has not written.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Awaitable, Callable
+from dataclasses import replace
+from typing import Final, NamedTuple
+
+from paxoskv._base.gateway_keys import Content, to_content
+from paxoskv._base.jsonvalues import jsonable
+from paxoskv.entry import Delete, Entry, Put
+from paxoskv.kv import KV
+
+from ._refusals import contended
+from ._sessions import Session, Sessions
+from ._writes import write
+from .limits import HIGH_INDEX, MAX_ATTEMPTS, MAX_LOCK_DELAY
+
+NO_VERSION: Final = -1
+
+_NO_CONTENT: Final = Content()
+
+
+class Version(NamedTuple):
+    """One version of a key, as HTTP clients see it.
+
+    Attributes:
+        ver: its number, or ``NO_VERSION``.
+        content: the value, with its flags and its lock.
+        leased: whether a Python client has given the value a TTL.
+    """
+
+    ver: int
+    content: Content
+    leased: bool = False
+
+    @property
+    def exists(self) -> bool:
+        """Whether the key has a value for HTTP clients."""
+        return self.content.value is not None
+
+
+def to_version(entry: Entry | None) -> Version:
+    """Convert an entry. A ``str`` becomes UTF-8, and other values of Python clients JSON."""
+    if entry is None or entry.deleted:
+        return Version(entry.ver if entry else NO_VERSION, _NO_CONTENT)
+    content = to_content(val := entry.val)
+    if content is None:
+        text = val if isinstance(val, str) else json.dumps(jsonable(val), ensure_ascii=False)
+        content = Content(text.encode())
+    return Version(entry.ver, content, entry.ttl is not None and content.value is not None)
+
+
+class KeyOperations:
+    """The keys of a cluster with the token base ``base``.
+
+    A write returns the version that it has written, or None if its condition was false.
+    ``high_indexes`` has an effect only if the base is 0.
+    """
+
+    def __init__(self, kv: KV, sessions: Sessions, base: int, *, high_indexes: bool) -> None:
+        self._kv = kv
+        self._sessions = sessions
+        self._is_raised = high_indexes and not base
+        self._first_index = (HIGH_INDEX if self._is_raised else base) + 2  # the index of version 0
+
+    def index(self, version: Version) -> int:
+        """Return the ModifyIndex of a version."""
+        return self._first_index + version.ver
+
+    def _matches(self, cas: int | None, version: Version) -> bool:
+        """Return whether a version meets a write's condition. ``cas=0`` requires a missing key."""
+        if cas is None:
+            return True
+        if not version.exists:
+            return cas == 0
+        is_from_before = self._is_raised and cas < HIGH_INDEX
+        return self.index(version) == (cas + HIGH_INDEX if is_from_before else cas)
+
+    async def read(self, key: str) -> Version:
+        """Read a key, and free it if its holder has ended.
+
+        If the result names a holder, that session was alive after the key was read.
+        """
+        for _ in range(MAX_ATTEMPTS):
+            seen = to_version(await self._kv.latest(key))
+            holder = seen.content.session
+            if not holder or await self._sessions.get(holder):
+                return seen
+            former = holder if await self._sessions.is_delaying(holder) else ""
+            freed = _NO_CONTENT if seen.content.ephemeral else seen.content
+            if written := await self._swap(key, seen, replace(freed, session="", former=former)):
+                return written
+        raise contended()
+
+    async def wait_for_change(self, key: str, ver: int) -> None:
+        """Return when a key has a version above ``ver``."""
+        await anext(self._kv.watch(key, None if ver == NO_VERSION else ver))
+
+    async def put(self, key: str, value: bytes, flags: int, cas: int | None) -> Version | None:
+        """Write a value. A ``cas`` must be the key's ModifyIndex, or 0 if the key does not exist.
+
+        As in Consul, a session that holds the key keeps it, and the LockIndex becomes 0.
+        """
+
+        def decide(old: Version) -> Content | None:
+            if not self._matches(cas, old):
+                return None
+            content = old.content
+            return Content(value, flags, 0, content.session, content.ephemeral, content.former)
+
+        return await self._change(key, decide)
+
+    async def delete(self, key: str, cas: int | None = None) -> bool:
+        """Delete a key, unless ``cas`` differs from its ModifyIndex. Return whether it is gone."""
+        is_gone = False
+
+        def decide(old: Version) -> Content | None:
+            nonlocal is_gone
+            is_gone = not old.exists or self._matches(cas, old)
+            return Content(former=old.content.former) if is_gone and old.exists else None
+
+        await self._change(key, decide)
+        return is_gone
+
+    async def acquire(
+        self, key: str, value: bytes, flags: int, read_session: Callable[[], Awaitable[Session]]
+    ) -> Version | None:
+        """Write a value and lock the key, if the key is free or this session holds it already.
+
+        ``read_session`` returns the session, or raises if the session has ended.
+        """
+        for _ in range(MAX_ATTEMPTS):
+            seen = await self.read(key)
+            old, session = seen.content, await read_session()
+            if seen.leased or old.session not in {"", session.id} or await self._is_delayed(old):
+                return None
+            new = Content(
+                value, flags, old.locks + (not old.session), session.id, session.ephemeral
+            )
+            if written := await self._swap(key, seen, new):
+                return written
+        raise contended()
+
+    async def release(self, key: str, value: bytes, flags: int, id_: str) -> Version | None:
+        """Write a value and free the key without a lock-delay, if the session ``id_`` holds it."""
+        return await self._change(
+            key,
+            lambda old: (
+                Content(value, flags, old.content.locks) if old.content.session == id_ else None
+            ),
+        )
+
+    async def _is_delayed(self, content: Content) -> bool:
+        return bool(content.former) and await self._sessions.is_delaying(content.former)
+
+    async def _change(
+        self, key: str, decide: Callable[[Version], Content | None]
+    ) -> Version | None:
+        """Call ``decide`` with the latest version, and write its result, unless that is None.
+
+        ``decide`` must not see a holder whose session has ended. So if the key names a session,
+        that session is looked up first. Any other key usually takes one round trip.
+
+        The session may still end between the lookup and the write. A request that notices the end
+        frees the key, which makes this write fail and start again. If no request notices, no client
+        can tell the difference, and the write counts as earlier than the end of the session.
+        """
+        checked = ("", "")  # a holder and a former holder, which were looked up during this call
+        is_delayed = is_decided = False
+
+        def decide_if_checked(old: Version) -> Content | None:
+            nonlocal is_decided
+            is_decided = (old.content.session, old.content.former) in {("", ""), checked}
+            if old.content.former and not is_delayed:
+                old = old._replace(content=replace(old.content, former=""))
+            return decide(old) if is_decided else None
+
+        for _ in range(MAX_ATTEMPTS):
+            written = await self._write(key, decide_if_checked)
+            if written or is_decided:
+                return written
+            content = (await self.read(key)).content
+            checked, is_delayed = (content.session, content.former), await self._is_delayed(content)
+        raise contended()
+
+    async def _swap(self, key: str, seen: Version, new: Content) -> Version | None:
+        """Write the version after ``seen``. Return None if another writer has taken it."""
+        return await self._write(key, lambda old: new if old.ver == seen.ver else None)
+
+    async def _write(self, key: str, decide: Callable[[Version], Content | None]) -> Version | None:
+        def to_write(entry: Entry | None) -> Put | Delete | None:
+            new = decide(to_version(entry))
+            if new is None:
+                return None
+            if new.value is not None:
+                return Put(new.to_value())
+            # A hidden value expires, so that the key ends as a tombstone like any deleted one.
+            return Put(new.to_value(), MAX_LOCK_DELAY) if new.former else Delete()
+
+        written = await write(self._kv, key, to_write)
+        return None if written is None else to_version(written)

@@ -1,0 +1,222 @@
+"""Operations on all keys with a prefix. They never touch the gateway's own keys.
+
+A scan reads each key at another moment, but Consul's listings are snapshots, and its semaphore
+(``consul lock -n``) relies on that. Each contender first acquires a key of its own under the
+prefix. Then it lists the prefix, reads the holders from the key ``.lock``, *evicts those whose own
+key it does not see held*, and adds itself by a ``cas`` on ``.lock``. A listing with a new ``.lock``
+but without the new holder's key would evict a living holder, and so admit one too many.
+
+**So a listing is scanned until two scans agree**, and its sessions are looked up in between.
+Versions only increase, so the listing was true at a moment between the scans, except that it may
+lack a key that was both created and deleted during the request.
+
+**A busy prefix may never hold still.** From the fourth scan on, the two scans must agree only on:
+
+- which session holds which key;
+- if any key is held, the keys with flags, such as ``.lock``: on the version of a key that is not
+  held, and on the value and the flags of a key that is.
+
+So a holder may rewrite its key with the same value, which some libraries do as a heartbeat. The
+semaphore stays safe. Nobody holds ``.lock``, and the contender who lists holds a key, so both scans
+have seen the same version of ``.lock``. That version was written before the second scan began, and
+each holder in it had acquired its own key before that. So the second scan sees that key held,
+however often it is rewritten, unless its holder has really lost it. If ``.lock`` changes later, the
+``cas`` fails. The versions of the contenders' keys play no part in this argument.
+
+If even the locks and the keys with flags keep changing, the request fails, unless it has the
+parameter ``stale``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from dataclasses import replace
+from functools import partial
+from itertools import count, islice
+from typing import Final, NamedTuple, TypeAlias, TypeVar
+
+import trio
+
+from paxoskv._base.gateway_keys import is_hidden, is_reserved
+from paxoskv._base.tasks import map_concurrently
+from paxoskv.client.room import DeletionRoom, how_to_go_on
+from paxoskv.entry import Entry
+from paxoskv.errors import NoSpace
+from paxoskv.kv import KV
+from paxoskv.limits import MAX_PAGE_BYTES, MAX_PAGE_KEYS
+
+from ._keys import KeyOperations, Version, to_version
+from ._refusals import contended, failed, too_large
+from ._sessions import Sessions
+from ._shares import Share
+from .limits import LISTING_TIMEOUT, MAX_LISTING_BYTES, MAX_LISTING_KEYS
+
+_T = TypeVar("_T")
+
+Listing: TypeAlias = dict[str, Version]
+"""The keys in order, including those with a hidden value (see :class:`.Content`)."""
+
+_STRICT_SCANS: Final = 3
+_BATCH: Final = 32  # concurrent calls of one request
+
+
+class Selection(NamedTuple):
+    """What to list.
+
+    Attributes:
+        prefixes: in order, and without overlap.
+        values: whether the values are needed. If not, they are empty, and count towards no limit.
+        stale: whether the client prefers a listing that is not a snapshot to a failure.
+    """
+
+    prefixes: tuple[str, ...]
+    values: bool
+    stale: bool
+
+
+class _BulkyError(Exception):
+    """A listing has turned out to be long, so it must begin again under ``Share.bulk_slot``."""
+
+
+class Listings:
+    """Lists, watches and deletes the keys with a prefix."""
+
+    def __init__(self, kv: KV, keys: KeyOperations, sessions: Sessions) -> None:
+        self._kv = kv
+        self._keys = keys
+        self._sessions = sessions
+
+    async def read(self, selection: Selection, share: Share) -> Listing:
+        """Return a listing.
+
+        Raises:
+            HttpError: it is too large, or its locks keep changing.
+        """
+        try:
+            async with share.slot:
+                return await self._read(selection, is_bulk=False)
+        except _BulkyError:
+            pass
+        async with share.bulk_slot:
+            return await self._read(selection, is_bulk=True)
+
+    async def _read(self, selection: Selection, *, is_bulk: bool) -> Listing:
+        deadline = trio.current_time() + LISTING_TIMEOUT
+        first = await self._scan(selection, is_bulk)
+        for scans in count(2):
+            orphans = await self._free_orphans(first)
+            second = await self._scan(selection, is_bulk)
+            if scans <= _STRICT_SCANS:
+                agree = not orphans and first == second
+            else:
+                agree = selection.stale or (not orphans and _locks(first) == _locks(second))
+            if agree:
+                return second
+            if scans > _STRICT_SCANS and trio.current_time() > deadline:
+                break
+            first = second
+        raise contended(", or list fewer keys, or add ?stale if the listing need not be a snapshot")
+
+    async def _scan(self, selection: Selection, is_bulk: bool) -> Listing:
+        listing: Listing = {}
+        kept = scanned = scanned_bytes = 0
+        for prefix in selection.prefixes:
+            async for entry in self._kv.scan(prefix):
+                version = to_version(entry)
+                size = len(version.content.value or b"")
+                scanned, scanned_bytes = scanned + 1, scanned_bytes + size
+                if not is_bulk and (scanned > MAX_PAGE_KEYS or scanned_bytes > MAX_PAGE_BYTES):
+                    raise _BulkyError
+                if is_reserved(entry.key):
+                    continue
+                if size and not selection.values:
+                    version, size = version._replace(content=replace(version.content, value=b"")), 0
+                listing[entry.key] = version
+                kept += len(entry.key) + size
+                if len(listing) > MAX_LISTING_KEYS or kept > MAX_LISTING_BYTES:
+                    limit = f"{MAX_LISTING_KEYS} keys and {MAX_LISTING_BYTES} bytes"
+                    raise too_large("the listing", f"{limit}; ask for a longer prefix")
+        return listing
+
+    async def _free_orphans(self, listing: Listing) -> bool:
+        """Free the keys whose holder has ended, and return whether there were any."""
+        ids = holders_of(listing)
+        sessions = await _for_each(self._sessions.get, ids)
+        ended = {id_ for id_, session in zip(ids, sessions, strict=True) if session is None}
+        if ended:
+            orphans = [key for key, each in listing.items() if each.content.session in ended]
+            await _for_each(self._keys.read, orphans)
+        return bool(ended)
+
+    def watches(
+        self, selection: Selection, versions: Mapping[str, int]
+    ) -> list[Callable[[], Awaitable[None]]]:
+        """Return a watch for each prefix, which returns when a key differs from ``versions``."""
+        return [partial(self._wait_for_change, each, versions) for each in selection.prefixes]
+
+    async def _wait_for_change(self, prefix: str, versions: Mapping[str, int]) -> None:
+        known = {key: ver for key, ver in versions.items() if key.startswith(prefix)}
+        async for entry in self._kv.watch_prefix(prefix, known):
+            if not is_reserved(entry.key):
+                return
+
+    async def delete(
+        self, prefix: str, share: Share, check_token: Callable[[], Awaitable[object]]
+    ) -> bool:
+        """Delete the keys with a prefix, a batch at a time, and return whether there were any.
+
+        This is not atomic. ``check_token`` is called before each batch, and may raise.
+        """
+        entries, room = self._kv.scan(prefix), DeletionRoom(self._kv._client, prefix)
+        deleted = 0
+
+        async def delete_batch() -> bool:
+            nonlocal deleted
+            batch: list[Entry] = []
+            while len(batch) < _BATCH and (entry := await anext(entries, None)):
+                batch.append(entry)
+            keys = [e.key for e in batch if not is_reserved(e.key) and not is_hidden(e.val)]
+            await check_token()
+            # A certificate for only a part of the prefix must delete nothing.
+            rights = self._kv._client.cluster.rights
+            if rights is not None and not prefix.startswith(rights.write):
+                raise rights.denial("delete", prefix, write=True)
+            while keys:
+                try:
+                    fitting = await room.take(keys, deleted)
+                except NoSpace as error:  # its text names members, so only the log may show it
+                    raise failed(f"too little disk space, {how_to_go_on(deleted)}") from error
+                await map_concurrently(self._keys.delete, keys[:fitting])
+                keys, deleted = keys[fitting:], deleted + fitting
+            return len(batch) == _BATCH
+
+        async with share.slot:
+            has_more = await delete_batch()
+        while has_more:
+            async with share.bulk_slot:
+                has_more = await delete_batch()
+        return deleted > 0
+
+
+def holders_of(listing: Listing) -> list[str]:
+    """Return the sessions that hold keys of a listing."""
+    return sorted({each.content.session for each in listing.values()} - {""})
+
+
+def _locks(listing: Listing) -> dict[str, object]:
+    """Return what two scans of a busy prefix must agree on."""
+    locks: dict[str, object] = {}
+    for key, (ver, content, _) in listing.items():
+        if content.session:
+            locks[key] = content.session, content.flags, content.flags and content.value
+        elif content.flags:
+            locks[key] = ver
+    return locks if holders_of(listing) else {}
+
+
+async def _for_each(function: Callable[[str], Awaitable[_T]], items: Iterable[str]) -> Sequence[_T]:
+    results: list[_T] = []
+    rest = iter(items)
+    while batch := [*islice(rest, _BATCH)]:
+        results += await map_concurrently(function, batch)
+    return results

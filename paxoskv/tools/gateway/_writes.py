@@ -1,0 +1,47 @@
+"""Every write of the gateway is one compare-and-set of one key, and happens at most once.
+
+A write that times out may still take effect. The gateway then asks once for its outcome, with
+``settle``, and answers 500 if the outcome stays unknown. It must not answer ``false``, because the
+client would rely on nothing being written. Nor may it repeat the write, which could apply it twice.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from paxoskv.entry import Delete, Entry, Put
+from paxoskv.errors import Compacted, Unavailable
+from paxoskv.kv import KV
+
+from ._refusals import contended, failed
+from .limits import MAX_ATTEMPTS
+
+
+async def write(
+    kv: KV, key: str, decide: Callable[[Entry | None], Put | Delete | None]
+) -> Entry | None:
+    """Call :meth:`.KV.modify`, and resolve an unknown outcome.
+
+    Returns:
+        What was written; None: ``decide`` has declined, and nothing was or will be written.
+
+    Raises:
+        HttpError: the outcome is unknown, or other writers have won every attempt.
+        Unavailable: there is no quorum, and nothing was written.
+    """
+    for _ in range(MAX_ATTEMPTS):
+        try:
+            return await kv.modify(key, decide)
+        except Unavailable as error:
+            if error.maybe is None:
+                raise
+            if await _has_taken_effect(kv, error):
+                return error.maybe
+    raise contended()
+
+
+async def _has_taken_effect(kv: KV, error: Unavailable) -> bool:
+    try:
+        return await kv.settle(error)
+    except (Unavailable, Compacted):
+        raise failed("the write may or may not have taken effect") from None

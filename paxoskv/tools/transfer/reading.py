@@ -1,0 +1,178 @@
+"""Checks the whole input of an import, and keeps it in a temporary table.
+
+Thus nothing is written if any line is invalid. And the input is read only once, so it may be a
+pipe, and cannot change between the check and the writes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from reprlib import repr as shortened
+from time import monotonic
+from typing import IO, Any, Final
+
+from paxoskv._base import gateway_keys
+from paxoskv._base.arguments import check_key, check_ttl
+from paxoskv._base.jsonvalues import from_base64, from_jsonable
+from paxoskv._base.progress import ProgressTimer
+from paxoskv.errors import PaxosKVError, TooLarge
+from paxoskv.leases import leased
+from paxoskv.member.backup.file import BackupEntry
+from paxoskv.member.backup.table import Table
+from paxoskv.values import encode_value
+
+from ._json_stream import JsonObject, LineError, read_objects
+from .exporting import INCOMPLETE
+
+_FIELDS: Final = frozenset({"key", "ver", "val", "ttl"})
+_CONSUL_FIELDS: Final = frozenset({"key", "flags", "value", "namespace", "partition"})
+
+
+class InputError(PaxosKVError):
+    """The input of an import is invalid or cannot be read; the message says where and why."""
+
+
+def read_input(
+    file: IO[bytes], name: str, table: Table, report: Callable[[str], object]
+) -> list[str]:
+    """Put the keys of an export into a table. Of several objects for one key, the last counts.
+
+    Args:
+        file: the output of ``paxoskv export`` or of ``consul kv export``.
+        name: the name of the file in messages.
+        table: receives each key with its encoded value.
+        report: is called with each progress report.
+
+    Returns:
+        Warnings about values that may not be stored as they were meant. Each kind occurs once.
+
+    Raises:
+        InputError: the file is invalid, or cannot be read.
+    """
+    parser = _Parser()
+    try:
+        table.add(_entries(file, parser, report))
+        parser.check_is_base64()
+    except LineError as error:
+        raise InputError(f"nothing was imported: {name}, {error}") from None
+    except OSError as error:
+        raise InputError(f"cannot read {name}: {error.strerror}") from None
+    return [f"{name}, {each}" for each in parser.warnings.values()]
+
+
+def _entries(
+    file: IO[bytes], parser: _Parser, report: Callable[[str], object]
+) -> Iterator[BackupEntry]:
+    progress = ProgressTimer(monotonic)
+    for number, item in enumerate(read_objects(file), 1):
+        try:
+            key, val, ttl = parser.parse(item)
+            yield check_key(key), number, leased(encode_value(val), check_ttl(ttl))
+        except (TypeError, ValueError, TooLarge) as error:
+            raise LineError(item.line, error) from None
+        except RecursionError:
+            raise LineError(item.line, "the value is nested too deeply") from None
+        if progress.should_report():
+            report(f"checked {number} keys so far")
+
+
+class _Parser:
+    """Interprets the objects of one file.
+
+    Attributes:
+        warnings: for each kind of warning, its first occurrence.
+    """
+
+    def __init__(self) -> None:
+        self.warnings: dict[str, str] = {}
+        self._scopes: dict[str, object] = {}  # the namespace and partition of the first object
+        # For `check_is_base64`: among the values without flags, the first that looks like plain
+        # text, and whether any ends with base64's padding.
+        self._text_like: JsonObject | None = None
+        self._has_padding = False
+
+    def parse(self, item: JsonObject) -> tuple[Any, Any, Any]:
+        """Return the key, the value and the ttl in an object, all unchecked."""
+        fields = item.fields
+        if fields == INCOMPLETE:
+            raise ValueError("the export has failed here, and is incomplete; export again")
+        if fields.get("deleted") is True:
+            raise ValueError("it is a deletion, and import writes only values")
+        # On a line of its own, "value" is more likely a mistake for "val" than meant as base64.
+        if "value" in fields and (item.in_array or "flags" in fields):
+            _check_fields(fields, "value", _CONSUL_FIELDS)
+            self._check_scope(item)
+            return fields["key"], self._consul_value(item), None
+        _check_fields(fields, "val", _FIELDS)
+        if digits := item.rounded:
+            rounded = f"the number {shortened(digits)} is rounded to {float(digits)}"
+            self._warn("rounded", item, f"{rounded}; to keep all digits, put them in quotes")
+        val = from_jsonable(fields["val"])
+        if not gateway_keys.is_hidden(val):  # the output of `scan` still has the holders
+            val = gateway_keys.without_holder(val)
+        return fields["key"], val, fields.get("ttl")
+
+    def check_is_base64(self) -> None:
+        """Raise ``LineError`` if the file seems to have plain text where base64 belongs.
+
+        Words such as "8080", "true" and "prod" happen to be valid base64, and would be imported as
+        binary garbage. A file of real base64 may have such values too, but usually also has
+        one that ends with "=". So the check needs the whole file.
+        """
+        if self._text_like and not self._has_padding:
+            raise LineError(self._text_like.line, _not_base64(self._text_like.fields["value"]))
+
+    def _warn(self, kind: str, item: JsonObject, text: str) -> None:
+        self.warnings.setdefault(kind, f"line {item.line} and maybe later ones: {text}")
+
+    def _check_scope(self, item: JsonObject) -> None:
+        """Keep the keys of two of Consul's namespaces or partitions from being merged."""
+        for field in "namespace", "partition":
+            scope = item.fields.get(field) or "default"
+            if scope != (first := self._scopes.setdefault(field, scope)):
+                raise ValueError(
+                    f"the {field} {shortened(scope)} would be merged with {shortened(first)}; "
+                    f"export each {field} alone, and give its keys a prefix"
+                )
+            if scope != "default":
+                self._warn(field, item, f"the {field} {shortened(scope)} is not part of the keys")
+
+    def _consul_value(self, item: JsonObject) -> Any:
+        value, flags = item.fields["value"], item.fields.get("flags", 0)
+        if not isinstance(value, str | None):
+            raise TypeError(f'the "value" of a Consul export is base64, not {shortened(value)}')
+        if type(flags) is not int:
+            raise TypeError(f"flags are an integer, not {shortened(flags)}")
+        text = (value or "").replace("\r", "").replace("\n", "")  # many encoders wrap lines
+        if text and "flags" not in item.fields:  # Consul always writes flags
+            try:
+                data = from_base64(text)
+            except ValueError:
+                raise _not_base64(value) from None
+            self._has_padding |= text.endswith("=")
+            if not (self._text_like or _is_text(data)):
+                self._text_like = item
+            self._warn("base64", item, '"value" is decoded from base64; for text, write "val"')
+        return gateway_keys.with_flags(from_base64(text), flags)
+
+
+def _not_base64(value: object) -> ValueError:
+    return ValueError(
+        f'{shortened(value)} looks like plain text, but "value" is base64; write "val" for text, '
+        'or add "flags":0 for base64'
+    )
+
+
+def _is_text(data: bytes) -> bool:
+    try:
+        return "".join(data.decode().split()).isprintable()
+    except UnicodeDecodeError:
+        return False
+
+
+def _check_fields(fields: dict[str, Any], value: str, known: frozenset[str]) -> None:
+    for name in "key", value:
+        if name not in fields:
+            raise ValueError(f'it has no "{name}"; a line is like {{"key":"a","val":1}}')
+    if unknown := fields.keys() - known:
+        raise ValueError(f"{shortened(min(unknown))} is not one of {', '.join(sorted(known))}")
