@@ -18,7 +18,7 @@ import trio
 from paxoskv._base.tasks import map_concurrently
 from paxoskv.paxos.messages import AcceptorId
 from paxoskv.wire.codec import to_array
-from paxoskv.wire.messages import PROTOCOL_10, AskFilled, Filled
+from paxoskv.wire.messages import AskFilled, Filled, Since
 
 from ._hedging import Hedge
 from .links.cluster import Cluster
@@ -45,7 +45,7 @@ class Newcomers:
 
         async def ask(member: AcceptorId) -> None:
             link = links[member]
-            if link.protocol < PROTOCOL_10:
+            if link.protocol < Since.ASK_FILLED:
                 return
             response = cluster.ask_once(link, to_array(AskFilled(), cluster.me))
             with trio.move_on_after(timeout):

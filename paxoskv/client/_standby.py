@@ -18,7 +18,7 @@ from typing import Final
 from paxoskv.limits import KIB
 from paxoskv.paxos.messages import AcceptorId, Chosen, Observation, Report, Vote
 from paxoskv.paxos.operation import VALUE, Known, to_known
-from paxoskv.wire.messages import AWAIT, PROTOCOL_12
+from paxoskv.wire.messages import AWAIT, Since
 
 from .links.cluster import Cluster
 from .links.pending import Pending
@@ -36,7 +36,7 @@ def can_stand_by(cluster: Cluster, latest: Known | None) -> bool:
     if latest is not None and len(latest[VALUE] or b"") > MAX_STANDBY_VALUE_BYTES:
         return False
     greeted = [link for link in cluster.links.values() if link.greeting is not None]
-    return all(link.protocol >= PROTOCOL_12 for link in greeted)
+    return all(link.protocol >= Since.AWAIT for link in greeted)
 
 
 def await_votes(cluster: Cluster, key: str, ver: int, on_chosen: Callable[[Known], None]) -> None:

@@ -19,7 +19,7 @@ from paxoskv._base.tasks import map_concurrently
 from paxoskv.errors import NoSpace
 from paxoskv.limits import KIB
 from paxoskv.paxos.messages import AcceptorId
-from paxoskv.wire.messages import PROTOCOL_12, AskRoom, Room
+from paxoskv.wire.messages import AskRoom, Room, Since
 from paxoskv.wire.space import row_bytes
 
 from ._space import REFUSAL_PAUSE
@@ -77,7 +77,7 @@ class DeletionRoom:
         waiting = {
             id_: link
             for id_, link in cluster.links.items()
-            if link.protocol >= PROTOCOL_12 and (link.responsive or (link.up and link.is_short))
+            if link.protocol >= Since.ASK_ROOM and (link.responsive or (link.up and link.is_short))
         }
         spare: dict[Link, int] = {}
 

@@ -48,7 +48,7 @@ from paxoskv.paxos.messages import (
     Scan,
     Survey,
 )
-from paxoskv.wire.messages import PROTOCOL_10, Status
+from paxoskv.wire.messages import Since, Status
 
 from ._participants import Participants
 from .decisions import thawing
@@ -231,14 +231,16 @@ class Copier:
     async def _check_releases(self) -> None:
         """Refuse to add a member of an earlier release to a cluster that has purged."""
         links = [self._participants.links[each] for each in self._participants.new]
-        old = ", ".join(str(link.reached) for link in links if link.protocol < PROTOCOL_10)
+        old = ", ".join(str(link.reached) for link in links if link.protocol < Since.PURGING)
         if old and await self._next_purged("") < PURGES:
             raise Unavailable(f"this cluster purges deleted keys, so upgrade paxoskv at {old}")
 
     async def _next_purged(self, start: str) -> str:
         """Return the first key from ``start`` on that an old member has purged, or ``PURGES``."""
         participants, request = self._participants, purging.ListRange(start, PURGES, False)
-        asked = [id_ for id_ in participants.old if participants.links[id_].protocol >= PROTOCOL_10]
+        asked = [
+            id_ for id_ in participants.old if participants.links[id_].protocol >= Since.PURGING
+        ]
         async with thawing(self._client):
             listings = await map_concurrently(lambda each: participants.ask(each, request), asked)
         starts = [each.end if each.ver == NO_TOP else start for each in listings if each]

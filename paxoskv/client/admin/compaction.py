@@ -23,15 +23,7 @@ from paxoskv.client.namespace import log_suffix
 from paxoskv.errors import ProtocolError
 from paxoskv.paxos.messages import AcceptorId, Copy
 from paxoskv.paxos.operation import to_latest
-from paxoskv.wire.messages import (
-    PROTOCOL_7,
-    PROTOCOL_8,
-    AnyReply,
-    AnyRequest,
-    Reclaim,
-    Reclaimed,
-    Status,
-)
+from paxoskv.wire.messages import AnyReply, AnyRequest, Reclaim, Reclaimed, Since, Status
 
 from . import current_epoch
 from ._copier import commit_frames
@@ -120,10 +112,10 @@ class _Compaction:
         A member on protocol 6 frees the space later, and one on protocol 7 reports no problems.
         """
         link = self._links[member]
-        if link.protocol < PROTOCOL_7:
+        if link.protocol < Since.RECLAIM:
             await self._ask(member, Status())  # the handshake may not be complete yet
         progress, deadline = ProgressTimer(), math.inf
-        while member in self._links and link.protocol >= PROTOCOL_7:
+        while member in self._links and link.protocol >= Since.RECLAIM:
             reply = await self._ask(member, Reclaim(explain=True))
             if not isinstance(reply, Reclaimed) or reply == Reclaimed(done=True):
                 return
@@ -135,7 +127,7 @@ class _Compaction:
                 logger.warning("%s cannot free its disk space: %s", link.reached, reply.problem)
                 return
             if progress.should_report():
-                why = reply.problem if link.protocol >= PROTOCOL_8 else _TOO_OLD
+                why = reply.problem if link.protocol >= Since.EXPLAIN else _TOO_OLD
                 logger.info("waiting for %s: %s", link.reached, why or "it is still at work")
             await trio.sleep(_POLL_INTERVAL)
 

@@ -15,7 +15,7 @@ from paxoskv._base.identity import Epoch, Member
 from paxoskv.client.client import Client
 from paxoskv.limits import MAX_EPOCH
 from paxoskv.paxos.messages import AcceptorId
-from paxoskv.wire.messages import PROTOCOL_7, AnyReply, AnyRequest, Cursor, ReadLog
+from paxoskv.wire.messages import AnyReply, AnyRequest, Cursor, ReadLog, Since
 
 from ._copier import Copier, Pause
 from ._participants import EpochOver, Participants
@@ -51,7 +51,7 @@ async def fill_member(
     try:
         await copier.check_participants()
         for id_, link in [*participants.links.items()]:
-            has_log = id_ == member or link.protocol >= PROTOCOL_7
+            has_log = id_ == member or link.protocol >= Since.CHANGE_LOG
             if has_log and (page := await participants.ask(id_, _END_OF_LOG)):
                 cursors[id_] = Cursor(participants.epoch, page.end, None)
         await copier.fill(pause)

@@ -43,7 +43,7 @@ from paxoskv.paxos.purging import (
     end_of,
     judge,
 )
-from paxoskv.wire.messages import PROTOCOL_10, PROTOCOL_11, AnyRequest, AskFilled, Status
+from paxoskv.wire.messages import AnyRequest, AskFilled, Since, Status
 
 from . import current_epoch
 from ._copier import commit_frames
@@ -196,7 +196,7 @@ class _Run:
     async def _problem_of(self, link: Link) -> str:
         state = await self._ask(link, [Status(explain=True)])
         self._keys = max(self._keys, state.keys)
-        if link.protocol < PROTOCOL_10:
+        if link.protocol < Since.PURGING:
             return f"{link.reached} runs paxoskv {state.release}, so upgrade it"
         await self._end_leftover_step(link)
         if not (await self._ask(link, [AskFilled()])).is_filled:
@@ -209,9 +209,10 @@ class _Run:
 
         This is worth doing even if this run then fails, as it does while another member is down.
         """
-        if link.protocol < PROTOCOL_10:
+        if link.protocol < Since.PURGING:
             return
-        overdue = await self._ask(link, [AskFrozen()]) if link.protocol >= PROTOCOL_11 else None
+        may_ask = link.protocol >= Since.ASK_FROZEN
+        overdue = await self._ask(link, [AskFrozen()]) if may_ask else None
         # The abort must come before the request times out.
         limit = 0 if isinstance(overdue, Frozen) else self._client.timeout / 2
         async with thawing(self._client, limit):
@@ -311,7 +312,8 @@ class _Run:
 
     async def _take_over(self) -> None:
         """Bring all members to the latest decision, and drop a Purge that an earlier run left."""
-        if self._decision.purge and any(link.protocol < PROTOCOL_11 for link in self._links):
+        oldest = min(link.protocol for link in self._links)
+        if self._decision.purge and oldest < Since.IDEMPOTENT_PURGE:
             # Such a member would apply the Purge again. Once it has thawed, it has applied it.
             await self._list(_WHEN_THAWED)
         else:

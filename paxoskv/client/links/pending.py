@@ -12,13 +12,8 @@ from paxoskv.errors import ProtocolError
 from paxoskv.paxos.requests import KIND, Array, implicit_reply
 from paxoskv.wire.codec import in_protocol, is_answer
 from paxoskv.wire.frames import encode_requests
-from paxoskv.wire.messages import (
-    IMPLICIT,
-    PROTOCOL_12,
-    REQUESTS,
-    AnyReply,
-    kinds_with,
-)
+from paxoskv.wire.greeting import HIGHEST
+from paxoskv.wire.messages import IMPLICIT, REQUESTS, AnyReply, kinds_with
 
 _EXPLICIT: Final = REQUESTS.keys() - kinds_with(IMPLICIT)
 """The kinds of requests that have no implicit reply: the response must contain one."""
@@ -58,7 +53,7 @@ class Frame:
 
     def data_for(self, protocol: int) -> bytes:
         """Return the frame as it travels on a connection with this version of the protocol."""
-        if protocol >= PROTOCOL_12:
+        if protocol >= HIGHEST:
             return self.data
         requests = [in_protocol(each, protocol) for each in self.requests]
         if requests == self.requests:

@@ -25,7 +25,7 @@ from paxoskv.limits import DEFAULT_TIMEOUT, WARNING_INTERVAL
 from paxoskv.member.acceptor.failures import FATAL
 from paxoskv.member.acceptor.host import NOT_FILLED, Host
 from paxoskv.wire.greeting import Greeting
-from paxoskv.wire.messages import PROTOCOL_9
+from paxoskv.wire.messages import Since
 from paxoskv.wire.tls import ClientHandshake
 
 logger: Final = logging.getLogger("paxoskv.founding.replacement")
@@ -141,9 +141,9 @@ class Replacement:
             greeting = await self._greeting(member)
             if greeting is None or member.id == predecessor:
                 return False
-            if greeting.protocol >= PROTOCOL_9:
+            if greeting.protocol >= Since.FOUND:
                 return (predecessor, self._me.id) in greeting.found
-            # Before protocol 9, a member reports only whom it cannot reach, not who answers there
+            # An earlier release reports only whom it cannot reach, not who answers there
             # instead. So this process checks that by connecting to its own address.
             return predecessor in greeting.unreachable and bool(await self._greeting(self._me))
 

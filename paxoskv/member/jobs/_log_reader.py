@@ -18,7 +18,7 @@ from paxoskv.limits import CATCH_UP_REST, FEED_TIME
 from paxoskv.member.acceptor.host import Host
 from paxoskv.paxos.messages import MEMBERS, AcceptorId, Fetch
 from paxoskv.wire.changelog import decode_entries
-from paxoskv.wire.messages import PROTOCOL_7, Cursor, LogPage, ReadLog
+from paxoskv.wire.messages import Cursor, LogPage, ReadLog, Since
 
 from ._learner import Learner, logger
 from ._retry import skip_if_corrupt, try_each
@@ -111,7 +111,7 @@ class LogReader:
         return not without or cluster.quorums.reached(with_log)
 
     def _lacks_log(self, member: AcceptorId, link: Link) -> bool:
-        is_old = link.greeting is not None and link.protocol < PROTOCOL_7
+        is_old = link.greeting is not None and link.protocol < Since.CHANGE_LOG
         return is_old or member in self._in_memory
 
     @property
@@ -212,7 +212,7 @@ class LogReader:
         if member == host.identity.acceptor and isinstance(request, ReadLog):
             return host.reply(request)
         link = cluster.links[member]
-        if not link.up or link.failed or link.protocol < PROTOCOL_7:
+        if not link.up or link.failed or link.protocol < Since.CHANGE_LOG:
             return None
         client = self._client
         response = await client.cluster.ask(

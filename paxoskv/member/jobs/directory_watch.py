@@ -28,7 +28,7 @@ from paxoskv.limits import DEFAULT_TIMEOUT, DIRECTORY_CHECK_INTERVAL
 from paxoskv.member.acceptor.host import Host
 from paxoskv.member.storage.disk import FilesDeletedError
 from paxoskv.paxos.messages import MEMBERS, AcceptorId
-from paxoskv.wire.messages import PROTOCOL_10, AskFilled, Filled
+from paxoskv.wire.messages import AskFilled, Filled, Since
 from paxoskv.wire.tls import ClientHandshake
 
 from .catchup import probe
@@ -120,8 +120,8 @@ async def _has_filled_quorum(client: Client) -> bool:
 
     async def ask(member: AcceptorId) -> None:
         link = links[member]
-        # A member before protocol 10 cannot answer AskFilled, and counts as filled.
-        if link.up and link.protocol < PROTOCOL_10:
+        # A member that cannot answer AskFilled counts as filled.
+        if link.up and link.protocol < Since.ASK_FILLED:
             filled.append(member)
             return
         response = await cluster.ask(

@@ -45,22 +45,11 @@ from paxoskv.member.acceptor.usage import label_for
 from paxoskv.member.acceptor.watches import ConnectionWatches
 from paxoskv.member.acceptor.writer_queues import Waiter
 from paxoskv.paxos.messages import Instance
-from paxoskv.wire.codec import before_protocol_8, from_protocol_9
+from paxoskv.wire.codec import with_column_pages, without_superseded
 from paxoskv.wire.epochs import NOTICE, encode_notice, open_notice
 from paxoskv.wire.frames import FrameBuffer, encode_farewell, encode_replies, frame
 from paxoskv.wire.greeting import LOWEST, SPACE_NOTICES, decode_hello, encode_greeting
-from paxoskv.wire.messages import (
-    PROTOCOL_8,
-    PROTOCOL_9,
-    PROTOCOL_10,
-    PROTOCOL_11,
-    PROTOCOL_12,
-    Await,
-    Follow,
-    Forget,
-    Turn,
-    Watch,
-)
+from paxoskv.wire.messages import Await, Follow, Forget, Since, Turn, Watch
 from paxoskv.wire.stream import Stream
 from paxoskv.wire.tls import ServerHandshake, begins_tls
 
@@ -196,7 +185,7 @@ class Connection:
 
     def _send_notices(self, nursery: trio.Nursery) -> None:
         """Tell even an idle client of a new epoch, and of a shortage of disk space or its end."""
-        if self.protocol >= PROTOCOL_11 and self._is_short != self._host.space.is_short:
+        if self.protocol >= Since.SHORTAGE and self._is_short != self._host.space.is_short:
             self._is_short = not self._is_short
             send = self._sender.send_lazily  # the tasks of two changes may run in any order
             nursery.start_soon(send, lambda: frame(SPACE_NOTICES[self._is_short]))
@@ -286,7 +275,9 @@ class Connection:
                 epoch, _ = open_notice(payload)
                 host.enter(epoch)
                 continue
-            if self.protocol < PROTOCOL_11 and _guard.lacks_space_for(host, self._client, payload):
+            if self.protocol < Since.SHORTAGE and _guard.lacks_space_for(
+                host, self._client, payload
+            ):
                 await self._before_waiting(answers, needs_sync)
                 raise StoreError(f"no disk space for new data; {END_SHORTAGE}")
             answer = self._answer(payload, empty)
@@ -374,17 +365,17 @@ class Connection:
         answer = host.answer(self._client, payload)
         if empty:
             _guard.report_settled(answer, empty)
-        if self.protocol < PROTOCOL_8:
-            answer.replies[:] = [(at, before_protocol_8(each)) for at, each in answer.replies]
-        elif self.protocol >= PROTOCOL_9 and answer.deferred:
-            answer.deferred[:] = [(at, from_protocol_9(each)) for at, each in answer.deferred]
+        if self.protocol < Since.SUPERSEDED:
+            answer.replies[:] = [(at, without_superseded(each)) for at, each in answer.replies]
+        elif self.protocol >= Since.COLUMN_PAGE and answer.deferred:
+            answer.deferred[:] = [(at, with_column_pages(each)) for at, each in answer.deferred]
         host.counters.add_answer(answer, self._name)
         return answer
 
     def _pieces(self, answer: Answer) -> Iterator[bytes]:
         """Yield the frames of an answer. A purge between two of them may rule out the rest."""
         for piece in self._host.pieces(answer, self._client):
-            if self.protocol < PROTOCOL_10:
+            if self.protocol < Since.PURGING:
                 self._host.check_old_client(answer)
             yield piece
 
@@ -444,7 +435,7 @@ class Connection:
             return unsent.pop() if unsent else b""
 
         def on_head() -> None:
-            if self.protocol < PROTOCOL_12:
+            if self.protocol < Since.STANDBY:
                 return
             if notice := waiter.stand_by(min(host.top(key) + 1, MAX_VERSION)):
                 unsent.append(encode_replies(answer.number, [(0, notice)], more=True))
