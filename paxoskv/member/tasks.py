@@ -82,9 +82,9 @@ async def start_member(
     server = Server(host, connections, tls.accept if tls else None)
     replacement = Replacement(host, encrypt) if joins else None
     health = Health(host, path, tls, replacement)
-    host.why_unready = health.problem
+    host.hooks.why_unready = health.problem
     if tls:
-        host.trusted = tls.trusted
+        host.hooks.trusted = tls.trusted
     address: str = await nursery.start(server.serve, listeners)
     jobs = [*JOBS, health.probe, replacement.run] if replacement else [*JOBS, health.probe]
     if http_listeners:

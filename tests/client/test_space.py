@@ -62,7 +62,7 @@ class Members:
         cluster = kv._client.cluster
         await eventually(lambda: sum(each.is_short for each in cluster.links.values()) == count)
         await eventually(
-            lambda: all(each.space.is_cluster_short() == (count > 1) for each in self.hosts)
+            lambda: all(each.hooks.is_cluster_short() == (count > 1) for each in self.hosts)
         )
 
 

@@ -78,6 +78,6 @@ async def test_catch_up_ends(autojump_clock):
         await behind.ask(Commit(Instance(CORRUPT[1], 0), LEASED.id, None))
         nursery.start_soon(Background(behind.host, [catch_up], Random(0)).run)
         await trio.sleep(3)
-        assert behind.host.is_caught_up()
+        assert behind.host.hooks.is_caught_up()
         assert await behind.knows("other", 1)
         assert not behind.host.acceptor.missed

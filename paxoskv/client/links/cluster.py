@@ -318,9 +318,10 @@ class Cluster:
             self._changed,
             self._rng,
             self._encrypt,
+            self._secret,
+            all_down=lambda: not any(each.up for each in self._links.values()),
         )
-        link.acceptor, link.secret = acceptor, self._secret
-        link.all_down = lambda: not any(each.up for each in self._links.values())
+        link.acceptor = acceptor
         self._nursery.start_soon(link.run, 0.0 if self._ours is None else self.connect_delay)
         return link
 

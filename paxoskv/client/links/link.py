@@ -99,6 +99,8 @@ class Link:
             :attr:`responsive` changes.
         rng: draws the jitter of the reconnect backoff.
         encrypt: starts TLS on each new connection; None: no TLS.
+        secret: proves the client's id, where a limited certificate needs that.
+        all_down: returns whether no link to any member is up.
     """
 
     def __init__(
@@ -112,6 +114,8 @@ class Link:
         changed: Callable[[], None],
         rng: Random,
         encrypt: ClientHandshake | None = None,
+        secret: bytes = b"",
+        all_down: Callable[[], bool] = lambda: False,
     ) -> None:
         # --- The arguments. None of these fields changes.
         self._client = client
@@ -122,9 +126,8 @@ class Link:
         self._changed = changed
         self._rng = rng
         self._encrypt = encrypt
-        # Returns whether no link to any member is up. `Cluster` sets it once, before `run`.
-        self.all_down: Callable[[], bool] = lambda: False
-        self.secret = b""  # proves the client's id; `Cluster` sets it too
+        self._secret = secret
+        self._all_down = all_down
 
         # --- Which acceptor the link leads to, and where that is.
         # The acceptor's id; None while only an address is known. The link never reads or sets it:
@@ -464,7 +467,7 @@ class Link:
             delay = min(RECONNECT_FIRST * 2.0 ** min(self._failures - 1, 16), RECONNECT_MAX)
             # If the whole cluster is down, a watcher should notice quickly when it is back.
             waiting = self._subscribed or any(each.waits for each in self._awaited.values())
-            if failed_to_connect and waiting and self.all_down():
+            if failed_to_connect and waiting and self._all_down():
                 delay = min(delay, RECONNECT_URGENT)
             await self._back_off(delay)
 
@@ -579,7 +582,7 @@ class Link:
             self._own_frame,
             self._on_notice,
             self._on_response,
-            self.secret,
+            self._secret,
         )
         try:
             if self._announced is not None:

@@ -3,6 +3,7 @@
 Read the modules in this order:
 
 - :mod:`.host`: the interface; no reply leaves before its state is on disk (R1)
+- :mod:`.hooks`: what it asks of the layers above it
 - :mod:`.answers`: answers a frame, and has the fast path
 - :mod:`._handlers`: answers each kind of request
 - :mod:`._records`: what a group commit writes to the journal

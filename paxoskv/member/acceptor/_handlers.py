@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
 from typing import assert_never
 
 import trio
@@ -56,7 +55,6 @@ from paxoskv.wire.messages import (
     State,
     Status,
     Trace,
-    Trusted,
     Turn,
     Unanimous,
     Watch,
@@ -66,7 +64,8 @@ from ._expiring import Expiring
 from ._log_server import LogServer
 from ._upkeep import Upkeep
 from ._vote_log import VoteLog
-from .space import room_for_deletions
+from .hooks import Hooks
+from .space import Space, room_for_deletions
 from .watches import AcceptorWatches
 from .witness import Witness
 from .writer_queues import WriterQueues
@@ -80,6 +79,8 @@ class Handlers:
         queues: the clients that wait for their turn to write a key.
         watches: the clients that wait for newer versions.
         expiring: the values that expire.
+        space: knows whether the disk is filling up.
+        hooks: answer AskReady and AskTrusted.
 
     Attributes:
         log_server: serves the change log.
@@ -87,11 +88,8 @@ class Handlers:
             count, because those of catch-up would make an abandoned change look alive.
         frozen_since: when the latest freeze began, on trio's clock; ``-inf`` if that was before
             the store was opened. The host sets it.
-        shortage: returns :attr:`.Space.shortage`. The host sets it.
-        trusted: answers AskTrusted. The host sets it.
         upkeep: the background work on the store.
         vote_log: the recent Accepts; None while nobody reads them.
-        why_unready: answers AskReady. The host sets it.
         witness: answers Attest. It is None until the journal has been replayed.
     """
 
@@ -102,21 +100,22 @@ class Handlers:
         queues: WriterQueues,
         watches: AcceptorWatches,
         expiring: Expiring,
+        space: Space,
+        hooks: Hooks,
     ) -> None:
         self.log_server = LogServer(keys)
         self.copy_requests = 0
         self.frozen_since = -math.inf
-        self.shortage: Callable[[], str] = lambda: ""
-        self.trusted: Callable[[], Trusted] = Trusted
         self.upkeep = Upkeep(keys)
         self.vote_log: VoteLog | None = None
-        self.why_unready: Callable[[], str | None] = lambda: None
         self.witness: Witness | None = None
         self._acceptor = acceptor
         self._keys = keys
         self._queues = queues
         self._watches = watches
         self._expiring = expiring
+        self._space = space
+        self._hooks = hooks
 
     def reply(self, request: AnyRequest, sender: bytes) -> AnyReply:
         """Answer a request of the client with the id ``sender``.
@@ -159,11 +158,11 @@ class Handlers:
             case AskFilled():
                 return Filled(keys.is_filled)
             case AskReady():
-                return Readiness(self.why_unready() or "")
+                return Readiness(self._hooks.why_unready() or "")
             case AskRoom():
-                return Room(room_for_deletions(keys), self.shortage())
+                return Room(room_for_deletions(keys), self._space.shortage)
             case AskTrusted():
-                return self.trusted()
+                return self._hooks.trusted()
             case Trace():
                 self.vote_log = self.vote_log or VoteLog()
                 return self.vote_log.since(request)

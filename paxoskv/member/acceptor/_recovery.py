@@ -25,9 +25,12 @@ from paxoskv.paxos.keyspace import Acceptor
 from ._checkpointer import Checkpointer
 from ._expiring import Expiring
 from ._group_commit import GroupCommit
+from ._handlers import Handlers
 from .answers import Answers
 from .counters import Counters
 from .failures import Lifetime, Trouble
+from .hooks import Hooks
+from .space import Space
 from .watches import AcceptorWatches
 from .witness import Gate, Witness
 from .writer_queues import WriterQueues
@@ -42,8 +45,8 @@ class LoadedState:
     Args:
         keys: the keys of the storage that was just opened.
         journal: the storage's journal, or None for an acceptor in memory.
-        identity, keep, queues, watches, counters, trouble, gate: these belong to the host, and
-            survive a disk failure.
+        identity, keep, queues, watches, counters, trouble, gate, space, hooks: these belong to the
+            host, and survive a disk failure.
 
     Attributes:
         lifetime: says whether the other attributes may still be used.
@@ -74,14 +77,17 @@ class LoadedState:
         counters: Counters,
         trouble: Trouble,
         gate: Gate,
+        space: Space,
+        hooks: Hooks,
     ) -> None:
         self.lifetime = lifetime = Lifetime(trouble)
         self.keys = keys
         self.acceptor = Acceptor(keys, keep)
         self.expiring = Expiring(keys)
         self.membership = MembershipState(identity, keys)
-        self.answers = Answers(self.acceptor, keys, queues, watches, self.expiring, self.membership)
-        self.handlers = self.answers.handlers
+        parts = self.acceptor, keys, queues, watches, self.expiring
+        self.handlers = Handlers(*parts, space, hooks)
+        self.answers = Answers(*parts, self.membership, self.handlers)
         self.record = record = self.answers.record
         self.checkpointer: Checkpointer | None = None
         self.group_commit: GroupCommit | None = None

@@ -128,11 +128,11 @@ class Answers:
         watches: the clients that wait for newer versions.
         expiring: the values that expire.
         membership: the acceptor's epoch.
+        handlers: answer the requests that do not take the fast path.
 
     Attributes:
         record: the next record of the journal.
         commits: applies commit notices.
-        handlers: answers the requests that do not take the fast path.
     """
 
     def __init__(
@@ -143,10 +143,11 @@ class Answers:
         watches: AcceptorWatches,
         expiring: Expiring,
         membership: MembershipState,
+        handlers: Handlers,
     ) -> None:
         self.record = RecordBuffer()
         self.commits = CommitTracker(acceptor, keys, self.record, watches, expiring)
-        self.handlers = Handlers(acceptor, keys, queues, watches, expiring)
+        self._handlers = handlers
         self._acceptor = acceptor
         self._keys = keys
         self._queues = queues
@@ -241,7 +242,7 @@ class Answers:
                 ):
                     deferred.append((index, message))
                     continue
-                reply = self.handlers.reply(message, sender)
+                reply = self._handlers.reply(message, sender)
                 if kind == PURGE:  # it has evicted the keys of its range
                     self._prefetch(requests)
                 if reply == implicit_reply(request):
@@ -270,8 +271,8 @@ class Answers:
         """Remember the Accepts of a frame, for its commit notice and for the vote log."""
         self.commits.track(sender, number, requests)
         # In a joint epoch, the new members receive the Accepts themselves.
-        if self.handlers.vote_log is not None and is_stable:
-            self.handlers.vote_log.add(instances_in(requests))
+        if self._handlers.vote_log is not None and is_stable:
+            self._handlers.vote_log.add(instances_in(requests))
 
     def _try_vote(
         self,
@@ -364,7 +365,7 @@ class Answers:
         for index, item in chain(answer.replies, answer.deferred):
             if isinstance(item, AnyRequest):
                 searches += _is_deferred(item)
-                item = self.handlers.reply(item, sender)
+                item = self._handlers.reply(item, sender)
             part.append((index, item))
             size += size_of(item)
             if size >= MAX_BATCH_BYTES or searches >= MAX_SEARCHES:

@@ -10,7 +10,7 @@ from what is on disk. Until then, the current reason is logged and reported to c
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Final, NoReturn, Protocol
@@ -37,7 +37,7 @@ from paxoskv.paxos.purging import Freeze, Purge, Ranges, Thaw
 from paxoskv.paxos.requests import implicit_reply
 from paxoskv.wire.codec import to_array
 from paxoskv.wire.frames import requests_payload
-from paxoskv.wire.messages import AnyReply, AnyRequest, Cursor, Follow, ReadLog, Trusted, Watch
+from paxoskv.wire.messages import AnyReply, AnyRequest, Cursor, Follow, ReadLog, Watch
 
 from ._expiring import Expiring
 from ._purging import check_old_client, may_begin_with_purge, must_wait, shorten
@@ -45,6 +45,7 @@ from ._recovery import LoadedState, recover
 from .answers import Answer
 from .counters import Counters
 from .failures import Trouble
+from .hooks import Hooks
 from .space import Space
 from .watches import AcceptorWatches
 from .witness import Gate, Witness
@@ -91,14 +92,7 @@ class Host:
         space: whether the disk is filling up.
         gate: holds back the clients' frames while the acceptor may have forgotten its votes.
         on_enter: callbacks to run after the acceptor has entered a new epoch.
-        unreachable: returns the ids of the unreachable members, for the acceptor's greeting.
-        found: for each member at whose address another acceptor of the cluster answers, the id of
-            that acceptor. It is in the greeting too, for a newcomer that replaces the member.
-        own_client: the id of the client that the acceptor uses for catch-up.
-        is_caught_up: returns whether catch-up has learned all that the acceptor may have missed.
-        why_unready: returns why the acceptor is not ready, or None if it is.
-        trusted: returns the CAs that the member trusts.
-        settler: does the work of :meth:`settle`; None until the background jobs run.
+        hooks: what it asks of the background jobs and the health checks.
         is_busy: whether other clients have been active recently.
 
     Raises:
@@ -119,13 +113,7 @@ class Host:
         self.space = Space(reserve, self.counters.usage)
         self.gate = Gate()
         self.on_enter: dict[Callable[[], object], None] = {}
-        self.unreachable: Callable[[], list[bytes]] = list
-        self.found: dict[AcceptorId, AcceptorId] = {}
-        self.own_client = b""
-        self.is_caught_up: Callable[[], bool] = lambda: False
-        self.why_unready: Callable[[], str | None] = lambda: None if self.is_filled else NOT_FILLED
-        self.trusted: Callable[[], Trusted] = Trusted
-        self.settler: Callable[[Instance], Awaitable[bool]] | None = None
+        self.hooks = Hooks(why_unready=lambda: None if self.is_filled else NOT_FILLED)
         self.is_busy = False
         self._recent_requests = 0  # since `is_busy` was last updated
         self._freezing = trio.lowlevel.ParkingLot()  # tasks that wait for a freeze or a thaw
@@ -135,7 +123,7 @@ class Host:
         self._state = self._load()
 
     def _load(self) -> LoadedState:
-        state = LoadedState(
+        return LoadedState(
             *self._storage.open(),
             identity=self.identity,
             keep=self._keep,
@@ -144,11 +132,9 @@ class Host:
             counters=self.counters,
             trouble=self._trouble,
             gate=self.gate,
+            space=self.space,
+            hooks=self.hooks,
         )
-        state.handlers.shortage = lambda: self.space.shortage
-        state.handlers.why_unready = lambda: self.why_unready()
-        state.handlers.trusted = lambda: self.trusted()
-        return state
 
     # --- The state. Each of these objects is replaced after a disk failure. ------------
 
@@ -202,7 +188,7 @@ class Host:
                 if frozen is None:
                     state.handlers.frozen_since = trio.current_time()
                 self._freezing.unpark_all()
-        if sender not in (self.own_client, self.identity.acceptor):
+        if sender not in (self.hooks.own_client, self.identity.acceptor):
             self._recent_requests += answer.request_count - len(answer.deferred)
         return answer
 
@@ -303,14 +289,14 @@ class Host:
         Raises:
             ProtocolError, StoreError: as :meth:`learn`.
         """
-        if self.settler is None or not (self.gate.is_open and self.membership.is_member):
+        if self.hooks.settle is None or not (self.gate.is_open and self.membership.is_member):
             return False
         state = self._state
         state.lifetime.guard(state.keys.evict, 0)
         seen = state.lifetime.guard(state.acceptor.handle, Read(instance))
         # Without this condition, a reader could fill the disks with promises.
         has_vote = type(seen) is Report and seen.voted is not None
-        return has_vote and await self.settler(instance)
+        return has_vote and await self.hooks.settle(instance)
 
     # --- Purging -----------------------------------------------------------------------
 

@@ -98,14 +98,12 @@ class Space:
         is_short: the result of the latest :meth:`measure`.
         shortage: the sizes that have made it short, with advice; or "".
         on_change: callbacks to run when ``is_short`` changes.
-        is_cluster_short: returns whether every quorum has a member that is short.
     """
 
     def __init__(self, reserve: int | None, usage: Usage) -> None:
         self.reserve = reserve
         self.is_short, self.shortage = False, ""
         self.on_change: dict[Callable[[], object], None] = {}
-        self.is_cluster_short: Callable[[], bool] = lambda: False
         self._usage = usage
 
     def wanted(self, keys: Keys) -> int:

@@ -57,8 +57,10 @@ async def report_peers(host: Host, client: Client, _: Random) -> NoReturn:
     """
     checks: dict[Link, int] = {}  # the number of consecutive failed checks of each link
     reported: dict[Link, str] = {}  # links logged as lost, with why the peer is refused, or ""
-    host.unreachable = lambda: [link.acceptor for link in reported if link.acceptor and not link.up]
-    host.space.is_cluster_short = lambda: client.cluster.is_short(lambda _: True)
+    host.hooks.unreachable = lambda: [
+        link.acceptor for link in reported if link.acceptor and not link.up
+    ]
+    host.hooks.is_cluster_short = lambda: client.cluster.is_short(lambda _: True)
     while True:
         await trio.sleep(PEER_CHECK_INTERVAL)
         links = [] if host.membership.is_removed else client.cluster.members()

@@ -42,7 +42,7 @@ async def settle(host: Host, client: Client, rng: Random) -> NoReturn:
     """
     unsettled: dict[Instance, None] = {}  # a key may have several unsettled versions
 
-    host.settler = partial(_settle_for_reader, host, client)
+    host.hooks.settle = partial(_settle_for_reader, host, client)
 
     async def step() -> None:
         if host.membership.is_member:

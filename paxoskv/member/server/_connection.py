@@ -157,12 +157,12 @@ class Connection:
             self._sender = Sender(self._stream)
             self.scope.deadline = trio.current_time() + self._stream.expires - time.time()
         host, rights = self._host, self._stream.rights
-        found = [*host.found.items()]
+        found = [*host.hooks.found.items()]
         await self._sender.send(
             encode_greeting(
                 host.identity,
                 self._epoch,
-                host.unreachable(),
+                host.hooks.unreachable(),
                 found,
                 rights,
                 is_short=self._is_short,

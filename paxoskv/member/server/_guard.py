@@ -70,7 +70,7 @@ def lacks_space_for(host: Host, sender: bytes, payload: bytes) -> bool:
         ProtocolError: the frame is malformed.
         StoreError: the disk has failed.
     """
-    if not (host.space.is_short and host.space.is_cluster_short()):
+    if not (host.space.is_short and host.hooks.is_cluster_short()):
         return False
     _, _, requests, _ = open_requests(payload)
     return any(

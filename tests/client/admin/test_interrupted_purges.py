@@ -212,7 +212,9 @@ async def test_r9_a_run_drops_no_purge_that_a_member_awaits(autojump_clock, monk
 
 
 def cannot_reach(nodes, letter, others):
-    nodes[letter].host.unreachable = lambda: [nodes[each].identity.acceptor for each in others]
+    nodes[letter].host.hooks.unreachable = lambda: [
+        nodes[each].identity.acceptor for each in others
+    ]
 
 
 async def test_nothing_new_is_frozen_while_a_member_reaches_no_quorum(autojump_clock):

@@ -82,7 +82,7 @@ class Site:
     def confirm(self, *witnesses: network.Member) -> None:
         """Let acceptors report that they find the newcomer at the address of c."""
         for each in witnesses:
-            each.host.found[self.c.identity.acceptor] = self.new.identity.acceptor
+            each.host.hooks.found[self.c.identity.acceptor] = self.new.identity.acceptor
 
     async def attempt(self) -> Replacement:
         replacement = Replacement(self.new.host)
@@ -292,7 +292,7 @@ async def test_a_write_that_is_missed_during_the_copy_is_learned_without_a_listi
         await kv.set("behind the copy", 0, 1)
         for each in site.a, site.b:
             each.host.request_checkpoint()
-        await eventually(site.new.host.is_caught_up, 0.1)
+        await eventually(site.new.host.hooks.is_caught_up, 0.1)
         assert site.new.host.known("behind the copy") == 0
         afters = {each[3] for each in site.b.requests if each[KIND] == READ_LOG}
         assert afters == {None}
@@ -313,8 +313,8 @@ async def test_r10_one_witness_is_not_enough(autojump_clock):
 async def test_r10_a_witness_must_name_both_acceptors(autojump_clock, other):
     async with wiped() as (site, _):
         site.confirm(site.a)
-        ((old, new),) = site.a.host.found.items()
-        site.b.host.found = {new_id(): new} if other == "predecessor" else {old: new_id()}
+        ((old, new),) = site.a.host.hooks.found.items()
+        site.b.host.hooks.found = {new_id(): new} if other == "predecessor" else {old: new_id()}
         await site.attempt()
         assert site.is_unchanged
 
@@ -349,7 +349,7 @@ async def test_r10_beside_protocol_8_it_checks_its_own_address(
     monkeypatch.setattr("paxoskv.wire.greeting.HIGHEST", 8)
     async with wiped() as (site, _):
         for each in site.a, site.b:
-            each.host.unreachable = lambda: [site.c.identity.acceptor] * is_lost
+            each.host.hooks.unreachable = lambda: [site.c.identity.acceptor] * is_lost
         if not is_there:
             site.wipe(site.c)
         assert await tries_to_replace(site) == (is_lost and is_there)
