@@ -54,8 +54,8 @@ def test_a_backup_counts_a_damaged_value_as_data():
     assert kind_of("k", MARKED.data) is KeyKind.DATA
 
 
-async def test_the_loop_of_the_upgrade_notes_finds_all(autojump_clock, capsys):
-    page = (Path(__file__).parents[2] / "docs/upgrade.md").read_text()
+async def test_the_loop_of_the_manual_finds_all(autojump_clock, capsys):
+    page = (Path(__file__).parents[2] / "docs/troubleshooting.md").read_text()
     loop = re.search(r"Find damaged values.*? as kv:\n(.*?)trio.run", page, re.DOTALL)[1]
     exec(f"import paxoskv\nasync def find(kv):\n{loop}", program := {})
     async with expiring() as (_, kv):

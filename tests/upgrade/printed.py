@@ -19,7 +19,8 @@ from bench.harness.cluster import free_addresses
 
 from .processes import TIMEOUT, Processes
 
-PAGE = (Path(__file__).parents[2] / "docs/upgrade.md").read_text(encoding="utf-8")
+DOCS = Path(__file__).parents[2] / "docs"
+PAGE = (DOCS / "upgrade.md").read_text(encoding="utf-8")
 INSTALL = "/opt/paxoskv/bin/pip install '.[tls]'"
 METRICS = {"paxoskv": "127.0.0.1:9331", "paxoskv-gateway": "127.0.0.1:9332"}
 
@@ -40,7 +41,7 @@ class PrintedSteps(Processes):
 
     async def run(self) -> None:
         """Upgrade and go back, while a client of each release works."""
-        check, member, gateway, result, *searches = re.findall(r"(?ms)^```sh\n(.*?)^```", PAGE)
+        check, member, gateway, result = re.findall(r"(?ms)^```sh\n(.*?)^```", PAGE)
         yours, servers = Machine("yours"), await self._set_up()
         variables = "".join(re.findall("export .*\n", check))
         await self.start_clients(*self._variables["PAXOSKV_CLUSTER"].split(","))
@@ -59,8 +60,9 @@ class PrintedSteps(Processes):
         await self.command("new", "inspect", self._scratch / "before-upgrade.backup")
         status = await install("new")
         assert [(each["release"], each["ready"]) for each in status] == [(new, True)] * 3, status
-        for search in searches:  # for damage, of which there is none
-            assert not await self._follow(yours, search, "new", variables)
+        troubleshooting = (DOCS / "troubleshooting.md").read_text(encoding="utf-8")
+        search = re.search(r"(?s)## Find damaged values.*?```sh\n(.*?)```", troubleshooting)[1]
+        assert not await self._follow(yours, search, "new", variables)  # no value is damaged
         for command in "put jobs/1 1", "delete jobs/1", "purge jobs/ --enable":
             await self.command("new", *command.split(), f"--timeout={TIMEOUT}")
 
