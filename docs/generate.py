@@ -116,28 +116,6 @@ def _option_table(options: Iterable[click.Option]) -> str:
     return _table("option | meaning", rows)
 
 
-def _variables() -> Iterator[str]:
-    """Yield the table of the variables that stand for options."""
-    readers: dict[str, set[str]] = {}
-    options: dict[str, click.Option] = {}
-    for name, command in sorted(cli.commands.items()):
-        for option in _options(command):
-            if isinstance(option.envvar, str):
-                options.setdefault(option.envvar, option)
-                reader = "client options" if option in _client_options(command) else name
-                readers.setdefault(option.envvar, set()).add(reader)
-    rows = [
-        (
-            f"`{variable}`",
-            f"`{option.opts[0]}`",
-            _links(sorted(readers[variable]), "commands.md"),
-            _markdown(option.help or ""),
-        )
-        for variable, option in options.items()
-    ]
-    yield _table("variable | option | part of | meaning", rows)
-
-
 def _limits() -> Iterator[str]:
     rows = [
         (what, text.format(_amount(name)), f"`{name}`") for name, (what, text) in _LIMITS.items()
@@ -160,8 +138,8 @@ def _markdown(text: str) -> str:
     return _LITERAL.sub(lambda found: f"`{found[0].strip('`')}`", " ".join(text.split()))
 
 
-def _links(headings: Iterable[str], page: str = "") -> str:
-    return ", ".join(f"[{each}]({page}#{each.replace(' ', '-')})" for each in headings)
+def _links(headings: Iterable[str]) -> str:
+    return ", ".join(f"[{each}](#{each.replace(' ', '-')})" for each in headings)
 
 
 def _table(header: str, rows: Iterable[tuple[str, ...]]) -> str:
@@ -169,7 +147,7 @@ def _table(header: str, rows: Iterable[tuple[str, ...]]) -> str:
     return "\n".join(f"| {line} |" for line in lines)
 
 
-PAGES: Final = {"commands.md": _commands, "variables.md": _variables, "limits.md": _limits}
+PAGES: Final = {"commands.md": _commands, "limits.md": _limits}
 
 
 def updated(page: str) -> str:

@@ -56,8 +56,12 @@ def test_compact_and_purge(machines: Machines) -> None:
 def test_a_gateway_with_https_and_a_token(machines: Machines, tmp_path: Path) -> None:
     with (tmp_path / "hosts").open("a") as hosts:
         hosts.write("127.0.0.1 gateway\n")
-    certificates, start, check, token = blocks("docs/gateway.md", "sh")
+    certificates, check, token = blocks("docs/gateway.md", "sh")
     machines.run(YOURS, certificates)
-    machines.start(YOURS, start)
+    setup = (ROOT / "docs/setup.md").read_text().partition("gateway.env <<END")[2].split("END")[0]
+    setup = setup.replace("/etc/paxoskv/https", "https/gateway").replace("/etc/paxoskv", "tls")
+    variables = " ".join(re.findall("(?m)^PAXOSKV_.*", setup))
+    (options,) = re.findall("(?m)^OPTIONS=(.*)", setup)
+    machines.start(YOURS, f"export {variables}\npaxoskv gateway {options}")
     machines.run(YOURS, check + token)
     assert call(machines, "admin", "get --raw apps/web/color") == "green"

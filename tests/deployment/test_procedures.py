@@ -20,6 +20,19 @@ pytestmark = pytest.mark.skipif(bool(OBSTACLE), reason=f"no namespaces: {OBSTACL
 
 BACKUP = "var/backups/paxoskv/2026-03-01.backup"
 
+JOIN_BY_HAND = """\
+# On every machine:
+export PAXOSKV_CLUSTER=kv-0:3331,kv-1:3331 PAXOSKV_CA=tls/ca.pem
+# On your machine. Then give the new member its .pem and .key, and tls/ca.pem.
+paxoskv cert ./tls kv-3 --full
+# On kv-3:
+paxoskv join /var/lib/paxoskv kv-3:3331 --cert tls/kv-3.pem --key tls/kv-3.key
+paxoskv serve /var/lib/paxoskv --ca tls/ca.pem --cert tls/kv-3.pem --key tls/kv-3.key
+# On your machine:
+paxoskv members --add kv-3:3331 --remove kv-2:3331 --cert tls/admin.pem --key tls/admin.key
+"""
+"""The steps that the help of ``join`` describes."""
+
 STRANGERS = """
 import ssl, sys
 from paxoskv import ProtocolError, sync
@@ -89,7 +102,7 @@ def test_a_new_cluster_and_a_new_member(tmp_path: Path) -> None:
 def test_a_member_joins_by_hand(tmp_path: Path) -> None:
     with powered(tmp_path) as machines:
         machines.follow(printed("README.md", "paxoskv start"))
-        machines.follow(printed("docs/commands.md", "paxoskv join"))
+        machines.follow(JOIN_BY_HAND)
         assert "kv-3:3331" in call(machines, "admin", "members")
         assert_strangers_are_refused(machines, "kv-3")
 

@@ -37,7 +37,8 @@ def test_every_variable_in_the_source_is_listed() -> None:
     used = {*re.findall(r'"(_?PAXOSKV_\w+)"', source)}
     used |= {*re.findall(r'env(?:iron(?:\.\w+)?)?[(\[]\s*"(\w+)"', source)}
     assert {"PAXOSKV_ENGINE", "NOTIFY_SOCKET"} <= used
-    assert used - {*re.findall(r"`(\w+)`", read("variables.md"))} == set()
+    listed = re.findall(r"`(\w+)`", read("commands.md") + read("connecting.md"))
+    assert used - {*listed} == set()
 
 
 def test_every_exit_code_is_listed() -> None:

@@ -24,15 +24,7 @@ paxoskv() {{
     if [ "$1" = start ]; then  # the page puts it into the background
         exec {sys.executable} -m paxoskv "$@"
     fi
-    if [ "$1" != serve ]; then
-        {sys.executable} -m paxoskv "$@"
-        return
-    fi
-    {sys.executable} -m paxoskv "$@" 2> "$2.log" &
-    until grep -q "^listening on" "$2.log"; do
-        kill -0 $! || {{ cat "$2.log"; exit 1; }}
-        sleep 0.05
-    done
+    {sys.executable} -m paxoskv "$@"
 }}
 """
 

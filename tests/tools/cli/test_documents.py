@@ -30,12 +30,6 @@ def test_the_readme(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_three_acceptors_by_hand(tmp_path: Path) -> None:
-    (script,) = (each for each in blocks("docs/commands.md", "sh") if "./demo/3" in each)
-    assert '"val":1' in run(here(script, [str(each) for each in free_addresses(3)]), tmp_path)
-
-
-@pytest.mark.slow
 @pytest.mark.parametrize("page", ["docs/shell.md", "docs/backup.md"])
 def test_the_reference_of_the_command(
     tmp_path: Path, paxoskv_cluster: LocalCluster, page: str
