@@ -130,7 +130,8 @@ def serve(
     --ca has full access. It refuses to start with a certificate that the other members would
     reject. It reloads these files when they change, and on SIGHUP.
 
-    Unlike `paxoskv start`, it takes no option from an environment variable.
+    Unlike `paxoskv start`, it takes no option from an environment variable, not even PAXOSKV_CA,
+    PAXOSKV_CERT and PAXOSKV_KEY. Without the three options, it serves anybody.
     """
     connections = prepare_process()
     with hold_directory(directory) as held, unwrapped():

@@ -86,7 +86,7 @@ def backup(
     the backup is complete, so TMPDIR needs room for it.
 
     If the majority of the members is lost for good, stop the others and give each of their data
-    directories with --from. They are only read, and may be read-only or from an earlier release.
+    directories with --from. They are only read, so they may be read-only.
     """
     check_one_source(client, "DIRECTORY", has_from=bool(directories))
     if directories:
@@ -250,6 +250,8 @@ def restore_(file: Path, directory: Path, addresses: tuple[Address, ...]) -> Non
 
     First stop the old cluster for good, and wait for the longest TTL of its locks. The directories
     do not record that the old cluster had TLS, so give each member its certificates again.
+
+    If this is killed, delete the `.NAME.init-*` that it leaves beside or in DIRECTORY.
     """
     check_directory_comes_first(directory)
     check_rocksdb()

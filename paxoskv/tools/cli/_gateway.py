@@ -80,8 +80,8 @@ class _Settings(NamedTuple):
     "--high-indexes",
     is_flag=True,
     help="For watchers that skip keys whose index is below that of the listing: add 2^50 to each "
-    "key's index. Only a cluster from `init` needs this. Stop all gateways, start all with it, "
-    "and never turn it off: fencing tokens would go back.",
+    "key's index. Only a cluster from `init` or `dev` needs this. Stop all gateways, start all "
+    "with it, and never turn it off: fencing tokens would go back.",
 )
 @click.option(
     "--metrics",

@@ -40,12 +40,11 @@ def purge(prefix: str, enable: bool, dry_run: bool, as_json: bool, client: Clien
     working. Run it from a timer. It may be killed or repeated at any time.
 
     The first run needs --enable, which only a restore undoes. From then on, an unused key with
-    PREFIX reads as deleted, so `set KEY 0` fails there: use `create`. A release that has no
-    `purge` can no longer run a member, `backup`, `compact` or `members`.
+    PREFIX reads as deleted, so `set KEY 0` fails there: use `create`.
 
-    Every member must be up and upgraded, and reach a quorum, and a new member must have finished
-    copying the keys. Otherwise this exits with 4 after --timeout. It exits with 6 if the prefix is
-    refused, or the certificate is limited.
+    Every member must be up and reach a quorum, and a new member must have finished copying the
+    keys. Otherwise this exits with 4 after --timeout. It exits with 6 if the prefix is refused, or
+    the certificate is limited.
     """
     logging.basicConfig(format="%(message)s", level=logging.INFO)
     if doubt := doubt_about(prefix, "the command"):
