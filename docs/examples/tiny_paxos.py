@@ -134,6 +134,8 @@ class Proposer:
 
     async def set(self, key: str, ver: int, value: str) -> bool:
         """Write a version, unless it is taken. Return whether it now holds this value."""
+        if not isinstance(value, str):
+            raise TypeError("a value must be a str")
         return await self.decide(Instance(key, ver), value) == value
 
     async def get(self, key: str, ver: int) -> str | None:
@@ -147,6 +149,7 @@ class Proposer:
             while True:
                 self.n += 1
                 ballot = Ballot(self.n, self.id)
+                print(f"  {own or 'a reader'} prepares ballot ({self.n}, {self.id[:4]})")
                 if promises := await self.ask_quorum(Prepare(instance, ballot)):
                     votes = [promise.voted for promise in promises if promise.voted]
                     # The vote with the highest ballot may be chosen already, so adopt its value.

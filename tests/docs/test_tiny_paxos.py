@@ -26,9 +26,10 @@ PAGE = (DOCS / "tiny-paxos.md").read_text(encoding="utf-8")
 
 
 def load(source: str = SOURCE) -> Any:
-    """Return a fresh copy of the example, whose pauses and ids are the same in every run."""
+    """Return a fresh, silent copy of the example, with the same pauses and ids in every run."""
     tiny, ids = ModuleType("tiny_paxos"), count()
     exec(compile(source, FILE, "exec", dont_inherit=True), vars(tiny))
+    tiny.print = lambda _: None
     tiny.random = Random(0)
     tiny.uuid = SimpleNamespace(uuid4=lambda: SimpleNamespace(hex=str(next(ids))))
     return tiny
@@ -110,6 +111,12 @@ async def test_a_quorum_does_not_wait_for_a_silent_acceptor_and_a_minority_times
         survivor.cancel_scope.cancel()
 
 
+@pytest.mark.parametrize("value", [None, [1]])
+async def test_a_value_must_be_text(value: object) -> None:
+    with pytest.raises(TypeError, match="must be a str"):
+        await load().Proposer([]).set("key", 0, value)
+
+
 async def test_a_message_may_arrive_byte_by_byte() -> None:
     tiny = load()
     near, far = memory_stream_pair()
@@ -133,10 +140,14 @@ BROKEN_RULES = {
     "proposers share ballots": ("Ballot(self.n, self.id)", "Ballot(self.n, '')"),
     "a reader skips phase 2": ("if await self.ask_q", "if own is None or await self.ask_q"),
 }
+RULES_OF_THE_PAGE = "a Prepare erases the vote", "the lowest vote is adopted"
 
 
-async def clients_agree(tiny: Any, seed: int) -> bool:
-    """Let writers and readers decide one instance, and return whether all learn the same value."""
+async def learned_values(tiny: Any, seed: int) -> list[str | None]:
+    """Let writers and readers decide one instance, and return each value that one has learned.
+
+    None is from a reader that found nothing, although a value was chosen before it began.
+    """
     rng = Random(seed)
     registers = [tiny.Register()] * 3
     learned = []
@@ -167,28 +178,37 @@ async def clients_agree(tiny: Any, seed: int) -> bool:
     async with trio.open_nursery() as network:
         for own in "a", "b", "c", None:
             network.start_soon(call, tiny.Proposer([0, 1, 2]), own, rng.uniform(0, 0.02))
-    return len({*learned}) == 1
+    return [*dict.fromkeys(learned)]
 
 
-async def first_disagreement(source: str) -> int | None:
+def first_disagreement(source: str) -> str | None:
+    """Describe the first run in which the clients do not agree, if there is one."""
     tiny = load(source)
     for seed in SEEDS:
-        if not await clients_agree(tiny, seed):
-            return seed
+        first, *others = trio.run(learned_values, tiny, seed, clock=MockClock(autojump_threshold=0))
+        if rivals := [each for each in others if each is not None]:
+            return f"run {seed}: both {first!r} and {rivals[0]!r} were chosen"
+        if others:
+            return f"run {seed}: {first!r} was chosen, but a later reader found nothing"
     return None
 
 
 @pytest.mark.heavy
-async def test_clients_agree_though_messages_are_late_or_lost(autojump_clock: MockClock) -> None:
-    assert await first_disagreement(SOURCE) is None
+def test_clients_agree_though_messages_are_late_or_lost() -> None:
+    if disagreement := first_disagreement(SOURCE):
+        pytest.fail(disagreement, pytrace=False)
 
 
 @pytest.mark.heavy
 @pytest.mark.parametrize("rule", BROKEN_RULES)
-async def test_a_broken_rule_is_caught(rule: str, autojump_clock: MockClock) -> None:
+def test_a_broken_rule_is_caught(rule: str) -> None:
     right, wrong = BROKEN_RULES[rule]
     assert SOURCE.count(right) == 1
-    assert await first_disagreement(SOURCE.replace(right, wrong)) is not None
+    disagreement = first_disagreement(SOURCE.replace(right, wrong))
+    assert disagreement is not None
+    if rule in RULES_OF_THE_PAGE:
+        assert f"`{right}` with `{wrong}`" in PAGE
+        assert re.fullmatch(r"run \d+: both '(.)' and '(?!\1).' were chosen", disagreement)
 
 
 # --- the page ----------------------------------------------------------------------------
@@ -196,16 +216,26 @@ async def test_a_broken_rule_is_caught(rule: str, autojump_clock: MockClock) -> 
 
 @pytest.mark.processes
 def test_the_program_prints_what_the_page_shows() -> None:
-    def anonymous(output: str) -> list[str]:
-        return sorted(re.sub("Ada|Bob|Cyd", "someone", output).splitlines())
+    def outcomes(output: str) -> list[str]:
+        lines = re.sub("Ada|Bob|Cyd", "someone", output).splitlines()
+        return sorted(line for line in lines if not re.fullmatch(prepares, line))
 
+    prepares = r"  (someone|a reader) prepares ballot \(\d+, [0-9a-f]{4}\)|  \.\.\."
     command = [sys.executable, "-W", "error", FILE]
     done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
     assert (done.returncode, done.stderr) == (0, "")
     (shown,) = re.findall(r"```text\n(.*?)```", PAGE, re.DOTALL)
-    assert anonymous(done.stdout) == anonymous(shown)
+    assert outcomes(done.stdout) == outcomes(shown)
+    assert done.stdout.count("prepares ballot (1, ") == 6, "three writers, of two versions"
     winners = re.findall(r"(\d): (\w+) wins", done.stdout)
     assert {*re.findall(r"(\d): .* reads '(\w+)'", done.stdout)} == {*winners}
+
+
+def test_the_command_of_the_page_selects_the_test_of_agreement() -> None:
+    ((file, word),) = re.findall(r"(?m)^pytest (\S+) -k (\w+)$", PAGE)
+    assert (DOCS.parent / file).samefile(__file__)
+    selected = [name for name in globals() if name.startswith("test_") and word in name]
+    assert selected == [test_clients_agree_though_messages_are_late_or_lost.__name__]
 
 
 def test_the_page_quotes_the_file() -> None:
