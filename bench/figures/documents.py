@@ -29,6 +29,9 @@ PLOT: Final = "docs/pictures/rounds.svg"
 
 COMMAND: Final = f"{PROGRAM} figures"
 
+UNPUBLISHED: Final = "zookeeper", "kazoo", "pysyncobj"
+"""The software in the description of a machine that no published table uses."""
+
 
 class Saved(NamedTuple):
     """The raw result of one table."""
@@ -93,8 +96,9 @@ def updated(directory: Path) -> dict[str, str]:
         "duel": f"{duel}\n\n{duel_summary(records['duel'])}",
         "figures": f"{speed}\n\n{speed_summary(records)}",
     }
+    used = {name: text for name, text in machine.items() if name not in UNPUBLISHED}
     return {
-        PAGE: _filled(PAGE, {"machine": measured_on(machine), **tables}),
+        PAGE: _filled(PAGE, {"machine": measured_on(used), **tables}),
         PLOT: duel_plot(records["duel"]),
         README: _filled(README, summaries),
     }
