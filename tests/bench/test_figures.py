@@ -58,7 +58,7 @@ def root(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     monkeypatch.setattr(Etcd, "missing", lambda _: "")
     monkeypatch.setattr(command, "aetcd_missing", str)
     monkeypatch.setattr(command, "which", str)
-    monkeypatch.setattr(command, "describe", lambda: MACHINE)
+    monkeypatch.setattr(command, "describe", lambda: MACHINE | {"kazoo": "2"})
     (tmp_path / "docs").mkdir()
     for name in README, PAGE:
         shutil.copy(documents.ROOT / name, tmp_path / name)
@@ -117,6 +117,7 @@ def test_the_readme_repeats_rows_of_the_page(root: Path) -> None:
     assert all(row in [each[:4] + each[5:] for each in published] for row in duel)
     assert "| `get-set` | 0.04 | 0.04 | +0 % |" in page
     assert page.count("Measured on") == 1
+    assert "kazoo" not in page
     assert page.count("Other processes used 11 %") == 2
     assert "Rounds per second" in (root / PLOT).read_text(encoding="utf-8")
     assert bench("figures", "--smoke", "--docs").exit_code == 0

@@ -78,7 +78,7 @@ def stopped(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The machines of a cluster that has had one key and a backup."""
     folder = tmp_path_factory.mktemp("stopped")
     with powered(folder) as machines:
-        machines.follow(printed("README.md", "paxoskv start"))
+        machines.follow(printed("docs/setup.md", "paxoskv start"))
         call(machines, "admin", "put secret 42")
         machines.run(YOURS, "paxoskv cert ./tls backup --read ''; mkdir /var/backups/paxoskv")
         call(machines, "admin", f"backup {BACKUP}")
@@ -87,7 +87,7 @@ def stopped(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 def test_a_new_cluster_and_a_new_member(tmp_path: Path) -> None:
     with powered(tmp_path) as machines:
-        machines.follow(printed("README.md", "paxoskv start"))
+        machines.follow(printed("docs/setup.md", "paxoskv start"))
         assert_strangers_are_refused(machines, *MEMBERS)
         machines.run(YOURS, printed("docs/security.md", "--read config/"))
         machines.follow(printed("docs/members.md", "paxoskv start"))
@@ -101,7 +101,7 @@ def test_a_new_cluster_and_a_new_member(tmp_path: Path) -> None:
 
 def test_a_member_joins_by_hand(tmp_path: Path) -> None:
     with powered(tmp_path) as machines:
-        machines.follow(printed("README.md", "paxoskv start"))
+        machines.follow(printed("docs/setup.md", "paxoskv start"))
         machines.follow(JOIN_BY_HAND)
         assert "kv-3:3331" in call(machines, "admin", "members")
         assert_strangers_are_refused(machines, "kv-3")

@@ -22,9 +22,7 @@ def here(text: str, addresses: list[str]) -> str:
 @pytest.mark.processes
 @pytest.mark.skipif(not shutil.which("curl"), reason="curl is not installed")
 def test_the_readme(tmp_path: Path) -> None:
-    production = blocks("docs/setup.md", "sh")[0]  # tests/deployment/ runs it
-    assert production in blocks("README.md", "sh")
-    script = "\n".join(each for each in blocks("README.md", "sh") if each != production)
+    script = "\n".join(blocks("README.md", "sh"))
     script = script.replace("127.0.0.1:8500", "$CONSUL_HTTP_ADDR").replace("curl", "curl -s")
     assert run(script, tmp_path).endswith("green")
 
