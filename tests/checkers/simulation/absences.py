@@ -23,6 +23,7 @@ from paxoskv.member.jobs._learner import Learner
 from paxoskv.member.storage import changelog
 from paxoskv.wire.messages import LogPage, ReadLog
 
+from .clients import PATIENCE
 from .cluster import Cluster
 from .machines import Machine
 from .network import Network
@@ -118,6 +119,12 @@ class Absences:
             if kind == "down" and rng.random() < 0.7:
                 await self._crash_in_catch_up(away, nursery)
             await trio.sleep(rng.uniform(0, 1))
+
+    async def write_patiently(self) -> None:
+        """Write a few keys, with a timeout that is long enough for the slowest network."""
+        HERE.set(WRITER)
+        async with self._cluster.client(self._cluster.addresses, PATIENCE, self._rng) as kv:
+            await self._write(kv)
 
     async def _write(self, kv: KV) -> None:
         rng = self._rng

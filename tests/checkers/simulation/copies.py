@@ -17,6 +17,7 @@ import trio
 from paxoskv import PaxosKVError
 
 from .absences import WRITER
+from .clients import PATIENCE
 from .cluster import Cluster
 from .disk import Image
 from .machines import Machine
@@ -70,12 +71,18 @@ class Copies:
             yield
             nursery.cancel_scope.cancel()
 
-    async def _write(self, seed: Machine | None) -> None:
+    async def write_patiently(self) -> None:
+        """Write a few keys, with a timeout that is long enough for the slowest network."""
+        await self._write(None, clients=1, patience=PATIENCE)
+
+    async def _write(
+        self, seed: Machine | None, clients: int = _CLIENTS, patience: float = 0.5
+    ) -> None:
         HERE.set(WRITER)
         rng = Random(self._rng.random())
-        for _ in range(_CLIENTS):
+        for _ in range(clients):
             addresses = self._cluster.addresses if seed is None else [str(seed.address)]
-            async with self._cluster.client(addresses, 0.5, rng) as kv:
+            async with self._cluster.client(addresses, patience, rng) as kv:
                 for _ in range(10):
                     with suppress(PaxosKVError):
                         await kv.set(f"k{next(self._numbers)}", 0, 0)

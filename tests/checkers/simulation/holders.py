@@ -26,6 +26,7 @@ from tests.checkers.linearizability.holds import (
     holds,
 )
 
+from .clients import PATIENCE
 from .cluster import Cluster
 from .network import Network
 from .observer import RESERVED, Observer
@@ -79,6 +80,19 @@ class Holders:
         await self._replace(nursery, until)
         for host in [*self.hosts]:
             self._kill(host)
+
+    async def hold_once(self, nursery: trio.Nursery) -> None:
+        """Run one more process, until it has held something. Call this when nothing fails any more.
+
+        Its timeout and its ttl are long enough for the slowest network.
+        """
+        self._timeout, self._ttls = PATIENCE, TTLS[-1:]
+        self.hosts.append(host := next(self._names))
+        nursery.start_soon(self._live, host)
+        with trio.move_on_after(5 * PATIENCE):
+            while not self.events:  # noqa: ASYNC110 - nothing announces it
+                await trio.sleep(1)
+        self._kill(host)
 
     async def _replace(self, nursery: trio.Nursery, until: float) -> None:
         rng = self._rng

@@ -51,7 +51,7 @@ def test_what_is_broken_is_found(
     name: str, monkeypatch: pytest.MonkeyPatch, search: Search
 ) -> None:
     def find(seed: int) -> list[str]:
-        violations = simulate(seed, 5.0, faults, "locks").violations
+        violations = simulate(seed, 5.0, faults, "locks").findings
         return [each for each in violations if each.startswith(wrong)]
 
     faults, wrong = SIMULATED[name]

@@ -34,4 +34,4 @@ def test_r7_a_refusal_after_the_proposal_is_found(
         return done
 
     monkeypatch.setattr(Rounds, "perform", refuse_late)
-    search(60, lambda seed: simulate(seed, 3.0, FAULTS).violations)
+    search(60, lambda seed: simulate(seed, 3.0, FAULTS).findings)

@@ -36,7 +36,7 @@ def test_what_is_broken_is_found(
     monkeypatch: pytest.MonkeyPatch, search: Search, owner: object, name: str, broken: object
 ) -> None:
     monkeypatch.setattr(owner, name, broken)
-    search(MAX_SEEDS, lambda seed: simulate(seed, seconds=3.0).violations[:1])
+    search(MAX_SEEDS, lambda seed: simulate(seed, seconds=3.0).findings[:1])
 
 
 def test_a_watch_that_stays_at_an_acceptor_is_found(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -16,7 +16,7 @@ from random import Random
 
 import trio
 
-from paxoskv import PaxosKVError, open_kv
+from paxoskv import KV, PaxosKVError, open_kv
 from paxoskv._base.identity import Address, Epoch, Identity, Member, parse_address
 from paxoskv.errors import DirectoryError, StoreError
 from paxoskv.member.backup.file import BackupReader, BackupWriter, Guarantee
@@ -300,8 +300,11 @@ class Volumes:
                     with suppress(PaxosKVError):
                         if self.acknowledged:
                             await self._read(kv, rng.choice([*self.acknowledged]))
-                        await kv.set(f"k{written}", 0, written)
-                        self.acknowledged[f"k{written}"] = written
+                        await self._set(kv, written)
+
+    async def _set(self, kv: KV, number: int) -> None:
+        await kv.set(f"k{number}", 0, number)
+        self.acknowledged[f"k{number}"] = number
 
     async def _read(self, kv, key: str) -> None:
         entry = await kv.get(key)
@@ -517,6 +520,8 @@ class Volumes:
             self.observer.violated("a bootstrap takes the cluster wrongly")
         HERE.set(WRITER)
         async with open_kv(map(str, self.listed), timeout=PATIENCE, rng=self.rng) as kv:
+            if self.acknowledged.keys() <= RESTORED.keys():  # the faults have blocked the writer
+                await self._set(kv, -1)
             for key in self.acknowledged:
                 await self._read(kv, key)
 
