@@ -27,9 +27,10 @@ def join(directory: Path, address: Address, client: ClientOptions) -> None:
     """Create the data directory of an additional member.
 
     HOST:PORT is the address that it will advertise to clients. This does not change the cluster.
-    Run `paxoskv serve` on DIRECTORY, with the same --ca and --client-ca as the other members. Then
-    add the member with `paxoskv members --add HOST:PORT`. To replace a member, also name it with
-    --remove; its address may be the same.
+    Run `paxoskv serve` on DIRECTORY, with its own full certificate in --cert and --key, and the
+    same --ca and --client-ca as the other members. Then add the member with
+    `paxoskv members --add HOST:PORT`. To replace a member, also name it with --remove; its address
+    may be the same.
     """
 
     async def describe_cluster(each: Client) -> tuple[bytes, Epoch, int]:
