@@ -53,6 +53,7 @@ from .rows import SQLITE_FILE, SQLITE_FLUSHED, SQLITE_LOG, Footprint, Row
 
 _FREED_PAGES: Final = 256  # by one step of `compact`, which holds up reads and writes
 _KEPT_LOG_BYTES: Final = 32 * MIB  # how much of the write-ahead log is kept for reuse
+_ROOMY: Final = 4  # the log grows further only if the free space is so many times its size
 # A long name also bounds two blocks and a range, each on a page of its own, and all is in the log.
 _NAME_COPIES: Final = 14
 _IDLE_READERS: Final = 5  # opened in advance, because none can be opened under a later mount
@@ -315,6 +316,7 @@ class Database:
     def write(self, rows: Iterable[tuple[bytes, bytes | None]]) -> None:
         """Write rows atomically. None deletes a row."""
         changes = sorted(dict(rows).items(), reverse=True)
+        self._limit_log()
         with self._lock, self._changing():
             self._last = _NO_BLOCK
             with self._main as main:  # commits, or rolls back
@@ -325,6 +327,19 @@ class Database:
                 main.execute("UPDATE root SET writes = ?, total = ?", (self._writes + 1, total))
             self._writes, self._total = self._writes + 1, total
             self._has_new_pages = True
+
+    def _limit_log(self) -> None:
+        """Flush early if the log is outgrowing the disk, so that the next write reuses its space.
+
+        The log has every version of each page, and its copy needs room for those pages once more.
+        A checkpoint of 10 MiB of long names would take 230 MiB at its end. The early flush holds up
+        the writer, so a disk with plenty of room gets none.
+        """
+        with self._translate_errors():
+            size = self._log.current_size()
+        if size > _KEPT_LOG_BYTES and (free := self.free()) is not None and free < _ROOMY * size:
+            with suppress(_DiskFullError):  # the write itself may still fit
+                self.flush()
 
     def _change_block(self, changes: list[tuple[bytes, bytes | None]]) -> int:
         """Apply the changes that belong to one block, and remove them from the end of the list.

@@ -87,6 +87,10 @@ class File:
         """
         _sync(self._descriptor)
 
+    def current_size(self) -> int:
+        """Return the size in bytes of a file that another writer extends, as SQLite its log."""
+        return os.fstat(self._descriptor).st_size
+
     def is_deleted(self) -> bool:
         """Return whether there is proof that the file was deleted or replaced."""
         return is_deleted(self._descriptor, self.path)

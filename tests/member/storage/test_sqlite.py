@@ -212,6 +212,20 @@ def test_a_full_disk_is_waited_out(database):
     database.flush()
 
 
+@pytest.mark.parametrize(("free", "is_limited"), [(2 * MIB, True), (2**40, False), (None, False)])
+def test_the_log_is_reused_before_it_outgrows_the_disk(path, monkeypatch, free, is_limited):
+    monkeypatch.setattr("paxoskv.member.storage._sqlite._KEPT_LOG_BYTES", MIB)
+    monkeypatch.setattr("paxoskv.member.storage._sqlite.free_bytes", lambda _: free)
+    rows, peak = {b"large %d" % n: Random(n).randbytes(MIB // 4) for n in range(16)}, 0
+    with closing(Database.open(path)) as database:
+        for row in rows.items():
+            database.write([row])
+            peak = max(peak, (path / SQLITE_LOG).stat().st_size)
+        killed = files_of(path)
+    assert (peak < 1.5 * MIB) == is_limited
+    assert not is_refused(killed, path, ROWS | rows)
+
+
 def test_a_row_beside_a_large_value_does_not_rewrite_that_value(database):
     database.write([(b"row 100", Random(1).randbytes(MIB))])
     before = database.size()
