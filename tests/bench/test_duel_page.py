@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from docs.experiments import DOCS, OUTPUT, PAGE, PICTURE, run
+from tests.tiers import sample
 
 TEXT = PAGE.read_text(encoding="utf-8")
 OUTPUTS = OUTPUT.findall(TEXT)
@@ -18,8 +19,9 @@ def test_every_output_is_checked() -> None:
 
 
 @pytest.mark.processes
-@pytest.mark.parametrize(("command", "output"), OUTPUTS, ids=range(len(OUTPUTS)))
-def test_an_output_is_current(command: str, output: str) -> None:
+@pytest.mark.parametrize("number", sample(range(len(OUTPUTS)), quick=[0]))
+def test_an_output_is_current(number: int) -> None:
+    command, output = OUTPUTS[number]
     assert run(command) == output, ADVICE
 
 
