@@ -1,8 +1,8 @@
 """Writers that raise one counter, each with its own client. Both releases run this file.
 
-Usage: ``python -I contender.py KEY COUNT ADDRESS...``. It prints a line when its writers have
-connected, and they begin on SIGUSR1. When the counter has reached ``COUNT``, it prints a line with
-JSON: for each writer, the values that it has written.
+Usage: ``python -I contender.py KEY COUNT WRITERS ADDRESS...``. It prints a line when its writers
+have connected, and they begin on SIGUSR1. When the counter has reached ``COUNT``, it prints a line
+with JSON: for each writer, the values that it has written.
 """
 
 import json
@@ -14,15 +14,13 @@ import trio
 
 from paxoskv import KV, open_kv
 
-WRITERS = 3
 
-
-async def main(key: str, count: str, *addresses: str) -> None:
+async def main(key: str, count: str, writers: str, *addresses: str) -> None:
     async def write(kv: KV, values: list[int]) -> None:
         while not values or values[-1] < int(count):
             values.append((await kv.update(key, lambda value: value + 1)).val)
 
-    written: list[list[int]] = [[] for _ in range(WRITERS)]
+    written: list[list[int]] = [[] for _ in range(int(writers))]
     async with AsyncExitStack() as stack:
         clients = [await stack.enter_async_context(open_kv(addresses, timeout=60)) for _ in written]
         for kv in clients:
