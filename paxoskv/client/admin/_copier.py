@@ -238,9 +238,8 @@ class Copier:
     async def _next_purged(self, start: str) -> str:
         """Return the first key from ``start`` on that an old member has purged, or ``PURGES``."""
         participants, request = self._participants, purging.ListRange(start, PURGES, False)
-        asked = [
-            id_ for id_ in participants.old if participants.links[id_].protocol >= Since.PURGING
-        ]
+        links = participants.links
+        asked = [id_ for id_ in participants.old if links[id_].protocol >= Since.PURGING]
         async with thawing(self._client):
             listings = await map_concurrently(lambda each: participants.ask(each, request), asked)
         starts = [each.end if each.ver == NO_TOP else start for each in listings if each]

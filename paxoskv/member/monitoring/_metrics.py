@@ -80,9 +80,8 @@ class Metrics(Collector):
         yield gauge(
             "reconfiguring", "1 during a change of the members.", self._host.is_reconfiguring()
         )
-        yield gauge(
-            "caught_up", "1 if it has learned what it missed.", self._host.hooks.is_caught_up()
-        )
+        is_caught_up = self._host.hooks.is_caught_up()
+        yield gauge("caught_up", "1 if it has learned what it missed.", is_caught_up)
 
     def _clients(self) -> Iterator[Metric]:
         counters, now = self._host.counters, self._server.statistics()

@@ -275,9 +275,8 @@ class Connection:
                 epoch, _ = open_notice(payload)
                 host.enter(epoch)
                 continue
-            if self.protocol < Since.SHORTAGE and _guard.lacks_space_for(
-                host, self._client, payload
-            ):
+            ignores_shortage = self.protocol < Since.SHORTAGE
+            if ignores_shortage and _guard.lacks_space_for(host, self._client, payload):
                 await self._before_waiting(answers, needs_sync)
                 raise StoreError(f"no disk space for new data; {END_SHORTAGE}")
             answer = self._answer(payload, empty)

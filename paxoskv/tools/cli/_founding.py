@@ -155,9 +155,8 @@ async def _run_blank(
     with os_errors_are_bugs():
         async with trio.open_nursery() as nursery:
             if service.http_listeners:
-                from paxoskv.member.monitoring.endpoints import (
-                    monitor_blank,  # slow, so only for --metrics
-                )
+                # This import is slow, and only --metrics needs it.
+                from paxoskv.member.monitoring.endpoints import monitor_blank
 
                 nursery.start_soon(monitor_blank, service.http_listeners, tls, member.waits_for)
                 show_metrics_address(service)

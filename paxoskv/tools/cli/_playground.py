@@ -41,9 +41,8 @@ def playground(port: int | None, no_browser: bool) -> None:
 
 
 async def _run(port: int | None, open_browser: bool) -> None:
-    from paxoskv.tools.playground.server import (
-        playground_server,  # every other command starts without it
-    )
+    # This import is slow, and no other command needs it.
+    from paxoskv.tools.playground.server import playground_server
 
     has_nohup = signal.getsignal(signal.SIGHUP) is signal.SIG_IGN
     listeners = await _listen(port)
