@@ -13,7 +13,7 @@ import trio
 from trio.testing import MockClock
 
 from bench.harness.cluster import free_addresses
-from paxoskv import KV, NoSpace, Unavailable, VersionTaken, open_kv
+from paxoskv import KV, NoSpace, VersionTaken, open_kv
 from paxoskv._base.identity import Address, new_cluster
 from paxoskv.client._space import REFUSAL_PAUSE
 from paxoskv.member.acceptor.counters import Reason
@@ -260,14 +260,17 @@ async def test_members_refuse_an_old_client_only_if_no_quorum_has_space(
     async with open_kv(members.addresses, timeout=30) as old:
         await lock(old, "lock")
         await old.put("new", 1)
-        await eventually(lambda: members.hosts[0].top("new") == 0)
+        # A member with a slow disk would get these writes during the shortage, and refuse them.
+        await eventually(lambda: all(host.top("new") == 0 for host in members.hosts))
         await members.make_short(kv)
         await lock(old, "lock")
         await old.delete("new")
         assert not any(host.counters.refusals[Reason.DISK] for host in members.hosts)
-    async with open_kv(members.addresses, timeout=1) as old:
-        with pytest.raises(Unavailable, match="no disk space for new data"):
-            await old.put("old", 2)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(old.put, "old", 2)
+            explain = old._client.cluster.explain  # what the error of its timeout would say
+            await eventually(lambda: explain(()).count("no disk space for new data") == 3)
+            nursery.cancel_scope.cancel()
     assert [host.top("old") for host in members.hosts] == [0, 0, 0]
 
 
