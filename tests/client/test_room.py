@@ -35,6 +35,8 @@ HUGE = space.Footprint(1024 * MIB, compaction=1024 * MIB)
 @pytest.fixture
 def set_free(members, monkeypatch):
     """Return a function that sets the free space of the last member. No member is ever short."""
+    # Nor is any ever slow, however busy the machine is: a slow member stops no deletion.
+    monkeypatch.setattr("paxoskv.client._rounds.LATE", 10)
     for host in members.hosts:
         host.space.reserve = 0
     rows = members.hosts[-1].acceptor.keys.rows
@@ -63,6 +65,7 @@ async def test_one_member_stops_it_and_the_advice_finishes_it(
     monkeypatch.setattr(space, "FIRST_DELETIONS", 25 * (len(name) + 37))
     monkeypatch.setattr(members.hosts[-1].acceptor.keys.rows, "footprint", lambda: HUGE)
     await fill(kv, 40, name)
+    assert await kv.compact() == []  # a key that was created with a Prepare counts as deleted
     set_free(100 * MIB)
     with pytest.raises(NoSpace, match=f"^delete_prefix 'a/': .* on {members.addresses[-1]},") as e:
         await kv.delete_prefix("a/")

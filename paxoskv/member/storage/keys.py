@@ -90,6 +90,7 @@ class Keys:
         obsolete: roughly how many live-key rows have become obsolete since that rotation because
             their keys died. Scans must skip these rows until after the next checkpoint.
         deleted_bytes: the :func:`.row_bytes` of the keys that have died since the last `compact`.
+            It errs on the safe side: a key that had only promises counts too, even once it lives.
         checkpoints: how many checkpoints have begun since the rows were opened.
         checkpointed_record: the number of the last journal record in the rows when they were
             opened.
