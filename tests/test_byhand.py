@@ -19,17 +19,19 @@ from paxoskv.paxos.keyspace import Acceptor
 from paxoskv.paxos.messages import Ballot, Commit, Instance, Proposal, ProposalId
 from paxoskv.paxos.quorums import Quorums
 from paxoskv.values import encode_value
+from tests.client.steps import addresses
+from tests.support.network import network
 
 ME, OTHER = b"m" * 16, b"o" * 16
 FOO = Instance("foo", 0)
 THREE = Quorums(3)
 
 
-async def test_r3_acceptors_that_know_what_is_chosen_answer_only_that() -> None:
-    async with open_local_cluster() as cluster, open_kv(cluster.addresses) as kv:
+async def test_r3_acceptors_that_know_what_is_chosen_answer_only_that(autojump_clock) -> None:
+    async with network() as members, open_kv(addresses(members)) as kv:
         await kv.put("foo", "known")
-        await kv.put("foo", "next")  # this tells the acceptors that version 0 is chosen
-        async with open_proposer(cluster.addresses, "foo", 0) as x:
+        await trio.sleep(1)  # meanwhile, all acceptors are told that version 0 is chosen
+        async with open_proposer(addresses(members), "foo", 0) as x:
             prepared = await x.prepare(1)
             assert (prepared.promises, prepared.refusals, prepared.quorum) == ({}, {}, False)
             assert prepared.decided is not None
