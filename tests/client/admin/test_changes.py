@@ -331,7 +331,7 @@ async def test_r13_the_vote_log_is_followed_during_a_slow_page(autojump_clock, r
         nodes["d"].uplink = 20 * 100_000 / (1.5 * FEED_TIME)
         async with open_kv(at("a"), timeout=FEED_TIME) as kv, trio.open_nursery() as nursery:
             nursery.start_soon(partial(kv.change_members, add=at("d"), remove=at("a")))
-            await until(lambda: "large 9" in fetched(nodes["a"]))
+            await until(lambda: "large 9" in fetched(nodes["a"]), interval=0.05)
             await vote(nodes, "a", "early", 0, 1)
             if restarts:
                 nodes.restart("a")

@@ -68,8 +68,7 @@ async def test_a_log_that_gives_no_reply_keeps_its_position(logs: Logs) -> None:
     assert (logs.gaps, logs.found) == ([], [Instance("key", 0)])
 
 
-@pytest.mark.usefixtures("autojump_clock")
-async def test_a_periodic_read_counts_from_the_latest_read_of_any_kind(logs: Logs) -> None:
+async def test_a_periodic_read_counts_from_the_latest_read_of_any_kind(logs, autojump_clock):
     requests = []
     for every in (3, 3, 0, 3, 3, 3):
         await logs.reader.read([b"a"], every=every)
