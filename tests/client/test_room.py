@@ -33,10 +33,14 @@ HUGE = space.Footprint(1024 * MIB, compaction=1024 * MIB)
 
 
 @pytest.fixture
-def set_free(members, monkeypatch):
-    """Return a function that sets the free space of the last member. No member is ever short."""
-    # Nor is any ever slow, however busy the machine is: a slow member stops no deletion.
+def nobody_is_slow(monkeypatch):
+    """Let clients wait for every member on a busy machine, because a slow one stops no deletion."""
     monkeypatch.setattr("paxoskv.client._rounds.LATE", 10)
+
+
+@pytest.fixture
+def set_free(members, nobody_is_slow, monkeypatch):
+    """Return a function that sets the free space of the last member. No member is ever short."""
     for host in members.hosts:
         host.space.reserve = 0
     rows = members.hosts[-1].acceptor.keys.rows
@@ -147,6 +151,7 @@ async def test_a_purge_frees_even_a_little_space_while_a_member_is_short(members
     assert not any(host.acceptor.keys.deleted_bytes for host in members.hosts)
 
 
+@pytest.mark.usefixtures("nobody_is_slow")
 async def test_the_gateway_says_how_far_it_got(members, kv, monkeypatch, caplog):
     await fill(kv, 5)
     rooms = iter([2 * 37] * 3)
