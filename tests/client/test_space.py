@@ -238,6 +238,7 @@ async def test_a_semaphore_goes_on_with_its_stored_permits(members: Members, kv:
 async def test_one_short_member_matters_only_if_it_is_needed(
     members: Members, kv: KV, caplog: pytest.LogCaptureFixture
 ) -> None:
+    await eventually(lambda: members.hosts[0].top("old") == 0)  # now it knows a writer
     await members.make_short(kv, 1)
     assert "The largest recent writers: '127.0.0.1' (0.0 MiB)" in caplog.text
     status = await cluster_status(members.addresses, 30)
