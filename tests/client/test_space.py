@@ -13,7 +13,7 @@ import trio
 from trio.testing import MockClock
 
 from bench.harness.cluster import free_addresses
-from paxoskv import KV, NoSpace, VersionTaken, open_kv
+from paxoskv import KV, NoSpace, Unavailable, VersionTaken, open_kv
 from paxoskv._base.identity import Address, new_cluster
 from paxoskv.client._space import REFUSAL_PAUSE
 from paxoskv.member.acceptor.counters import Reason
@@ -273,6 +273,21 @@ async def test_members_refuse_an_old_client_only_if_no_quorum_has_space(
             await eventually(lambda: explain(()).count("no disk space for new data") == 3)
             nursery.cancel_scope.cancel()
     assert [host.top("old") for host in members.hosts] == [0, 0, 0]
+
+
+async def test_the_timeout_of_an_old_client_names_the_shortage(autojump_clock, monkeypatch):
+    async def serve(handle, stream):
+        stream.send_stream.close_hook = None  # in memory, the close would overtake the farewell
+        await handle(stream)
+
+    monkeypatch.setattr("paxoskv.wire.greeting.HIGHEST", 10)
+    async with lettered_cluster() as nodes, open_kv(at("abc"), timeout=1) as old:
+        for member in nodes.values():
+            member.serve = partial(serve, member.serve)
+            member.host.hooks.is_cluster_short = lambda: True
+            member.run_short_of_space()
+        with pytest.raises(Unavailable, match="no disk space for new data"):
+            await old.put("new", 1)
 
 
 async def test_the_gateway_hands_locks_over(members: Members, kv: KV) -> None:
