@@ -12,6 +12,7 @@ from pathlib import Path
 import trio
 
 from paxoskv import KV
+from paxoskv._base.tasks import map_concurrently
 from paxoskv.client.links.link import Link
 from paxoskv.paxos.messages import Chosen, Compacted, Instance, Read
 from paxoskv.paxos.operation import VERSION
@@ -19,6 +20,7 @@ from tests.checkers.linearizability.history import Event, Operation
 
 from .keys import FOREIGN, UNRECORDED
 from .machines import PATIENCE, Acceptor, gist
+from .reader import AT_A_TIME
 from .scraper import fetch
 
 MAX_EXAMPLES = 3
@@ -79,16 +81,26 @@ async def unlearned(kv: KV, patience: float = PATIENCE) -> list[str]:
         latest += [
             Instance(key, each[VERSION]) for key, each in page.items() if isinstance(each, tuple)
         ]
-    left = [(link, instance) for link in cluster.members() for instance in latest]
+    left = {
+        (link, instance): f"{link.reached} does not learn {instance}"
+        for link in cluster.members()
+        for instance in latest
+    }
+    limit = trio.CapacityLimiter(AT_A_TIME)  # links keep their latency after the healing
 
     async def knows(link: Link, instance: Instance) -> bool:
-        response = await cluster.ask(link, [Read(instance)], cluster.epoch.number)
+        async with limit:
+            response = await cluster.ask(link, [Read(instance)], cluster.epoch.number)
         return isinstance(response.last_reply, Chosen | Compacted)
 
-    with trio.move_on_after(patience):
-        while left := [each for each in left if not await knows(*each)]:  # noqa: ASYNC110
+    async def wait_until_known(question: tuple[Link, Instance]) -> None:
+        while not await knows(*question):  # noqa: ASYNC110
             await trio.sleep(0.2)
-    return [f"{link.reached} does not learn {instance}" for link, instance in left[:MAX_EXAMPLES]]
+        del left[question]
+
+    with trio.move_on_after(patience):
+        await map_concurrently(wait_until_known, [*left])
+    return [*left.values()][:MAX_EXAMPLES]
 
 
 async def lost_values(kv: KV, written: Iterable[Event]) -> list[str]:

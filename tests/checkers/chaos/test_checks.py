@@ -10,9 +10,11 @@ import trio
 import trio.testing
 
 from paxoskv import Entry, Unavailable, open_kv, open_local_cluster
+from paxoskv._base.tasks import map_concurrently
 from tests.checkers.linearizability.history import Entry as Shown
 from tests.checkers.linearizability.history import Operation, Outcome, Recorder
 from tests.member.backup.files import make, read
+from tests.support.network import network
 
 from . import backups, checks
 from .client import Spec
@@ -44,6 +46,23 @@ async def test_leftover_watches_and_an_acceptor_that_ends_are_found(tmp_path: Pa
         await acceptor.kill()  # too late to excuse it
         (problem,) = acceptor.problems
         assert problem.startswith("acceptor1 ended by itself with 0")
+
+
+async def test_only_what_a_member_has_not_learned_is_found_among_many_distant_keys(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
+    async with network() as members, open_kv([each.address for each in members]) as kv:
+        await map_concurrently(lambda n: kv.put(f"key{n}", n), range(100))
+        for each in members:
+            each.delay = 0.1  # one question after the other would take 30 s
+        assert not await checks.unlearned(kv, patience=5)
+        members[1].stop()
+        async with open_kv([each.address for each in members]) as writer:
+            await writer.put("missed", 1)
+        members[1].start()
+        assert await checks.unlearned(kv, patience=5) == [
+            f"{members[1].address} does not learn Instance(key='missed', ver=0)"
+        ]
 
 
 @pytest.mark.processes
