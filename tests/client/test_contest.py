@@ -99,12 +99,14 @@ async def test_a_malformed_later_value_does_not_replace_version_taken(
 
 
 @both_kinds
-async def test_a_lone_set_does_not_queue(autojump_clock: MockClock, exclusive: bool) -> None:
-    async with blocked() as (kv, _, _):
+async def test_a_lone_set_does_not_overtake(autojump_clock: MockClock, exclusive: bool) -> None:
+    async with blocked() as (kv, rival, coordinator), trio.open_nursery() as nursery:
         await lose(kv, 1)
         await trio.sleep(1.1 * TURN_TIME)  # too long for a loop
-        with trio.fail_after(2 * ROUND_TRIP):
-            assert await kv.set("foo", 2, 2, exclusive=exclusive) == Entry("foo", 2, 2)
+        nursery.start_soon(partial(kv.set, "foo", 2, 2, exclusive=exclusive))
+        await trio.sleep(TURN_TIME)
+        assert await rival.get("foo", 2) is None
+        await coordinator.ask(Pass("foo"))
 
 
 async def test_a_key_of_lone_sets_stops_counting_as_contended(autojump_clock: MockClock) -> None:

@@ -153,9 +153,15 @@ class Workload:
         return await self._end(operation, "update", lambda: self.kv.update(key, function))
 
     async def _decide_until_won(self, call: str, key: str) -> None:
-        """Write a version. After a loss, perhaps go on with the next, or after the latest."""
-        ver = self._version(key)
+        """Write a version. After a loss, perhaps go on with the next, or after the latest.
+
+        Some loops read before each attempt, so that their reads come to take the turn.
+        """
+        ver, reads_first = self._version(key), self._rng.random() < 0.3
         for _ in range(self._rng.choice(SET_TRIES)):
+            if reads_first:
+                await self.make("latest", key)
+                ver = self._known.get(key, -1) + 1
             value = self._value()
             exclusive = call == "set" and value not in SAME and self._rng.random() < 0.3
             has_won = await self._decide(call, key, ver, value, exclusive=exclusive)
