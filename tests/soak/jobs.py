@@ -25,6 +25,7 @@ def jobs(seed: int) -> Iterator[Job]:
         fresh = str(rng.randrange(10**9))
         acceptors = rng.choice("335")
         yield "-m", "tests.checkers.simulation", "--first", fresh, "--seeds", "2"
+        yield "-m", "tests.checkers.starvation", "--first", fresh, "--seeds", "15"
         yield *CHAOS, "--seed", fresh, "--seconds", "60", "--acceptors", acceptors
         yield *PROPERTIES, f"--hypothesis-seed={fresh}"
         yield "-m", "tests.checkers.proof", "--first", fresh, "--schedules", "1000"

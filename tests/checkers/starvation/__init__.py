@@ -1,0 +1,12 @@
+"""No writer of a contended key starves, whatever the others do.
+
+A rule for write turns that suits the programs it was made for may starve another one. So this
+checker draws random *mixes* of programs (:mod:`.mixes`), and runs each in the simulation
+(:mod:`.run`). The same seed gives the same run.
+
+A *lap* is the sum of all writers' round trips and work: what it would take to serve each once. A
+mix fails if a call times out, or a write with all its retries takes too many laps.
+:mod:`.bugs` has rules that are known to starve somebody, and must be caught.
+
+``python -m tests.checkers.starvation --seeds 300`` runs many mixes; ``--seed N`` shows one.
+"""

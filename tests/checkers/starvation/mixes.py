@@ -1,0 +1,106 @@
+"""Draws the writers of one key: what each does, where it is, and how it makes its calls."""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass, replace
+from random import Random
+
+from paxoskv.limits import MAX_TURN_SLICE
+
+APPENDS = "update", "put", "add"
+"""The kinds that pick their version in their turn."""
+
+READS_FIRST = "get-set", "sleeper", "poller"
+"""Compare-and-set loops: without a pause, with one after a loss, and with one after a win."""
+
+KINDS = *APPENDS, "latest", *READS_FIRST
+"""``latest`` is a compare-and-set loop that continues from the error, and never reads."""
+
+NEAR, FARTHEST = 0.0003, 0.075
+
+SLOWER_WITH_A_MEMBER_DOWN = 4
+"""Writes then take both phases, reads may have to finish them, and nobody can stand by."""
+
+
+@dataclass(frozen=True)
+class Writer:
+    """One program, with a client of its own. All times are in seconds.
+
+    Attributes:
+        distances: to each member, one way.
+        work: between the ``get`` and the ``set``, at most.
+        sleep: after a loss, on average.
+        period: after a win, on average.
+        calls: "direct"; "tasks": each in a new task; or "scoped": each in a cancel scope.
+    """
+
+    kind: str
+    distances: tuple[float, float, float]
+    work: float = 0.0
+    sleep: float = 0.0
+    period: float = 0.0
+    calls: str = "direct"
+
+    def __str__(self) -> str:
+        where = "/".join(dict.fromkeys(f"{1000 * each:.1f}" for each in self.distances))
+        times = {"work": self.work, "sleep": self.sleep, "period": self.period}
+        extras = [f"{name} {1000 * seconds:.0f} ms" for name, seconds in times.items() if seconds]
+        return ", ".join([f"{self.kind} at {where} ms", *extras, self.calls])
+
+
+@dataclass(frozen=True)
+class Mix:
+    """The writers of one key.
+
+    Attributes:
+        spread: by which fraction each distance varies from message to message.
+        down: the number of the member that is down, or None.
+    """
+
+    writers: tuple[Writer, ...]
+    spread: float = 0.02
+    down: int | None = None
+
+    @property
+    def lap(self) -> float:
+        """The seconds that it takes to serve each writer once. A near one may use a whole slice."""
+        lap = sum(max(2 * max(each.distances) + each.work, MAX_TURN_SLICE) for each in self.writers)
+        return lap if self.down is None else SLOWER_WITH_A_MEMBER_DOWN * lap
+
+
+def draw(seed: int) -> Mix:
+    """Return the mix of a seed."""
+    rng = Random(f"{seed} mix")
+    kinds = rng.sample(KINDS, rng.randint(2, 5))  # few kinds, so that some mixes have no busy one
+    is_calm = rng.random() < 0.3
+    writers = [_writer(rng, kinds, is_calm=is_calm) for _ in range(rng.randint(2, 12))]
+    if rng.random() < 0.25:  # it counts its distant member as slow, which may be the coordinator
+        distances = [NEAR, rng.choice([NEAR, _distance(rng)]), _between(rng, 0.003, FARTHEST)]
+        rng.shuffle(distances)
+        writers[0] = replace(writers[0], distances=tuple(distances))
+    down = rng.randrange(3) if rng.random() < 0.2 else None
+    return Mix(tuple(writers), rng.choice([0.02, 0.1, 0.3]), down)
+
+
+def _writer(rng: Random, kinds: list[str], *, is_calm: bool) -> Writer:
+    kind, distance = rng.choice(kinds), _distance(rng)
+    if is_calm and distance < 0.01:  # near pollers rarely lose, so they may not notice the queue
+        kind = "poller"
+    return Writer(
+        kind,
+        (distance, distance, distance),
+        work=rng.uniform(0.001, 0.02) if kind in READS_FIRST and rng.random() < 0.5 else 0.0,
+        sleep=_between(rng, 0.01, 0.2) if kind == "sleeper" else 0.0,
+        period=_between(rng, 0.1, 1) if kind == "poller" else 0.0,
+        calls=rng.choice(["direct", "direct", "tasks", "scoped"]),
+    )
+
+
+def _distance(rng: Random) -> float:
+    return rng.choice([NEAR, _between(rng, NEAR, FARTHEST), _between(rng, 0.02, FARTHEST)])
+
+
+def _between(rng: Random, low: float, high: float) -> float:
+    """Draw a number whose logarithm is uniform."""
+    return math.exp(rng.uniform(math.log(low), math.log(high)))

@@ -1,0 +1,91 @@
+"""Nobody starves in a few mixes, and the check notices if somebody does."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.checkers.conftest import Search
+from tests.tiers import sample
+
+from .bugs import BUGS
+from .mixes import APPENDS, KINDS, NEAR, READS_FIRST, Mix, Writer, draw
+from .run import Report, check
+
+LAPS_OF_APPENDS = 8
+"""They need no second attempt, once they know of the other writers."""
+
+HERE, FAR = (NEAR,) * 3, (0.075,) * 3
+
+MIXES = {
+    "a near poller": Mix((Writer("update", FAR), Writer("poller", HERE, period=0.1))),
+    "a sleeper": Mix((Writer("sleeper", FAR, sleep=0.2), *[Writer("put", (0.02,) * 3)] * 2)),
+    **{
+        f"member {far} is far from one writer": Mix(
+            (
+                Writer("put", (0.01,) * 3),
+                Writer("update", tuple(0.006 if each == far else NEAR for each in range(3))),
+            )
+        )
+        for far in range(3)  # one of them is the coordinator
+    },
+}
+
+
+def assert_fair(report: Report) -> None:
+    for result in report.results:
+        assert not result.starves, str(result)
+        assert result.operations, str(result)
+        assert result.writer.kind not in APPENDS or result.longest <= LAPS_OF_APPENDS, str(result)
+
+
+@pytest.mark.heavy
+@pytest.mark.parametrize("seed", sample(range(8), [2, 4, 7]))
+def test_nobody_starves_in_a_random_mix(seed: int) -> None:
+    assert_fair(check(draw(seed), seed))
+
+
+@pytest.mark.heavy
+@pytest.mark.parametrize("name", MIXES)
+def test_nobody_starves_in_a_mix_that_has_defeated_a_rule(name: str) -> None:
+    assert_fair(check(MIXES[name], 0))
+
+
+def test_the_mixes_have_every_kind_of_writer_call_and_cluster() -> None:
+    mixes = [*map(draw, range(100))]
+    writers = [each for mix in mixes for each in mix.writers]
+    assert {len(mix.writers) for mix in mixes} == {*range(2, 13)}
+    assert {mix.down for mix in mixes} == {None, 0, 1, 2}
+    assert len({(each.kind, each.calls) for each in writers}) == 3 * len(KINDS)
+    assert {len({*each.distances}) for each in writers} == {1, 2, 3}
+
+
+@pytest.mark.processes
+def test_a_seed_repeats_exactly_in_another_process() -> None:
+    command = [sys.executable, "-m", __package__, "--seed", "23"]
+    root = Path(__file__).parents[3]
+    shown = subprocess.run(command, cwd=root, capture_output=True, text=True, check=True).stdout
+    assert check(draw(23), 23).digest in shown
+
+
+VICTIMS = {"0.7.0": READS_FIRST, "0.8.0": APPENDS}
+
+
+def victims(bug: str, mix: Mix, seed: int) -> list[str]:
+    with BUGS[bug]():
+        return [str(each) for each in check(mix, seed).starved if each.writer.kind in VICTIMS[bug]]
+
+
+@pytest.mark.heavy
+@pytest.mark.parametrize(("bug", "name"), [("0.7.0", "a sleeper"), ("0.8.0", "a near poller")])
+def test_an_earlier_rule_starves_its_known_victim(bug: str, name: str) -> None:
+    assert victims(bug, MIXES[name], 0)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("bug", BUGS)
+def test_random_mixes_find_an_earlier_rule(bug: str, search: Search) -> None:
+    search(30, lambda seed: victims(bug, draw(seed), seed))
