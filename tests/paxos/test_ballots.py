@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from functools import partial
 from random import Random
 
 import pytest
@@ -10,7 +11,7 @@ import pytest
 from paxoskv.errors import ProtocolError
 from paxoskv.limits import ERA_BALLOTS
 from paxoskv.paxos import ballots as module
-from paxoskv.paxos.ballots import MAX_LEAPS, MAX_STEP, Ballots, below_all
+from paxoskv.paxos.ballots import MAX_LEAPS, MAX_RETRY_STEP, MAX_STEP, Ballots, below_all
 from paxoskv.paxos.eras import ballots_of
 from paxoskv.paxos.messages import FAST, Ballot, Instance
 
@@ -26,14 +27,34 @@ def test_r5_a_leap_counts_for_its_instance_alone() -> None:
     assert ballots.draw(pushed, FAST).n == 1_000_002
 
 
+def test_r5_only_a_retry_takes_the_step_and_the_counter_records_it() -> None:
+    ballots = Ballots(ME, lambda: 10)
+    assert ballots.draw(QUIET, below_all(0)).n == 1
+    assert ballots.draw(QUIET, Ballot(6, OTHER)).n == 16
+    assert ballots.draw(QUIET, Ballot(6, OTHER)).n == 26
+    assert ballots.draw(QUIET, below_all(0)).n == 27
+    assert ballots.draw(QUIET, Ballot(25 + MAX_STEP, OTHER)).n == 27 + MAX_STEP
+    assert ballots.draw(QUIET, below_all(2)).n == ballots_of(2).start
+
+
+@pytest.mark.parametrize("room", [0, MAX_LEAPS])
+@pytest.mark.parametrize("seen", [10**6, ballots_of(2).stop - 2])
+def test_leaps_and_the_high_counter_step_by_1(
+    seen: int, room: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(module, "MAX_LEAPS", room)
+    assert Ballots(ME, lambda: 10).draw(QUIET, Ballot(seen, OTHER)).n == seen + 1
+
+
+@pytest.mark.parametrize("step", [1, MAX_RETRY_STEP])
 @pytest.mark.parametrize("room", [0, 1, 2, MAX_LEAPS])
 def test_r5_no_ballot_is_drawn_twice_for_an_instance(
-    room: int, monkeypatch: pytest.MonkeyPatch
+    room: int, step: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(module, "MAX_LEAPS", room)
     edges = [3, MAX_STEP, 3 * MAX_STEP, *(ERA_BALLOTS // 4 * n for n in (1, 2, 3, 4))]
     for rng in map(Random, range(100)):
-        ballots, drawn = Ballots(ME), set()
+        ballots, drawn = Ballots(ME, partial(rng.randint, 1, step)), set()
         for epoch in [0] * 30 + [1] * 30:
             era, instance = ballots_of(epoch), Instance("k", rng.randrange(4))
             n = min(era.start + rng.choice(edges) + rng.randint(-3, 1), era.stop - 1)
