@@ -23,7 +23,7 @@ OUTPUT: Final = re.compile(
     r"```sh\n(?P<command>[^`]*)```\n\n<!-- output -->\n\n(?P<output>.*?)\n<!-- end of output -->",
     re.DOTALL,
 )
-"""A command, and what it prints."""
+"""A command, and the table that it prints. The table's first line says which columns to keep."""
 
 PICTURE: Final = re.compile(r"```sh\n(?P<command>[^`]*)```\n\n!\[[^]]*]\((?P<file>[^)]*)\)")
 """A command, and the plot that it draws."""
@@ -46,12 +46,21 @@ def run(command: str, plot: Path | None = None) -> str:
     return output
 
 
+def excerpt(output: str, like: str) -> str:
+    """Return the table in an output, with only the columns that another table has."""
+    headings = [each.strip() for each in like.splitlines()[0].split("|")[1:-1]]
+    rows = [line.split("|")[1:-1] for line in output.splitlines() if line.startswith("|")]
+    kept = [[each.strip() for each in rows[0]].index(heading) for heading in headings]
+    return "".join(f"|{'|'.join(cells[index] for index in kept)}|\n" for cells in rows)
+
+
 def main() -> None:
     """Renew the outputs, and then the pictures, which take longer."""
 
     def renewed(found: re.Match[str]) -> str:
         before = found.string[found.start() : found.start("output")]
-        return f"{before}{run(found['command'])}\n<!-- end of output -->"
+        table = excerpt(run(found["command"]), found["output"])
+        return f"{before}{table}\n<!-- end of output -->"
 
     page = OUTPUT.sub(renewed, PAGE.read_text(encoding="utf-8"))
     PAGE.write_text(page, encoding="utf-8")

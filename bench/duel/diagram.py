@@ -96,7 +96,7 @@ class _Diagram:
             self._add_frame(exchanges)
         self._events += [*self._proposer_events(), *self._choices()]
         self._events.sort(key=lambda event: event.time)
-        self._first = (trace.proposers + 1) // 2 * _PROPOSER_WIDTH + _SPACING  # acceptor 1
+        self._first = (trace.proposers + 1) // 2 * _PROPOSER_WIDTH + _SPACING  # acceptor A
         self._last = self._first + (trace.acceptors - 1) * _SPACING
 
     # --- what happened -------------------------------------------------------------------
@@ -248,8 +248,8 @@ class _Diagram:
         for number in range(trace.proposers):
             name = f"proposer {_name(number)}"
             self._draw_lane(picture, _Lane(True, number), name, _COLOURS[number], bottom)
-        for number in range(trace.acceptors):
-            self._draw_lane(picture, _Lane(False, number), f"acceptor {number + 1}", INK, bottom)
+        for number, letter in enumerate(ascii_uppercase[: trace.acceptors]):
+            self._draw_lane(picture, _Lane(False, number), f"acceptor {letter}", INK, bottom)
         for arrow in self._arrows:
             self._draw_arrow(picture, arrow)
         for event in self._events:
@@ -323,8 +323,8 @@ class _Diagram:
         picture.text(right + 28, top, "the proposer waits for no further replies")
         _mark(picture, "ring", right + 8, top + _ROW, INK)
         picture.text(right + 28, top + _ROW, "the proposer's call returns")
-        picture.text(right, top + 2 * _ROW, "v1: version 1. “a”: the value of proposer A.")
-        picture.text(right, top + 3 * _ROW, f"2A: ballot 2 of A. {self._order()}")
+        picture.text(right, top + 2 * _ROW, "v1: version 1. “x”: the value of proposer X.")
+        picture.text(right, top + 3 * _ROW, f"2X: ballot 2 of X. {self._order()}")
         longest = trace.link_delay_ms(0, trace.acceptors - 1)
         took = (self._events[-1].time - self._events[0].time) * 1e3
         links = f"{DELAY_MS:g} ms to the nearest acceptor, {longest:g} ms to the farthest"
@@ -342,7 +342,7 @@ class _Diagram:
 
 
 def _name(proposer: int) -> str:
-    return ascii_uppercase[proposer]
+    return "XYZW"[proposer]
 
 
 def _box(picture: Picture, x: float, event: _Event, fill: str, ink: str) -> None:

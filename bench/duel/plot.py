@@ -1,4 +1,4 @@
-"""The plot of a run: four figures against the option that varies, with a curve per strategy.
+"""The plot of a run: its main figures against the option that varies, with a curve per strategy.
 
 A vertical line through a point spans its repetitions.
 """
@@ -20,7 +20,7 @@ from .table import COLUMNS, meaning, setting, varying
 class _Panel(NamedTuple):
     field: str
     title: str
-    log: bool = False
+    log_from: float | None = None  # the least origin of a log scale
 
 
 class _Style(NamedTuple):
@@ -43,14 +43,21 @@ _PROPOSERS: Final = COLUMNS[0]
 _PANELS: Final = (
     _Panel("rounds_per_second", "Rounds per second: the work"),
     _Panel("decisions_per_second", "Decisions per second: the progress"),
-    _Panel("rounds_per_decision", "Rounds per decision (log scale)", log=True),
+    _Panel("rounds_per_decision", "Rounds per decision (log scale)", 1),
     _Panel("fairness", "Fairness (1: all win equally often)"),
 )
 
 _PER_ROUND_TRIP: Final = _Panel(
     "decisions_per_round_trip", "Decisions per round trip: the progress"
 )
-_SIMULATED_PANELS: Final = _PANELS[0], _PER_ROUND_TRIP, *_PANELS[2:]
+_LATENCY_PANELS: Final = (
+    _Panel("median_ms", "Median latency in ms (log scale)", 0.01),
+    _Panel("p99_ms", "p99 latency in ms (log scale)", 0.01),
+)
+_SHARE: Final = _Panel("share", "The first proposer's share of the wins")
+
+_AXES: Final = {"conflicts": "conflicts, in %", "rate": "rate: operations offered per second"}
+"""The labels of the axes whose headings say too little."""
 
 _STYLES: Final = {
     "naive": _Style("#b91c1c", 3, 0.5),
@@ -74,6 +81,7 @@ _PANEL_WIDTH, _PANEL_HEIGHT = 350, 200
 _LEFT, _TOP = 70, 90
 _COLUMN, _ROW = 430, 295
 _LEGEND_INDENT, _LEGEND_SIZE = 46, 14
+_BOLD: Final = 1.1  # how much wider bold text is
 
 
 def plot(results: Sequence[Result]) -> str:
@@ -86,13 +94,15 @@ def plot(results: Sequence[Result]) -> str:
     curves = _curves(results, others)
     widest = _LEGEND_INDENT + max(text_width(each.label, _LEGEND_SIZE) for each in curves)
     columns = 2 if _LEFT + _COLUMN + widest <= _WIDTH else 1
-    legend = _TOP + 2 * _ROW - 20
-    title = f"Duelling proposers: {setting(results)}"
+    panels = _panels(results[0])
+    legend = _TOP + math.ceil(len(panels) / 2) * _ROW - 20
+    who = "Duelling" if has_counts or axis is _PROPOSERS else f"{results[0].proposers} duelling"
+    title = f"{who} proposers: {setting(results)}"
     height = legend + 24 * math.ceil(len(curves) / columns) + 6
     picture = Picture(title, max(_WIDTH, _LEFT + widest), height)
-    size = min(18, int(_WIDTH / text_width(title, 1)))
+    size = min(18, int(_WIDTH / _BOLD / text_width(title, 1)))
     picture.text(_WIDTH / 2, 26, title, "middle", font_size=size, font_weight="bold")
-    for index, panel in enumerate(_PANELS if results[0].seed is None else _SIMULATED_PANELS):
+    for index, panel in enumerate(panels):
         left, top = _LEFT + index % 2 * _COLUMN, _TOP + index // 2 * _ROW
         _panel(picture, panel, axis, curves, left, top)
     for index, curve in enumerate(curves):
@@ -101,6 +111,15 @@ def plot(results: Sequence[Result]) -> str:
         _marker(picture, curve.style, x + 18, y)
         picture.text(x + _LEGEND_INDENT, y, curve.label, font_size=_LEGEND_SIZE)
     return str(picture)
+
+
+def _panels(first: Result) -> list[_Panel]:
+    work, progress, cost, fairness = _PANELS
+    if first.rate is not None:
+        panels = [*_LATENCY_PANELS, progress, cost]
+    else:
+        panels = [work, _PER_ROUND_TRIP if first.simulated else progress, cost, fairness]
+    return panels + [_SHARE] * bool(first.far or first.against)
 
 
 def _curves(results: Sequence[Result], others: Sequence[Column]) -> list[_Curve]:
@@ -126,19 +145,20 @@ def _panel(
 ) -> None:
     results = [result for curve in curves for result in curve.results]
     places = sorted({getattr(result, axis.field) for result in results})
-    limits: dict[float, int] = {}
+    limits: dict[float, float] = {}
     if panel is _PER_ROUND_TRIP and results[0].far is None:
         for each in sorted(results, key=_limit):
             limits[getattr(each, axis.field)] = _limit(each)
-    highest = [*limits.values(), *(value for each in results for value in _runs(each, panel))]
-    ticks = _ticks(max(highest, default=0.0), log=panel.log)
+    values = [*limits.values(), *(value for each in results for value in _runs(each, panel))]
+    ticks = _ticks(values or [0.0], panel.log_from)
     bottom, step = top + _PANEL_HEIGHT, _PANEL_WIDTH / len(places)
 
     def x(place: float) -> float:
         return left + step * (places.index(place) + 0.5)
 
     def y(value: float) -> float:
-        share = math.log(max(value, 1), ticks[-1]) if panel.log else value / ticks[-1]
+        low, high = ticks[0], ticks[-1]
+        share = math.log(max(value / low, 1), high / low) if low else value / high
         return bottom - _PANEL_HEIGHT * share
 
     picture.text(left, top - 22, panel.title, font_size=15, font_weight="bold")
@@ -147,7 +167,8 @@ def _panel(
         picture.text(left - 8, y(tick), f"{tick:,g}", "end")
     for place in places:
         picture.text(x(place), bottom + 18, f"{place:g}", "middle")
-    picture.text(left + _PANEL_WIDTH / 2, bottom + 38, axis.heading, "middle", fill=GREY)
+    label = _AXES.get(axis.field, axis.heading)
+    picture.text(left + _PANEL_WIDTH / 2, bottom + 38, label, "middle", fill=GREY)
     if limits:
         line = [(x(at) + side * step / 2, y(limits[at])) for at in places for side in (-1, 1)]
         picture.line(*line, stroke=INK, stroke_width=1.2, stroke_dasharray="5 3")
@@ -172,16 +193,19 @@ def _runs(result: Result, panel: _Panel) -> list[float]:
     return [value for value in values if value is not None]
 
 
-def _limit(result: Result) -> int:
-    """Return the most decisions in a round trip: one for each key that is written."""
-    return min(result.keys, result.proposers)
+def _limit(result: Result) -> float:
+    """Return the most decisions in a round trip: one for each proposer, and each shared key."""
+    by_keys = result.keys * 100 / result.conflicts if result.conflicts else math.inf
+    return min(by_keys, result.proposers)
 
 
-def _ticks(highest: float, *, log: bool) -> list[float]:
-    """Return round numbers from the origin of an axis to ``highest`` or just beyond."""
-    if log:
-        return [10.0**power for power in range(math.ceil(math.log10(max(highest, 10))) + 1)]
-    highest = max(highest, 1.0)
+def _ticks(values: Sequence[float], log_from: float | None) -> list[float]:
+    """Return round numbers from the origin of an axis to the highest value or just beyond."""
+    if log_from:
+        low = math.floor(math.log10(max(min(values), log_from)))
+        high = math.ceil(math.log10(max(*values, 10.0 ** (low + 1))))
+        return [10.0**power for power in range(low, high + 1)]
+    highest = max(*values, 1.0)
     unit = 10.0 ** math.floor(math.log10(highest / 5))
     step = next(unit * factor for factor in (1, 2, 5, 10) if 5 * unit * factor >= highest)
     return [step * index for index in range(math.ceil(highest / step) + 1)]

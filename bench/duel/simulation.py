@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import math
 from collections.abc import Awaitable, Callable
-from dataclasses import replace
 from functools import partial
 from random import Random
 from typing import Final, TypeVar
@@ -73,14 +72,11 @@ async def simulate(network: Network, main: Callable[[Network], Awaitable[_Result
         is_wanted = False
 
 
-async def duel(plan: Plan, strategy: str, count: int, run: int) -> Result:
-    """Simulate one duel, with the seed of its repetition."""
-    assert plan.seed is not None
-    seed = plan.seed + run
-    network, seconds = Network(seed), plan.warm_up(count) + plan.seconds
+async def duel(plan: Plan, strategy: str, count: int) -> Result:
+    """Simulate one duel, with the seed of the plan."""
+    network, seconds = Network(plan.seed or 0), plan.warm_up(count) + plan.seconds
     async with shown(lambda: f"{network.clock.now:.1f} of about {seconds:.1f} simulated seconds"):
-        result = await simulate(network, partial(_duel, plan, strategy, count))
-    return replace(result, seed=seed)
+        return await simulate(network, partial(_duel, plan, strategy, count))
 
 
 async def _duel(plan: Plan, strategy: str, count: int, network: Network) -> Result:
@@ -104,6 +100,6 @@ async def _duel(plan: Plan, strategy: str, count: int, network: Network) -> Resu
 
     async with network.acceptors(plan.acceptors, new_link, plan.down) as (addresses, direct):
         jobs = plan.jobs(strategy, count, 0, addresses, direct)
-        await create(addresses, dict.fromkeys(job.key for job in jobs))
+        await create(addresses, dict.fromkeys(key for job in jobs for key in job.written))
         tallies = await map_concurrently(propose, jobs)
     return summarize(plan, jobs, tallies, 0.0)

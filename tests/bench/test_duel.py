@@ -43,6 +43,7 @@ from tests.conftest import needs_rocksdict
 
 ROOT = Path(__file__).parents[2]
 SVG = "{http://www.w3.org/2000/svg}"
+HUNDRED = ",".join(map(str, range(1, 101)))
 PLAN = Plan([2], ["backoff"], acceptors=3, seconds=2.0, keys=1, delay_ms=0.0)
 
 
@@ -144,19 +145,19 @@ async def test_a_proposer_that_gets_nowhere_ends_on_time(
 
 def test_the_figures_of_a_duel() -> None:
     got = result_of(
-        Tally(10.0, 11.5, 7, [0.1, 0.2, 0.6], [(1, 0), (2, 0), (3, 0)], 4),
-        Tally(10.5, 12.0, 5, [], [(1, 0), (3, 0)], 2),
+        Tally(10.0, 11.5, 7, [0.1, 0.2, 0.6], [(1, 0), (2, 0), (3, 0)], 4, open_waits=[0.6]),
+        Tally(10.5, 12.0, 5, [], [(1, 0), (3, 0)], 2, open_waits=[1.5]),
     )
     assert (got.rounds_per_second, got.decisions_per_second) == (6, 1.5)
     assert (got.rounds_per_decision, got.ballots_per_decision) == (4, 2)
-    assert (got.median_ms, got.p99_ms) == pytest.approx((200, 592))
+    assert (got.median_ms, got.p99_ms) == pytest.approx((600, 1464))
     assert (got.longest_wait_ms, got.fairness) == (1500, 0.5), "the second proposer starved"
 
 
 def test_a_livelock_has_rounds_and_no_made_up_figures() -> None:
-    got = result_of(Tally(0.0, 2.0, 300, [], [], 300), Tally(0.0, 2.0, 100, [], [], 100))
+    got = result_of(*(Tally(0.0, 2.0, n, [], [], n, open_waits=[2.0]) for n in (300, 100)))
     cells = [cell.strip() for cell in table.Table([PLAN]).line(got).strip("|").split("|")]
-    assert cells == ["naive", "2", "200", "0.0", "-", "-", "-", "-", "starved", "-", "-", "0"]
+    assert cells == ["naive", "2", "200", "0.0", "-", "-", "2,000.0", "2,000.0", "starved", *"---"]
     assert "naive: two phases, immediate retry" in texts(plot([got]))
 
 
@@ -451,7 +452,21 @@ def test_ctrl_c_keeps_the_results_so_far_and_leaves_nothing_else(tmp_path: Path)
         ("--simulate --strategy etcd", "cannot run etcd"),
         ("--simulate --seconds 1", "lasts --round-trips"),
         ("--simulate --delay 0 --far 1", "--far needs a --delay"),
-        *((f"--{each} 1", "needs --simulate") for each in ("seed", "jitter", "round-trips")),
+        *((f"--{each} 1", "needs --simulate") for each in ("jitter", "round-trips")),
+        ("--conflicts 0,101", "0<=x<=100"),
+        ("--conflicts nan", "not a number"),
+        ("--rate 0", "--rate"),
+        ("--rate 1e6", "more than 1,000,000 operations"),
+        ("--repetitions 1000000", "duels are too many"),
+        pytest.param(
+            " ".join(f"--{each} {HUNDRED}" for each in ("keys", "delay", "rate", "conflicts")),
+            "duels are too many",
+            id="combinations",
+        ),
+        *(
+            pytest.param(f"--{each} {'9' * 4000}", "at most 40 digits", id=f"long {each}")
+            for each in ("seed", "keys", "far", "down", "repetitions")
+        ),
     ],
 )
 def test_wrong_usage(
@@ -479,6 +494,43 @@ def test_the_links_between_the_members_of_etcd_are_delayed_too() -> None:
     line = json.loads(done.stdout)
     assert line["rounds"] > line["decisions"] > 0
     assert line["rounds_per_second"] <= 2 / 0.08, "to a member, on to another one, and back"
+
+
+@pytest.mark.parametrize(
+    "strategy",
+    [
+        pytest.param("queued", marks=pytest.mark.processes),
+        pytest.param("etcd", marks=pytest.mark.slow),
+    ],
+)
+@needs_rocksdict
+def test_a_real_duel_completes_or_leaves_open_each_operation_of_its_seed(
+    strategy: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    if missing := strategy == "etcd" and Etcd().missing():
+        pytest.skip(missing)
+    seen = []
+
+    def spy(plan, jobs, tallies, others):
+        seen.extend(zip(jobs, tallies, strict=True))
+        return summarize(plan, jobs, tallies, others)
+
+    monkeypatch.setattr(measure, "summarize", spy)
+    options = "--proposers 2 --acceptors 1 --seconds 1 --conflicts 50 --rate 20000 --seed 7 --json"
+    done = duel(options, "--strategy", strategy)
+    assert done.exit_code == 0, done.output
+    line = json.loads(done.stdout)
+    assert [line[each] for each in ("conflicts", "rate", "seed", "simulated")] == [
+        50,
+        2e4,
+        7,
+        False,
+    ]
+    plan = replace(PLAN, seconds=1, rate=2e4, seed=7)
+    assert [job.arrivals for job, _ in seen] == [j.arrivals for j in plan.jobs("", 2, 0, [], [])]
+    for job, tally in seen:
+        assert len(tally.latencies) + len(tally.open_waits) == len(job.arrivals)
+    assert 0 < sum(tally.private_wins for _, tally in seen) < line["decisions"]
 
 
 # --- a user's strategy -------------------------------------------------------------------
@@ -618,10 +670,10 @@ def test_a_trace_has_each_round_and_where_it_was_cancelled(traced: trace.Trace) 
 @pytest.mark.slow
 def test_the_diagram_says_that_what_the_proposers_learned_was_chosen(traced: trace.Trace) -> None:
     labels = texts(diagram(traced))
-    assert {"proposer A", "proposer B", "acceptor 1", "acceptor 3"} <= {*labels}
-    for wanted in r"Prepare v1, \dA", r"Promise \dB", "round cancelled: 2 of 3 replied":
+    assert {"proposer X", "proposer Y", "acceptor A", "acceptor C"} <= {*labels}
+    for wanted in r"Prepare v1, \d+X", r"Promise \d+Y", "round cancelled: 2 of 3 replied":
         assert any(re.fullmatch(wanted, label) for label in labels)
-    learned = {f"v{each.ver} is chosen: “{'ab'[each.winner]}”" for each in traced.outcomes}
+    learned = {f"v{each.ver} is chosen: “{'xy'[each.winner]}”" for each in traced.outcomes}
     chosen = [label for label in labels if " is chosen: " in label]
     assert learned <= {*chosen}
     if traced.complete:
@@ -649,4 +701,4 @@ def test_the_command_draws_a_trace_of_the_strategy_that_it_measures(tmp_path: Pa
     file = tmp_path / "trace.svg"
     done = duel("--proposers 1,2 --strategy queued --acceptors 1 --seconds 0.01 --trace", file)
     assert done.exit_code == 0, done.output
-    assert {"Accept v1, “a” at 0", "Accept v1, “b” at 0"} <= {*texts(file.read_text())}
+    assert {"Accept v1, “x” at 0", "Accept v1, “y” at 0"} <= {*texts(file.read_text())}

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from docs.experiments import DOCS, OUTPUT, PAGE, PICTURE, run
+from docs.experiments import DOCS, OUTPUT, PAGE, PICTURE, excerpt, run
 from tests.tiers import sample
 
 TEXT = PAGE.read_text(encoding="utf-8")
@@ -15,18 +15,19 @@ ADVICE = "run `python -m docs.experiments`, and check the page's answers"
 
 
 def test_every_output_is_checked() -> None:
-    assert len(OUTPUTS) == TEXT.count("| rounds/s |") >= 4
+    assert len(OUTPUTS) == TEXT.count("<!-- output -->") >= 4
 
 
 @pytest.mark.processes
 @pytest.mark.parametrize("number", sample(range(len(OUTPUTS)), quick=[0]))
 def test_an_output_is_current(number: int) -> None:
     command, output = OUTPUTS[number]
-    assert run(command) == output, ADVICE
+    assert excerpt(run(command), output) == output, ADVICE
 
 
 @pytest.mark.slow
-def test_the_picture_is_current(tmp_path: Path) -> None:
-    ((command, file),) = PICTURE.findall(TEXT)
+@pytest.mark.parametrize("number", range(TEXT.count("![")))
+def test_a_picture_is_current(number: int, tmp_path: Path) -> None:
+    command, file = PICTURE.findall(TEXT)[number]
     run(command, tmp_path / "new.svg")
     assert (tmp_path / "new.svg").read_bytes() == (DOCS / file).read_bytes(), ADVICE

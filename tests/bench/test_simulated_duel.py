@@ -9,18 +9,28 @@ import re
 import subprocess
 import sys
 import threading
+from itertools import pairwise
 from pathlib import Path
+from statistics import mean, stdev
 from types import SimpleNamespace
 from xml.etree import ElementTree as ET
 
 import pytest
 import trio
+from click.testing import _NamedTextIOWrapper
 
 from bench.duel import simulation
-from bench.duel.proposer import Proposer
+from bench.duel.proposer import STRATEGIES, Proposer
+from bench.duel.results import Plan
 from paxoskv.member.acceptor.host import Host
 
 from .test_duel import ROOT, SVG, duel, texts
+
+TEN_SEEDS = "--proposers 4 --jitter 5 --round-trips 50 --repetitions 10"
+RACING = (
+    pytest.param("backoff", marks=pytest.mark.heavy),
+    pytest.param("naive", marks=pytest.mark.slow),
+)
 
 
 @pytest.fixture(autouse=True)
@@ -72,6 +82,7 @@ def test_a_seed_gives_the_same_bytes_in_any_process(tmp_path: Path) -> None:
         outputs.append((done.stdout, files[-1].read_text()))
     assert outputs[0] == outputs[1]
     assert any(label.startswith("backs off") for label in texts(outputs[0][1]))
+    assert {"proposer X", "proposer Z", "acceptor A", "acceptor C"} <= {*texts(outputs[0][1])}
 
 
 def test_repetitions_use_consecutive_seeds_and_show_their_spread() -> None:
@@ -159,6 +170,174 @@ def test_a_call_that_would_have_timed_out_is_counted(tmp_path: Path) -> None:
     options = "--proposers 2 --delay 200 --strategy"
     patient, queued = rows(options, f"{tmp_path}/mine.py:f,queued")
     assert patient["timeouts"] > queued["timeouts"] == 0
+
+
+def test_a_short_duel_does_not_say_that_nothing_has_timed_out() -> None:
+    assert rows("--proposers 1 --strategy set")[0]["timeouts"] is None
+    assert cells("--proposers 1 --strategy set")[0]["timeouts"] == "-"
+
+
+def test_the_tail_latency_includes_the_proposers_that_starve() -> None:
+    (row,) = rows("--proposers 4 --strategy fast")
+    assert row["starved"] > 1
+    assert row["p99_ms"] == pytest.approx(1e3 * row["seconds"])
+
+
+# --- the tie-break -----------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("strategy", RACING)
+def test_the_client_id_does_not_decide_who_wins(
+    strategy: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ids, warm_up = [], Proposer.warm_up
+
+    async def noting_the_id(self: Proposer) -> None:
+        ids.append((self._kv._client.cluster.me, self._number))
+        await warm_up(self)
+
+    monkeypatch.setattr(Proposer, "warm_up", noting_the_id)
+    (row,) = rows(f"{TEN_SEEDS} --strategy {strategy}")
+    by_rank = [0] * 4
+    for at, run in enumerate(row["runs"]):
+        for rank, (_, number) in enumerate(sorted(ids[4 * at : 4 * at + 4])):
+            by_rank[rank] += run["wins"][number]
+    assert min(by_rank) > 0.15 * sum(by_rank), by_rank
+
+
+@pytest.mark.parametrize("strategy", RACING)
+def test_clients_that_step_by_1_still_win_beside_one_that_does_not(
+    strategy: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    class ByOne(STRATEGIES[strategy].rng):
+        def randint(self, a: int, b: int) -> int:
+            return a
+
+    monkeypatch.setitem(STRATEGIES, "set", STRATEGIES[strategy]._replace(rng=ByOne))
+    (row,) = rows(f"{TEN_SEEDS} --strategy {strategy} --against set")
+    first, *others = map(sum, zip(*(run["wins"] for run in row["runs"]), strict=True))
+    assert max(others) < first < 4 * sum(others), (first, others)
+
+
+# --- conflicts and load ------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("strategy", "rounds"),
+    [("fast", 1), ("queued", 1), ("naive", 2), ("backoff", 2), ("get-set", 2)],
+)
+def test_without_conflicts_each_proposer_decides_as_if_alone(strategy: str, rounds: int) -> None:
+    (row,) = rows(f"--proposers 4 --conflicts 0 --strategy {strategy}")
+    assert (row["conflicts"], row["rate"]) == (0, None)
+    assert row["decisions_per_round_trip"] == 4 / rounds
+    assert row["wins"] == [20 // rounds] * 4
+
+
+def test_the_conflict_rate_is_the_share_of_the_shared_key(monkeypatch: pytest.MonkeyPatch) -> None:
+    tallies, summarize = [], simulation.summarize
+    monkeypatch.setattr(simulation, "summarize", lambda *a: tallies.extend(a[2]) or summarize(*a))
+    rows("--proposers 1 --conflicts 20 --strategy fast --round-trips 400 --repetitions 2")
+    one, other = ([each.private_wins, len(each.winners)] for each in tallies)
+    assert one != other, "they follow the seed"
+    assert [*one, *other] == pytest.approx([320, 80] * 2, abs=24)
+
+
+def test_an_operation_keeps_its_key_until_it_has_won() -> None:
+    (row,) = rows("--proposers 8 --conflicts 50 --strategy fast --round-trips 40")
+    assert row["decisions_per_round_trip"] < 2.5, "twice the one version of the shared key"
+
+
+def test_arrivals_are_a_poisson_process_that_follows_the_seed() -> None:
+    def arrivals(strategy: str, seed: int, run: int) -> list[float]:
+        plan = Plan([4], [strategy], 3, 10.0, 1, 0.0, seed=seed, rate=1000)
+        return sorted(at for job in plan.jobs(strategy, 4, run, [], []) for at in job.arrivals)
+
+    times = arrivals("fast", 1, 0)
+    gaps = [later - earlier for earlier, later in pairwise(times)]
+    assert (mean(gaps), stdev(gaps)) == pytest.approx((1e-3, 1e-3), rel=0.05)
+    assert times == arrivals("etcd", 0, 1) != arrivals("fast", 2, 0)
+
+
+@pytest.mark.heavy
+def test_the_latency_under_a_load_is_that_of_a_queue(tmp_path: Path) -> None:
+    light, half, over = rows("--proposers 1 --strategy fast --rate 5,25,100 --round-trips 1000")
+    assert light["median_ms"] == pytest.approx(20)
+    assert half["decisions_per_second"] == pytest.approx(25, rel=0.1)
+    # M/D/1 at a utilization of 0.5: half of the operations find the proposer idle.
+    assert 20 <= round(half["median_ms"]) < 25
+    assert 50 < half["p99_ms"] < 130
+    # At twice the capacity, what arrives at time t has its turn at 2t, or waits until the end.
+    assert over["decisions_per_round_trip"] == pytest.approx(1, abs=0.01)
+    assert (over["median_ms"], over["longest_wait_ms"]) == pytest.approx((5e3, 10e3), rel=0.1)
+    assert "p99 latency in ms (log scale)" in texts((tmp_path / "duel.svg").read_text())
+
+
+def test_only_a_proposer_that_has_waited_can_starve() -> None:
+    none, few = rows("--proposers 8 --strategy queued --conflicts 0 --rate 0.001,10")
+    assert (none["decisions"], none["median_ms"], none["starved"]) == (0, None, 0)
+    assert 0 in few["wins"]
+    assert (few["starved"], few["fairness"]) == (0, pytest.approx(1, abs=0.1))
+    (busy,) = rows("--proposers 2 --strategy fast --against fast --work 5000 --rate 100")
+    assert (busy["starved"], busy["fairness"]) == (1, 0.5)
+
+
+# --- the output --------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("options", "shown"),
+    [
+        ("", "| rounds/s | decisions/s | max wait ms | fairness |"),
+        ("--rate 10,20", "| rate | decisions/s | median ms |   p99 ms |"),
+        ("--far 1 --delay 1 --repetitions 2", "first's share"),
+        ("--keys 1,2 --conflicts 0,100 --acceptors 1,2", "conflicts 100, acceptors 2, keys 2\n|"),
+        ("--strategy ./././././././././././././././././mine.py:f", "./mine.py:f |"),
+    ],
+)
+def test_a_terminal_gets_a_table_of_80_columns(
+    options: str, shown: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    Path("mine.py").write_text("def f(*_): return 0")
+    monkeypatch.setattr(_NamedTextIOWrapper, "isatty", lambda _: True, raising=False)
+    output = duel(f"--simulate --round-trips 2 --proposers 2 --strategy fast {options}").stdout
+    assert max(map(len, output.splitlines())) <= 80
+    assert len({len(line) for line in output.splitlines() if line.startswith("|")}) == 1
+    assert shown in output
+    assert "For all columns" in output
+
+
+@pytest.mark.parametrize("option", ["", "--far 1 --delay 0.5", "--against fast"])
+def test_a_plot_shows_the_share_of_a_first_proposer_that_differs(
+    option: str, tmp_path: Path
+) -> None:
+    rows(f"--proposers 2 --strategy set {option}")
+    labels = texts((tmp_path / "duel.svg").read_text())
+    assert ("The first proposer's share of the wins" in labels) == bool(option)
+
+
+def test_a_name_in_csv_is_no_formula(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    for sign in "=+-@":
+        Path(f"{sign}.py").write_text("def f(*_): return 0")
+    rows("--proposers 1 --strategy +.py:f,-.py:f,@.py:f,set --against =.py:f --csv a.csv")
+    written = list(csv.DictReader(Path("a.csv").read_text().splitlines()))
+    assert [row["strategy"] for row in written] == ["'+.py:f", "'-.py:f", "'@.py:f", "set"]
+    assert written[0]["against"] == "'=.py:f"
+    assert "runs" not in written[0]
+
+
+# --- failures ----------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("name", ["_r", "_ALLOW_DETERMINISTIC_SCHEDULING", "TheIOManager"])
+def test_a_trio_without_a_private_name_is_explained(
+    name: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delattr(sys.modules["trio._core._run"], name)
+    done = duel("--simulate")
+    assert (done.exit_code, done.stdout) == (1, "")
+    assert "It works with trio 0.29 to" in done.stderr
 
 
 def test_two_winners_end_the_run(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -7,6 +7,8 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"math"
+	"math/rand"
 	"os"
 	"strconv"
 	"time"
@@ -31,6 +33,9 @@ type job struct {
 	Callers   int
 	Work      float64
 	Pause     float64
+	Conflicts float64
+	Seed      int64
+	Arrivals  []float64 // nil: a closed loop
 }
 
 type tally struct {
@@ -41,17 +46,19 @@ type tally struct {
 	Winners   [][2]int64 `json:"winners"`
 	Earlier   [][2]int64 `json:"earlier_winners"`
 	Timeouts  int        `json:"timeouts"`
+	OpenWaits []float64  `json:"open_waits"`
+	Private   int        `json:"private_wins"`
 }
 
 // propose makes one compare-and-set for a version, counted from 0. It returns the version that it
 // has learned about, its winner, and whether this call has won. If it loses, the same transaction
 // reads the latest version.
-func propose(ctx context.Context, client *clientv3.Client, j job, ver int64) (int64, int64, bool, error) {
+func propose(ctx context.Context, client *clientv3.Client, j job, key string, ver int64) (int64, int64, bool, error) {
 	value := fmt.Sprintf("%-*s", valueBytes, fmt.Sprint(j.Proposer, ver))
 	done, err := client.Txn(ctx).
-		If(clientv3.Compare(clientv3.Version(j.Key), "=", ver)).
-		Then(clientv3.OpPut(j.Key, value)).
-		Else(clientv3.OpGet(j.Key)).Commit()
+		If(clientv3.Compare(clientv3.Version(key), "=", ver)).
+		Then(clientv3.OpPut(key, value)).
+		Else(clientv3.OpGet(key)).Commit()
 	if err != nil || done.Succeeded {
 		return ver, j.Proposer, true, err
 	}
@@ -64,6 +71,7 @@ func propose(ctx context.Context, client *clientv3.Client, j job, ver int64) (in
 // compete runs the callers of a job, and sums up their tallies from the time `began` on.
 func compete(client *clientv3.Client, j job, began time.Time) tally {
 	sum := tally{Ended: j.Seconds, Latencies: []float64{}, Winners: [][2]int64{}, Earlier: [][2]int64{}}
+	sum.OpenWaits = []float64{}
 	tallies := make(chan tally)
 	for i := 0; i < j.Callers; i++ {
 		go func() { tallies <- keepProposing(client, j, began) }()
@@ -72,6 +80,8 @@ func compete(client *clientv3.Client, j job, began time.Time) tally {
 		t := <-tallies
 		sum.Rounds += t.Rounds
 		sum.Timeouts += t.Timeouts
+		sum.Private += t.Private
+		sum.OpenWaits = append(sum.OpenWaits, t.OpenWaits...)
 		sum.Latencies = append(sum.Latencies, t.Latencies...)
 		sum.Winners = append(sum.Winners, t.Winners...)
 		sum.Earlier = append(sum.Earlier, t.Earlier...)
@@ -80,7 +90,7 @@ func compete(client *clientv3.Client, j job, began time.Time) tally {
 }
 
 func keepProposing(client *clientv3.Client, j job, began time.Time) tally {
-	lastWin, end := began, began.Add(duration(j.Seconds))
+	end := began.Add(duration(j.Seconds))
 	ctx, cancel := context.WithDeadline(context.Background(), end)
 	defer cancel()
 	wait := func(seconds float64) bool {
@@ -93,12 +103,31 @@ func keepProposing(client *clientv3.Client, j job, began time.Time) tally {
 		return time.Now().Before(end)
 	}
 	var t tally
-	for next := int64(0); wait(j.Work); wait(j.Pause) {
+	waiting := []time.Time{}
+	for _, at := range j.Arrivals {
+		waiting = append(waiting, began.Add(duration(at-j.WarmUp)))
+	}
+	if j.Arrivals == nil {
+		waiting = append(waiting, began)
+	}
+	conflicts, next, key := rand.New(rand.NewSource(j.Seed)), map[string]int64{}, ""
+	for ; len(waiting) > 0; wait(j.Pause) {
+		if key == "" { // the next operation begins
+			if j.Arrivals != nil {
+				wait(time.Until(waiting[0]).Seconds())
+			}
+			if key = j.Key; 100*conflicts.Float64() >= j.Conflicts {
+				key = ownKey(j)
+			}
+		}
+		if !wait(j.Work) {
+			break
+		}
 		called := time.Now()
 		if called.After(began) {
 			t.Rounds++
 		}
-		ver, winner, won, err := propose(ctx, client, j, next)
+		ver, winner, won, err := propose(ctx, client, j, key, next[key])
 		now := time.Now()
 		if now.After(began) && now.Sub(called) > timeout {
 			t.Timeouts++
@@ -113,18 +142,35 @@ func keepProposing(client *clientv3.Client, j job, began time.Time) tally {
 			}
 			break
 		}
-		next = ver + 1
-		if !now.After(began) {
+		next[key] = ver + 1
+		switch {
+		case key == j.Key && now.After(began):
+			t.Winners = append(t.Winners, [2]int64{ver, winner})
+		case key == j.Key:
 			t.Earlier = append(t.Earlier, [2]int64{ver, winner})
+		case won && now.After(began):
+			t.Private++
+		}
+		if !won {
 			continue
 		}
-		t.Winners = append(t.Winners, [2]int64{ver, winner})
-		if won {
-			t.Latencies = append(t.Latencies, now.Sub(lastWin).Seconds())
-			lastWin = now
+		if now.After(began) {
+			t.Latencies = append(t.Latencies, now.Sub(waiting[0]).Seconds())
+		}
+		if key = ""; j.Arrivals != nil {
+			waiting = waiting[1:]
+		} else if now.After(began) {
+			waiting[0] = now
 		}
 	}
+	for _, arrival := range waiting {
+		t.OpenWaits = append(t.OpenWaits, end.Sub(arrival).Seconds())
+	}
 	return t
+}
+
+func ownKey(j job) string {
+	return fmt.Sprintf("%s/%d", j.Key, j.Proposer)
 }
 
 func duration(seconds float64) time.Duration {
@@ -134,13 +180,14 @@ func duration(seconds float64) time.Duration {
 // serveJobs serves jobs until standard input is closed.
 func serveJobs() {
 	lines := bufio.NewScanner(os.Stdin)
+	lines.Buffer(nil, math.MaxInt32) // a job lists its arrivals
 	for lines.Scan() {
 		var j job
 		if err := json.Unmarshal(lines.Bytes(), &j); err != nil {
 			fail(err)
 		}
 		client := connect(j.Addresses)
-		own, began := fmt.Sprintf("%s/%d", j.Key, j.Proposer), time.Now()
+		own, began := ownKey(j), time.Now()
 		for i := 0; i < warmUpReads && time.Since(began) < warmUpTime; i++ {
 			if _, err := client.Get(context.Background(), own); err != nil {
 				fail(err)
