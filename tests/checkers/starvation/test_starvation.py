@@ -23,16 +23,12 @@ HERE, FAR = (NEAR,) * 3, (0.075,) * 3
 MIXES = {
     "a near poller": Mix((Writer("update", FAR), Writer("poller", HERE, period=0.1))),
     "a sleeper": Mix((Writer("sleeper", FAR, sleep=0.2), *[Writer("put", (0.02,) * 3)] * 2)),
-    **{
-        f"member {far} is far from one writer": Mix(
-            (
-                Writer("put", (0.01,) * 3),
-                Writer("update", tuple(0.006 if each == far else NEAR for each in range(3))),
-            )
-        )
-        for far in range(3)  # one of them is the coordinator
-    },
 }
+for far in range(3):  # one of them is the coordinator, and one writer queues at another
+    quick = Writer("update", tuple(0.006 if each == far else NEAR for each in range(3)))
+    slow = Writer("get-set", tuple(0.04 if each == far else 0.004 for each in range(3)))
+    MIXES[f"a quick writer is far from member {far}"] = Mix((Writer("put", (0.01,) * 3), quick))
+    MIXES[f"a slow writer is far from member {far}"] = Mix((Writer("put", (0.002,) * 3), slow))
 
 
 def assert_fair(report: Report) -> None:
