@@ -82,11 +82,12 @@ class Player:
             self.retries.end_get(self.callers[name], self.now, int(ver) + 1)
         return f"in its turn, and holds for {1000 * hold:.0f}" if hold else "at once"
 
-    def on_set(self, name, ver, outcome):
-        r"(\w) sets (\d+), and (wins|loses)"
-        reader = self.retries.begin_set(self.callers[name], self.now, int(ver))
+    def on_set(self, name, ver, in_loop, outcome):
+        r"(\w) sets (\d+)( in a loop)?, and (wins|loses)"
+        caller = self.callers[name]
+        reader = self.retries.begin_set(caller, self.now, int(ver), is_in_loop=bool(in_loop))
         won = int(ver) if outcome == "wins" else None
-        self.retries.end_set(self.callers[name], self.now, reader, won)
+        self.retries.end_set(caller, self.now, reader, won)
 
     def on_set_without_a_read(self, ver, end, latest):
         r"a set of (\d+) ends at (\d+), and the latest is (\d+)"
