@@ -423,6 +423,16 @@ async def test_r10_members_that_swapped_their_addresses_are_found(
 # --- the status of a cluster ---------------------------------------------------------------------
 
 
+async def test_a_quorum_of_answers_is_never_given_as_a_reason(autojump_clock: MockClock) -> None:
+    async with network.network() as members, open_kv([members[0].address]) as kv:
+        await kv.put("a", 1)
+        cluster = kv._client.cluster
+        for member, text in zip(members, ["too slow", "too slow", "1 of 3 acceptors"], strict=True):
+            assert text in cluster.explain(cluster.links)
+            member.stop()
+            await trio.sleep(1)
+
+
 async def test_the_status_of_a_cluster() -> None:
     async with open_local_cluster() as cluster:
         async with open_kv(cluster.addresses) as kv:
