@@ -34,5 +34,8 @@ FREE_SPACE: Final = (
 )
 """How to end a shortage of disk space. It continues a sentence."""
 
-END_SHORTAGE: Final = f"lower --reserve if `paxoskv status` shows it too large, or {FREE_SPACE}"
+END_SHORTAGE: Final = (
+    "lower --reserve if `paxoskv status` shows it too large, but not below the room that a "
+    f"compaction needs, which is its default; or {FREE_SPACE}"
+)
 """The same for a writer, who does not know the cause. It continues a sentence."""

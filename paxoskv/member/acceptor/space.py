@@ -13,6 +13,7 @@ which depends only on the space that is really free.
 from __future__ import annotations
 
 import logging
+import math
 from collections.abc import Callable
 from itertools import chain
 from typing import Final
@@ -48,8 +49,6 @@ member that already lacks the room for a purge could never get rid of its large 
 _DELETION_ROWS: Final = 4  # two versions, the summary of the dead key, and a marker for the old one
 _CHECKPOINT_KEYS: Final = 12 * MIB  # `compact` journals each key twice
 _PLENTY: Final = 8 * MIB  # of keys; with either engine, their deletion fits the largest reserve
-
-_LOWER: Final = "restart it with a lower --reserve"
 
 _HYSTERESIS: Final = 1.1  # by this factor, the default reserve is larger while the member is short
 
@@ -87,6 +86,10 @@ def _burst_reserve(keys: Keys, store: Footprint) -> int:
     return min(2 * _room_for_names(keys, store), MAX_RESERVE_BYTES)
 
 
+def _rounded_up(size: int) -> str:
+    return f"{math.ceil(size / MIB)} MiB"
+
+
 class Space:
     """Whether one acceptor is short of disk space.
 
@@ -105,6 +108,7 @@ class Space:
         self.is_short, self.shortage = False, ""
         self.on_change: dict[Callable[[], object], None] = {}
         self._usage = usage
+        self._warned_of = 0  # the room that the latest warning of a small reserve has named
 
     def wanted(self, keys: Keys) -> int:
         """Return the reserve that applies now, in bytes. This may raise ``StoreError``."""
@@ -117,6 +121,7 @@ class Space:
     def measure(self, keys: Keys) -> None:
         """Compare the free space with the reserve, and announce a change."""
         try:
+            self._check_reserve(keys)
             shortage = self._shortage(keys)
         except StoreError:  # checkpoints report a failed disk
             return
@@ -136,6 +141,23 @@ class Space:
         for callback in self.on_change:
             callback()
 
+    def _check_reserve(self, keys: Keys) -> None:
+        """Warn once the store has outgrown the reserve, and again whenever its need has doubled.
+
+        This cannot wait for a shortage: by then, the room to end it would be gone.
+        """
+        if keys.rows is None or not self.reserve or self.reserve >= MAX_RESERVE_BYTES:
+            return
+        needed = default_reserve(keys.rows.footprint(), keys.summaries.count)
+        if needed > max(self.reserve, 2 * self._warned_of):
+            self._warned_of = needed
+            logger.warning(
+                "its --reserve of %.1f MiB is too small: deleting keys and a compaction need %s by "
+                "now, so a shortage may not end without a larger disk. Raise --reserve, or leave "
+                "it out: the default grows with the store",
+                *(self.reserve / MIB, _rounded_up(needed)),
+            )
+
     def _shortage(self, keys: Keys) -> str:
         """Return the sizes that make the acceptor short, or ""."""
         plenty = 0 if self.reserve == 0 else max(self.reserve or 0, MAX_RESERVE_BYTES)
@@ -148,8 +170,13 @@ class Space:
         if not self.is_short and wanted == _burst_reserve(keys, store):  # that is only an estimate
             keys.request_checkpoint(keys.next_checkpoint)
         sizes = f"{free / MIB:.1f} MiB are free, and its --reserve is {wanted / MIB:.1f} MiB"
-        if wanted != self.reserve:
+        needed = default_reserve(store, keys.summaries.count)
+        if wanted != self.reserve or wanted <= needed:
             return f"{sizes}; {FREE_SPACE}"
+        lower = (
+            f"restart it with a lower --reserve, but at least the {_rounded_up(needed)} that "
+            "deleting keys and a compaction need"
+        )
         if wanted > free + store.size:
-            return f"{sizes}, more than deleting keys can free; {_LOWER}, or enlarge its disk"
-        return f"{sizes}; {_LOWER}, or {FREE_SPACE}"
+            return f"{sizes}, more than deleting keys can free; {lower}, or enlarge its disk"
+        return f"{sizes}; {lower}, or {FREE_SPACE}"
