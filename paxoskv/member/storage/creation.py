@@ -18,6 +18,7 @@ from .disk import STORE, Disk
 from .files import sync_directory, write_file
 from .identity_file import IDENTITY_FILE, identity_text
 from .keys import Keys
+from .owners import naming_owners
 
 _PRIVATE: Final = 0o700  # stored values may be secret, so other users get no access
 
@@ -55,7 +56,7 @@ def init_cluster(
     identities = [each._replace(token_base=token_base) for each in new_cluster(addresses)]
     command = "init" if load is None else "restore"
     base = Path(os.path.abspath(base))  # noqa: PTH100 - keeps a symbolic link as it is
-    with _making(base, command) as aside:
+    with naming_owners(base), _making(base, command) as aside:
         made = {aside / str(number): each for number, each in enumerate(identities, 1)}
         for path, identity in made.items():
             path.mkdir()
@@ -83,7 +84,7 @@ def init_newcomer(
     """
     (alone,) = new_cluster([address])
     path = Path(os.path.abspath(path))  # noqa: PTH100 - keeps a symbolic link as it is
-    with _making(path, "join") as aside:
+    with naming_owners(path), _making(path, "join") as aside:
         identity = alone._replace(cluster=cluster, token_base=token_base)
         _fill(aside, identity, "A further acceptor", "join", epoch)
         with suppress(FileNotFoundError, PermissionError):  # a volume may have another owner
