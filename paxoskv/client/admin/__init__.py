@@ -80,6 +80,15 @@ async def change_members(
     return await _reconfigure(client, plan)
 
 
+def warn_if_few(epoch: Epoch, warn: Callable[[str], object] = logger.warning) -> None:
+    """Warn if a change has left too few members to tolerate a failure."""
+    if (count := len(epoch.members)) < 3:
+        warn(
+            f"the cluster has only {count} member{'s' * (count > 1)}: with fewer than three, any "
+            "failure or restart stops it; add members with `paxoskv members --add`"
+        )
+
+
 async def finish_change(client: Client) -> Epoch:
     """Complete any reconfiguration in progress, and begin none. Return the stable epoch.
 

@@ -8,13 +8,13 @@ from pathlib import Path
 import click
 
 from paxoskv._base.identity import Address, Epoch
-from paxoskv.client.admin import change_members, current_epoch
+from paxoskv.client.admin import change_members, current_epoch, warn_if_few
 from paxoskv.client.client import Client
 from paxoskv.member.storage.creation import init_newcomer
 
 from ._client import ClientOptions, with_client
 from ._init import SERVE_WITH_TLS
-from ._output import show_members
+from ._output import show_members, warn
 from ._params import ADDRESS, ADDRESSES, JSON_OPTION, join_lists
 from ._process import check_rocksdb
 
@@ -83,6 +83,7 @@ def members(
     if add or remove:
         logging.basicConfig(format="%(message)s", level=logging.INFO)
         epoch = client.operate(lambda each: change_members(each, add, remove))
+        warn_if_few(epoch, warn)
     else:
         epoch = client.operate(current_epoch)
     show_members(epoch, as_json)
