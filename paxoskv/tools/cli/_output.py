@@ -3,21 +3,25 @@
 from __future__ import annotations
 
 import json
+import logging
 import os
 import re
 import sys
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from dataclasses import asdict
-from typing import Any, Final, TextIO
+from typing import Any, Final, NamedTuple, TextIO
 
 import click
 
 from paxoskv._base.identity import Epoch
+from paxoskv._base.joining import JoinProgress
 from paxoskv._base.jsonvalues import jsonable
 from paxoskv.entry import Entry
 from paxoskv.status import ClusterStatus
 from paxoskv.wire.messages import Trusted
+
+from ._log import ServerLog
 
 _CHANGING: Final = "the members are changing; if `paxoskv members` was interrupted, run it again"
 
@@ -77,8 +81,20 @@ def show_nothing(key: str, ver: int | None) -> None:
     note(f"{_dump(key)} has no {what}")
 
 
-def show_status(status: ClusterStatus, as_json: bool) -> None:
-    """Print the state of each acceptor, one per line."""
+def show_status(
+    status: ClusterStatus, as_json: bool, cas: Mapping[str, Trusted] | None = None
+) -> None:
+    """Print the state of each acceptor, one per line. ``cas``: what each address trusts."""
+    cas = cas or {}
+    different = [*_different_cas(cas)]
+    for option, fingerprint, name, having in different:
+        lacking = [address for address in cas if address not in having]
+        warn(
+            f"the members trust different CAs: {name!r} (SHA-256 fingerprint "
+            f"{fingerprint[:6].hex(':').upper()}...) is in the {option} of "
+            f"{', '.join(having)}, but not of {', '.join(lacking)}. Give all members the "
+            "same file: until then, that CA's certificates work with only some of them"
+        )
     if status.changing:
         warn(_CHANGING)
     for each in status.acceptors:
@@ -99,9 +115,8 @@ def show_status(status: ClusterStatus, as_json: bool) -> None:
     if as_json or not sys.stdout.isatty():
         for each in status.acceptors:
             fields = asdict(each)
-            del fields["disk_problem"], fields["is_filled"]
-            del fields["is_ready"], fields["why_unready"]
-            for name in "unreachable", "frozen":
+            del fields["disk_problem"], fields["is_filled"], fields["is_ready"]
+            for name in "why_unready", "unreachable", "frozen":
                 if not fields[name]:
                     del fields[name]
             if each.problem:  # its other fields are unknown
@@ -109,12 +124,18 @@ def show_status(status: ClusterStatus, as_json: bool) -> None:
             if status.purged:
                 fields["purged"] = status.purged
             fields["ready"] = not each.problem and each.is_ready
+            if progress := JoinProgress.find(each.why_unready):
+                fields["joining"] = progress._asdict()
+            if different and each.address in cas:
+                fields["different_cas"] = [ca.as_seen_by(each.address) for ca in different]
             click.echo(_dump({"up": not each.problem, **fields}))
         return
     width = max(len(each.address) for each in status.acceptors)
     for each in status.acceptors:
         address = click.style(f"{each.address:{width}}", bold=True)
-        if each.problem:
+        if each.problem and each.why_unready:
+            click.echo(f"{address}  {click.style('joining', fg='yellow')}  {each.problem}")
+        elif each.problem:
             click.echo(f"{address}  {click.style('down', fg='red')}  {each.problem}")
         else:
             where = f"{each.size / 1e6:.1f} MB" if each.size else "in memory"
@@ -135,22 +156,28 @@ def show_status(status: ClusterStatus, as_json: bool) -> None:
         note(counted if answering else "no acceptor answered")
 
 
-def warn_of_different_cas(members: Mapping[str, Trusted]) -> None:
-    """Warn of each CA that only some of the members, given by address, have in an option."""
+class _DifferentCa(NamedTuple):
+    """A CA that only the members at the addresses ``having`` have in an option."""
+
+    option: str
+    fingerprint: bytes
+    name: str
+    having: list[str]
+
+    def as_seen_by(self, address: str) -> dict[str, object]:
+        fields = {"option": self.option, "name": self.name, "fingerprint": self.fingerprint.hex()}
+        return {**fields, "trusted": address in self.having}
+
+
+def _different_cas(members: Mapping[str, Trusted]) -> Iterator[_DifferentCa]:
     for option, files in (
         ("--ca", {address: {*each.cas} for address, each in members.items()}),
         ("--client-ca", {address: {*each.client_cas} for address, each in members.items()}),
     ):
         for ca in sorted({ca for file in files.values() for ca in file}):
-            if lacking := [address for address in files if ca not in files[address]]:
-                having = [address for address in files if address not in lacking]
-                fingerprint, name = ca
-                warn(
-                    f"the members trust different CAs: {name!r} (SHA-256 fingerprint "
-                    f"{fingerprint[:6].hex(':').upper()}...) is in the {option} of "
-                    f"{', '.join(having)}, but not of {', '.join(lacking)}. Give all members the "
-                    "same file: until then, that CA's certificates work with only some of them"
-                )
+            having = [address for address in files if ca in files[address]]
+            if len(having) < len(files):
+                yield _DifferentCa(option, *ca, having)
 
 
 def show_members(epoch: Epoch, as_json: bool) -> None:
@@ -191,27 +218,27 @@ def _needs_quotes(key: str) -> bool:
     return not key.isprintable() or key != key.strip()
 
 
-def note(text: str) -> None:
+def note(text: str, level: int | None = None) -> None:
     """Print a line on standard error, if that can be written.
 
     Control characters are escaped: a carriage return in a path would overwrite the message.
+
+    Args:
+        level: its level in the log of a server; None: it appears at every level.
     """
-    with ignoring_stderr_errors():
-        click.echo(_CONTROL.sub(lambda found: repr(found[0])[1:-1], text), err=True)
+    text = _CONTROL.sub(lambda found: repr(found[0])[1:-1], text)
+    if isinstance(sys.stderr, ServerLog):
+        sys.stderr.print(text, level)
+        return
+    try:
+        click.echo(text, err=True)
+    except OSError:  # ignored, so that the exit code is preserved
+        discard_output(sys.stderr)
 
 
 def warn(what: str) -> None:
     """Print a warning on standard error. It does not affect the exit code."""
-    note(f"paxoskv: warning: {what}")
-
-
-@contextmanager
-def ignoring_stderr_errors() -> Iterator[None]:
-    """Ignore a failure to write to standard error, so that the exit code is preserved."""
-    try:
-        yield
-    except OSError:
-        discard_output(sys.stderr)
+    note(f"paxoskv: warning: {what}", logging.WARNING)
 
 
 def discard_output(output: TextIO) -> None:
