@@ -15,6 +15,7 @@ from typing import Final, NamedTuple, NoReturn, Protocol
 
 import trio
 
+from paxoskv._base.joining import JoinProgress, Phase
 from paxoskv.client.client import Client
 from paxoskv.client.links.cluster import Cluster
 from paxoskv.errors import StoreError
@@ -100,6 +101,22 @@ class Health:
                 await self._host.durable()
                 self._synced = trio.current_time()
             await trio.sleep(PROBE_INTERVAL)
+
+    def explain(self) -> str | None:
+        """Return :meth:`problem`. While the acceptor is joining, append how far it has got."""
+        problem, progress = self.problem(), self._join_progress()
+        return f"{problem}; {progress}" if problem and progress else problem
+
+    def _join_progress(self) -> JoinProgress | None:
+        # The state on disk decides the phase: the process may have restarted, or `paxoskv members`
+        # may be making the change.
+        membership, latest = self._host.membership, self._host.hooks.join.progress
+        if membership.is_joining and not membership.is_member:
+            return latest or JoinProgress(Phase.WAITING)
+        if membership.is_removed or (self._host.is_filled and not membership.is_joining):
+            return None
+        phase = Phase.RECONFIGURING if membership.is_joining else Phase.FILLING
+        return latest if latest and latest.phase is phase else JoinProgress(phase)
 
     def problem(self) -> str | None:
         """Return why the acceptor is not ready, or None if it is."""

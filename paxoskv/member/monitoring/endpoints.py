@@ -29,7 +29,7 @@ async def monitor(
     certificates: Certificates | None,
 ) -> NoReturn:
     """Serve the endpoints of an acceptor until cancelled. The caller closes the listeners."""
-    await _serve(listeners, Exposition(Metrics(server, health, certificates)), health.problem)
+    await _serve(listeners, Exposition(Metrics(server, health, certificates)), health.explain)
 
 
 async def monitor_blank(

@@ -45,6 +45,7 @@ def test_members_found_a_cluster_and_replace_themselves(site: Site) -> None:
         assert site.members()[node.address] != before[node.address]
         assert f"predecessor at {node.address}, acceptor {before[node.address]}" in node.log
         until(lambda: "\npaxoskv_replacements_total 1.0\n" in node.page("/metrics"))  # noqa: B023
+    assert "is joining, phase filling: copied" in b.log
     c.process.terminate()
     assert c.process.wait(DEADLINE) == 0
     assert site.run("get", "k").json[0]["val"] == 1  # from the two replacements alone
@@ -77,6 +78,7 @@ def test_a_lost_majority_halts_until_a_backup_is_restored(site: Site, tmp_path: 
     site.start(unlisted)
     until(lambda: f"waits for `paxoskv members --add {unlisted.address}`" in unlisted.log)
     assert (len(site.members()), unlisted.is_ready()) == (3, False)
+    assert unlisted.page("/readyz").endswith("; joining, phase waiting\n")
     assert site.run("members", "--add", unlisted.address, "--remove", c.address).code == 0
     until(unlisted.is_ready)
     c.kill()
