@@ -133,6 +133,13 @@ class _Stream(io.TextIOBase):
             self._send(text)
 
 
+class _Handler(logging.StreamHandler[TextIO | _Stream]):
+    def handle(self, record: logging.LogRecord) -> bool:
+        is_handled = super().handle(record)
+        sys.stderr.flush()  # `logging` prints its own errors there, and never flushes
+        return is_handled
+
+
 class ServerLog(_Stream):
     """The standard error of a server. Creating it takes over the output for good.
 
@@ -149,7 +156,7 @@ class ServerLog(_Stream):
         self._writer: _Writer | None = None
         self._lines = self._queued(sys.stderr)
         sys.stdout, sys.stderr = self._queued(sys.stdout), self
-        handler = logging.StreamHandler(self._lines)
+        handler = _Handler(self._lines)
         handler.setFormatter(self._formatter)
         logging.basicConfig(handlers=[handler], level=level)
         if as_json:

@@ -45,6 +45,7 @@ def flood(*_):
 
 def fail(*_):
     logging.getLogger("failing").error("two\\nlines", exc_info=ValueError("logged"))
+    logging.getLogger("failing").error("%d", "no number")
     Faulty()
     raise ValueError("a bug")
 
@@ -191,11 +192,12 @@ def test_json_has_one_object_a_line_and_each_traceback_in_one(tmp_path: Path, se
         records = [*map(json.loads, [*lines, *output])]
     assert {(*each,) for each in records} == {("time", "level", "logger", "message")}
     assert all(datetime.fromisoformat(each["time"]).tzinfo for each in records)
-    assert (records[0]["level"], "recovered 0 keys" in records[0]["message"]) == ("INFO", True)
+    assert [each["level"] for each in records if "recovered 0 keys" in each["message"]] == ["INFO"]
     errors = [each["message"] for each in records if each["level"] == "ERROR"]
     assert errors[0] == "two\nlines\nValueError: logged"
-    assert re.search("Traceback.*nobody can catch this", errors[1], re.DOTALL)
-    assert re.search("Traceback.*a bug", "".join(errors[2:]), re.DOTALL)
+    assert re.search("Traceback.*no number'.\\)$", errors[1], re.DOTALL)
+    assert re.search("Traceback.*nobody can catch this", errors[2], re.DOTALL)
+    assert re.search("Traceback.*a bug", errors[3], re.DOTALL)
 
 
 @pytest.mark.parametrize(
