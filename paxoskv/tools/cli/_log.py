@@ -161,6 +161,11 @@ class ServerLog(_Stream):
         logging.basicConfig(handlers=[handler], level=level)
         if as_json:
             logging.captureWarnings(capture=True)
+            sys.unraisablehook = self._print_unraisable
+
+    def _print_unraisable(self, error: sys.UnraisableHookArgs) -> None:
+        sys.__unraisablehook__(error)
+        self.flush()  # Python 3.15 does not
 
     def _queued(self, stream: TextIO) -> TextIO | _Stream:
         try:

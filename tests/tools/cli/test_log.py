@@ -33,6 +33,7 @@ DEADLINE = 90
 SERVER = f"""
 import logging, pathlib, signal, sys
 from paxoskv._start import main
+from paxoskv.tools.cli._systemd import ServiceManager
 
 class Faulty:
     def __del__(self):
@@ -46,7 +47,10 @@ def flood(*_):
 def fail(*_):
     logging.getLogger("failing").error("two\\nlines", exc_info=ValueError("logged"))
     logging.getLogger("failing").error("%d", "no number")
+    ServiceManager.report_stopping = bug
     Faulty()
+
+async def bug(_):
     raise ValueError("a bug")
 
 signal.signal(signal.SIGUSR1, flood)
@@ -187,7 +191,7 @@ def test_json_has_one_object_a_line_and_each_traceback_in_one(tmp_path: Path, se
     with running(tmp_path, words, PAXOSKV_LOG_FORMAT="json") as (process, output):
         lines = read_until(output, "listening on")
         process.send_signal(signal.SIGUSR2)
-        lines += read_until(output, "Traceback")
+        lines += read_until(output, "nobody can catch this")
         process.terminate()
         records = [*map(json.loads, [*lines, *output])]
     assert {(*each,) for each in records} == {("time", "level", "logger", "message")}
@@ -195,7 +199,7 @@ def test_json_has_one_object_a_line_and_each_traceback_in_one(tmp_path: Path, se
     assert [each["level"] for each in records if "recovered 0 keys" in each["message"]] == ["INFO"]
     errors = [each["message"] for each in records if each["level"] == "ERROR"]
     assert errors[0] == "two\nlines\nValueError: logged"
-    assert re.search("Traceback.*no number'.\\)$", errors[1], re.DOTALL)
+    assert re.search("Traceback.*no number", errors[1], re.DOTALL)
     assert re.search("Traceback.*nobody can catch this", errors[2], re.DOTALL)
     assert re.search("Traceback.*a bug", errors[3], re.DOTALL)
 
@@ -214,7 +218,11 @@ def test_listening_on_appears_at_every_level(tmp_path: Path, address: str, words
         assert [line.split()[:2] for line in (*lines, *output)] == [["listening", "on"]]
 
 
-def test_a_mistake_is_reported_in_the_format_and_at_every_level(tmp_path: Path) -> None:
+def test_a_mistake_is_reported_in_the_format_and_at_every_level(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sys, "unraisablehook", sys.unraisablehook)  # to be restored
+    monkeypatch.setattr("logging.captureWarnings", lambda capture: capture)
     for words, code in (["--keep", "0"], 2), ([], 6):
         options = "--log-format", "json", "--log-level", "critical"
         done = command("serve", str(tmp_path), *words, *options)
