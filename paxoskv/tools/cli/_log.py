@@ -14,6 +14,7 @@ import os
 import select
 import sys
 import threading
+import time
 from collections.abc import Callable
 from contextlib import suppress
 from datetime import UTC, datetime
@@ -28,6 +29,9 @@ LINE_WAIT: Final = 0.01
 """The most seconds that a server waits for a line to be written. So a line normally precedes the
 other effects of its event. A stalled reader causes this wait only once."""
 
+MAX_WAIT_SHARE: Final = 0.01
+"""The share of its time that a server spends in such waits at most, if its reader is just slow."""
+
 EXIT_WAIT: Final = 0.8
 """The most seconds that an exit waits for the last lines."""
 
@@ -37,8 +41,8 @@ _LOGGER: Final = "paxoskv.cli"  # what JSON names as the logger of lines that ha
 
 class _JsonFormatter(logging.Formatter):
     def format(self, record: logging.LogRecord) -> str:
-        time = datetime.fromtimestamp(record.created, UTC).isoformat(timespec="milliseconds")
-        fields = {"time": time, "level": record.levelname, "logger": record.name}
+        when = datetime.fromtimestamp(record.created, UTC).isoformat(timespec="milliseconds")
+        fields = {"time": when, "level": record.levelname, "logger": record.name}
         return json.dumps({**fields, "message": super().format(record)}, separators=(",", ":"))
 
 
@@ -66,18 +70,22 @@ class _Writer:
         self._queue: SimpleQueue[tuple[int, bytes, threading.Lock]] = SimpleQueue()
         self._dropped = 0
         self._is_stalled = False
+        self._next_wait = 0.0  # no line is waited for before this time
         threading.Thread(target=self._run, name="paxoskv output", daemon=True).start()
 
     def put(self, descriptor: int, line: bytes) -> None:
-        """Queue a line, and wait for it briefly, unless the reader is known to be stalled."""
+        """Queue a line, and wait for it briefly, unless the reader is known to be slow."""
         if self._process != os.getpid():  # a forked child has no thread
             self._start()
         if self._queue.qsize() >= MAX_QUEUED_LINES:
             with suppress(Empty):
                 self._queue.get_nowait()
                 self._dropped += 1
-        wait, self._is_stalled = 0 if self._is_stalled else LINE_WAIT, True
-        self._queue_and_wait(descriptor, line, wait)
+        began = time.monotonic()
+        may_wait, self._is_stalled = began >= self._next_wait and not self._is_stalled, True
+        self._queue_and_wait(descriptor, line, LINE_WAIT if may_wait else 0)
+        if may_wait:
+            self._next_wait = began + min(time.monotonic() - began, LINE_WAIT) / MAX_WAIT_SHARE
 
     def drain(self) -> None:
         """Wait up to ``EXIT_WAIT`` until all lines are written."""

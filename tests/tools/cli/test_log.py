@@ -172,6 +172,22 @@ main()
     assert error.endswith("paxoskv: the memory of this process is used up\n")
 
 
+def test_a_server_does_not_keep_pace_with_a_slow_reader() -> None:
+    program = """
+import logging, os, time
+from paxoskv.tools.cli import _log
+
+written = []
+_log._write = lambda _, line: not (time.sleep(_log.LINE_WAIT / 2) or written.append(line))
+_log.ServerLog(logging.INFO)
+for number in range(1000):
+    logging.info("line %d", number)
+os.write(1, b"%d" % len(written))
+"""
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, check=True)
+    assert int(done.stdout) < 500
+
+
 def test_a_forked_child_has_its_output() -> None:
     program = f"""
 import os
