@@ -307,6 +307,18 @@ def r10_an_acceptor_adopts_the_cluster_that_most_addresses_lead_to(right: Any) -
     return broken
 
 
+@_breaks(Key, "run")
+def r10_a_vote_travels_in_a_run(right: Any) -> object:
+    def broken(self: Key) -> object:
+        voted = self.register(self.top).voted if self.top > self.latest else None
+        if voted is None or len(self.chosen) != self.top - self.floor:
+            return right(self)
+        kept = [*(self.register(ver).chosen for ver in self.chosen), voted.proposal]
+        return [(*each.id, each.value, False, 0) for each in kept]
+
+    return broken
+
+
 @_breaks(KV, "set")
 def r11_the_same_value_of_another_client_is_an_error(right: Any) -> object:
     async def broken(self: KV, key: str, ver: int, val: object, **options: bool) -> object:
@@ -400,6 +412,18 @@ def r13_4_votes_are_not_settled(right: Any) -> object:
     return broken
 
 
+@_breaks(_copier, "compare_outlines", "lost connections")
+def r13_4_a_key_with_a_vote_skips_the_survey(right: Any) -> object:
+    def broken(outlines: dict[bytes, Any], *rest: object) -> object:
+        plan = right(outlines, *rest)  # one member's run is taken for the whole truth
+        runs = {*outlines[plan.source].keys}.intersection(plan.others)
+        voted = runs & {key for each in outlines.values() for key in each.others}
+        others = [key for key in plan.others if key not in voted]
+        return plan._replace(runs=sorted([*plan.runs, *voted]), others=others)
+
+    return broken
+
+
 @_breaks(VoteLog, "add")
 def r13_4_the_vote_log_is_ignored(right: Any) -> object:
     # The choice of the change is on each trail. To lose that would be too easy to find.
@@ -428,6 +452,11 @@ def r13_4_what_newcomers_learn_is_not_durable(right: Any) -> object:
 @_breaks(answers, "_JOURNALED", "kill", "power cut")
 def r13_4_what_newcomers_learn_is_not_in_the_journal(right: Any) -> object:
     return right - {COMMIT, DROP}
+
+
+@_breaks(Answers, "_journal_runs", "kill", "power cut")
+def r13_4_runs_are_not_in_the_journal(right: Any) -> object:
+    return lambda *_: 0
 
 
 @_breaks(Register, "numbered")

@@ -10,12 +10,11 @@ import trio
 
 from paxoskv import open_kv
 from paxoskv._base.tasks import map_concurrently
-from paxoskv.limits import MAX_PAGE_KEYS
 from paxoskv.member.jobs.abandoned import ABANDONED_AFTER, finish_abandoned
 from paxoskv.member.jobs.background import Background
 from paxoskv.member.jobs.epoch_log import report_epochs
 from paxoskv.member.monitoring._health import Health
-from paxoskv.paxos.requests import KIND, SURVEY
+from paxoskv.paxos.requests import KIND, OUTLINE
 from tests.client.admin.lettered import abandon, at, lettered_cluster
 from tests.support.waiting import eventually, until
 
@@ -86,17 +85,18 @@ async def test_r13_the_predecessor_comes_back_and_is_told_who_has_replaced_it(
     assert f"replaced by acceptor {nodes['d'].identity.acceptor.hex()}" in caplog.text
 
 
-async def test_only_one_member_copies_however_long_that_takes(autojump_clock) -> None:
+async def test_only_one_member_copies_however_long_that_takes(autojump_clock, monkeypatch) -> None:
+    monkeypatch.setattr("paxoskv.paxos.keyspace.MAX_PAGE_BYTES", 1000)  # one outline, many pages
     async with lettered_cluster() as nodes:
         async with open_kv(at("abc")) as kv:
-            await map_concurrently(lambda n: kv.set(str(n), 0, n), range(3 * MAX_PAGE_KEYS))
+            await map_concurrently(lambda n: kv.set(str(n), 0, bytes(1000)), range(8))
         await abandon(nodes, "abd", has_begun=True)
         nodes["b"].delay = 0.1
         began = trio.current_time()
 
         def copiers() -> set[bytes]:
             frames = nodes["d"].frames
-            return {each.client for each in frames for one in each.requests if one[KIND] == SURVEY}
+            return {each.client for each in frames for one in each.requests if one[KIND] == OUTLINE}
 
         async with working(nodes):
             await eventually(copiers, 0.05)
