@@ -9,11 +9,12 @@ from __future__ import annotations
 from collections.abc import Hashable, Mapping
 from enum import Enum
 from functools import cache
+from types import FunctionType
 from typing import Any, Final
 
 from paxoskv.paxos.quorums import Quorums
 
-_VALUES: Final = (type(None), bool, int, str, bytes, tuple, range, Enum, Quorums)
+_VALUES: Final = (type(None), bool, int, str, bytes, tuple, range, Enum, FunctionType, Quorums)
 """The types of values. ``Quorums`` is one because a system has only one for each epoch."""
 
 

@@ -208,9 +208,9 @@ def r6_a_get_believes_a_minority(right: Any) -> object:
 
 @_breaks(Client, "get")
 def r6_a_get_from_memory(right: Any) -> object:
-    async def broken(self: Client, key: str, began: float | None = None) -> object:
+    async def broken(self: Client, key: str, *args: object, **options: object) -> object:
         known = self._version_cache.known(key)
-        return await right(self, key, began) if known is None else known
+        return await right(self, key, *args, **options) if known is None else known
 
     return broken
 
