@@ -19,15 +19,23 @@ NOBODY = 65534
 
 UNPRIVILEGED = f"""
 import os
-from paxoskv.member.storage.engines import default_engine
-from paxoskv.tools.cli import load_commands, main
-load_commands()
-default_engine()
+from importlib import _bootstrap
+from paxoskv.tools.cli import main
+
+def load_as_root(*args, load=_bootstrap._find_and_load):
+    before = os.geteuid()
+    os.seteuid(0)
+    try:
+        return load(*args)
+    finally:
+        os.seteuid(before)
+
 if os.geteuid() == 0:
-    os.setuid({NOBODY})
+    _bootstrap._find_and_load = load_as_root
+    os.setresuid({NOBODY}, {NOBODY}, 0)
 main()
 """
-"""The command as a user who is not root. That user may be unable to read the source."""
+"""The command as a user who is not root. That user may be unable to read Python's own modules."""
 
 
 @pytest.fixture
