@@ -19,6 +19,7 @@ def test_a_plain_test(paxoskv_cluster: sync.LocalCluster) -> None:
         assert kv.put("a", 1).ver == 0
 
 
+@pytest.mark.real_time
 async def test_a_test_on_trio(paxoskv_cluster: sync.LocalCluster) -> None:
     async with paxoskv.open_kv(paxoskv_cluster.addresses) as kv:
         assert (await kv.put("a", 1)).ver == 0
@@ -32,6 +33,7 @@ def test_a_test_in_asyncio(paxoskv_cluster: sync.LocalCluster) -> None:
     asyncio.run(test())
 
 
+@pytest.mark.real_time
 async def test_members_stop_and_start(paxoskv_cluster: sync.LocalCluster) -> None:
     async with paxoskv.open_kv(paxoskv_cluster.addresses) as kv:
         paxoskv_cluster.stop(0)

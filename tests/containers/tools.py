@@ -60,7 +60,7 @@ def environment(**more: object) -> dict[str, str]:
 
 
 def unique_name() -> str:
-    return f"paxoskv-test-{secrets.token_hex(4)}"
+    return f"paxoskv-test-{os.getpid()}-{secrets.token_hex(2)}"  # each run draws the same token
 
 
 @contextmanager

@@ -70,6 +70,7 @@ def due(member):
     return {each.removeprefix(name): found[each] for each in found if each.startswith(name)}
 
 
+@pytest.mark.real_time
 async def test_open_kv_reads_the_variables_only_without_addresses(member, monkeypatch):
     async def on_asyncio():
         async with aio.open_kv(timeout=60) as kv:
@@ -130,6 +131,7 @@ async def test_changed_rights_reach_open_connections(member, issue, caplog):
     assert caplog.text.count("open connections keep the previous rights") == 2
 
 
+@pytest.mark.real_time
 async def test_a_new_connection_does_not_wait_for_the_files_to_be_polled(
     member, issue, monkeypatch
 ):

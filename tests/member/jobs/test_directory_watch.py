@@ -150,6 +150,7 @@ async def test_r10_each_member_exits_when_its_path_leads_elsewhere(tmp_path):
     assert [file for member in members for file in member.path.iterdir()] == []
 
 
+@pytest.mark.real_time
 async def test_a_check_that_hangs_holds_nothing_up():
     is_over = threading.Event()
     check = Mock(side_effect=is_over.wait)

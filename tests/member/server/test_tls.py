@@ -72,6 +72,7 @@ def addresses(hosts: list[Host]) -> list[str]:
     return [str(host.identity.address) for host in hosts]
 
 
+@pytest.mark.real_time
 async def test_a_client_with_a_certificate_is_served(folder: Path) -> None:
     context = ssl.create_default_context(cafile=folder / "ca.pem")
     context.load_cert_chain(folder / "app.pem", folder / "app.key")
@@ -160,6 +161,7 @@ async def test_others_learn_why_they_are_not(
         await eventually(lambda: logged in caplog.text)
 
 
+@pytest.mark.real_time
 async def test_connect_takes_the_certificates_of_the_environment_with_its_addresses(
     folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -87,6 +87,7 @@ def test_a_dry_run_names_the_keys_and_deletes_nothing(cluster: list[str]) -> Non
     assert len(keys(cluster)) == 9
 
 
+@pytest.mark.real_time
 async def test_a_permit_is_called_a_lock_and_a_waiting_list_is_not(
     paxoskv_cluster: LocalCluster,
 ) -> None:

@@ -45,6 +45,7 @@ async def fetch(nursery: trio.Nursery) -> AsyncIterator[Fetch]:
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.real_time
 async def test_the_page_loads_nothing_from_another_host(fetch: Fetch) -> None:
     paths = [""]
     for path in paths:
@@ -57,6 +58,7 @@ async def test_the_page_loads_nothing_from_another_host(fetch: Fetch) -> None:
     assert {"page.js", "diagram.js", "style.css"} <= {*paths}
 
 
+@pytest.mark.real_time
 @pytest.mark.parametrize(
     ("host", "status"),
     [("localhost:1", 200), ("[::1]", 200), ("example.org", 403), ("127.0.0.1.example.org", 403)],
@@ -66,6 +68,7 @@ async def test_only_loopback_names_are_served(fetch: Fetch, host: str, status: i
     assert (await fetch("/replay", "", Host=host))[0].status == status
 
 
+@pytest.mark.real_time
 async def test_other_paths_and_methods_are_refused(fetch: Fetch) -> None:
     for path in "/../server.py", "/static/page.js", "/server.py":
         assert (await fetch(path))[0].status == 404
@@ -73,6 +76,7 @@ async def test_other_paths_and_methods_are_refused(fetch: Fetch) -> None:
     assert (await fetch("/", ""))[0].status == 405
 
 
+@pytest.mark.real_time
 async def test_the_largest_situation_is_replayed_and_nothing_is_kept(fetch: Fetch) -> None:
     _, before = await fetch("/replay", "")
     values = [each * MAX_VALUE_CHARACTERS for each in ("%F0%9F%8D%B5", "%F0%9F%8D%B0")]
@@ -101,6 +105,7 @@ BAD = {
 }
 
 
+@pytest.mark.real_time
 async def test_a_bad_address_gets_a_clear_message(fetch: Fetch) -> None:
     for fragment, message in BAD.items():
         response, text = await fetch("/replay", fragment)
