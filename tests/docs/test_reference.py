@@ -25,10 +25,18 @@ def test_a_generated_page_is_up_to_date(page: str) -> None:
 
 def test_every_command_is_listed_with_all_its_options() -> None:
     sections = dict(re.findall(r"^##+ (.*)\n((?:(?!#).*\n)*)", read("commands.md"), re.MULTILINE))
-    for name, command in cli.commands.items():
-        text = sections[name].replace("#client-options", sections["Client options"])
+    rows = {name: {*re.findall(r"(?m)^\| `([\w-]+)", text)} for name, text in sections.items()}
+    no_clients = re.findall(r"`(\w+)`", sections["Client options"].partition(".")[0])
+    commands = dict(cli.commands)
+    commands |= {f"token {name}": each for name, each in commands.pop("token").commands.items()}
+    for name, command in commands.items():
+        listed = rows[name] | {*re.findall(r"\[(--json)\]", sections[name])}
+        if name not in no_clients:
+            listed |= rows["Client options"]
+        for names, other in re.findall(r"For (`--[^.]*),\ssee\s\[(.*)\]", sections[name]):
+            listed |= {*re.findall(r"--[\w-]+", names)} & rows[other]
         options = {each for param in command.params for each in param.opts if each[0] == "-"}
-        assert {*re.findall(r"^\| `([\w-]+)", text, re.MULTILINE)} == options, name
+        assert listed == options, name
 
 
 def test_every_variable_in_the_source_is_listed() -> None:
