@@ -36,7 +36,7 @@ from paxoskv._http import Response
 
 from ._pacing import Pacing
 from ._shared_read import SharedRead
-from ._shares import Room, Share
+from ._shares import Capacity, Share
 from .limits import HIGH_INDEX, OUTDATED_INDEX_DELAY
 
 _DIGEST_BITS: Final = 32
@@ -192,7 +192,7 @@ class Queries:
     def __init__(self, nursery: trio.Nursery) -> None:
         self._nursery = nursery
         self._topics: dict[View, _Topic] = {}
-        self._common = Share("", Room(0, "buffers"))  # only its slots are used
+        self._common = Share("", Capacity(0, "buffers"))  # only its slots are used
         self._pacing = Pacing()
         self._is_stopping = False
 

@@ -29,16 +29,16 @@ _SMALL_BYTES: Final = 16 * KIB  # smaller bodies are not counted: the connection
 _UNCOUNTED: Final = nullcontext()
 
 
-class Room:
-    """A capacity, such as requests or bytes, of which clients hold parts for a while.
+class Capacity:
+    """A number of requests or bytes, of which clients hold parts for a while.
 
     Attributes:
         used: how much all clients hold.
     """
 
-    def __init__(self, capacity: int, what: str) -> None:
+    def __init__(self, total: int, what: str) -> None:
         self.used = 0
-        self._capacity = capacity
+        self._total = total
         self._what = what
         self._held: dict[str, int] = {}
 
@@ -49,7 +49,7 @@ class Room:
             HttpError: the client would then hold more than remains free.
         """
         held = self._held.get(client, 0) + amount
-        if held > self._capacity - self.used - (amount if client in self._held else 0):
+        if held > self._total - self.used - (amount if client in self._held else 0):
             raise too_many(self._what)
         self._held[client] = held
         self.used += amount
@@ -89,7 +89,7 @@ class Share:
         bulk_slot: a request holds this instead if its operation reads or writes many keys.
     """
 
-    def __init__(self, client: str, buffers: Room) -> None:
+    def __init__(self, client: str, buffers: Capacity) -> None:
         self.slot = ConcurrencyLimit(MAX_SLOTS)
         self.bulk_slot = ConcurrencyLimit(1)
         self._client = client
@@ -124,16 +124,16 @@ class Shares:
     """The shares of all clients of a gateway that accepts ``connections`` connections.
 
     Attributes:
-        queries: room for blocking queries.
-        requests: room for other requests, so that a client's queries cannot delay its renewals.
-        buffers: room for large bodies, in bytes.
+        queries: for blocking queries.
+        requests: for other requests, so that a client's queries cannot delay its renewals.
+        buffers: for large bodies, in bytes.
     """
 
     def __init__(self, connections: int) -> None:
         blocking = int(connections * BLOCKING_FRACTION)
-        self.queries = Room(blocking, "blocking queries")
-        self.requests = Room(connections - blocking, "requests in progress")
-        self.buffers = Room(MAX_BUFFERED_BYTES, "large requests and unread responses")
+        self.queries = Capacity(blocking, "blocking queries")
+        self.requests = Capacity(connections - blocking, "requests in progress")
+        self.buffers = Capacity(MAX_BUFFERED_BYTES, "large requests and unread responses")
         self._shares: WeakValueDictionary[str, Share] = WeakValueDictionary()
 
     def of(self, client: str) -> Share:
