@@ -26,8 +26,8 @@ def machines(tmp_path: Path) -> Iterator[Machines]:
 
 
 def follow(machines: Machines, page: str, containing: str) -> str:
-    """Run a block with the variables that its page sets first."""
-    variables = re.search(r"(?m)(^export .*\n)+", (ROOT / page).read_text())[0]
+    """Run a block with the admin's variables, which the pages assume."""
+    variables = re.search(r"(?m)(^export .*\n)+", printed("docs/setup.md", "status --all"))[0]
     return machines.run(YOURS, variables + printed(page, containing))
 
 
