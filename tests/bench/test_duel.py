@@ -456,7 +456,7 @@ def test_ctrl_c_keeps_the_results_so_far_and_leaves_nothing_else(tmp_path: Path)
         ("--conflicts 0,101", "0<=x<=100"),
         ("--conflicts nan", "not a number"),
         ("--rate 0", "--rate"),
-        ("--rate 1e6", "more than 1,000,000 operations"),
+        ("--strategy fast --rate 1e6", "more than 1,000,000 operations"),
         ("--repetitions 1000000", "duels are too many"),
         pytest.param(
             " ".join(f"--{each} {HUNDRED}" for each in ("keys", "delay", "rate", "conflicts")),

@@ -199,6 +199,7 @@ def test_trio_run_ends_with_the_interrupt_itself(addresses: list[str]) -> None:
             trio.run(main)
 
 
+@pytest.mark.real_time  # the members run in another thread
 async def test_the_function_of_an_update_is_not_protected(addresses: list[str]) -> None:
     async with open_kv(addresses, timeout=PATIENCE) as kv:
         entry = await kv.update("a", lambda _: trio.lowlevel.currently_ki_protected())

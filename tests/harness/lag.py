@@ -11,12 +11,13 @@ from collections.abc import Callable
 from pathlib import Path
 
 import trio
-from trio.testing import MockClock
 
 from paxoskv.member.server._connection import Connection
 
 LAG = 0.05
 """In seconds."""
+
+_REAL_CLOCKS = "trio._core._run", "paxoskv._bridge.clock"
 
 _SITE = """\
 import runpy, sys
@@ -26,9 +27,9 @@ if {{"serve", "start"}} & {{*sys.orig_argv}}:
 
 
 def _is_simulated() -> bool:
-    """Return whether the test has a mock clock of its own. It then sets all delays itself."""
+    """Return whether the test has a clock of its own. It then sets all delays itself."""
     clock = trio.lowlevel.current_clock()
-    return isinstance(clock, MockClock) and not hasattr(clock, "replaces_real_time")
+    return type(clock).__module__ not in _REAL_CLOCKS and not hasattr(clock, "replaces_real_time")
 
 
 def delay_member(replace: Callable[[object, str, object], None], number: int) -> None:

@@ -13,8 +13,10 @@ from .lag import delay_member, delay_member_process
 from .seeds import fix_seeds
 
 _ON_THE_REAL_CLOCK = "real_time", "processes", "slow", "hypothesis"
+
+# What the command that repeats a failure must carry over.
 _VARIABLES = "PYTHONHASHSEED", "PAXOSKV_ENGINE"
-"""These change what a test does, too."""
+_OPTIONS = "--seed", "--lag", "--hypothesis-profile", "--hypothesis-seed"
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -37,7 +39,8 @@ def _repeatable(
         has_clock = {"mock_clock", "autojump_clock"} & {*request.fixturenames}
         if has_mark("trio") and not has_clock and not any(map(has_mark, _ON_THE_REAL_CLOCK)):
             test.add_marker(pytest.mark.trio(run=VirtualTime(patch).run), append=False)
-        fix_seeds(patch, f"{test.nodeid} {option('seed')}")
+        seed = 0 if has_mark("fixed_seed") else option("seed")
+        fix_seeds(patch, f"{test.nodeid} {seed}")
         yield
 
 
@@ -46,10 +49,8 @@ def pytest_terminal_summary(terminalreporter, config: pytest.Config) -> None:
     if not reports:
         return
     command = [f"{name}={os.environ[name]}" for name in _VARIABLES if name in os.environ]
-    command.append("pytest")
-    for name in "--seed", "--lag", "--hypothesis-profile", "--hypothesis-seed":
-        if (value := config.getoption(name, None)) is not None:
-            command.append(f"{name}={value}")
+    options = {name: config.getoption(name, None) for name in _OPTIONS}
+    command += ["pytest", *(f"{name}={val}" for name, val in options.items() if val is not None)]
     terminalreporter.section("to repeat a failure")
     for test in dict.fromkeys(report.nodeid for report in reports):
         terminalreporter.line(shlex.join([*command, config.cwd_relative_nodeid(test)]))

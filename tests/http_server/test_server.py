@@ -348,6 +348,7 @@ def contexts(tmp_path_factory: pytest.TempPathFactory) -> tuple[ssl.SSLContext, 
     return https_context(files.cert, files.key), ssl.create_default_context(cafile=files.ca)
 
 
+@pytest.mark.real_time  # it may wait for TCP's timers
 async def test_https_carries_more_than_the_socket_holds_and_survives_a_plain_client(
     contexts,
 ) -> None:
@@ -363,6 +364,7 @@ async def test_https_carries_more_than_the_socket_holds_and_survives_a_plain_cli
         assert (await read(stream, b">")).endswith(b"<h /next {}>")
 
 
+@pytest.mark.real_time  # it may wait for TCP's timers
 @pytest.mark.parametrize("why", ["asked", "refused", "idle", "stopped"])
 async def test_https_ends_with_close_notify(contexts, why: str) -> None:
     """Without it, reading to the end raises an error."""

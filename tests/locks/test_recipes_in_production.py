@@ -28,7 +28,7 @@ from tests.support.network import ROUND_TRIP, Member
 from tests.support.recipes import RECIPES_PAGE, recipe
 
 PREFIX = "app/"
-OUTAGE = 15  # seconds; longer than a lease
+OUTAGE = 12  # seconds; longer than a lease
 WORK = 10 * ROUND_TRIP
 NAMES = "a", "b", "c"
 

@@ -13,6 +13,7 @@ Job = tuple[str, ...]
 """The arguments of ``python``."""
 
 PROPERTIES = "-m", "pytest", "-q", "-m", "hypothesis", "--hypothesis-profile=random"
+QUICK = "-m", "pytest", "-q", "-n", "4", "--dist", "worksteal", "-m", "quick"
 CHAOS = "-m", "tests.checkers.chaos"
 
 
@@ -27,6 +28,7 @@ def jobs(seed: int) -> Iterator[Job]:
         yield "-m", "tests.checkers.simulation", "--first", fresh, "--seeds", "2"
         yield "-m", "tests.checkers.starvation", "--first", fresh, "--seeds", "15"
         yield *CHAOS, "--seed", fresh, "--seconds", "60", "--acceptors", acceptors
+        yield *QUICK, f"--seed={fresh}", f"--lag={number % 3 + 1}"
         yield *PROPERTIES, f"--hypothesis-seed={fresh}"
         yield "-m", "tests.checkers.proof", "--first", fresh, "--schedules", "1000"
         yield "-m", "tests.checkers.model", "--only", systems[number % len(systems)]

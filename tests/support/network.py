@@ -189,9 +189,11 @@ class Member:
         coming, come = trio.open_memory_channel[tuple[float, bytes]](math.inf)
 
         async def arrive() -> None:
-            async for due, data in come:
-                await trio.sleep_until(due)
-                await self._awake.wait()
+            async for due, data in come:  # each needless checkpoint slows down many tests
+                if due > trio.current_time():
+                    await trio.sleep_until(due)
+                if not self._awake.is_set():
+                    await self._awake.wait()
                 await sink.send_all(data)
 
         with suppress(trio.BrokenResourceError), unwrapped():
