@@ -397,6 +397,7 @@ def count(item: object) -> int:
             return 1
 
 
+@pytest.mark.heavy
 @given(mutated() | st.binary(max_size=20), st.integers(0, 15))
 def test_a_scan_only_counts_what_cbor2_reads(data: bytes, max_items: int) -> None:
     try:

@@ -53,6 +53,7 @@ def cells(options: str) -> list[dict[str, str]]:
     return [dict(zip(head, each, strict=True)) for each in body]
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(
     ("strategy", "rounds"),
     [
@@ -85,6 +86,7 @@ def test_a_seed_gives_the_same_bytes_in_any_process(tmp_path: Path) -> None:
     assert {"proposer X", "proposer Z", "acceptor A", "acceptor C"} <= {*texts(outputs[0][1])}
 
 
+@pytest.mark.heavy
 def test_repetitions_use_consecutive_seeds_and_show_their_spread() -> None:
     options = "--proposers 2 --strategy backoff --jitter 9"
     (row,) = rows(f"{options} --seed 4 --repetitions 3")
@@ -110,6 +112,7 @@ def test_lists_give_a_row_for_each_combination(tmp_path: Path) -> None:
     }
 
 
+@pytest.mark.heavy
 def test_each_key_has_its_own_limit(tmp_path: Path) -> None:
     lines = cells("--proposers 3 --strategy fast --keys 1,2,3")
     assert [(each["keys"], each["dec./trip"]) for each in lines][1:] == [
@@ -133,6 +136,7 @@ def test_only_the_far_proposers_have_the_delay() -> None:
     assert row["wins"] == pytest.approx([20, 100], abs=1)
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("strategy", ["set", "queued"])
 @pytest.mark.parametrize("option", ["--work", "--pause"])
 def test_all_proposers_wait_or_only_the_first(option: str, strategy: str) -> None:
@@ -159,12 +163,14 @@ def test_a_proposer_that_never_wins_has_starved() -> None:
     assert rows(options)[0]["longest_wait_ms"] == pytest.approx(400)
 
 
+@pytest.mark.heavy
 def test_the_messages_for_turns_are_counted() -> None:
     racing, queued, setting = rows("--proposers 4 --strategy backoff,queued,set")
     field = "turn_messages_per_decision"
     assert 0 == racing[field] < queued[field] < setting[field]
 
 
+@pytest.mark.heavy
 def test_a_call_that_would_have_timed_out_is_counted(tmp_path: Path) -> None:
     (tmp_path / "mine.py").write_text("def f(*_): return 6")
     options = "--proposers 2 --delay 200 --strategy"
@@ -222,6 +228,7 @@ def test_clients_that_step_by_1_still_win_beside_one_that_does_not(
 # --- conflicts and load ------------------------------------------------------------------
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(
     ("strategy", "rounds"),
     [("fast", 1), ("queued", 1), ("naive", 2), ("backoff", 2), ("get-set", 2)],
@@ -233,6 +240,7 @@ def test_without_conflicts_each_proposer_decides_as_if_alone(strategy: str, roun
     assert row["wins"] == [20 // rounds] * 4
 
 
+@pytest.mark.heavy
 def test_the_conflict_rate_is_the_share_of_the_shared_key(monkeypatch: pytest.MonkeyPatch) -> None:
     tallies, summarize = [], simulation.summarize
     monkeypatch.setattr(simulation, "summarize", lambda *a: tallies.extend(a[2]) or summarize(*a))
@@ -242,6 +250,7 @@ def test_the_conflict_rate_is_the_share_of_the_shared_key(monkeypatch: pytest.Mo
     assert [*one, *other] == pytest.approx([320, 80] * 2, abs=24)
 
 
+@pytest.mark.heavy
 def test_an_operation_keeps_its_key_until_it_has_won() -> None:
     (row,) = rows("--proposers 8 --conflicts 50 --strategy fast --round-trips 40")
     assert row["decisions_per_round_trip"] < 2.5, "twice the one version of the shared key"
@@ -272,6 +281,7 @@ def test_the_latency_under_a_load_is_that_of_a_queue(tmp_path: Path) -> None:
     assert "p99 latency in ms (log scale)" in texts((tmp_path / "duel.svg").read_text())
 
 
+@pytest.mark.heavy
 def test_only_a_proposer_that_has_waited_can_starve() -> None:
     none, few = rows("--proposers 8 --strategy queued --conflicts 0 --rate 0.001,10")
     assert (none["decisions"], none["median_ms"], none["starved"]) == (0, None, 0)
@@ -284,6 +294,7 @@ def test_only_a_proposer_that_has_waited_can_starve() -> None:
 # --- the output --------------------------------------------------------------------------
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(
     ("options", "shown"),
     [
@@ -307,6 +318,7 @@ def test_a_terminal_gets_a_table_of_80_columns(
     assert "For all columns" in output
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("option", ["", "--far 1 --delay 0.5", "--against fast"])
 def test_a_plot_shows_the_share_of_a_first_proposer_that_differs(
     option: str, tmp_path: Path
@@ -316,6 +328,7 @@ def test_a_plot_shows_the_share_of_a_first_proposer_that_differs(
     assert ("The first proposer's share of the wins" in labels) == bool(option)
 
 
+@pytest.mark.heavy
 def test_a_name_in_csv_is_no_formula(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     for sign in "=+-@":

@@ -119,6 +119,7 @@ async def objects(api: Any, stack: AsyncExitStack) -> dict[str, tuple[Any, Calla
 each_api = pytest.mark.parametrize("api", [paxoskv, sync, aio], ids=["trio", "sync", "aio"])
 
 
+@pytest.mark.heavy
 @each_api
 @pytest.mark.parametrize("how", DUPLICATE)
 def test_a_duplicate_works_or_says_what_to_do(api: Any, how: str) -> None:

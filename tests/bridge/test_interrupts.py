@@ -102,6 +102,7 @@ def keep_a_value(kv: sync.KV) -> None:
         pass
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("share", sizes(0.1, 1.0))
 @pytest.mark.parametrize(
     "use",
@@ -213,6 +214,7 @@ def in_a_task(_: FrameType) -> bool:
     return asyncio.current_task() is not None
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("share", sizes(0.1, 1.0))
 @pytest.mark.parametrize(
     "use",

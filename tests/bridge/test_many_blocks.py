@@ -53,6 +53,7 @@ async def costs(kv):
     return found
 
 
+@pytest.mark.heavy
 @both
 @in_asyncio
 async def test_a_call_does_not_visit_each_enclosing_block(api, paxoskv_cluster):

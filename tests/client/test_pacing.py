@@ -148,6 +148,7 @@ async def test_a_mirror_ages_while_an_update_is_in_the_queue(autojump_clock, mon
         assert (copy["k"], copy.age < 3) == (LARGE, True)
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("name", ["put", "update", "modify", "delete"])
 def test_no_write_overtakes_a_large_one(name: str, paxoskv_cluster: sync.LocalCluster) -> None:
     arguments = {"put": [1], "update": [lambda _: 1], "modify": [lambda _: Put(1)], "delete": []}

@@ -28,6 +28,7 @@ async def drain(kv: KV, prefix: str = "jobs/", seconds: float = 1) -> list[Any]:
     return done
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("again", ["first", "second"])
 @pytest.mark.parametrize("is_purged", [False, True])
 async def test_a_job_that_is_put_again_while_it_runs_is_done_again(

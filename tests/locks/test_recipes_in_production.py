@@ -242,6 +242,7 @@ def test_every_recipe_has_a_scenario() -> None:
 MOMENTS = [pytest.param(n, marks=() if n == 6 else pytest.mark.slow) for n in range(0, 24, 2)]
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("is_silent", [False, True], ids=["stopped", "silent"])
 @pytest.mark.parametrize("round_trips", MOMENTS)
 @pytest.mark.parametrize("scenario", SCENARIOS)
@@ -254,6 +255,7 @@ async def test_a_recipe_outlasts_an_outage(
         assert round_trips > 6 or trio.current_time() > OUTAGE, "the outage came too late"
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("scenario", SCENARIOS)
 async def test_a_recipe_works_under_purges(scenario: Scenario, autojump_clock: MockClock) -> None:
     async def purge() -> None:
@@ -269,6 +271,7 @@ async def test_a_recipe_works_under_purges(scenario: Scenario, autojump_clock: M
         await scenario(site)
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("holder", ["reading", "writing"])
 async def test_an_outage_interrupts_the_holder_of_a_read_write_lock_but_no_waiter(
     holder: str, autojump_clock: MockClock
@@ -292,6 +295,7 @@ async def test_an_outage_interrupts_the_holder_of_a_read_write_lock_but_no_waite
         assert await waiter(work) > OUTAGE
 
 
+@pytest.mark.heavy
 async def test_steady_requests_do_not_extend_the_window_of_a_rate_limit(
     autojump_clock: MockClock,
 ) -> None:

@@ -49,6 +49,7 @@ async def test_r5_both_connections_draw_from_the_same_counters(autojump_clock: M
         assert len({ballot for _, _, _, ballot, *_ in accepts}) == len(accepts) > 10
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("ttl", [1, 10])
 @pytest.mark.parametrize("how", ["refused", "never greeted"])
 async def test_a_lease_needs_no_new_connection(

@@ -95,6 +95,7 @@ async def test_open_kv_reads_the_variables_only_without_addresses(member, monkey
             opener()
 
 
+@pytest.mark.heavy
 @pytest.mark.real_time  # a certificate expires
 @pytest.mark.parametrize("prefix", ["app/", None], ids=["limited", "full"])
 async def test_a_renewal_ends_the_alert_and_costs_no_lock_and_no_call(

@@ -45,6 +45,7 @@ FOUND: Final = {
 """For each break, a scene that finds it, and what is wrong there."""
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("name", sample(SCENES, ["a kept value", IMPATIENT]))
 def test_every_history_with_one_fault_keeps_the_rules(name: str) -> None:
     count, violation = explore_locks(SCENES[name], most=1)

@@ -36,6 +36,7 @@ async def assert_refused(members, add, remove=""):
         assert await kv.members() == at(members)
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("is_founder", [True, False])
 @pytest.mark.parametrize("is_down", [True, False])
 async def test_r13_a_removed_acceptor_is_refused(autojump_clock, is_founder, is_down):

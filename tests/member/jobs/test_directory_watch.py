@@ -121,6 +121,7 @@ async def staying_without_files(host, monkeypatch):
             yield
 
 
+@pytest.mark.heavy
 async def test_a_member_without_files_stays_until_a_quorum_is_filled(autojump_clock, monkeypatch):
     async with lettered_cluster() as nodes:
         await nodes.change("abc", "abd")
@@ -128,6 +129,7 @@ async def test_a_member_without_files_stays_until_a_quorum_is_filled(autojump_cl
             await nodes["d"].host.mark_filled()
 
 
+@pytest.mark.heavy
 async def test_r13_a_member_without_files_stays_while_a_change_needs_it(
     autojump_clock, monkeypatch
 ):

@@ -84,6 +84,7 @@ async def test_a_member_knows_its_readiness_without_metrics() -> None:
             await until_it_says("it reaches 1 of 2 members, and a quorum is 2")
 
 
+@pytest.mark.heavy
 async def test_a_taken_port_is_an_error_that_leaves_the_directory_usable(tmp_path: Path) -> None:
     (directory,) = init_cluster(tmp_path / "cluster", free_addresses(1))
     before = sorted(directory.iterdir())

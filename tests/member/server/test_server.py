@@ -515,6 +515,7 @@ async def test_r12_who_is_idle_holds_nothing() -> None:
         assert held < MIB
 
 
+@pytest.mark.heavy
 async def test_r12_who_is_gone_holds_nothing() -> None:
     """What a connection held must not wait for the garbage collector, which may take long."""
 

@@ -72,6 +72,7 @@ def addresses(hosts: list[Host]) -> list[str]:
     return [str(host.identity.address) for host in hosts]
 
 
+@pytest.mark.heavy
 @pytest.mark.real_time
 async def test_a_client_with_a_certificate_is_served(folder: Path) -> None:
     context = ssl.create_default_context(cafile=folder / "ca.pem")

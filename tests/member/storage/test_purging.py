@@ -72,6 +72,7 @@ def some_request(rng, host):
     )
 
 
+@pytest.mark.heavy
 @catches("durable", "range-first", "erase-first")
 async def test_r1_a_crash_leaves_all_of_a_request_or_nothing():
     for seed in range(25):

@@ -95,6 +95,7 @@ def test_rows_are_yielded_as_they_were_at_first(database):
     assert [*database.rows(b"")] == []
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("flips", sizes(100, 5000))
 def test_r1_no_flipped_bit_changes_an_answer_or_hides_a_row(path, tmp_path, flips):
     files, rng, noticed = files_of(path), Random(1), 0

@@ -137,6 +137,7 @@ def test_acceptors_remember_all_that_they_did(cluster: Cluster) -> None:
         assert found == expected
 
 
+@pytest.mark.heavy
 @pytest.mark.real_time  # it may wait for TCP's timers
 async def test_clients_read_all_that_was_written(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch

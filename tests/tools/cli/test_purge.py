@@ -14,6 +14,7 @@ from paxoskv import aio, sync
 from .shell import command
 
 
+@pytest.mark.heavy
 def test_the_command(paxoskv_cluster):
     def run(*args, timeout=60, **options):
         return command(*args, f"--timeout={timeout}", cluster=paxoskv_cluster.addresses, **options)

@@ -44,6 +44,7 @@ def test_json_if_it_is_json(paxoskv_cluster: LocalCluster) -> None:
             assert latest(paxoskv_cluster)[1] == value
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(
     ("text", "value", "warning"),
     [
@@ -84,6 +85,7 @@ def test_a_warning_if_it_is_rarely_meant_so(
         assert latest(paxoskv_cluster) == (ver, text)
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(
     ("text", "warning"),
     [

@@ -129,6 +129,7 @@ def test_an_order_that_changes_an_answer_leaves_the_lesson() -> None:
     assert view("lesson=fast&moves=fast-X.fast-Y.YA")["guide"]["followed"] == 2
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("name", LESSONS)
 def test_after_any_order_the_rest_of_the_lesson_has_its_usual_result(name: str) -> None:
     def shown(moves: list[str]) -> dict:
