@@ -9,8 +9,10 @@ from typing import Final, TypeAlias
 
 import cbor2
 
-from ._stored import damaged
-from .records import COUNT, DEAD, MIGRATED, load_summary, summary_name
+from paxoskv.paxos.keyspace import Summary
+
+from ._stored import damaged, summary_of
+from .records import COUNT, DEAD, MIGRATED, summary_name
 from .rows import Row, Rows
 
 _BEYOND: Final = b"\xff"  # sorts above every byte of UTF-8
@@ -66,12 +68,14 @@ class Summaries:
         start, end = max(first, summary_name(after, dead=dead) + b"\0"), first + _BEYOND
         return self._rows.rows(start, end) if self._rows is not None and start < end else iter(())
 
+    def decoded(self, after: str, *, dead: bool) -> Iterator[tuple[str, Summary]]:
+        """Yield in order the live or the dead keys after ``after``, with their summaries."""
+        for row, data in self.rows("", after, dead=dead):
+            name = row[1:].decode()
+            yield name, summary_of(name, data, dead=dead)
+
     def tops(self, after: str) -> Iterator[tuple[str, int]]:
         """Iterate in order over a snapshot of all keys after ``after``, with their tops."""
-        stored = [self.after("", after, dead=dead) for dead in (False, True)]
-        for name, (data, dead) in merge(*stored, key=itemgetter(0)):
-            try:
-                top, *_ = load_summary(data)
-            except ValueError as error:
-                raise damaged(summary_name(name, dead=dead)) from error
+        stored = [self.decoded(after, dead=dead) for dead in (False, True)]
+        for name, (top, _, _, _) in merge(*stored, key=itemgetter(0)):
             yield name, top
