@@ -41,7 +41,7 @@ from paxoskv.values import decode_value, encode_value
 from paxoskv.wire.epochs import epoch_array, read_epoch
 from paxoskv.wire.messages import Status
 
-from ._copier import Copier
+from ._copier import Copier, OnProgress
 from ._participants import EpochOver, Participants, ask_newcomer
 
 logger: Final = BackgroundLogger("paxoskv.members")
@@ -103,7 +103,9 @@ async def finish_change(client: Client) -> Epoch:
     return await _reconfigure(client, plan)
 
 
-async def replace_member(client: Client, predecessor: bytes, newcomer: Member) -> Epoch:
+async def replace_member(
+    client: Client, predecessor: bytes, newcomer: Member, on_progress: OnProgress | None = None
+) -> Epoch:
     """Complete any reconfiguration in progress, then give one member's place to a newcomer.
 
     Members are named by id here. So this changes nothing if another client has replaced or removed
@@ -121,13 +123,14 @@ async def replace_member(client: Client, predecessor: bytes, newcomer: Member) -
         return Epoch(epoch.number + 1, epoch.members, (*coming,))
 
     await current_epoch(client)
-    return await _reconfigure(client, plan, left_out=newcomer.id)
+    return await _reconfigure(client, plan, left_out=newcomer.id, on_progress=on_progress)
 
 
 async def _reconfigure(
     client: Client,
     plan: Callable[[Epoch], Awaitable[Epoch | None]],
     left_out: AcceptorId | None = None,
+    on_progress: OnProgress | None = None,
 ) -> Epoch:
     """Complete any reconfiguration in progress, then make the one that ``plan`` asks for.
 
@@ -148,7 +151,7 @@ async def _reconfigure(
                 for id_, address in change.all_members.items()
             }
             participants = Participants(client, change, links, epoch.number)
-            await _execute(client, participants, left_out, is_chosen=is_chosen)
+            await _execute(client, participants, left_out, on_progress, is_chosen=is_chosen)
             if not is_chosen and client.cluster.epoch.members == change.coming:
                 return Epoch(change.number + 1, change.coming)
 
@@ -233,7 +236,12 @@ def _decode_joint_epoch(decision: object, stable: int) -> Epoch:
 
 
 async def _execute(
-    client: Client, participants: Participants, left_out: AcceptorId | None, *, is_chosen: bool
+    client: Client,
+    participants: Participants,
+    left_out: AcceptorId | None,
+    on_progress: OnProgress | None,
+    *,
+    is_chosen: bool,
 ) -> None:
     """Execute a reconfiguration, unless another is chosen first. Safe to cancel at any point."""
     cluster, change = client.cluster, participants.change
@@ -241,7 +249,7 @@ async def _execute(
     if not is_chosen:
         participants.required = dict(change.coming).keys() - dict(change.members)
     # A replacement hurries: until it is over, the cluster tolerates one failure less.
-    copier = Copier(client, participants, is_urgent=left_out is not None)
+    copier = Copier(client, participants, is_urgent=left_out is not None, on_progress=on_progress)
     try:
         await copier.check_participants()
         # The newcomer had to take part in that check, to show that it was never removed (R13).

@@ -96,7 +96,7 @@ def a_newcomer_asks_nobody_whether_it_is_reached(patch: pytest.MonkeyPatch) -> N
 
 
 def a_newcomer_is_added_beside_its_predecessor(patch: pytest.MonkeyPatch) -> None:
-    async def broken(client: Any, _: bytes, newcomer: Member) -> Epoch:
+    async def broken(client: Any, _: bytes, newcomer: Member, _report: object) -> Epoch:
         async def plan(epoch: Epoch) -> Epoch:
             return Epoch(epoch.number + 1, epoch.members, (*epoch.members, newcomer))
 
