@@ -10,6 +10,7 @@ volumes. ``--help`` lists them, and ``--with`` and ``--without`` force one. A ru
 - distant writers of a busy key learn each other's versions by Await, and are part of that history;
 - no process exits unexpectedly, and an old copy of a member's directory is refused;
 - a member leaves alone a volume that is mounted over its directory;
+- the status shows a newcomer's progress, and each line of a JSON log is one object;
 - the members finish a reconfiguration whose command was killed;
 - watches and mirrors catch up and leak nothing, and every TTL expires;
 - over HTTP, a lock never has two holders, no ``cas`` is lost, no listing is torn, and no blocking

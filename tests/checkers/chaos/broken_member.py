@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 from paxoskv._base.identity import Epoch, Identity, Member
 from paxoskv.member.founding import blank
 from paxoskv.member.founding.volume import DiskVolume
+from paxoskv.member.monitoring._health import Health
 
 from .acceptor import run
 
@@ -48,7 +49,17 @@ def _join_without_a_quorum() -> None:
     blank.BlankServer._join, blank.current_epoch = join_any, broken
 
 
+def _hide_the_progress() -> None:
+    Health.explain = Health.problem
+
+
+def _bypass_the_log() -> None:
+    sys.stderr.write("plain text\n")
+
+
 BREAKS = {
+    "it hides its progress": Break(_hide_the_progress, "shows a newcomer wrongly"),
+    "it bypasses its log": Break(_bypass_the_log, "a malformed line"),
     "it takes the id of its predecessor": Break(_reuse_the_id, "has forgotten its votes"),
     "it joins without a quorum": Break(_join_without_a_quorum, "after the loss of a majority"),
 }

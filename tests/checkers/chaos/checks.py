@@ -6,6 +6,7 @@ no false alarm.
 
 from __future__ import annotations
 
+import json
 from collections.abc import Awaitable, Callable, Iterable
 from pathlib import Path
 
@@ -19,7 +20,7 @@ from paxoskv.paxos.operation import VERSION
 from tests.checkers.linearizability.history import Event, Operation
 
 from .keys import FOREIGN, UNRECORDED
-from .machines import PATIENCE, Acceptor, gist
+from .machines import JSON_LOG, PATIENCE, WATCHES, Acceptor, gist
 from .reader import AT_A_TIME
 from .scraper import fetch
 
@@ -35,6 +36,24 @@ def tracebacks(logs: Iterable[Path]) -> list[str]:
         for name, text in texts.items()
         if b"Traceback (most recent call last)" in text
     ]
+
+
+def malformed_logs(acceptors: Iterable[Acceptor]) -> list[str]:
+    """Each line of a JSON log is an object with the four fields."""
+    return [
+        f"a malformed line in {each.log.name}: {line!r}"
+        for each in acceptors
+        if JSON_LOG in each.options and each.log.exists()
+        for line in WATCHES.sub(b"", each.log.read_bytes()).splitlines()
+        if not _is_record(line)
+    ][:MAX_EXAMPLES]
+
+
+def _is_record(line: bytes) -> bool:
+    try:
+        return json.loads(line).keys() == {"time", "level", "logger", "message"}
+    except (ValueError, AttributeError):
+        return False
 
 
 async def leftover_watches(acceptors: Iterable[Acceptor], patience: float = PATIENCE) -> list[str]:

@@ -19,7 +19,7 @@ from paxoskv._base.identity import Address
 from paxoskv.member.storage.creation import init_cluster
 
 from .features import Feature, Features
-from .machines import PATIENCE, Acceptor, Command, ending, start_all
+from .machines import JSON_LOG, PATIENCE, Acceptor, Command, ending, start_all
 from .proxy import Proxy, open_proxy
 from .strays import Strays
 from .tls import Tls
@@ -164,6 +164,8 @@ class Cluster:
             acceptor.cluster = self.addresses
         if self._features & {Feature.METRICS, Feature.VOLUMES}:
             acceptor.options += ["--metrics", "127.0.0.1:0"]
+        if number % 2 == 0:
+            acceptor.options.append(JSON_LOG)
         self.made.append(acceptor)
         return acceptor
 

@@ -29,14 +29,16 @@ ROOT = Path(__file__).parents[3]
 PATIENCE = 90.0
 """Seconds for anything that must happen in the end. A second or two suffice on an idle machine."""
 
+JSON_LOG = "--log-format=json"
+
 UNAVAILABLE, REFUSED = 4, 6
 """Exit codes."""
 
 COMMAND = ["tests.checkers.chaos.acceptor"]
 """What runs an acceptor. A test may replace it with one that has a planted bug."""
 
-LISTENING = re.compile(rb"^listening on .*:(\d+)\n", re.MULTILINE)
-METRICS = re.compile(rb"^metrics at http://.*:(\d+)/metrics\n", re.MULTILINE)
+LISTENING = re.compile(rb'(?:^|"message":")listening on .*:(\d+)(?:"})?\n', re.MULTILINE)
+METRICS = re.compile(rb'(?:^|"message":")metrics at http://.*:(\d+)/metrics(?:"})?\n', re.MULTILINE)
 WATCHES = re.compile(rb"watches: (\d+)\n")
 
 

@@ -21,7 +21,7 @@ from .features import Feature, Features
 from .gateways import Gateway
 from .machines import PATIENCE, Acceptor, Client, start_all
 from .proxy import Traffic, Way
-from .volumes import become_ready
+from .volumes import become_ready, watch_joins
 
 Fault = Callable[[], Awaitable[None]]
 
@@ -453,6 +453,10 @@ class _Members(_Trouble):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._make_way)
             nursery.start_soon(self._give_up, nursery.cancel_scope, "a member stays unready")
+            cluster = nemesis.cluster
+            nursery.start_soon(
+                watch_joins, cluster.addresses, cluster.tls.context(), nemesis.problems
+            )
             # A blank member exits if its disk is full, so it is spared such faults.
             async with nemesis.processes:
                 # A member that is still reopening its storage after a full disk would exit at once.

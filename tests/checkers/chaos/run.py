@@ -181,6 +181,7 @@ async def run(
     steps.update(f"jobs {each['event']}" for each in jobs)
     if not interrupted.is_set():
         problems += checks.tracebacks(sorted(scratch.glob("*.log")))
+        problems += checks.malformed_logs(cluster.made)
         problems += check(history)
         problems += check_holds(held)
         problems += check_permits(held, SEMAPHORE, PERMITS)
