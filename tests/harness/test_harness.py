@@ -19,6 +19,7 @@ from . import clock
 EXAMPLES = """
 import pytest, trio
 from paxoskv import open_kv, open_local_cluster
+from paxoskv._base.identity import new_id
 from paxoskv._base.tasks import map_concurrently
 from tests.support.network import network
 
@@ -35,7 +36,7 @@ async def test_earlier():
 
 @pytest.mark.parametrize("_", ["it's odd"])
 async def test_duel(_):
-    print("path", await duel())
+    print("path", new_id().hex(), await duel())
     assert False
 
 async def test_race():
