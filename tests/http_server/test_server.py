@@ -332,6 +332,7 @@ async def test_requests_that_come_at_once_do_not_hold_up_the_event_loop() -> Non
         assert await passes_until(lambda: site.answered == 50) > 40
 
 
+@pytest.mark.real_time  # it may wait for TCP's timers
 async def test_responses_arrive_whole_at_a_client_that_reads_late() -> None:
     async with open_site() as site:
         last = head("GET /", "Connection: close")

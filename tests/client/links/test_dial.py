@@ -196,6 +196,7 @@ def test_errors_in_words(error: OSError, text: str) -> None:
     assert why(error) == text
 
 
+@pytest.mark.real_time  # the virtual clock would wait for the thread
 async def test_a_look_up_leaves_no_thread_behind(names: Names, port: int) -> None:
     names.known["somebody"] = [LOCAL]
     with await dial(Address("somebody", port)):

@@ -94,6 +94,7 @@ async def test_a_client_with_a_certificate_is_served(folder: Path) -> None:
         await trio.to_thread.run_sync(from_a_thread)
 
 
+@pytest.mark.real_time  # it may wait for TCP's timers
 async def test_what_the_system_does_not_take_at_once_is_sent_later(folder: Path) -> None:
     proof = Certificates(*files(folder, "one"))
     (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
