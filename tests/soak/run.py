@@ -12,6 +12,8 @@ from contextlib import suppress
 
 import trio
 
+from paxoskv._base.tasks import unwrapped
+
 from .jobs import Job
 
 CLEAN_UP_SECONDS = 30
@@ -29,7 +31,7 @@ async def soak(
     """Return the jobs that have passed, and those that have failed. Ctrl-C ends the run early."""
     passed: list[Job] = []
     failed: list[Job] = []
-    with suppress(KeyboardInterrupt), trio.move_on_after(seconds):
+    with suppress(KeyboardInterrupt), unwrapped(), trio.move_on_after(seconds):
         for job in jobs:
             say(repeat(job))
             began = trio.current_time()

@@ -50,3 +50,10 @@ async def test_at_the_limit_a_job_may_clean_up_and_does_not_count(
         nursery.start_soon(run_out_of_time)
         assert await soak([("-c", code, str(marker))], 60, print) == ([], [])
     assert not marker.exists()
+
+
+@pytest.mark.processes
+def test_ctrl_c_ends_the_run_with_the_results_so_far() -> None:
+    good = "-c", ""
+    ctrl_c = "-c", "import os, time; time.sleep(0.5); os.kill(os.getppid(), 2); time.sleep(99)"
+    assert trio.run(soak, [good, ctrl_c, good], 100, print) == ([good], [])
