@@ -15,6 +15,7 @@ import pytest
 import trio
 
 from . import clock
+from .lag import delay_member_process
 
 EXAMPLES = """
 import pytest, trio
@@ -85,6 +86,15 @@ def test_lag_fails_a_test_that_takes_a_quorum_for_all_members(shell):
     lines = shell("pytest -k test_race --lag 2")
     assert "[0, -1, 0] == [0, 0, 0]" in str(lines)
     assert "--lag=2" in only(lines, "PYTHONHASHSEED=5 ")
+
+
+@pytest.mark.processes
+@pytest.mark.parametrize(("command", "is_late"), [("serve", True), ("start", True), ("get", False)])
+def test_lag_reaches_members_in_other_processes(monkeypatch, tmp_path, command, is_late):
+    delay_member_process(monkeypatch, 1, tmp_path)
+    code = "from paxoskv.member.server.server import Connection; print(Connection._handle_data)"
+    output = subprocess.check_output([sys.executable, "-c", code, command], text=True)
+    assert ("handle_late" in output) == is_late
 
 
 def test_each_generator_still_has_its_own_numbers():
