@@ -64,7 +64,7 @@ def _users_code(path: Path, action: str) -> Iterator[None]:
         with redirect_stdout(sys.stderr):
             yield
     except (Exception, SystemExit) as error:
-        frames = traceback.extract_tb(error.__traceback__)
-        lines = [frame.lineno for frame in frames if frame.filename == str(path)]
+        frames = traceback.walk_tb(error.__traceback__)
+        lines = [line for frame, line in frames if frame.f_code.co_filename == str(path)]
         where = f" in line {lines[-1]}" if lines else ""
         raise StrategyError(f"{action} failed{where}: {type(error).__name__}: {error}") from error
