@@ -456,7 +456,7 @@ def test_ctrl_c_keeps_the_results_so_far_and_leaves_nothing_else(tmp_path: Path)
         ("--conflicts 0,101", "0<=x<=100"),
         ("--conflicts nan", "not a number"),
         ("--rate 0", "--rate"),
-        ("--strategy fast --rate 1e6", "more than 1,000,000 operations"),
+        ("--rate 1e6", "more than 1,000,000 operations"),
         ("--repetitions 1000000", "duels are too many"),
         pytest.param(
             " ".join(f"--{each} {HUNDRED}" for each in ("keys", "delay", "rate", "conflicts")),
@@ -473,6 +473,7 @@ def test_wrong_usage(
     wrong: str, error: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(Etcd, "missing", lambda _: pytest.fail("this may build for a minute"))
     done = duel(wrong)
     assert done.exit_code == 2
     assert error in done.stderr
