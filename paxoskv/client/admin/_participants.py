@@ -38,6 +38,7 @@ async def ask(
 
     Raises:
         EpochOver: the acceptor rejected the requests because it is in a later epoch.
+        Unavailable: it refuses them, for example because the certificate has become limited.
         trio.ClosedResourceError: the client is closed.
     """
     client.check_usable()
@@ -49,6 +50,8 @@ async def ask(
         should_give_up=lambda: client.rounds.refusal is not None or should_give_up(),
     )
     client.check_usable()  # raises the refusal, if that has ended the wait
+    if (refusal := response.frame.refusal) is not None:
+        raise Unavailable(str(refusal))  # `Denied` would say that nothing was changed
     if response.rejected:
         raise EpochOver
     return response.last_reply

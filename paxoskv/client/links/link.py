@@ -5,6 +5,10 @@ which never waits, so a cancelled caller never leaves half a frame behind. If th
 before the response arrives, the link resends the frame on the next connection. That is safe because
 requests are idempotent. Watches go through :meth:`Link.subscribe`, which has its own flow control.
 
+An acceptor closes the connection on a frame that is malformed, or exceeds the certificate's rights.
+If the link resent that frame, no other would ever get through. So it checks its frames before it
+resends them, and withdraws those that the acceptor would refuse.
+
 A link holds the state that outlives a connection. The rest is in a :class:`.ClientConnection`.
 
 An error on a connection ends only that connection. The exception is an ``AssertionError``, which
@@ -34,6 +38,7 @@ from paxoskv.limits import (
 )
 from paxoskv.paxos.messages import AcceptorId
 from paxoskv.paxos.requests import Array
+from paxoskv.wire.access import refusal_of
 from paxoskv.wire.epochs import encode_notice
 from paxoskv.wire.greeting import LOWEST, Greeting, encode_hello, id_from
 from paxoskv.wire.stream import Stream
@@ -77,8 +82,8 @@ class Link:
       :meth:`close`, when ``on_greeting`` finds the link redundant, or when the client ends.
 
     The three states in the middle are *up*, and send the frames of :meth:`ask` alike. A link never
-    gives up by itself, and never fails a frame: in every state, the caller decides how long to
-    wait, and then calls :meth:`forget`.
+    gives up by itself, and fails only a frame that has a ``refusal``. For any other, the caller
+    decides how long to wait, and then calls :meth:`forget`.
 
     A link sends no pings, so an idle link stays Unproven or Slow until a caller's frame is
     answered. A rejection (the acceptor refuses a frame because of its epoch) counts as a response.
@@ -329,11 +334,12 @@ class Link:
             The pending response, which the caller may await.
         """
         pending = Pending(frame, waits=waits)
-        if self._is_past_removal(frame):
-            return pending
-        self._awaited[frame.number] = pending
-        if self._connection is not None and not self._connection.in_flight.congested:
-            self._connection.in_flight.send(pending)
+        if frame.refusal is not None:
+            pending.withdraw()
+        elif not self._is_past_removal(frame):
+            self._awaited[frame.number] = pending
+            if self._connection is not None and not self._connection.in_flight.congested:
+                self._connection.in_flight.send(pending)
         return pending
 
     @property
@@ -353,7 +359,7 @@ class Link:
         if frame.number < FIRST_ONE_WAY:
             self.ask(frame)
             self.forget(frame)
-        elif self._connection is not None and not self._is_past_removal(frame):
+        elif self._connection is not None and not (frame.refusal or self._is_past_removal(frame)):
             self._connection.output.send(frame.data)
 
     def _is_past_removal(self, frame: Frame) -> bool:
@@ -386,11 +392,12 @@ class Link:
         A subscription may be added again after :meth:`unsubscribe`. If the acceptor has not
         answered it yet, it is not sent a second time.
         """
-        if self._is_past_removal(subscription.frame):
-            return
-        self._subscribed[subscription.frame.number] = subscription
-        if self._connection is not None:
-            self._connection.pacer.add(subscription)
+        if subscription.frame.refusal is not None:
+            subscription.withdraw()
+        elif not self._is_past_removal(subscription.frame):
+            self._subscribed[subscription.frame.number] = subscription
+            if self._connection is not None:
+                self._connection.pacer.add(subscription)
 
     def unsubscribe(self, subscription: Subscription, *, expected: bool) -> None:
         """Make sure that the acceptor drops a subscription.
@@ -573,6 +580,7 @@ class Link:
         self._cannot_connect = False
         self._refusals.clear()
         self._unreachable.clear()
+        self._withdraw_refused(greeted.greeting)
         self._connection = connection = ClientConnection(
             greeted,
             self._client,
@@ -593,6 +601,15 @@ class Link:
             return await connection.run()
         finally:
             self._connection, self._down, self._was_short = None, BROKEN, connection.is_short
+
+    def _withdraw_refused(self, greeting: Greeting) -> None:
+        """Withdraw the frames on which the acceptor would close the connection that it greets."""
+        for unanswered in self._awaited, self._subscribed:
+            for number, pending in [*unanswered.items()]:
+                frame = pending.frame
+                frame.refusal = frame.refusal or refusal_of(frame.requests, greeting.rights)
+                if frame.refusal is not None and unanswered.pop(number, None):
+                    pending.withdraw()
 
     def _own_frame(self, *requests: Array) -> Frame:
         """Create a frame for this acceptor alone, in the latest epoch that it knows."""

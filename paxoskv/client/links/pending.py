@@ -8,7 +8,7 @@ from typing import Any, Final
 
 import trio
 
-from paxoskv.errors import ProtocolError
+from paxoskv.errors import PaxosKVError, ProtocolError
 from paxoskv.paxos.requests import KIND, Array, implicit_reply
 from paxoskv.wire.codec import in_protocol, is_answer
 from paxoskv.wire.frames import encode_requests
@@ -31,9 +31,11 @@ class Frame:
         number, requests, epoch: the arguments.
         data: its bytes on the wire.
         explicit: the indexes of the requests that have no implicit reply.
+        refusal: why a member would close the connection on it, if that is known. No link sends
+            such a frame any more.
     """
 
-    __slots__ = ("_chosen", "data", "epoch", "explicit", "number", "requests")
+    __slots__ = ("_chosen", "data", "epoch", "explicit", "number", "refusal", "requests")
 
     def __init__(
         self,
@@ -45,6 +47,7 @@ class Frame:
         self.number = number
         self.requests = requests
         self.epoch = epoch
+        self.refusal: PaxosKVError | None = None
         self._chosen = chosen
         self.data = encode_requests(number, requests, chosen, epoch)
         self.explicit = {
@@ -99,8 +102,8 @@ class Pending:
         replies: the explicit replies, by the index of their request. The link has checked that each
             is of a type that answers that request.
         answered: set when the response is complete, or the frame was rejected.
-        rejected: whether the acceptor rejected the frame because its epoch is over. Then there
-            are no replies, not even implicit ones.
+        rejected: whether the acceptor rejected the frame because its epoch is over, or the link
+            did because of its ``refusal``. Then there are no replies, not even implicit ones.
         on_part: called after each part of the response but the last.
     """
 
@@ -144,6 +147,13 @@ class Pending:
         self.answered.set()
         if self._callback is not None:
             self._callback(self)
+
+    def withdraw(self) -> None:
+        """Reject a frame that has a ``refusal``. A copy that was sent may have taken effect."""
+        self.resent = self.sent > -math.inf
+        self.rejected = True
+        self.replies.clear()
+        self.complete()
 
     @property
     def last_reply(self) -> AnyReply | None:

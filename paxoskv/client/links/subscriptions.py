@@ -48,6 +48,11 @@ class Subscription(Pending):
         self.on_answer = on_answer
         self.forgotten = False
 
+    def withdraw(self) -> None:
+        """Reject a frame that has a ``refusal``, and call ``on_answer``."""
+        super().withdraw()
+        self.on_answer(self)
+
 
 class SubscriptionPacer:
     """Sends a link's subscriptions and their Forgets on one connection, a window at a time.

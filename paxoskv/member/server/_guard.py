@@ -15,14 +15,14 @@ import trio
 
 from paxoskv._base.rights import Rights
 from paxoskv._base.tasks import map_concurrently
-from paxoskv.errors import Denied, ProtocolError
+from paxoskv.errors import ProtocolError
 from paxoskv.leases import lease_of
 from paxoskv.limits import CATCH_UP_CHECK_INTERVAL, KIB
 from paxoskv.member.acceptor.answers import Answer
 from paxoskv.member.acceptor.host import Host
 from paxoskv.paxos.messages import MEMBERS, PURGES, Accept, Instance, Report, Settle, Settled, Vote
 from paxoskv.paxos.requests import KIND, READ, SETTLE
-from paxoskv.wire.access import allows
+from paxoskv.wire.access import allows, denial
 from paxoskv.wire.codec import read_request
 from paxoskv.wire.epochs import open_notice
 from paxoskv.wire.frames import open_requests, requests_payload
@@ -49,9 +49,7 @@ def check(rights: Rights, payload: bytes) -> tuple[bytes, dict[int, Instance]]:
     for index, request in enumerate(requests):
         has_kind = type(request) is list and request and type(request[KIND]) is int
         if not (has_kind and allows(rights, request)):
-            name = type(read_request(request, b"")).__name__
-            key = "".join(f" of {each!r}" for each in request[1:2] if type(each) is str)
-            raise Denied(f"the certificate has no right to send {name}{key}; {rights}")
+            raise denial(rights, request)
         if request[KIND] == SETTLE:
             message = read_request(request, b"")
             assert isinstance(message, Settle)
