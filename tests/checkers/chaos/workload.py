@@ -47,6 +47,9 @@ CANCELLED = 0.03
 COMPACT_PATIENCE = 2.0
 """After so many seconds, a compaction is cancelled."""
 
+DENIED_PAUSE = 0.01
+"""A denial takes no time. Without this pause in seconds, a simulated clock could stand still."""
+
 SET_TRIES = 1, 1, 4
 """How many versions a client tries in a row, if it loses them."""
 
@@ -73,11 +76,15 @@ class Workload:
         open: the writes of unknown outcome, each with its id and its error, until it is found out.
         tolerated: the errors that faults may cause, besides ``Unavailable``. They leave the
             outcome of a call unknown.
+        denials: ``Denied``, if the client's rights may change. Such a call has written nothing.
+        exclusive: how many of the sets are exclusive.
         after: where scans begin, if there are keys before it that are in no history.
     """
 
     kv: KV
     tolerated: tuple[type[Exception], ...] = ()
+    denials: tuple[type[Denied], ...] = ()
+    exclusive = 0.3
     after = ""
 
     def __init__(
@@ -163,7 +170,7 @@ class Workload:
                 await self.make("latest", key)
                 ver = self._known.get(key, -1) + 1
             value = self._value()
-            exclusive = call == "set" and value not in SAME and self._rng.random() < 0.3
+            exclusive = call == "set" and value not in SAME and self._rng.random() < self.exclusive
             has_won = await self._decide(call, key, ver, value, exclusive=exclusive)
             if has_won or self._known.get(key, -1) < ver:
                 return
@@ -197,7 +204,7 @@ class Workload:
         gets = {key: self._recorder.invoke("get", key) for key in dict.fromkeys(keys)}
         try:
             found = await self.kv.get_many(keys)
-        except (Unavailable, *self.tolerated):
+        except (Unavailable, *self.tolerated, *self.denials):
             for operation in gets.values():
                 self._recorder.complete(operation, Outcome.FAILED)
             return
@@ -255,6 +262,9 @@ class Workload:
                 self._record_latest(error)
             except BackoffError:  # its value must never appear
                 outcome = Outcome.FAILED
+            except self.denials:
+                outcome = Outcome.FAILED
+                await trio.sleep(DENIED_PAUSE)
             except Compacted as error:
                 outcome, returned = Outcome.COMPACTED, [error.latest]
             except Unavailable as error:
@@ -304,7 +314,7 @@ class Workload:
             self._recorder.complete(operation, Outcome.UNKNOWN)
             self.open.append((write, again))
             return False
-        except self.tolerated:
+        except (*self.tolerated, *self.denials):
             self._recorder.complete(operation, Outcome.UNKNOWN)
             self.open.append((write, error))
             return False

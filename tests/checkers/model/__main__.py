@@ -37,10 +37,11 @@ from .purging import LARGE_SCENARIOS, SCENARIOS, explore_purging
     show_default=True,
     help="How many random schedules with changes of the members to run.",
 )
-def main(only: str | None, states: int, faults: int, schedules: int) -> None:
+@click.option("--small", is_flag=True, help="Leave out the large systems.")
+def main(only: str | None, states: int, faults: int, schedules: int, small: bool) -> None:
     """Explore all systems of the model checker; exit with 1 if something is wrong."""
     wrong = False
-    for name, config in {**SMALL, **LARGE}.items():
+    for name, config in (SMALL if small else {**SMALL, **LARGE}).items():
         if only is not None and only not in name:
             continue
         found = explore(
@@ -63,7 +64,7 @@ def main(only: str | None, states: int, faults: int, schedules: int) -> None:
             if violation is not None:
                 wrong = True
                 click.echo(violation)
-    for name, scenario in (SCENARIOS | LARGE_SCENARIOS).items():
+    for name, scenario in (SCENARIOS if small else SCENARIOS | LARGE_SCENARIOS).items():
         if only is None or only in f"purging: {name}":
             seen, violation = explore_purging(scenario)
             click.echo(f"purging: {name}: {violation or f'all {len(seen)} states'}")

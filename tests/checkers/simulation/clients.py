@@ -5,10 +5,12 @@ from __future__ import annotations
 import math
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
+from itertools import product
 from random import Random
 
 import trio
 
+from paxoskv import Denied
 from paxoskv.limits import TURN_TIME
 from tests.checkers.chaos.backoffs import draw_backoff
 from tests.checkers.chaos.namespaces import through_namespace
@@ -18,6 +20,7 @@ from tests.checkers.linearizability.history import Event, Recorder
 from .cluster import Cluster
 from .network import Network
 from .processes import HERE
+from .refusals import send_nonsense
 
 PATIENCE = 20.0
 """How many seconds a call may take when nothing fails any more."""
@@ -47,11 +50,23 @@ DISTANCES = 0.004, 0.01, 0.04
 """Seconds one way for clients that stand by. The nearer the standby is than the holder of the turn,
 the longer its Await waits."""
 
+RACE_DISTANCES = (0.0, 0.0, 0.003, 0.03), (0.004, 0.004, 0.01)
+"""For a run, the seconds one way between a racing client and a member. With the first, a version
+may be dropped before the request for it arrives. The second keeps the clients on the fast path."""
+
+RACE_CALLS = {"put": 4, "update": 2, "set": 4, "latest": 1, "get_ver": 1}
+
+NONSENSE = 0.03
+"""How many calls are malformed, if any are."""
+
 COLD = ["cold", "cool", "icy"]
 """Keys that are written so rarely that a lone vote outlasts a change of the members."""
 
 LONER = "c0"
 """The host of the clients that leave such votes."""
+
+RESENDER = "c9"
+"""The host of the clients whose answers are lost."""
 
 
 class Clients:
@@ -67,6 +82,9 @@ class Clients:
         creates: whether they also call ``create`` and ``get_many``, and may use a namespace.
         stand_by: whether they are far away and write one key without a pause, so that they queue
             and learn each other's versions by Await.
+        races: whether they mostly write, at unequal distances from the members. Many take no
+            turns, and some never take the fast path.
+        refused: whether their rights may shrink, and they send some malformed requests.
 
     Attributes:
         hosts: the hosts.
@@ -84,12 +102,20 @@ class Clients:
         *,
         creates: bool = False,
         stand_by: bool = False,
+        races: bool = False,
+        refused: bool = False,
     ) -> None:
         count = 4 if stand_by else rng.choice((2, 3, 4))
         self.hosts = [f"c{number}" for number in range(1, count + 1)]
         if stand_by:
             network.distances |= {host: rng.choice(DISTANCES) for host in self.hosts}
+        if races:
+            distances = rng.choice(RACE_DISTANCES)
+            for host, member in product(self.hosts, cluster.members):
+                network.paths[frozenset((host, member.name))] = rng.choice(distances)
         self._stand_by = stand_by
+        self._races = races
+        self._refused = refused
         self.written = dict.fromkeys(self.hosts, 0)
         self._rng = rng
         self._cluster = cluster
@@ -103,14 +129,19 @@ class Clients:
         weights = {call: weight * rng.choice((0, 1, 1, 3)) for call, weight in CALLS.items()}
         if not any(weights.values()):
             weights = CALLS
+        if races:
+            weights, self._keys = RACE_CALLS, rng.choice((["gaps"], ["gaps", "hot"], ["hot"]))
         if creates:
             added = "create", "delete", "get_many"
             weights = weights | {call: CALLS_WITH_CREATE[call] for call in added}
         self._has_namespace = creates and rng.random() < 0.5
         self._workloads = {
             host: Workload(Recorder(host, clock, write), host, rng, self.key, weights, cancelled)
-            for host in [*self.hosts, LONER]
+            for host in [*self.hosts, LONER, *[RESENDER] * races]
         }
+        for workload in self._workloads.values():
+            workload.denials = (Denied,) if refused else ()
+            workload.exclusive = 0.8 if races else Workload.exclusive
         self._over = trio.Event()
         self._idle = trio.lowlevel.ParkingLot()  # tasks between two calls
         self._focus = self._keys  # what calls are about at the moment
@@ -147,6 +178,33 @@ class Clients:
             cut = rng.sample(members, rng.randrange(len(members)))
             await self._write_and_die([(LONER, machine.name) for machine in cut])
             await trio.sleep(rng.random())
+
+    async def lose_answers(self) -> None:
+        """Let one client after the other hear nothing of a write, and resend it on new connections.
+
+        Meanwhile, others may finish the write, and write so much that its version is dropped.
+        """
+        rng, network = self._rng, self._network
+
+        async def reconnect(paths: list[tuple[str, str]]) -> None:
+            await trio.sleep(rng.choice((0.3, 3.0)) * rng.random())
+            for stream in network.streams():
+                if stream.host == RESENDER:
+                    stream.break_off()
+                    stream.lose()
+            for path in paths:
+                network.unblock(*path)
+
+        while not self._over.is_set():
+            key = rng.choice((self.key(), rng.choice(COLD)))
+            async with self._open(RESENDER, self._cluster.addresses, 5.0) as workload:
+                await workload.make("latest", key)
+                paths = [(machine.name, RESENDER) for machine in self._cluster.members]
+                for path in paths:
+                    network.block(*path)
+                async with trio.open_nursery() as nursery:
+                    nursery.start_soon(reconnect, paths)
+                    await workload.make(rng.choice(WRITES), key)
 
     async def leave_untold(self) -> None:
         """Let a client write to all members, and die before it has heard that this is chosen."""
@@ -205,21 +263,31 @@ class Clients:
         HERE.set(host)
         workload = self._workloads[host]
         rng = Random(self._rng.random())
-        backoff = None if self._over.is_set() else draw_backoff(rng, may_fail=True)
-        async with self._cluster.client(addresses, timeout, rng, backoff=backoff) as workload.kv:
+        options = {} if self._over.is_set() else self._draw_options(rng)
+        async with self._cluster.client(addresses, timeout, rng, **options) as workload.kv:
             if not self._has_namespace or self._rng.random() < 0.3:
                 yield workload
                 return
             namespace = self._keys[0][0]
-            async with self._cluster.client(addresses, 1.0, rng, namespace, backoff) as namespaced:
-                view = namespaced.with_timeout(timeout)
+            async with self._cluster.client(addresses, 1.0, rng, namespace, **options) as other:
+                view = other.with_timeout(timeout)
                 workload.kv = through_namespace(workload.kv, view, namespace)
                 yield workload
+
+    def _draw_options(self, rng: Random) -> dict[str, object]:
+        options = {"backoff": draw_backoff(rng, may_fail=True)}
+        if self._races:
+            options |= {"fast": rng.random() < 0.75, "courtesy": rng.random() < 0.3}
+        return options
 
     async def _work(self, workload: Workload, ends: float) -> None:
         while not self._over.is_set() and trio.current_time() < ends:
             await self._idle.park()
-            if not self._over.is_set():
+            if self._over.is_set():
+                return
+            if self._refused and self._rng.random() < NONSENSE:
+                await send_nonsense(workload.kv._client, self.key(), self._rng)
+            else:
                 await workload.step()
 
     async def _keep_writing(self, workload: Workload, ends: float) -> None:
@@ -264,7 +332,7 @@ class Clients:
 
     @property
     def _is_far(self) -> bool:
-        return self._network.fair.latency >= FAR or bool(self._network.distances)
+        return self._network.fair.latency >= FAR or bool(self._network.distances or self._races)
 
     @property
     def has_starved(self) -> bool:

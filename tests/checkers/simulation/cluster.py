@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from random import Random
+from typing import Any
 
 import trio
 
 from paxoskv import KV, open_kv
 from paxoskv._base.identity import Address, Epoch, Identity, new_cluster
-from paxoskv.client.backoff import BackoffFunction
 
 from .disk import Disk
 from .machines import Machine
@@ -93,12 +93,12 @@ class Cluster:
         timeout: float,
         rng: Random,
         namespace: str = "",
-        backoff: BackoffFunction | None = None,
+        **options: Any,
     ) -> AsyncIterator[KV]:
         """Open a client. :meth:`end_lost_clients` may end the block."""
         with trio.CancelScope() as scope:
             async with open_kv(
-                given, timeout=timeout, rng=rng, namespace=namespace, backoff=backoff
+                given, timeout=timeout, rng=rng, namespace=namespace, **options
             ) as kv:
                 self._clients[scope] = kv, given
                 try:

@@ -51,6 +51,7 @@ class Disk(disks.Disk):
         sync_time: how many seconds a sync takes at the moment, on average.
         full: whether nothing can be saved to the rows. The files of the journal have their size.
         failing: how many of the writes to the journal fail.
+        fails_once: whether the next one fails.
         opened: how often it was opened.
         initial: what ``paxoskv init`` or ``paxoskv join`` has made.
     """
@@ -60,6 +61,7 @@ class Disk(disks.Disk):
         self.usual_sync_time = self.sync_time = sync_time
         self.full = False
         self.failing = 0.0
+        self.fails_once = False
         self.opened = 0
         self._fatal: tuple[int, Callable[[], None]] | None = None
         self._go_on = trio.Event()
@@ -119,5 +121,8 @@ class Disk(disks.Disk):
                 raise Killed
         if self.full and access in {"save", "flush"}:
             raise OSError(errno.ENOSPC, "no space left on device")
+        if self.fails_once and access == "write":
+            self.fails_once = False
+            raise OSError(errno.EIO, "input/output error")
         if self.failing and access in {"write", "sync"} and self.rng.random() < self.failing:
             raise OSError(errno.EIO, "input/output error")

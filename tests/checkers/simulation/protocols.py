@@ -1,0 +1,89 @@
+"""Members and clients that speak earlier versions of the protocol, and are upgraded one by one.
+
+They run today's code, on connections that have negotiated an earlier version. The upgrade tests run
+the earlier releases themselves.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import cache
+from random import Random
+
+import trio
+
+from bench.harness.simulated import replaced
+from paxoskv.client.links import link
+from paxoskv.client.links._connection import ClientConnection
+from paxoskv.client.links._handshake import Greeted, receive_greeting
+from paxoskv.paxos import messages as paxos
+from paxoskv.paxos import purging
+from paxoskv.wire import greeting, messages
+from paxoskv.wire.greeting import HIGHEST, LOWEST, Greeting
+from paxoskv.wire.messages import AnyReply, AnyRequest, Since
+
+from .network import Stream
+
+_ADDED = {
+    7: (messages.ReadLog, messages.Reclaim, messages.Unanimous),
+    8: (messages.Attest, paxos.Superseded),
+    9: (paxos.ColumnPage,),
+    10: (paxos.Settle, messages.AskFilled, purging.ListRange, purging.Freeze, purging.Purge),
+    11: (purging.AskFrozen, messages.AskReady),
+    12: (messages.Await, messages.Standby, messages.AskRoom, messages.AskTrusted),
+    13: (paxos.Outline, paxos.FetchRuns, paxos.Runs),
+}
+_ADDED_FIELDS = {
+    paxos.Scan: {"live": 7, "limit": 8},
+    messages.Turn: {"millis": 8, "urgent": 8, "once": 12},
+    messages.Status: {"explain": 8},
+    messages.Reclaim: {"explain": 8},
+}
+"""What each version has added, by ``docs/protocol.md``."""
+
+_SINCE = {kind: version for version, kinds in _ADDED.items() for kind in kinds}
+
+
+def first_version(message: AnyRequest | AnyReply) -> int:
+    """Return the lowest version of the protocol in which a peer understands a message."""
+    fields = _ADDED_FIELDS.get(type(message), {})
+    used = [version for name, version in fields.items() if getattr(message, name)]
+    return max([_SINCE.get(type(message), LOWEST), *used])
+
+
+@contextmanager
+def earlier_protocols(rng: Random, seconds: float) -> Iterator[None]:
+    """Give each host a version. A third are upgraded within so many seconds."""
+    lowest = rng.choice((LOWEST, rng.randrange(LOWEST, HIGHEST)))
+    connect = ClientConnection.__init__
+
+    @cache
+    def draw(host: str) -> tuple[int, float]:
+        return rng.choice((lowest, rng.randint(lowest, HIGHEST))), rng.uniform(0, 3 * seconds)
+
+    def version_of(host: str) -> int:
+        version, upgraded = draw(host)
+        return version if trio.current_time() < upgraded else HIGHEST
+
+    async def receive(stream: Stream) -> Greeting:
+        found = await receive_greeting(stream)
+        version = min(version_of(stream.host), version_of(stream.peer_host))
+        if found.rights is not None:
+            version = max(version, Since.RIGHTS)
+        return found._replace(
+            protocol=version,
+            unreachable=found.unreachable if version >= Since.TOKEN_BASE else (),
+            found=found.found if version >= Since.FOUND else (),
+            is_short=found.is_short and version >= Since.SHORTAGE,
+        )
+
+    def say_hello(connection: ClientConnection, greeted: Greeted, *args: object) -> None:
+        with replaced(greeting, "HIGHEST", greeted.greeting.protocol):
+            connect(connection, greeted, *args)
+
+    with (
+        replaced(link, "receive_greeting", receive),
+        replaced(ClientConnection, "__init__", say_hello),
+    ):
+        yield
