@@ -1,0 +1,125 @@
+"""Closing a client for threads or asyncio ends every call that waits in it. None has a timeout."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import threading
+from functools import partial
+
+import pytest
+import trio
+
+from paxoskv import Unavailable, aio, sync
+
+from .apis import both, close, in_asyncio, result, stop_two
+
+pytestmark = pytest.mark.heavy
+
+
+def enter(block):
+    if not hasattr(block, "__aenter__"):
+        with block:
+            return None
+
+    async def run():
+        async with block:
+            pass
+
+    return run()
+
+
+def first(iterator):
+    return anext(iterator) if hasattr(iterator, "__anext__") else next(iterator)
+
+
+def start(api, call):
+    """Make a call in a task or thread of its own."""
+    if api is aio:
+        return asyncio.ensure_future(call())
+    outcome, loop = asyncio.Future(), asyncio.get_running_loop()
+
+    def run():
+        try:
+            loop.call_soon_threadsafe(outcome.set_result, call())
+        except Exception as error:  # noqa: BLE001 - the test compares it
+            loop.call_soon_threadsafe(outcome.set_exception, error)
+
+    threading.Thread(target=run, daemon=True).start()
+    return outcome
+
+
+async def assert_ended_by_closing(kv, calls):
+    done, _ = await asyncio.wait(calls, timeout=0.2)  # lets them reach their waits
+    assert not done
+    await close(kv)
+    ends = await asyncio.wait_for(asyncio.gather(*calls, return_exceptions=True), 30)
+    assert [*map(type, ends)] == [trio.ClosedResourceError] * len(calls)
+
+
+CALLS = [
+    lambda kv: kv.get("foo"),
+    lambda kv: kv.set("foo", 1, 1),
+    lambda kv: kv.put("foo", 1),
+    lambda kv: kv.update("foo", lambda _: 1),
+    lambda kv: kv.add("foo"),
+    lambda kv: kv.delete_prefix("f"),
+    lambda kv: kv.compact(),
+    lambda kv: first(kv.scan()),
+    lambda kv: first(kv.watch("foo")),
+    lambda kv: first(kv.watch_prefix("f")),
+    lambda kv: enter(kv.mirror("f")),
+    lambda kv: enter(kv.lock("lock")),
+    lambda kv: enter(kv.semaphore("pool", 2)),
+    lambda kv: enter(kv.keep("alive", 1)),
+    lambda kv: enter(kv.claim("jobs/")),
+]
+
+
+@both
+@in_asyncio
+async def test_calls_that_wait_for_a_quorum(api, paxoskv_cluster):
+    kv = api.connect(paxoskv_cluster.addresses, timeout=math.inf)
+    await result(kv.put("foo", 0))
+    stop_two(paxoskv_cluster)
+    with pytest.raises(Unavailable):
+        await result(kv.with_timeout(0.05).get("foo"))
+    await assert_ended_by_closing(kv, [start(api, partial(call, kv)) for call in CALLS])
+
+
+@both
+@in_asyncio
+async def test_calls_that_wait_for_other_clients(api, paxoskv_cluster):
+    kv = api.connect(paxoskv_cluster.addresses, timeout=math.inf)
+    mirror = kv.mirror("f")
+    await result(mirror.__aenter__() if api is aio else mirror.__enter__())
+    calls = [
+        mirror.wait,
+        lambda: first(kv.watch("foo")),
+        lambda: first(kv.watch_prefix("f")),
+        lambda: enter(kv.lock("lock")),
+        lambda: enter(kv.semaphore("pool", 1)),
+        lambda: enter(kv.claim("jobs/")),
+    ]
+    with (
+        sync.open_kv(paxoskv_cluster.addresses) as other,
+        other.lock("lock"),
+        other.semaphore("pool", 1),
+    ):
+        await assert_ended_by_closing(kv, [start(api, call) for call in calls])
+
+
+@in_asyncio
+async def test_writes_that_wait_for_the_function_of_another_thread(paxoskv_cluster):
+    def compute(_):
+        entered.set()
+        assert leave.wait(60)
+
+    entered, leave = threading.Event(), threading.Event()
+    kv = sync.connect(paxoskv_cluster.addresses, timeout=math.inf)
+    update = start(sync, partial(kv.update, "foo", compute))
+    assert entered.wait(60)
+    await assert_ended_by_closing(kv, [start(sync, partial(call, kv)) for call in CALLS[1:5]])
+    leave.set()
+    with pytest.raises(trio.ClosedResourceError):
+        await update
