@@ -114,21 +114,135 @@ def test_the_shell():
 """
 
 
-@pytest.mark.processes
-def test_only_a_test_without_the_environment_reaches_the_shell(paxoskv_cluster, tmp_path):
-    (tmp_path / "test_app.py").write_text(SUITE)
-    shell = {"PAXOSKV_CLUSTER": ",".join(paxoskv_cluster.addresses), "PAXOSKV_CLIENT_CA": "kept"}
+def run_suite(folder, suite: str, shell: dict[str, str], passes: int) -> None:
+    (folder / "test_app.py").write_text(suite)
+    bare = {name: value for name, value in os.environ.items() if not name.startswith("PAXOSKV_")}
     done = subprocess.run(
         [sys.executable, "-m", "pytest", "-q"],
-        cwd=tmp_path,
-        env=os.environ | shell,
+        cwd=folder,
+        env=bare | shell,
         capture_output=True,
         text=True,
         check=False,
     )
-    assert (done.returncode, "5 passed" in done.stdout) == (0, True), done.stdout
+    assert (done.returncode, f"{passes} passed" in done.stdout) == (0, True), done.stdout
+
+
+@pytest.mark.processes
+def test_only_a_test_without_the_environment_reaches_the_shell(paxoskv_cluster, tmp_path):
+    shell = {"PAXOSKV_CLUSTER": ",".join(paxoskv_cluster.addresses), "PAXOSKV_CLIENT_CA": "kept"}
+    run_suite(tmp_path, SUITE, shell, 5)
     with sync.open_kv(paxoskv_cluster.addresses) as kv:
         assert [entry.key for entry in kv.scan()] == ["wanted"]
+
+
+SUITE_WITH_DEFAULTS = """
+import os, paxoskv, pytest
+
+def start_app():
+    os.environ.setdefault("PAXOSKV_CLUSTER", os.environ["REAL"])  # as from a file .env
+    with paxoskv.sync.open_kv() as kv:
+        kv.put("seed", 1)
+
+@pytest.fixture(scope="class")
+def app():
+    start_app()
+    yield
+    start_app()
+
+@pytest.fixture(scope="class")
+def own():
+    os.environ["PAXOSKV_CLUSTER"] = "127.0.0.1:1"
+    yield
+    del os.environ["PAXOSKV_CLUSTER"]
+
+@pytest.fixture(scope="class")
+def removed():
+    with pytest.MonkeyPatch.context() as patch:
+        patch.delenv("PAXOSKV_CLUSTER")
+        yield
+
+@pytest.fixture(scope="class")
+def wide_settings(removed):
+    return os.environ.get("PAXOSKV_CLUSTER")
+
+@pytest.fixture
+def settings():
+    return os.environ.get("PAXOSKV_CLUSTER")
+
+@pytest.fixture(scope="class")
+def nested_settings(request):
+    with pytest.MonkeyPatch.context() as patch:
+        patch.delenv("PAXOSKV_CLUSTER")
+        return request.getfixturevalue("inner_settings")
+
+@pytest.fixture(scope="class")
+def inner_settings():
+    return os.environ.get("PAXOSKV_CLUSTER")
+
+class TestFirst:
+    def test_app(self, app):
+        start_app()
+
+class TestRemoved:
+    def test_by_a_wide_fixture(self, wide_settings):
+        assert wide_settings is None
+
+class TestRemovedMeanwhile:
+    def test_by_a_running_fixture(self, nested_settings):
+        assert nested_settings is None
+
+def test_removed_by_the_test(monkeypatch, request):
+    monkeypatch.delenv("PAXOSKV_CLUSTER")
+    assert request.getfixturevalue("settings") is None
+
+class TestAfterRemovals:
+    def test_app(self, app):
+        pass
+
+class TestOwnCluster:
+    def test_own(self, own):
+        pass
+
+class TestAfterOwnCluster:
+    def test_app(self, app):
+        pass
+"""
+
+
+@pytest.mark.processes
+@pytest.mark.parametrize("variable", ["named", "empty", "unset"])
+def test_a_suite_passes_in_any_shell_and_reaches_no_real_cluster(
+    paxoskv_cluster, tmp_path, variable
+):
+    real = ",".join(paxoskv_cluster.addresses)
+    shell = {"named": {"PAXOSKV_CLUSTER": real}, "empty": {"PAXOSKV_CLUSTER": ""}, "unset": {}}
+    (tmp_path / "pytest.ini").write_text("[pytest]\nusefixtures = paxoskv_environment\n")
+    run_suite(tmp_path, SUITE_WITH_DEFAULTS, shell[variable] | {"REAL": real}, 7)
+    with sync.open_kv(paxoskv_cluster.addresses) as kv:
+        assert not [*kv.scan()]
+
+
+SUITE_THAT_LOOKS_FOR_LEAKS = """
+import os, threading
+
+def test_with(paxoskv_environment):
+    pass
+
+def test_no_thread_is_left():
+    assert threading.active_count() == 1
+
+def test_with_an_early_fixture(tmp_path_factory, paxoskv_environment):
+    pass
+
+def test_no_variable_is_left():
+    assert "PAXOSKV_CLUSTER" not in os.environ
+"""
+
+
+@pytest.mark.processes
+def test_later_tests_notice_nothing_of_the_environment(tmp_path):
+    run_suite(tmp_path, SUITE_THAT_LOOKS_FOR_LEAKS, {}, 4)
 
 
 def test_it_loads_nothing_for_those_who_do_not_use_it() -> None:
