@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 from random import Random
 
@@ -13,6 +13,7 @@ import trio
 from paxoskv import Compacted, VersionTaken, open_kv
 from paxoskv.limits import TURN_TIME
 from tests.support.network import network
+from tests.support.tasks import directly, in_new_task
 
 from .steps import addresses, warm
 from .together import together
@@ -23,10 +24,10 @@ DISTANCE = 0.0005  # with the network's own delay, a round trip takes 2 ms
 
 
 @asynccontextmanager
-async def client(members, seed):
+async def client(members, seed, distance=DISTANCE):
     async with open_kv(addresses(members), rng=Random(seed)) as kv:
         for member in members:
-            member.distances[kv._client.cluster.me] = DISTANCE
+            member.distances[kv._client.cluster.me] = distance
         await warm(kv)
         yield kv
 
@@ -68,6 +69,34 @@ async def compete(seconds, writers, pauses, work=0.0):
 async def test_a_loop_that_sleeps_between_attempts_wins_beside_busy_writers(autojump_clock):
     _, wins, attempts = await compete(0.7, 2, [0.02])
     assert wins.total() >= 0.3 * attempts.total() > 3
+
+
+@pytest.mark.parametrize(
+    ("each_attempt", "each_read", "reads"),
+    [(in_new_task, directly, 1), (directly, directly, 2), (directly, in_new_task, 3)],
+    ids=["a task for each attempt", "two reads", "three reads, each in a task"],
+)
+async def test_a_loop_that_does_not_pause_wins_beside_busy_writers(
+    autojump_clock, each_attempt, each_read, reads
+):
+    async def write(number):
+        async with client(members, number) as other:
+            while True:
+                await other.add("foo")
+
+    async def attempt():
+        for _ in range(reads):
+            seen = await each_read(kv.get, "foo")
+        with suppress(VersionTaken, Compacted):
+            return await kv.set("foo", seen.ver + 1, seen.val + 1, exclusive=True)
+
+    async with network() as members, trio.open_nursery() as nursery:
+        for number in range(2):
+            nursery.start_soon(write, number)
+        async with client(members, 2, distance=0.003) as kv:
+            wins = [await each_attempt(attempt) is not None for _ in range(12)]
+        nursery.cancel_scope.cancel()
+    assert sum(wins) >= 4
 
 
 async def test_callers_that_pause_for_longer_than_a_turn_hold_up_nobody(autojump_clock):

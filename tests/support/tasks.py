@@ -10,6 +10,11 @@ import trio
 from paxoskv._base.tasks import unwrapped
 
 
+async def directly(function: Callable[..., Awaitable[Any]], *args: object) -> Any:
+    """Return what a function returns in the caller's own task."""
+    return await function(*args)
+
+
 async def in_new_task(function: Callable[..., Awaitable[Any]], *args: object) -> Any:
     """Return what a function returns in a new task, or raise its error."""
     results = []

@@ -6,7 +6,7 @@ import math
 from dataclasses import dataclass, replace
 from random import Random
 
-from paxoskv.limits import MAX_TURN_SLICE
+from paxoskv.limits import MAX_TURN_SLICE, TURN_TIME
 
 APPENDS = "update", "put", "add"
 """The kinds that pick their version in their turn."""
@@ -16,6 +16,9 @@ READS_FIRST = "get-set", "sleeper", "poller"
 
 KINDS = *APPENDS, "latest", *READS_FIRST
 """``latest`` is a compare-and-set loop that continues from the error, and never reads."""
+
+CALLS = "direct", "tasks", "attempts", "scoped"
+"""In the writer's own task; each call in a new task; each attempt; each call in a cancel scope."""
 
 NEAR, FARTHEST = 0.0003, 0.075
 
@@ -32,7 +35,8 @@ class Writer:
         work: between the ``get`` and the ``set``, at most.
         sleep: after a loss, on average.
         period: after a win, on average.
-        calls: "direct"; "tasks": each in a new task; or "scoped": each in a cancel scope.
+        calls: one of ``CALLS``.
+        reads: how often it reads the key for each ``set``, if it reads first.
     """
 
     kind: str
@@ -41,11 +45,25 @@ class Writer:
     sleep: float = 0.0
     period: float = 0.0
     calls: str = "direct"
+    reads: int = 1
+
+    @property
+    def can_win(self) -> bool:
+        """Whether the manual promises that it wins on a busy key.
+
+        If its ``get`` cannot take the turn, it depends on the turn that its lost ``set`` has kept.
+        That lasts for ``TURN_TIME``, or for one read. The factor allows for random variation.
+        """
+        if self.kind not in READS_FIRST or (self.reads == 1 and self.calls != "attempts"):
+            return True
+        pause = self.sleep + self.reads * 2 * max(self.distances) + self.work
+        return 1.1 * pause < TURN_TIME or (self.reads == 1 and not self.sleep + self.work)
 
     def __str__(self) -> str:
         where = "/".join(dict.fromkeys(f"{1000 * each:.1f}" for each in self.distances))
         times = {"work": self.work, "sleep": self.sleep, "period": self.period}
         extras = [f"{name} {1000 * seconds:.0f} ms" for name, seconds in times.items() if seconds]
+        extras += [f"{self.reads} reads"] if self.reads > 1 else []
         return ", ".join([f"{self.kind} at {where} ms", *extras, self.calls])
 
 
@@ -65,7 +83,10 @@ class Mix:
     @property
     def lap(self) -> float:
         """The seconds that it takes to serve each writer once. A near one may use a whole slice."""
-        lap = sum(max(2 * max(each.distances) + each.work, MAX_TURN_SLICE) for each in self.writers)
+        lap = sum(
+            max(2 * each.reads * max(each.distances) + each.work, MAX_TURN_SLICE)
+            for each in self.writers
+        )
         return lap if self.down is None else SLOWER_WITH_A_MEMBER_DOWN * lap
 
 
@@ -80,7 +101,8 @@ def draw(seed: int) -> Mix:
         rng.shuffle(distances)
         writers[0] = replace(writers[0], distances=tuple(distances))
     down = rng.randrange(3) if rng.random() < 0.2 else None
-    return Mix(tuple(writers), rng.choice([0.02, 0.1, 0.3]), down)
+    spread = rng.choice([0.02, 0.1, 0.3])
+    return Mix(tuple(_varied(rng, each) for each in writers), spread, down)
 
 
 def _writer(rng: Random, kinds: list[str], *, is_calm: bool) -> Writer:
@@ -95,6 +117,16 @@ def _writer(rng: Random, kinds: list[str], *, is_calm: bool) -> Writer:
         period=_between(rng, 0.1, 1) if kind == "poller" else 0.0,
         calls=rng.choice(["direct", "direct", "tasks", "scoped"]),
     )
+
+
+def _varied(rng: Random, writer: Writer) -> Writer:
+    """Perhaps give a writer a task for each attempt, or several reads, if it can win that way."""
+    varied = [
+        replace(writer, calls=calls, reads=reads)
+        for calls in (writer.calls, "attempts")
+        for reads in ((1, 2, 3) if writer.kind in READS_FIRST else (1,))
+    ]
+    return rng.choice([each for each in varied if each.can_win])
 
 
 def _distance(rng: Random) -> float:

@@ -12,7 +12,7 @@ from tests.checkers.conftest import Search
 from tests.tiers import sample
 
 from .bugs import BUGS
-from .mixes import APPENDS, KINDS, NEAR, READS_FIRST, Mix, Writer, draw
+from .mixes import APPENDS, CALLS, KINDS, NEAR, READS_FIRST, Mix, Writer, draw
 from .run import Report, check
 
 LAPS_OF_APPENDS = 8
@@ -24,6 +24,22 @@ MIXES = {
     "a near poller": Mix((Writer("update", FAR), Writer("poller", HERE, period=0.1))),
     "a sleeper": Mix((Writer("sleeper", FAR, sleep=0.2), *[Writer("put", (0.02,) * 3)] * 2)),
 }
+LOOPS = {
+    "a task for each attempt": Writer("get-set", (0.015,) * 3, calls="attempts"),
+    "two reads": Writer("get-set", (0.01,) * 3, reads=2),
+    "three reads, each in a task": Writer("get-set", (0.007,) * 3, calls="tasks", reads=3),
+}
+for name, loop in LOOPS.items():
+    MIXES[name] = Mix((loop, Writer("update", (0.003,) * 3), Writer("put", (0.01,) * 3)))
+MIXES["a task for each attempt, and slow reads"] = Mix(
+    (Writer("get-set", (0.024, 0.056, NEAR), calls="attempts"), Writer("put", HERE))
+)
+MIXES["a loop behind a standby"] = Mix(
+    (
+        Writer("get-set", (0.006,) * 3, calls="attempts", reads=3),
+        *[Writer("put", each) for each in (HERE, HERE, FAR)],
+    )
+)
 for far in range(3):  # one of them is the coordinator, and one writer queues at another
     quick = Writer("update", tuple(0.006 if each == far else NEAR for each in range(3)))
     slow = Writer("get-set", tuple(0.04 if each == far else 0.004 for each in range(3)))
@@ -55,7 +71,8 @@ def test_the_mixes_have_every_kind_of_writer_call_and_cluster() -> None:
     writers = [each for mix in mixes for each in mix.writers]
     assert {len(mix.writers) for mix in mixes} == {*range(2, 13)}
     assert {mix.down for mix in mixes} == {None, 0, 1, 2}
-    assert len({(each.kind, each.calls) for each in writers}) == 3 * len(KINDS)
+    assert len({(each.kind, each.calls) for each in writers}) == len(CALLS) * len(KINDS)
+    assert len({(each.reads, each.calls) for each in writers}) == len(CALLS) * 3
     assert {len({*each.distances}) for each in writers} == {1, 2, 3}
 
 
@@ -67,7 +84,7 @@ def test_a_seed_repeats_exactly_in_another_process() -> None:
     assert check(draw(23), 23).digest in shown
 
 
-VICTIMS = {"0.7.0": READS_FIRST, "0.8.0": APPENDS}
+VICTIMS = {"0.7.0": READS_FIRST, "0.8.0": APPENDS, "0.9.0": READS_FIRST}
 
 
 def victims(bug: str, mix: Mix, seed: int) -> list[str]:
@@ -76,7 +93,15 @@ def victims(bug: str, mix: Mix, seed: int) -> list[str]:
 
 
 @pytest.mark.heavy
-@pytest.mark.parametrize(("bug", "name"), [("0.7.0", "a sleeper"), ("0.8.0", "a near poller")])
+@pytest.mark.parametrize(
+    ("bug", "name"),
+    [
+        ("0.7.0", "a sleeper"),
+        ("0.8.0", "a near poller"),
+        ("0.9.0", "a task for each attempt"),
+        ("0.9.0", "two reads"),
+    ],
+)
 def test_an_earlier_rule_starves_its_known_victim(bug: str, name: str) -> None:
     assert victims(bug, MIXES[name], 0)
 
