@@ -352,6 +352,13 @@ async def test_a_call_on_a_lease_that_is_still_held(autojump_clock, call):
 # --- any moment ------------------------------------------------------------------------------
 
 
+async def test_a_wait_that_begins_just_after_the_close(autojump_clock):
+    async with closed_at_the_end() as scene:
+        pass
+    with trio.fail_after(1), pytest.raises(trio.ClosedResourceError):
+        await scene.kv._client.rounds.until_closed(trio.sleep_forever)
+
+
 @pytest.mark.heavy
 @pytest.mark.parametrize("moment", sample(range(40, 120, 4), [40, 64, 88]))
 async def test_loops_on_a_busy_key_at_any_moment(autojump_clock, moment):

@@ -13,8 +13,9 @@ from trio.testing import MockClock
 
 from paxoskv import KV, Entry, VersionTaken, open_kv
 from paxoskv.limits import CONTENTION_MEMORY, DEFAULT_KEEP, MAX_TURN_TIME, TURN_TIME
+from paxoskv.paxos.messages import FAST, Accept, Instance, Proposal, ProposalId
 from paxoskv.wire.messages import PASS, Pass, Turn
-from tests.support.network import ROUND_TRIP, Member, network
+from tests.support.network import ROUND_TRIP, STRANGER, Member, network
 
 from .steps import addresses, coordinator_of, meet_a_stranger, warm
 from .together import together
@@ -170,6 +171,28 @@ async def test_losers_know_the_winners_of_versions_that_are_dropped_during_their
         errors = await together(*[partial(lose, kv, ver, exclusive=exclusive) for ver in (2, 3)])
         assert {error.entry.val for error in errors} == {2, 3}
         assert min(error.latest.ver for error in errors) > 3 + DEFAULT_KEEP
+
+
+async def test_a_loop_keeps_its_place_if_the_coordinator_lacks_the_commit_of_its_version(
+    autojump_clock: MockClock,
+) -> None:
+    """A standby writes the next version before a distant writer's commit has arrived."""
+    async with (
+        network() as members,
+        open_kv(addresses(members)) as kv,
+        open_kv(addresses(members), courtesy=False) as rival,
+        trio.open_nursery() as nursery,
+    ):
+        coordinator = coordinator_of(members, "foo")
+        await together(partial(warm, kv), partial(warm, rival))
+        await meet_a_stranger(kv, coordinator)
+        await coordinator.ask(Turn("foo", round(1000 * MAX_TURN_TIME)))
+        await lose(kv, 1)
+        distant = Accept(Instance("foo", 2), FAST, Proposal(ProposalId(STRANGER, 1), b"\x02"))
+        await together(*[partial(member.ask, distant) for member in members])
+        nursery.start_soon(count, rival, 3, 40)
+        error = await lose(kv, 2)
+        assert (error.entry.val, error.latest.ver) == (2, 40)
 
 
 @both_kinds

@@ -34,12 +34,6 @@ for name, loop in LOOPS.items():
 MIXES["a task for each attempt, and slow reads"] = Mix(
     (Writer("get-set", (0.024, 0.056, NEAR), calls="attempts"), Writer("put", HERE))
 )
-MIXES["a loop behind a standby"] = Mix(
-    (
-        Writer("get-set", (0.006,) * 3, calls="attempts", reads=3),
-        *[Writer("put", each) for each in (HERE, HERE, FAR)],
-    )
-)
 for far in range(3):  # one of them is the coordinator, and one writer queues at another
     quick = Writer("update", tuple(0.006 if each == far else NEAR for each in range(3)))
     slow = Writer("get-set", tuple(0.04 if each == far else 0.004 for each in range(3)))
