@@ -337,4 +337,7 @@ async def test_an_error_of_the_work_is_raised_and_nothing_is_held_or_lost(
         before = [await site.kv.put(key, "x") for key in ("jobs/1", "other/leader")]
         with pytest.raises(TypeError, match="a bug in the work"):
             await FAILING[name](site.kv)
+        if name == "do_jobs":
+            assert await site.kv.contenders("jobs/1#lock") == ["retry_delay"]
+            await trio.sleep(3)
         assert [entry async for entry in site.kv.scan()] == before
