@@ -5,7 +5,8 @@ volumes. ``--help`` lists them, and ``--with`` and ``--without`` force one. A ru
 
 - the history is linearizable, locks are mutually exclusive, and a semaphore has at most ``n``
   holders;
-- no job is lost, has two holders or runs again after its deletion, and the queue drains;
+- no job is lost, has two holders, runs again after its deletion or during its retry delay, and the
+  queue drains;
 - `VersionTaken.latest` is chosen, and a broken backoff function leaves no unreported write;
 - distant writers of a busy key learn each other's versions by Await, and are part of that history;
 - no process exits unexpectedly, and an old copy of a member's directory is refused;
