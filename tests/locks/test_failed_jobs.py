@@ -60,7 +60,7 @@ async def test_only_the_first_claim_of_a_client_skips_the_backoff(autojump_clock
 
 
 async def failures_beside_a_healthy_worker(*, before=0, distance=0.0, **options):
-    """Return how often a job fails at a sick worker, which happens to get it first."""
+    """Return how often a job fails at a sick worker, which is a little nearer."""
 
     async def be_sick(task_status):
         while True:
@@ -79,7 +79,7 @@ async def failures_beside_a_healthy_worker(*, before=0, distance=0.0, **options)
         await fill(sick, 1)
         await healthy.get("jobs/")
         for member in members:
-            member.distances[healthy._client.cluster.me] = distance
+            member.distances[healthy._client.cluster.me] = distance + 0.0005
             member.distances[sick._client.cluster.me] = distance
         await nursery.start(be_sick)
         with trio.fail_after(30):
