@@ -6,7 +6,7 @@ The simulation (`tests.checkers.simulation`) uses it as well.
 from __future__ import annotations
 
 import math
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from itertools import count
 from random import Random
@@ -78,6 +78,7 @@ class Workload:
             outcome of a call unknown.
         denials: ``Denied``, if the client's rights may change. Such a call has written nothing.
         exclusive: how many of the sets are exclusive.
+        gaps: the keys that also get sets beyond their next version.
         after: where scans begin, if there are keys before it that are in no history.
     """
 
@@ -85,6 +86,7 @@ class Workload:
     tolerated: tuple[type[Exception], ...] = ()
     denials: tuple[type[Denied], ...] = ()
     exclusive = 0.3
+    gaps: Sequence[str] = ("gaps",)
     after = ""
 
     def __init__(
@@ -327,5 +329,5 @@ class Workload:
 
     def _version(self, key: str) -> int:
         """Draw the next version of a key, or one nearby."""
-        ahead = [0, 1, 1, 1, 2, 4] if key == "gaps" else [-20, -3, -1, 0, 1, 1, 1, 1]
+        ahead = [0, 1, 1, 1, 2, 4] if key in self.gaps else [-20, -3, -1, 0, 1, 1, 1, 1]
         return max(0, self._known.get(key, -1) + self._rng.choice(ahead))

@@ -141,7 +141,8 @@ class Clients:
         }
         for workload in self._workloads.values():
             workload.denials = (Denied,) if refused else ()
-            workload.exclusive = 0.8 if races else Workload.exclusive
+            if races:
+                workload.exclusive, workload.gaps = 0.8, ["gaps", *COLD]
         self._over = trio.Event()
         self._idle = trio.lowlevel.ParkingLot()  # tasks between two calls
         self._focus = self._keys  # what calls are about at the moment
@@ -180,7 +181,7 @@ class Clients:
             await trio.sleep(rng.random())
 
     async def lose_answers(self) -> None:
-        """Let one client after the other hear nothing of a write, and resend it on new connections.
+        """Let one client after the other miss answers to a write, and resend it on new connections.
 
         Meanwhile, others may finish the write, and write so much that its version is dropped.
         """
@@ -199,7 +200,9 @@ class Clients:
             key = rng.choice((self.key(), rng.choice(COLD)))
             async with self._open(RESENDER, self._cluster.addresses, 5.0) as workload:
                 await workload.make("latest", key)
-                paths = [(machine.name, RESENDER) for machine in self._cluster.members]
+                members = self._cluster.members
+                silent = rng.sample(members, rng.choice((1, len(members))))
+                paths = [(machine.name, RESENDER) for machine in silent]
                 for path in paths:
                     network.block(*path)
                 async with trio.open_nursery() as nursery:
