@@ -245,6 +245,51 @@ def test_later_tests_notice_nothing_of_the_environment(tmp_path):
     run_suite(tmp_path, SUITE_THAT_LOOKS_FOR_LEAKS, {}, 4)
 
 
+SUITE_WITH_SHARED_FIXTURES = """
+import os, paxoskv, pytest
+
+@pytest.fixture(scope="session", autouse=True)
+def some_cluster():
+    if "PAXOSKV_CLUSTER" in os.environ:
+        yield
+        return
+    with paxoskv.sync.open_local_cluster() as cluster:
+        os.environ["PAXOSKV_CLUSTER"] = ",".join(cluster.addresses)
+        yield
+
+def test_with(paxoskv_environment):
+    pass
+
+def test_without():
+    with paxoskv.sync.open_kv() as kv:
+        kv.put("a", 1)
+"""
+
+SUITE_THAT_NAMES_A_CLUSTER = """
+import os, pytest
+
+@pytest.fixture(scope="session")
+def staging():
+    os.environ["PAXOSKV_CLUSTER"] = "127.0.0.1:1"
+
+def test_with(staging, paxoskv_environment):
+    pass
+
+def test_without():
+    assert os.environ["PAXOSKV_CA"] == "ca.pem"
+"""
+
+
+@pytest.mark.processes
+def test_a_fixture_that_serves_other_tests_too_sees_that_the_shell_names_no_cluster(tmp_path):
+    run_suite(tmp_path, SUITE_WITH_SHARED_FIXTURES, {}, 2)
+
+
+@pytest.mark.processes
+def test_the_shell_may_have_the_certificates_for_the_cluster_of_a_fixture(tmp_path):
+    run_suite(tmp_path, SUITE_THAT_NAMES_A_CLUSTER, {"PAXOSKV_CA": "ca.pem"}, 2)
+
+
 def test_it_loads_nothing_for_those_who_do_not_use_it() -> None:
     script = "import paxoskv.pytest_plugin, sys; print({'trio', 'asyncio'} & {*sys.modules})"
     done = subprocess.run([sys.executable, "-c", script], capture_output=True, check=True)
