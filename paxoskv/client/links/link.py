@@ -608,7 +608,8 @@ class Link:
             for number, pending in [*unanswered.items()]:
                 frame = pending.frame
                 frame.refusal = frame.refusal or refusal_of(frame.requests, greeting.rights)
-                if frame.refusal is not None and unanswered.pop(number, None):
+                if frame.refusal is not None and number in unanswered:  # a callback may remove it
+                    del unanswered[number]
                     pending.withdraw()
 
     def _own_frame(self, *requests: Array) -> Frame:

@@ -207,6 +207,8 @@ class Clients:
                     network.block(*path)
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(reconnect, paths)
+                    if self._refused:  # the write may share a refused frame
+                        nursery.start_soon(send_nonsense, workload.kv._client, "nonsense", rng)
                     await workload.make(rng.choice(WRITES), key)
 
     async def leave_untold(self) -> None:
