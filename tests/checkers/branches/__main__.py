@@ -26,7 +26,9 @@ MODEL = "--small", "--states", "3000", "--faults", "0", "--schedules", "100"
 BATCH = 5
 """How many seeds run between two looks at the coverage."""
 
-_INCLUDED = [*MEASURED, *{place.path for places in SIMULATED.values() for place in places}]
+_EXCUSED = [place for places in REASONS.values() for place in places]
+_REQUIRED = [place for places in SIMULATED.values() for place in places]
+_INCLUDED = [*MEASURED, *{place.path for place in _REQUIRED}]
 
 
 @click.command()
@@ -39,9 +41,7 @@ _INCLUDED = [*MEASURED, *{place.path for places in SIMULATED.values() for place 
 )
 def main(seeds: int) -> None:
     """Exit with 1 if a checker fails, or if a branch is not reached and has no reason."""
-    excused = [place for places in REASONS.values() for place in places]
-    required = [place for places in SIMULATED.values() for place in places]
-    within([], excused + required, ROOT)  # an outdated list fails now, not after minutes
+    within([], _EXCUSED + _REQUIRED, ROOT)  # an outdated list fails now, not after minutes
     with TemporaryDirectory() as name:
         folder = Path(name)
         for last, commands in _batches(seeds):
@@ -51,8 +51,8 @@ def main(seeds: int) -> None:
                 sys.exit("\n".join(failures))
             both = _report(folder, ["model", "simulation"], MEASURED)
             gaps, alone = gaps_in(both["files"]), _report(folder, ["simulation"], _INCLUDED)
-            left = {*gaps} - {*within(gaps, excused, ROOT)}
-            left |= {*within(gaps_in(alone["files"]), required, ROOT)}
+            left = {*gaps} - {*within(gaps, _EXCUSED, ROOT)}
+            left |= {*within(gaps_in(alone["files"]), _REQUIRED, ROOT)}
             click.echo(f"after seed {last}: {len(left)} branches and lines are left", err=True)
             if not left:
                 break
@@ -95,10 +95,9 @@ def _report(folder: Path, checkers: Iterable[str], paths: Iterable[str]) -> Any:
 
 
 def _explain(left: Iterable[Gap], gaps: Sequence[Gap], totals: dict[str, int]) -> None:
-    for reason, places in REASONS.items():
-        for place in places:
-            if not within(gaps, [place], ROOT):
-                click.echo(f"{place.path}: `{place.text}` was reached, although {reason}")
+    for place in _EXCUSED:
+        if not within(gaps, [place], ROOT):
+            click.echo(f"{place.path}: `{place.text}` in {place.function} was reached this time")
     for gap in sorted(left, key=lambda gap: gap[:2]):
         click.echo(gap.describe(ROOT))
     missed, count = totals["missing_branches"], totals["num_branches"]
