@@ -53,9 +53,13 @@ def first_version(message: AnyRequest | AnyReply) -> int:
 
 
 @contextmanager
-def earlier_protocols(rng: Random, seconds: float) -> Iterator[None]:
-    """Give each host a version. A third are upgraded within so many seconds."""
-    lowest = rng.choice((LOWEST, rng.randrange(LOWEST, HIGHEST)))
+def earlier_protocols(rng: Random, seconds: float, *, has_rights: bool) -> Iterator[None]:
+    """Give each host a version. A third are upgraded within so many seconds.
+
+    If the run ``has_rights``, all versions know of limited certificates.
+    """
+    first = Since.RIGHTS if has_rights else LOWEST
+    lowest = rng.choice((first, rng.randrange(first, HIGHEST)))
     connect = ClientConnection.__init__
 
     @cache
@@ -69,8 +73,6 @@ def earlier_protocols(rng: Random, seconds: float) -> Iterator[None]:
     async def receive(stream: Stream) -> Greeting:
         found = await receive_greeting(stream)
         version = min(version_of(stream.host), version_of(stream.peer_host))
-        if found.rights is not None:
-            version = max(version, Since.RIGHTS)
         return found._replace(
             protocol=version,
             unreachable=found.unreachable if version >= Since.TOKEN_BASE else (),
