@@ -11,16 +11,17 @@ import trio
 from paxoskv import Denied, ProtocolError, Unavailable, open_kv
 from paxoskv._base.rights import Rights
 from paxoskv._base.tasks import map_concurrently
+from paxoskv.client.links.subscriptions import Subscription
 from paxoskv.limits import DEFAULT_KEEP
 from paxoskv.member.acceptor.counters import Reason
 from paxoskv.paxos.messages import FAST, Accept, Instance, Proposal, ProposalId
-from paxoskv.paxos.requests import SETTLE
+from paxoskv.paxos.requests import COMMIT, SETTLE
 from paxoskv.values import encode_value
-from paxoskv.wire.messages import PASS, RECLAIM, TURN
+from paxoskv.wire.messages import PASS, RECLAIM, TURN, WATCH
 from tests.support.network import STRANGER
 from tests.support.waiting import eventually
 
-from .clusters import certified, guarded
+from .clusters import certified, guarded, limited
 
 WIDE = Rights(write=("old/", "new/"))
 NARROW = Rights(write=("new/",))
@@ -123,7 +124,8 @@ async def test_r7_a_write_that_shares_a_refused_frame_is_applied_once(autojump_c
         assert closed(members) == [0, 0, 0]
 
 
-async def test_the_calls_that_share_a_refused_frame_go_on(autojump_clock):
+@pytest.mark.parametrize("n", [1, 3])
+async def test_the_calls_that_share_a_refused_frame_go_on(autojump_clock, n):
     async def denied():
         with pytest.raises(Unavailable, match="may not write 'old/k'") as raised:
             await kv.set("old/k", 0, "unknown")
@@ -133,7 +135,7 @@ async def test_the_calls_that_share_a_refused_frame_go_on(autojump_clock):
         assert await kv.get("new/none") is None
 
     certificate = Certificate(WIDE)
-    async with guarded() as (members, admin):
+    async with guarded(n) as (members, admin):
         with certified(certificate):
             async with open_kv([members[0].address]) as kv, trio.open_nursery() as nursery:
                 await kv.put("new/n", 0)
@@ -149,6 +151,47 @@ async def test_the_calls_that_share_a_refused_frame_go_on(autojump_clock):
                     each.delay = 0.001
                 certificate.renew(NARROW, members)
         assert [each.val for each in await admin.history("new/n")] == [0, 1]
+
+
+async def test_no_turn_is_passed_on_or_requested_without_the_right(autojump_clock):
+    async def slowly(_):
+        await go_on.wait()
+        return encode_value(1)
+
+    async def denied(call, *arguments):
+        with pytest.raises(Denied, match="may not write 'old/k'"):
+            await call("old/k", *arguments)
+
+    certificate, go_on = Certificate(WIDE), trio.Event()
+    async with guarded() as (members, _):
+        with certified(certificate):
+            async with open_kv([members[0].address]) as kv:
+                await kv.put("old/k", 0)
+                kv._client.mark_contended("old/k")
+                async with trio.open_nursery() as nursery:
+                    nursery.start_soon(denied, partial(kv._client.append, "update"), slowly)
+                    await trio.sleep(0.1)
+                    nursery.start_soon(denied, kv.put, 2)  # it waits behind the turn's holder
+                    await trio.sleep(0.1)
+                    certificate.renew(NARROW, members)
+                    await trio.sleep(0.2)
+                    await kv.put("new/k", 0)
+                    go_on.set()
+                await use_every_member(kv, members)
+        assert closed(members) == [0, 0, 0]
+
+
+async def test_a_link_sends_nothing_that_exceeds_the_known_rights(autojump_clock):
+    async with guarded(1) as (members, _), limited(members, NARROW) as kv:
+        await kv.put("new/k", 0)
+        cluster, answered = kv._client.cluster, []
+        (link,) = cluster.links.values()
+        link.ask(cluster.frame([(PASS, "old/k")])).when_answered(answered.append)
+        link.subscribe(Subscription(cluster.frame([(WATCH, "old/k", -1)]), answered.append))
+        link.send_once(cluster.frame([(COMMIT, "old/k", 0, None, 1)], one_way=True))
+        assert [each.rejected for each in answered] == [True, True]
+        await use_every_member(kv, members)
+        assert closed(members) == [0]
 
 
 async def test_a_write_that_has_not_left_the_client_is_denied(autojump_clock):

@@ -181,7 +181,7 @@ class _SnapshotAttempt:
         timeout = min(client.timeout, MAX_COPY_TIMEOUT)
         response = await client.cluster.ask(link, requests, self._quorums.epoch, timeout=timeout)
         if response.rejected:
-            raise response.frame.refusal or _SourceLostError("the members have changed")
+            raise _SourceLostError(response.frame.refusal or "the members have changed")
         if not response.answered.is_set():
             raise _SourceLostError(f"{link.reached}: {link.explain()}")
         return response.all_replies
