@@ -81,7 +81,11 @@ class CommitTracker:
         self._recent.append((sender, number))
         while self._pending_bytes > MAX_UNCOMMITTED_BYTES:
             _, oldest = self._untrack(*next(iter(self._pending)))
-            self._recent += instances_in(oldest)  # these votes may still need settling
+            self.track_votes(instances_in(oldest))
+
+    def track_votes(self, instances: Iterable[tuple[str, int]]) -> None:
+        """Remember votes that only a Commit will name, because they may need settling."""
+        self._recent += instances
 
     def _untrack(self, sender: bytes, number: int) -> tuple[int, list[Any]]:
         """Forget a frame. Return the rotation in which it arrived, and its requests."""
