@@ -64,7 +64,7 @@ def _batches(seeds: int) -> Iterator[tuple[int, list[Sequence[str]]]]:
     """Yield commands, each time with their last seed. Only seed 0 runs with every work."""
 
     def simulate(works: Iterable[str], first: int, count: int) -> list[Sequence[str]]:
-        command = "simulation", f"--first={first}", f"--seeds={count}"
+        command = "simulation", f"--first={first}", f"--seeds={count}", "--no-geography"
         return [(*command, f"--work={work}") for work in works]
 
     yield 0, [("model", *MODEL), *simulate(WORKS, 0, 1)]

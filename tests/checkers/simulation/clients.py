@@ -122,7 +122,7 @@ class Clients:
         self._network = network
         self._pause = seconds / AIM * sum(AT_ONCE) / len(AT_ONCE)  # between two such moments
         self._keys = rng.choice((["gaps"], ["hot"], ["gaps", "hot"], HOT))
-        self._timeout = rng.choice((0.05, 0.5, 2.0, 5.0, 5.0, math.inf))
+        self._timeout = rng.choice((0.05, 0.5, 2.0, 5.0, 5.0, math.inf)) + network.farthest
         self._life = rng.choice((4.0, 15.0, 100.0))  # how long a client lives on average
         self._tasks = rng.choice((2, 5, 10))  # of one client
         cancelled = rng.choice((0.0, 0.05, 0.2))
@@ -218,6 +218,7 @@ class Clients:
     async def _write_and_die(self, blocked: list[tuple[str, str]]) -> None:
         rng, network = self._rng, self._network
         key, timeout = rng.choice(COLD), 20 * (network.fair.latency + network.fair.jitter) + 0.02
+        timeout += 10 * network.farthest
         async with self._open(LONER, self._cluster.addresses, timeout) as workload:
             await workload.make(rng.choice(("latest", "history", "get_ver")), key)
             for path in blocked:
@@ -337,7 +338,9 @@ class Clients:
 
     @property
     def _is_far(self) -> bool:
-        return self._network.fair.latency >= FAR or bool(self._network.distances or self._races)
+        network = self._network
+        is_uneven = bool(network.distances or network.regions or self._races)
+        return network.fair.latency >= FAR or is_uneven
 
     @property
     def has_starved(self) -> bool:

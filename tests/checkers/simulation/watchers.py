@@ -58,6 +58,7 @@ class Watcher:
         self._observer = observer
         # A page may take five round trips, and must be possible within the timeout.
         self._timeout = rng.choice((2.0 if network.distances else 0.5, 5.0, 60.0))
+        self._timeout += 5 * network.farthest
         self._life = rng.choice((5.0, 1000.0))  # how long a client lives on average
         self._seen: dict[str, Entry] = {}  # the last entry of each key
         self._client = trio.CancelScope()  # its deadline is when the client is killed
