@@ -23,8 +23,9 @@ volumes. ``--help`` lists them, and ``--with`` and ``--without`` force one. A ru
 - purges lose no live key, bring no deleted one back, and let no version be used twice;
 - every member eventually learns every key.
 
-:mod:`.features` is what a run combines. :mod:`.proxy` is the network, :mod:`.machines` the
-processes: an :mod:`.acceptor` or a :mod:`.client`. :mod:`.workload` is what a client calls,
+:mod:`.features` is what a run combines. :mod:`.proxy` is the network, with the distances between
+:mod:`.regions`, and :mod:`.machines` the processes: an :mod:`.acceptor` or a :mod:`.client`.
+:mod:`.workload` is what a client calls,
 :mod:`.holder` what it holds, :mod:`.watcher` what it watches; :mod:`.adapters` gives it the sync or
 the asyncio API. :mod:`.cluster` replaces members, and :mod:`.strays` is another cluster.
 :mod:`.gateways` serve the :mod:`.http_clients`, who must notice a :mod:`.broken_gateway`.

@@ -1,8 +1,9 @@
-"""``python -m tests.checkers.chaos.acceptor serve ...``: the real command, with three changes.
+"""``python -m tests.checkers.chaos.acceptor serve ...``: the real command, with four changes.
 
 On SIGUSR1 it prints how many watches the acceptor holds, which the protocol does not reveal.
 From SIGUSR2 until SIGWINCH, it is short of disk space.
-And passes of catch-up are frequent, so that a short run has some.
+Passes of catch-up are frequent, so that a short run has some.
+And it connects from the address of its region.
 """
 
 from __future__ import annotations
@@ -14,6 +15,8 @@ from typing import Any
 from paxoskv._start import main
 from paxoskv.member.acceptor.host import Host
 from paxoskv.member.jobs import catchup
+
+from .regions import connect_from_region
 
 
 def handle_signals() -> None:
@@ -33,6 +36,7 @@ def handle_signals() -> None:
 def run() -> None:
     catchup.PASS_INTERVAL = 3.0
     handle_signals()
+    connect_from_region()
     main()
 
 

@@ -18,9 +18,11 @@ from paxoskv import KV, open_kv
 from paxoskv._base.identity import Address
 from paxoskv.member.storage.creation import init_cluster
 
+from .client import TIMEOUT
 from .features import Feature, Features
 from .machines import JSON_LOG, PATIENCE, Acceptor, Command, ending, start_all
 from .proxy import Proxy, open_proxy
+from .regions import Regions
 from .strays import Strays
 from .tls import Tls
 from .volumes import bootstrap
@@ -29,6 +31,9 @@ STARTUP = 1.0
 """Seconds within which an acceptor starts on an idle machine."""
 
 MAX_SLOWNESS = 10.0
+
+ROUND_TRIPS = 3
+"""By so many of a geography's longest round trips, the timeout of a call grows."""
 
 LATENCIES = 0.002, 0.01, 0.03, 0.03
 """Seconds one way to an acceptor that is not near, if links have latency."""
@@ -48,9 +53,12 @@ class Cluster:
         command: runs ``paxoskv join`` and ``paxoskv members``.
         tls: the certificates.
         strays: the other cluster. It has run only if the features include strays.
+        regions: where the processes stand, if the features include a geography.
     """
 
-    def __init__(self, scratch: Path, features: Features, seed: int, nursery: trio.Nursery) -> None:
+    def __init__(
+        self, scratch: Path, count: int, features: Features, seed: int, nursery: trio.Nursery
+    ) -> None:
         self.nursery = nursery
         self.acceptors: list[Acceptor] = []
         self.addresses: list[str] = []
@@ -59,6 +67,7 @@ class Cluster:
         rights = Feature.RIGHTS in features
         self.tls = Tls.create(scratch / "tls", rights=rights) if Feature.TLS in features else Tls()
         self.strays = Strays(scratch, self.tls, nursery)
+        self.regions = Regions(seed, count) if Feature.GEOGRAPHY in features else None
         self._scratch = scratch
         self._features = features
         self._rng = Random(f"{seed} bootstrap")
@@ -70,9 +79,11 @@ class Cluster:
         """How many times slower than an idle one the machine is, judged by the latest starts.
 
         The run slows down by as much. At full speed, a busy machine would do nothing but time out.
+        Distances between regions slow it down too.
         """
         startup = median(acceptor.startup for acceptor in self.acceptors)
-        return min(max(1.0, startup / STARTUP), MAX_SLOWNESS)
+        farthest = self.regions.geography.longest if self.regions else 0.0
+        return min(max(1.0, startup / STARTUP), MAX_SLOWNESS) + ROUND_TRIPS * farthest / TIMEOUT
 
     def open_kv(self, timeout: float = PATIENCE) -> AbstractAsyncContextManager[KV]:
         """Open a patient client. No stray may run meanwhile."""
@@ -151,6 +162,8 @@ class Cluster:
     async def _proxy(self) -> Proxy:
         least = FAR if Feature.STANDBYS in self._features else 0.0
         proxy = await open_proxy(max(next(self._latencies), least))
+        if self.regions:
+            proxy.source, proxy.distances = self.regions.place_member()
         self.nursery.start_soon(proxy.run)
         return proxy
 
@@ -183,7 +196,7 @@ async def open_cluster(
 ) -> AsyncIterator[Cluster]:
     """Run so many acceptors for the time of the block."""
     async with trio.open_nursery() as nursery:
-        cluster = Cluster(scratch, features, seed, nursery)
+        cluster = Cluster(scratch, count, features, seed, nursery)
         async with ending(cluster.made), ending(cluster.strays.made), ending([cluster.command]):
             await cluster.init(count)
             yield cluster

@@ -35,6 +35,7 @@ class Feature(StrEnum):
     PURGES = "purges"
     STANDBYS = "standbys"  # all members are far away, and writers pass a turn on by Await
     CLAIMS = "claims"  # the clients put jobs, and claim them
+    GEOGRAPHY = "geography"  # members and clients stand in regions; other delays add to that
 
 
 Features = frozenset[Feature]
@@ -45,6 +46,9 @@ APIS = Feature.TRIO, Feature.SYNC, Feature.ASYNCIO
 LIKELIHOOD = 0.65
 """Of each feature. It is above a half because bugs tend to need several features at once."""
 
+LIKELIHOODS = dict.fromkeys(Feature, LIKELIHOOD) | {Feature.GEOGRAPHY: 0.3}
+"""A geography is rarer, because far fewer calls fit into such a run."""
+
 
 def draw(seed: int, on: Collection[Feature] = (), off: Collection[Feature] = ()) -> Features:
     """Return the features of a seed. Forcing one on or off does not change how others are drawn.
@@ -53,7 +57,8 @@ def draw(seed: int, on: Collection[Feature] = (), off: Collection[Feature] = ())
         ValueError: all kinds of clients are forced off.
     """
     rng = Random(f"{seed} features")
-    features = {each for each in Feature if rng.random() < LIKELIHOOD}.union(on).difference(off)
+    features = {each for each in Feature if rng.random() < LIKELIHOODS[each]}
+    features = features.union(on).difference(off)
     if features.isdisjoint(APIS):
         allowed = [each for each in APIS if each not in off]
         if not allowed:

@@ -23,6 +23,7 @@ from tests.support.directories import delete, fingerprint, put_at
 
 from .client import IDLE, READY, Spec
 from .proxy import Proxy
+from .regions import SOURCE
 from .tls import Tls
 
 ROOT = Path(__file__).parents[3]
@@ -51,6 +52,7 @@ class Machine:
         said: what it has said since its last start.
         news: wakes its tasks when it has said more, or has ended.
         problems: the ends of its processes that nobody asked for.
+        source: the address from which it connects, if it has a region of its own.
     """
 
     def __init__(self, log: Path, nursery: trio.Nursery) -> None:
@@ -63,6 +65,7 @@ class Machine:
         self.news = trio.lowlevel.ParkingLot()
         self.said = bytearray()
         self.problems: list[str] = []
+        self.source = ""
 
     @property
     def process(self) -> trio.Process:
@@ -119,6 +122,7 @@ class Machine:
                 stdout=stdout,
                 stderr=subprocess.PIPE,
                 cwd=ROOT,
+                env=os.environ | {SOURCE: self.source},
             )
         self._process = process
         self.said = bytearray()
@@ -167,7 +171,7 @@ class Acceptor(Machine):
         self.options = ["--listen", "127.0.0.1:0", *tls.options("acceptor")]
         self.cluster: list[str] | None = None
         self.directory = directory
-        self.proxy = proxy
+        self.proxy, self.source = proxy, proxy.source
         self._limit = resource.RLIM_INFINITY
         self.address = "{}:{}".format(*proxy.address)
         self.is_leaving = self._is_scrapped = self._is_hidden = self._is_deleted = False

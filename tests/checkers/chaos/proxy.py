@@ -9,6 +9,8 @@ from random import Random
 
 import trio
 
+LOOPBACK = "127.0.0.1"
+
 IN_FLIGHT = 64
 """How many chunks may be on their way in one direction of a connection."""
 
@@ -91,6 +93,8 @@ class Proxy:
     Attributes:
         port: the port on which the acceptor listens at the moment.
         forth, back: the ways to the acceptor and back.
+        source: the address from which the acceptor connects, if the run has a geography.
+        distances: for the address of each caller, the seconds that its bytes travel besides.
     """
 
     def __init__(self, listener: trio.SocketListener, latency: float) -> None:
@@ -99,6 +103,8 @@ class Proxy:
         self._listener = listener
         self.port = 0
         self.forth, self.back = Way(), Way()
+        self.source = ""
+        self.distances: dict[str, float] = {}
         self._is_cut = False
         self._connections: set[_Connection] = set()
 
@@ -164,7 +170,7 @@ class Proxy:
         with suppress(OSError, trio.BrokenResourceError), connection.whole:
             self._connections.add(connection)
             try:
-                async with await trio.open_tcp_stream("127.0.0.1", self.port) as inside:
+                async with await trio.open_tcp_stream(LOOPBACK, self.port) as inside:
                     with connection.carrying:
                         await self._carry(outside, inside)
                     if connection.is_dropped:
@@ -177,9 +183,10 @@ class Proxy:
 
     async def _carry(self, outside: trio.SocketStream, inside: trio.SocketStream) -> None:
         async def pump(way: Way, source: trio.SocketStream, sink: trio.SocketStream) -> None:
-            await way.pump(source, sink, self._latency * self._rng.uniform(0.5, 1))
+            await way.pump(source, sink, distance + self._latency * self._rng.uniform(0.5, 1))
             pumps.cancel_scope.cancel()
 
+        distance = self.distances.get(outside.socket.getpeername()[0], 0.0)
         async with trio.open_nursery() as pumps:
             pumps.start_soon(pump, self.forth, outside, inside)
             pumps.start_soon(pump, self.back, inside, outside)
@@ -202,5 +209,5 @@ async def _swallow(stream: trio.SocketStream) -> None:
 
 async def open_proxy(latency: float = 0.0) -> Proxy:
     """Open a proxy on a free port of this machine."""
-    (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
+    (listener,) = await trio.open_tcp_listeners(0, host=LOOPBACK)
     return Proxy(listener, latency)

@@ -107,6 +107,8 @@ async def run(
         _until_signal() as interrupted,
         open_cluster(scratch, acceptors, features, seed) as cluster,
     ):
+        if cluster.regions:
+            say(str(cluster.regions.geography))
         if cluster.slowness >= 2:
             say(f"the machine is busy: all goes {cluster.slowness:.0f} times slower")
         await _write_permanent(scratch, cluster)
@@ -214,10 +216,14 @@ def _clients(
     apis = [each for each in APIS if each in features]
     tls = cluster.tls.directory and str(cluster.tls.directory)
     spec = Spec("", str(scratch), seed, "", sorted(features), tls, cluster.addresses)
-    return [
+    clients = [
         Client(spec._replace(name=f"c{n}", api=apis[(seed + n) % len(apis)]), cluster.nursery)
         for n in range(count)
     ]
+    if cluster.regions:
+        for client in clients:
+            client.source = cluster.regions.place_client()
+    return clients
 
 
 async def _all(functions: Iterable[Callable[[], Awaitable[None]]]) -> None:
