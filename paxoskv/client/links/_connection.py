@@ -19,6 +19,7 @@ from paxoskv._base.tasks import process_ready_io
 from paxoskv.errors import ProtocolError, StoreError
 from paxoskv.limits import (
     FIRST_ONE_WAY,
+    MAX_UNANSWERED_BYTES,
     PROGRESS_BYTES,
     PROGRESS_INTERVAL,
     SILENCE_TIMEOUT,
@@ -214,7 +215,7 @@ class ClientConnection:
     def _on_answered(self, pending: Pending) -> None:
         """Complete a frame whose response or rejection has fully arrived."""
         was_congested = self.in_flight.congested
-        self.in_flight.remove(pending)
+        self.in_flight.remove(pending, self._last_received)
         self._awaited.pop(pending.frame.number, None)
         pending.complete()
         if was_congested and not self.in_flight.congested:
@@ -232,7 +233,7 @@ class ClientConnection:
             if oldest is not None:
                 timeout = SILENCE_TIMEOUT
                 if oldest.resent:  # the previous connection may have been slow rather than dead
-                    timeout += self.in_flight.size / SLOWEST_LINK
+                    timeout += min(self.in_flight.size, MAX_UNANSWERED_BYTES) / SLOWEST_LINK
                 due = max(self._last_received, oldest.sent) + timeout
                 if due <= now:
                     self._silence = f"owed an answer, and was silent for {timeout:.1f} s"
