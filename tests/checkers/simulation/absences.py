@@ -106,7 +106,8 @@ class Absences:
                 away.crash(power=rng.random() < 0.5)
             elif kind == "unreachable":
                 self._network.block(WRITER, away.name)
-            async with self._cluster.client(self._cluster.addresses, 1.0, rng) as kv:
+            timeout = 1.0 + 4 * self._network.farthest  # to connect, and for both phases
+            async with self._cluster.client(self._cluster.addresses, timeout, rng) as kv:
                 async with trio.open_nursery() as writing:
                     for _ in range(3):
                         writing.start_soon(self._write, kv)

@@ -80,6 +80,7 @@ class Copies:
     ) -> None:
         HERE.set(WRITER)
         rng = Random(self._rng.random())
+        patience += 4 * self._network.farthest  # to connect, and for both phases
         for _ in range(clients):
             addresses = self._cluster.addresses if seed is None else [str(seed.address)]
             async with self._cluster.client(addresses, patience, rng) as kv:

@@ -292,8 +292,9 @@ class Volumes:
     async def _write(self) -> None:
         HERE.set(WRITER)
         rng, written = Random(self.rng.random()), 0
+        timeout = 1.0 + 4 * self.network.farthest  # to connect, and for both phases
         while written < MAX_WRITES:
-            async with open_kv(map(str, self.listed), timeout=1.0, rng=rng) as kv:
+            async with open_kv(map(str, self.listed), timeout=timeout, rng=rng) as kv:
                 for _ in range(5):
                     await trio.sleep(rng.uniform(0, 0.4))
                     written += bool(self._founded)
