@@ -10,6 +10,7 @@ from paxoskv.paxos.messages import (
     Ballot,
     Chosen,
     Commit,
+    EarlyAccept,
     Instance,
     Prepare,
     Promise,
@@ -41,6 +42,9 @@ class Run:
 
     def vote(self, nodes, ballot, proposal):
         self._exchange(nodes, Accept(KEY, ballot, proposal), Voted(0))
+
+    def vote_early(self, nodes, ballot, proposal):
+        self._exchange(nodes, EarlyAccept(KEY, ballot, proposal, b"voter"), Voted(0))
 
     def write(self, nodes, ballot, proposal):
         self.promise(nodes, ballot)
@@ -111,6 +115,76 @@ def test_the_reply_to_a_vote_may_be_late_but_the_vote_may_not(in_order, reported
         assert run.check()["vote"] == 1
     else:
         run.is_refused("no vote below a promise" if in_order else "does not report")
+
+
+def test_an_early_vote_is_a_promise_a_proposal_and_a_vote():
+    run = Run("ABC")
+    run.promise("A", ONE)
+    run.vote_early("B", ONE, TEA)
+    run.vote("AB", ONE, TEA)
+    run.record.request(0, Commit(KEY, TEA.id, None))
+    assert run.check() == {"early": 1, "promise": 2, "propose": 1, "vote": 2}
+
+
+def test_an_early_accept_without_a_vote_proposes_nothing():
+    run = Run("ABC")
+    run.promise("A", ONE)
+    run.vote_early("", ONE, TEA)
+    assert run.check() == {"promise": 1}
+
+
+def test_an_early_vote_after_the_accept_is_only_a_vote():
+    run = Run("ABC")
+    run.promise("A", ONE)
+    run.vote_early("", ONE, TEA)
+    run.write("C", ONE, TEA)
+    run.vote_early("B", ONE, TEA)
+    assert run.check() == {"promise": 2, "propose": 1, "vote": 2}
+
+
+@pytest.mark.parametrize("in_order", [True, False])
+def test_an_early_vote_may_show_only_in_a_later_promise(in_order):
+    run = Run("ABC", in_order=in_order)
+    run.promise("A", ONE)
+    run.vote_early("", ONE, TEA)
+    run.promise("B", TWO, Vote(ONE, TEA))
+    assert run.check()["early"] == 1
+
+
+def test_the_reply_to_an_early_vote_may_be_overtaken():
+    run = Run("ABC", in_order=False)
+    run.promise("A", ONE)
+    run.vote_early("", ONE, TEA)
+    run.promise("B", TWO, Vote(ONE, TEA))
+    run.promise("B", ONE)
+    run.vote_early("B", ONE, TEA)
+    assert run.check()["early"] == 1
+
+
+def test_r4_an_early_vote_must_complete_a_majority_of_promises():
+    run = Run("ABC")
+    run.promise("A", ONE)
+    run.vote_early("A", ONE, TEA)
+    run.is_refused("a majority has promised")
+
+
+@pytest.mark.parametrize(
+    ("who", "reason"), [("A", "propose what may be chosen"), ("B", "does not report its highest")]
+)
+def test_r4_an_early_vote_needs_promises_with_nothing_to_report(who, reason):
+    run = Run("ABC")
+    run.write(who + "C", ONE, COFFEE)
+    run.promise("A", TWO, Vote(ONE, COFFEE) if who == "A" else None)
+    run.vote_early("B", TWO, TEA)
+    run.is_refused(reason)
+
+
+def test_r5_an_early_vote_takes_its_ballot():
+    run = Run("ABC")
+    run.promise("AC", ONE)
+    run.vote_early("B", ONE, TEA)
+    run.vote("", ONE, COFFEE)
+    run.is_refused("one proposal at a ballot")
 
 
 def test_a_vote_is_not_moved_before_its_proposal():
