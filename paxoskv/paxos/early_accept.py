@@ -57,12 +57,12 @@ def receive(
         if acceptor != request.voter:
             raise ProtocolError("an acceptor has voted although it was asked only to promise")
         step = writer.receive(acceptor, Promise(None, request.instance.ver - 1), again)
-        if type(step) is Accept:  # otherwise another acceptor has dropped the version
-            return writer.receive(acceptor, reply, again) or step
+    else:
+        if not again:  # otherwise it may have voted when the request first arrived
+            writer.prospects.rule_out_early([acceptor])
+        step = writer.receive(acceptor, reply, again)
+    if type(step) is not Accept:
         return step
-    if not again:  # otherwise it may have voted when the request first arrived
-        writer.prospects.rule_out_early([acceptor])
-    step = writer.receive(acceptor, reply, again)
-    if type(step) is Accept and step.proposal != request.proposal:
+    if step.proposal != request.proposal:
         return writer.ask()  # this ballot has its proposal already (rule R5)
-    return step
+    return (writer.receive(acceptor, reply, again) or step) if type(reply) is Voted else step
