@@ -65,6 +65,7 @@ class Member:
         delay: how much later its answers arrive, in seconds.
         distances: for the ids of distant clients, how many more seconds data takes each way.
         uplink: how many bytes a second it takes from a client that connects from now on.
+        downlink: how many bytes a second it sends to each client.
         buffered: whether a tunnel takes all at once that then passes the slow ``uplink``.
         cut_off: whether all data vanishes on its way, while connections stay open.
         serve: serves a connection; the test may replace this.
@@ -82,6 +83,7 @@ class Member:
         self.delay = ROUND_TRIP
         self.distances: dict[bytes, float] = {}
         self.uplink = math.inf
+        self.downlink = math.inf
         self.buffered = False
         self.cut_off = False
         self.tried: list[float] = []
@@ -208,6 +210,8 @@ class Member:
                     if note is None:
                         self.answered += len(data)
                         coming.send_nowait((due + self.delay, data))
+                        if self.downlink < math.inf:
+                            await trio.sleep(len(data) / self.downlink)
                     else:
                         note(data)
                         coming.send_nowait((due, data))

@@ -91,6 +91,7 @@ class ClientConnection:
         self._on_response = on_response
         self._last_received = trio.current_time()
         self._last_progress = -math.inf  # when a large transfer, in either direction, last advanced
+        self._last_download = -math.inf  # the same for a large response alone
         self._silence = ""  # the reason, once a silence timeout has ended the connection
         self.output.send(encode_hello(client, b"" if greeted.greeting.rights is None else secret))
 
@@ -107,6 +108,17 @@ class ClientConnection:
         """Whether a response is outstanding behind a large transfer that is making progress."""
         oldest, lately = self.in_flight.oldest(), trio.current_time() - 2 * PROGRESS_INTERVAL
         return oldest is not None and self._last_progress > max(oldest.sent, lately)
+
+    @property
+    def advanced(self) -> float:
+        """When a large transfer last advanced, on trio's clock.
+
+        An acceptor whose disk hangs reports progress forever. So such reports count only for as
+        long as the requests would take on the slowest link.
+        """
+        oldest = self.in_flight.oldest()
+        arrived = math.inf if oldest is None else oldest.sent + self.in_flight.size / SLOWEST_LINK
+        return max(self._last_download, min(self._last_progress, arrived))
 
     def describe_silence(self) -> str:
         """Describe for how long nothing has arrived, for an error message."""
@@ -157,6 +169,8 @@ class ClientConnection:
                 return f"broke the protocol: {error}"
             if buffer or self.in_flight.size > PROGRESS_BYTES:
                 self._last_progress = self._last_received
+            if buffer:
+                self._last_download = self._last_received
 
     def _on_notice(self, epoch: Epoch, number: int | None) -> None:
         """Process an acceptor's notice of its epoch.
