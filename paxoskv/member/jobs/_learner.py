@@ -10,8 +10,9 @@ from __future__ import annotations
 import logging
 import math
 from collections.abc import Awaitable, Callable, Iterable, Mapping
+from functools import partial
 from itertools import islice
-from typing import Final
+from typing import Final, TypeAlias
 
 import trio
 
@@ -33,6 +34,8 @@ from paxoskv.paxos.operation import Latest
 from ._retry import skip_if_corrupt
 
 logger: Final = logging.getLogger("paxoskv.acceptor.catchup")
+
+_Ask: TypeAlias = Callable[[Fetch], Awaitable[object]]
 
 _KEY_OVERHEAD: Final = 1024  # a key takes about as much time as this many bytes of a value
 _FETCH_OVERHEAD: Final = 256  # the same for a version that is fetched
@@ -56,9 +59,7 @@ class Learner:
         self._commits: list[Commit] = []  # read, but not committed yet
         self._size = 0  # of these commits, in bytes
 
-    async def fetch(
-        self, tops: Mapping[str, int], ask: Callable[[Fetch], Awaitable[object]]
-    ) -> None:
+    async def fetch(self, tops: Mapping[str, int], ask: _Ask) -> None:
         """Learn missed versions from one member. Keys that stay behind need :meth:`learn_keys`.
 
         Catch-up never returns for a version below the latest that the acceptor knows. So each key
@@ -68,41 +69,59 @@ class Learner:
             tops: for each key, the highest version to ask for.
             ask: returns the member's reply to a request, or None.
         """
-        host = self._host
+        if await self._fetch(tops, ask, is_alone=True):
+            # Look-ups would get each value from every member, so overlap several fetches instead.
+            left = [*self._host.missing(tops).items()]
+            shares = [dict(left[at::CATCH_UP_KEYS]) for at in range(CATCH_UP_KEYS)]
+            await map_concurrently(partial(self._fetch, ask=ask, is_alone=False), shares)
+
+    async def _fetch(self, tops: Mapping[str, int], ask: _Ask, *, is_alone: bool) -> bool:
+        """Fetch one reply after another. A fetch that ``is_alone`` ends after a slow one.
+
+        Any other skips the oldest versions of a key with large values: see ``CATCH_UP_BYTES``.
+
+        Returns:
+            Whether it has ended so, and the size of the values explains the delay.
+        """
+        host, done_up_to = self._host, dict[str, float]()
         wanted = (
             Instance(key, ver)
             for key, top in tops.items()
             for ver in range(max(host.known(key), top - host.acceptor.keep) + 1, top + 1)
+            if key not in done_up_to or ver > done_up_to[key]
         )
         asked: list[Instance] = []
-        done_up_to: dict[str, float] = {}
-        while asked := [*asked, *islice(wanted, MAX_PAGE_KEYS - len(asked))]:
+        width = MAX_PAGE_KEYS if is_alone else 1
+        while asked := [*asked, *islice(wanted, max(width - len(asked), 0))]:
             began, size = trio.current_time(), 0
             reply = await ask(Fetch((*asked,)))
             if not isinstance(reply, Fetched):
-                return
-            is_slow = self._is_slow(reply, trio.current_time() - began)
+                break
+            is_slow = is_alone and self._is_slow(reply, trio.current_time() - began)
             for (key, ver), copy in zip(asked, reply.items, strict=False):
                 if copy is None:
                     done_up_to[key] = math.inf
                     continue
                 # For each dropped version, the member sends its floor, which may be above the top.
                 version = Latest(copy.ver, copy.proposal)
-                size += _FETCH_OVERHEAD + _size(key, version)
+                size += (cost := _FETCH_OVERHEAD + _size(key, version))
                 if ver > done_up_to.get(key, NO_TOP):
-                    done_up_to[key] = copy.ver
+                    too_old = NO_TOP if is_alone else tops[key] - CATCH_UP_BYTES // cost
+                    done_up_to[key] = max(copy.ver, too_old)
                     await self._add(key, version)
             await self._commit()
             await self.pace(size, since=began)
             if is_slow:
-                return
-            del asked[: len(reply.items)]
+                return len(reply.items) < len(asked)
+            width = width if is_alone else min(2 * len(reply.items), MAX_PAGE_KEYS)
+            left_over = asked[len(reply.items) :]
+            asked = [each for each in left_over if each.ver > done_up_to.get(each.key, NO_TOP)]
+        return False
 
     def _is_slow(self, reply: Fetched, seconds: float) -> bool:
-        """Return whether look-ups would be faster than further fetches like this one.
+        """Return whether ``CATCH_UP_KEYS`` look-ups at a time would be faster than this fetch.
 
         They are if the member is much slower than a quorum, or if a few large values fill a reply.
-        Of large values, look-ups also skip the oldest: see ``CATCH_UP_BYTES``.
         """
         rounds = len(reply.items) / CATCH_UP_KEYS
         return rounds < 1 or seconds > _SLOW_FETCH + rounds * self._client.rounds.round_trip
@@ -152,16 +171,13 @@ class Learner:
     async def learn_missed(self) -> None:
         """Look up the keys of commits for proposals that the acceptor had not voted for."""
         missed = self._host.acceptor.missed
-        for key in list(missed):
-            del missed[key]  # another commit may add it again during the look-up
+        for _ in range(0, len(missed), CATCH_UP_KEYS):
+            # Another commit may add a key again during its look-up.
+            batch = {key: missed.pop(key) for key in [*islice(missed, CATCH_UP_KEYS)]}
             try:
-                latest = await self._find(key)
-                if latest is not None:
-                    await self._learn(key, latest)
-                    await self._commit()
-                    await self.pace(_size(key, latest))
+                await self.learn_keys(batch)
             except BaseException:
-                missed[key] = None  # at worst, this is one more than MAX_MISSED_KEYS
+                missed |= batch  # at worst, this is one batch more than MAX_MISSED_KEYS
                 raise
 
     async def pace(self, size: int, since: float = math.inf) -> None:

@@ -14,7 +14,7 @@ import trio
 
 from paxoskv.client.client import Client
 from paxoskv.client.links.link import Link
-from paxoskv.limits import CATCH_UP_REST, FEED_TIME
+from paxoskv.limits import CATCH_UP_REST, FAR_ROUND_TRIP, FEED_TIME
 from paxoskv.member.acceptor.host import Host
 from paxoskv.paxos.messages import MEMBERS, AcceptorId, Fetch
 from paxoskv.wire.changelog import decode_entries
@@ -164,8 +164,9 @@ class LogReader:
         missing = host.missing(decode_entries(page.entries))
         compared = trio.current_time()
         missing.pop(MEMBERS, None)  # members learn of epochs through notices instead
-        if member != host.identity.acceptor:
-            await self._learner.fetch(missing, partial(self._ask, member))
+        if missing and member != host.identity.acceptor:
+            for source in self._sources(member):
+                await self._learner.fetch(missing, partial(self._ask, source))
         await self._learn(host.missing(missing), settle_at=progress.since + SETTLE_DELAY)
         if page.cursor != stored:
             # An entry may have been skipped because of a commit that is only in memory so far.
@@ -184,6 +185,13 @@ class LogReader:
             work.learning += trio.current_time() - compared
         elif cursor.after is not None and not is_listing:
             host.request_checkpoint()  # otherwise a crash would repeat the listing
+
+    def _sources(self, member: AcceptorId) -> list[AcceptorId]:
+        """Return whom to ask for the versions in a member's log: a much nearer one goes first."""
+        me, links = self._host.identity.acceptor, self._client.cluster.links
+        trips = {id_: link.min_round_trip for id_, link in links.items() if link.up and id_ != me}
+        nearer = [id_ for id_ in trips if trips[id_] + FAR_ROUND_TRIP < trips.get(member, 0)]
+        return [*sorted(nearer, key=trips.__getitem__)[:1], member]
 
     async def _learn(self, missing: dict[str, int], settle_at: float) -> None:
         """Learn the latest versions of some keys, and settle the votes that are above them."""

@@ -18,6 +18,7 @@ import trio
 
 from paxoskv._base.logs import BackgroundLogger
 from paxoskv.client.client import Client, open_client
+from paxoskv.client.links.idle import IdleTimeout
 from paxoskv.limits import CATCH_UP_CHECK_INTERVAL, DEFAULT_TIMEOUT
 from paxoskv.member.acceptor.host import Host
 from paxoskv.wire.tls import ClientHandshake
@@ -90,14 +91,16 @@ class Background:
     async def _run_jobs(self) -> None:
         host, rng = self._host, self._rng
         pinned = host.identity.cluster, host.membership.epoch
+        timeout = IdleTimeout(DEFAULT_TIMEOUT)
         async with (
             open_client(
-                host.addresses, DEFAULT_TIMEOUT, rng, encrypt=self._encrypt, pinned=pinned
+                host.addresses, timeout, rng, encrypt=self._encrypt, pinned=pinned
             ) as client,
             trio.open_nursery() as nursery,
         ):
             # During a reconfiguration, let application clients connect first.
             client.cluster.connect_delay = CATCH_UP_CHECK_INTERVAL
+            client.cluster.advice = ""  # no option sets a member's timeout
             for job in (*self._jobs, thaw):
                 nursery.start_soon(job, host, client, rng)
             step = partial(self._share_epochs, client)

@@ -163,6 +163,32 @@ async def test_a_restart_looks_up_only_what_was_missed(
         assert "is up to date" in caplog.text
 
 
+@pytest.mark.heavy
+@small_disks
+@pytest.mark.parametrize("near", [0, 1])
+async def test_large_values_cross_a_thin_link_once_from_the_nearest_member(
+    near: int, autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
+) -> None:
+    keys, size = [f"key {number}" for number in range(10)], 20_000
+    async with running([new_disk() for _ in range(3)]) as (cluster, _):
+        await cluster.crash(2)
+        peers = [cluster.members[near], cluster.members[1 - near]]
+        for peer in peers:
+            for commit in commits(*keys, proposal=PROPOSAL._replace(value=bytes(size))):
+                await peer.host.learn([commit])
+            peer.host.request_checkpoint()
+        await trio.sleep(2)
+        for peer, delay in zip(peers, (0.16, 0.25), strict=True):
+            peer.delay, peer.downlink, peer.answered = delay, size, 0
+        caplog.clear()
+        with patch("paxoskv.paxos.keyspace.MAX_PAGE_BYTES", size):
+            host = cluster.start(2)
+            await trio.sleep(1.5 * len(keys))
+        assert [host.known(key) for key in keys] == [0] * len(keys)
+        assert [round(peer.answered / size) for peer in peers] == [len(keys), 0]
+        assert "cannot" not in caplog.text
+
+
 @small_disks
 async def test_three_healthy_members_log_nothing_and_read_no_keys(
     autojump_clock: MockClock,

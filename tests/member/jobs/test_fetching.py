@@ -7,9 +7,10 @@ from contextlib import asynccontextmanager
 import pytest
 import trio
 
-from paxoskv import open_kv
-from paxoskv.limits import CATCH_UP_SPEED, KIB, MAX_PAGE_KEYS, MIB
+from paxoskv import Unavailable, open_kv
+from paxoskv.limits import CATCH_UP_BYTES, CATCH_UP_KEYS, CATCH_UP_SPEED, KIB, MAX_PAGE_KEYS, MIB
 from paxoskv.member.jobs._learner import Learner
+from paxoskv.member.jobs.background import Background
 from paxoskv.paxos.messages import FAST, Accept, Commit, Drop, Instance, Proposal, ProposalId
 from paxoskv.paxos.purging import Purge
 from tests.client.admin.lettered import at, lettered_cluster
@@ -89,10 +90,19 @@ async def test_a_contradiction_does_not_stop_the_other_keys(autojump_clock, capl
         assert "cannot learn 'a'" in caplog.text
 
 
-async def test_large_values_are_left_to_look_ups(autojump_clock):
+async def test_large_values_are_fetched_several_at_a_time(autojump_clock):
     async with two_hosts() as (source, _, fetch):
-        await source.learn([commit("a", ver, MIB // 2) for ver in range(3)])
-        assert await fetch({"a": 2}) == 1
+        tops, began = {f"key {number}": 0 for number in range(17)}, trio.current_time()
+        await source.learn([commit(key, 0, MIB // 4) for key in tops])
+        assert await fetch(tops, delay=1.0) == 17
+        assert trio.current_time() - began < 4
+
+
+async def test_r12_the_oldest_of_many_large_versions_are_skipped(autojump_clock):
+    async with two_hosts() as (source, host, fetch):
+        await source.learn([commit("a", ver, MIB - KIB) for ver in range(16)])
+        await fetch({"a": 15})
+        assert chosen(host, "a") == [0, 1, *range(16 - CATCH_UP_BYTES // MIB, 16)]
 
 
 async def test_a_member_that_is_much_slower_than_a_quorum_is_asked_only_once(autojump_clock):
@@ -114,3 +124,34 @@ async def test_fetches_do_not_put_off_the_takeover_of_an_abandoned_change(autoju
         await source.learn([commit("a")])
         assert await fetch({"a": 0}) == 1
         assert source.copy_requests == 0
+
+
+async def test_missed_keys_share_their_round_trips(autojump_clock):
+    async with lettered_cluster() as nodes, open_kv(at("abc")) as kv:
+        host, keys = nodes["c"].host, [f"key {number}" for number in range(4 * CATCH_UP_KEYS)]
+        for letter in "ab":
+            await nodes[letter].host.learn([*map(commit, keys)])
+            nodes[letter].delay = 0.25
+        await kv.get("connected")
+        host.acceptor.missed |= dict.fromkeys(keys)
+        with trio.fail_after(5 * 0.25):
+            await Learner(host, kv._client).learn_missed()
+        assert ([*map(host.known, keys)], host.acceptor.missed) == ([0] * len(keys), {})
+
+
+async def test_a_member_awaits_slow_look_ups_and_advises_no_option(autojump_clock):
+    async def look_up(host, client, _):
+        await client.find("connected")
+        for letter in "ab":
+            nodes[letter].downlink = 80 * KIB
+        await Learner(host, client).learn_keys(["large"])
+        with pytest.raises(Unavailable, match=r"large transfers$"):
+            await client.with_timeout(1).find("large")
+        running.cancel()
+
+    async with lettered_cluster() as nodes:
+        for letter in "ab":
+            await nodes[letter].host.learn([commit("large", 0, MIB // 2)])
+        with trio.fail_after(10), trio.CancelScope() as running:
+            await Background(nodes["c"].host, [look_up]).run()
+        assert nodes["c"].host.known("large") == 0
