@@ -10,6 +10,7 @@ from paxoskv._base.identity import Epoch
 from paxoskv._base.logs import BackgroundLogger
 from paxoskv._base.tasks import map_concurrently
 from paxoskv.client.client import Client
+from paxoskv.client.links.idle import IdleTimeout
 from paxoskv.client.links.link import Link
 from paxoskv.errors import ChangeRefused, Unavailable
 from paxoskv.limits import MAX_COPY_TIMEOUT
@@ -34,7 +35,7 @@ async def ask(
     """Send requests to one acceptor, and return its reply to the last one.
 
     Returns:
-        None if the client's timeout passes, or ``should_give_up`` returns true, before a reply.
+        None if the link is idle for the client's timeout, or if ``should_give_up`` returns true.
 
     Raises:
         EpochOver: the acceptor rejected the requests because it is in a later epoch.
@@ -46,7 +47,7 @@ async def ask(
         link,
         requests,
         epoch,
-        timeout=min(client.timeout, MAX_COPY_TIMEOUT),
+        timeout=IdleTimeout(min(client.timeout, MAX_COPY_TIMEOUT)),
         should_give_up=lambda: client.rounds.refusal is not None or should_give_up(),
     )
     client.check_usable()  # raises the refusal, if that has ended the wait

@@ -19,6 +19,7 @@ from paxoskv._base.logs import BackgroundLogger
 from paxoskv._base.progress import ProgressTimer
 from paxoskv._base.tasks import map_concurrently
 from paxoskv.client.client import Client
+from paxoskv.client.links.idle import IdleTimeout
 from paxoskv.client.namespace import log_suffix
 from paxoskv.errors import ProtocolError
 from paxoskv.paxos.messages import AcceptorId, Copy
@@ -65,7 +66,7 @@ class _Compaction:
     """One pass through the keys in one epoch. It raises ``EpochOver`` if that epoch ends."""
 
     def __init__(self, client: Client) -> None:
-        self._client = client
+        self._client = client.with_timeout(IdleTimeout(client.timeout))
         self._epoch = client.cluster.epoch
         self._links = dict(client.cluster.links)  # only members that have replied so far
         self._problems: dict[AcceptorId, str] = {}  # why members cannot free their space

@@ -30,6 +30,7 @@ from paxoskv._base.tasks import map_concurrently
 from paxoskv.client.admin import current_epoch
 from paxoskv.client.admin.vote_logs import START_LOG, VoteLogReader
 from paxoskv.client.client import Client
+from paxoskv.client.links.idle import IdleTimeout
 from paxoskv.errors import ProtocolError, Unavailable
 from paxoskv.limits import MAX_COPY_TIMEOUT, MIB
 from paxoskv.paxos.messages import (
@@ -66,7 +67,8 @@ MAX_CHANGED_BYTES: Final = 64 * MIB
 _NAME_BYTES: Final = 128  # the memory overhead of a key in a set
 _CONCURRENT_LOOKUPS: Final = 64  # replies awaited at a time; each may have a value of 1 MiB
 _FEW_KEYS: Final = 256  # with fewer changed keys, passes go on even if their number does not fall
-_VOTE_LOG_INTERVAL: Final = 0.2  # seconds between two reads of the vote logs
+_VOTE_LOG_INTERVAL: Final = 0.2  # seconds between two reads of the vote logs, and at least:
+_VOTE_LOG_ROUND_TRIPS: Final = 8  # a read takes one, during which no key is copied
 
 
 class _SourceLostError(Exception):
@@ -79,6 +81,7 @@ async def back_up(client: Client, writer: BackupWriter) -> BackupSummary:
     Raises:
         Unavailable: there is no quorum. Other errors are those of any call, and of the writer.
     """
+    client = client.with_timeout(IdleTimeout(client.timeout))
     after: str | None = ""
     for _ in range(MAX_ATTEMPTS):
         epoch = await current_epoch(client)
@@ -132,7 +135,7 @@ class _SnapshotAttempt:
         progress = Progress("reading the keys", await self._choose_sources())
         while self.after is not None:
             progress.advance(await self._copy_page(self.after))
-            await self._vote_logs.read(self._sources, every=_VOTE_LOG_INTERVAL)
+            await self._read_vote_logs_if_due()
         await self._vote_logs.read(self._sources)
         before = math.inf
         for _ in range(MAX_PASSES):
@@ -178,7 +181,7 @@ class _SnapshotAttempt:
     async def _ask(self, acceptor: AcceptorId, requests: Sequence[AnyRequest]) -> list[Any]:
         """Return the replies of one acceptor to some requests."""
         client, link = self._client, self._links[acceptor]
-        timeout = min(client.timeout, MAX_COPY_TIMEOUT)
+        timeout = IdleTimeout(min(client.timeout, MAX_COPY_TIMEOUT))
         response = await client.cluster.ask(link, requests, self._quorums.epoch, timeout=timeout)
         if response.rejected:
             raise _SourceLostError(response.frame.refusal or "the members have changed")
@@ -194,6 +197,11 @@ class _SnapshotAttempt:
     @property
     def _has_overflowed(self) -> bool:
         return self._changed_bytes > MAX_CHANGED_BYTES
+
+    async def _read_vote_logs_if_due(self) -> None:
+        round_trip = max(self._links[each].min_round_trip for each in self._sources)
+        interval = max(_VOTE_LOG_INTERVAL, _VOTE_LOG_ROUND_TRIPS * round_trip)
+        await self._vote_logs.read(self._sources, every=interval)
 
     async def _ask_for_votes(self, acceptor: AcceptorId, trace: Trace) -> Traced | None:
         if self._has_overflowed:
@@ -246,7 +254,7 @@ class _SnapshotAttempt:
         progress = Progress("reading again what was written meanwhile", len(keys), quiet=True)
         for batch in self._batches(keys):
             await self._copy_keys(batch)
-            await self._vote_logs.read(self._sources, every=_VOTE_LOG_INTERVAL)
+            await self._read_vote_logs_if_due()
             progress.advance(len(batch))
         await self._vote_logs.read(self._sources)
 

@@ -18,6 +18,7 @@ from tests.support.network import ROUND_TRIP, STRANGER
 from .files import Recording
 
 KEYS = [f"key{number:02}" for number in range(40)]
+VOTE_LOG_ROUND_TRIPS = online._VOTE_LOG_ROUND_TRIPS
 
 
 @pytest.fixture(autouse=True)
@@ -25,6 +26,7 @@ def small_pages(monkeypatch):
     monkeypatch.setattr("paxoskv.paxos.keyspace.MAX_PAGE_KEYS", 4)
     monkeypatch.setattr("paxoskv.paxos.keyspace.MAX_COLUMN_KEYS", 4)
     monkeypatch.setattr(online, "_VOTE_LOG_INTERVAL", 0.0)
+    monkeypatch.setattr(online, "_VOTE_LOG_ROUND_TRIPS", 0)
 
 
 async def fill(kv):
@@ -54,6 +56,27 @@ async def test_with_a_member_down_and_another_behind(autojump_clock, fault):
         latest, summary = await Recording().back_up(kv)
     assert latest == expected | {"key07": (1, None)}
     assert (summary.guarantee, summary.uncertain) == (Guarantee.SNAPSHOT, 0)
+
+
+async def test_a_backup_outlasts_the_timeout_while_values_advance(autojump_clock):
+    async with lettered_cluster() as nodes, open_kv(at("abc"), timeout=1.5) as kv:
+        nodes.stop("c")
+        for letter in "ab":
+            await nodes[letter].ask(vote_for("voted", 0, bytes(250_000)))
+        nodes["a"].downlink = nodes["b"].downlink = 80_000
+        latest, summary = await Recording().back_up(kv)
+    assert ([*latest], summary.guarantee) == (["voted"], Guarantee.SNAPSHOT)
+
+
+async def test_distant_vote_logs_are_not_read_after_every_page(autojump_clock, monkeypatch):
+    monkeypatch.setattr(online, "_VOTE_LOG_ROUND_TRIPS", VOTE_LOG_ROUND_TRIPS)
+    async with lettered_cluster("a") as nodes:
+        nodes["a"].delay = 0.25
+        async with open_kv(at("a")) as kv:
+            await fill(kv)
+            began = trio.current_time()
+            await Recording().back_up(kv)
+    assert trio.current_time() - began < 0.25 * (len(KEYS) / 4 + 7)
 
 
 async def test_without_a_quorum_there_is_no_backup(autojump_clock):
