@@ -3,7 +3,8 @@
 A rule for write turns that suits the programs it was made for may starve another one. So this
 checker draws random *mixes* of programs (:mod:`.mixes`), and runs each in the simulation
 (:mod:`.run`). The same seed gives the same run. It draws only programs that the manual promises to
-serve (:attr:`.Writer.can_win`).
+serve (:attr:`.Writer.can_win`). In a third of the mixes, members and writers stand in several
+regions (:mod:`tests.checkers.geography`).
 
 A *lap* is the sum of all writers' round trips and work: what it would take to serve each once. A
 mix fails if a call times out, or a write with all its retries takes too many laps.

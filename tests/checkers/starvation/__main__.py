@@ -30,15 +30,17 @@ def main(seeds: int, first: int, seed: int | None, bug: str | None) -> None:
             report = check(mix, number)
         results += report.results
         down = "" if mix.down is None else ", a member is down"
+        where = "" if mix.regions is None else f", {mix.members} members in regions"
         click.echo(
             f"seed {number}: {'FAILED' if report.starved else 'ok'}; {len(mix.writers)} writers"
-            f"{down}, a lap of {1000 * mix.lap:.0f} ms; "
+            f"{where}{down}, a lap of {1000 * mix.lap:.0f} ms; "
             f"at most {max(each.longest for each in report.results):.1f} laps"
         )
         for result in report.results:
             if seed is not None or result.starves or result.unknown:
                 click.echo(f"    {result}")
         if seed is not None:
+            click.echo(mix.regions or "the members stand side by side")
             click.echo(f"trace {report.digest}")
         if report.starved:
             failed.append(number)

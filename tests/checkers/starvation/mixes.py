@@ -7,6 +7,8 @@ from dataclasses import dataclass, replace
 from random import Random
 
 from paxoskv.limits import MAX_TURN_SLICE, TURN_TIME
+from tests.checkers import geography
+from tests.checkers.geography import Geography
 
 APPENDS = "update", "put", "add"
 """The kinds that pick their version in their turn."""
@@ -40,7 +42,7 @@ class Writer:
     """
 
     kind: str
-    distances: tuple[float, float, float]
+    distances: tuple[float, ...]
     work: float = 0.0
     sleep: float = 0.0
     period: float = 0.0
@@ -74,11 +76,18 @@ class Mix:
     Attributes:
         spread: by which fraction each distance varies from message to message.
         down: the number of the member that is down, or None.
+        regions: where the members stand; None: three stand side by side.
     """
 
     writers: tuple[Writer, ...]
     spread: float = 0.02
     down: int | None = None
+    regions: Geography | None = None
+
+    @property
+    def members(self) -> int:
+        """How many members the cluster has."""
+        return len(self.writers[0].distances)
 
     @property
     def lap(self) -> float:
@@ -91,7 +100,7 @@ class Mix:
 
 
 def draw(seed: int) -> Mix:
-    """Return the mix of a seed."""
+    """Return the mix of a seed. Every third one is spread over regions."""
     rng = Random(f"{seed} mix")
     kinds = rng.sample(KINDS, rng.randint(2, 5))  # few kinds, so that some mixes have no busy one
     is_calm = rng.random() < 0.3
@@ -100,9 +109,13 @@ def draw(seed: int) -> Mix:
         distances = [NEAR, rng.choice([NEAR, _distance(rng)]), _between(rng, 0.003, FARTHEST)]
         rng.shuffle(distances)
         writers[0] = replace(writers[0], distances=tuple(distances))
-    down = rng.randrange(3) if rng.random() < 0.2 else None
+    regions = geography.draw(rng, rng.choice([3, 3, 5])) if seed % 3 == 2 else None
+    if regions is not None:
+        places = [regions.distances(regions.place_client(rng)) for _ in writers]
+        writers = [replace(each, distances=at) for each, at in zip(writers, places, strict=True)]
+    down = rng.randrange(len(writers[0].distances)) if rng.random() < 0.2 else None
     spread = rng.choice([0.02, 0.1, 0.3])
-    return Mix(tuple(_varied(rng, each) for each in writers), spread, down)
+    return Mix(tuple(_varied(rng, each) for each in writers), spread, down, regions)
 
 
 def _writer(rng: Random, kinds: list[str], *, is_calm: bool) -> Writer:

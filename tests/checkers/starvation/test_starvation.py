@@ -49,7 +49,7 @@ def assert_fair(report: Report) -> None:
 
 
 @pytest.mark.heavy
-@pytest.mark.parametrize("seed", sample(range(8), [2, 4, 7]))
+@pytest.mark.parametrize("seed", sample([*range(8), 20], [4, 7, 20]))
 def test_nobody_starves_in_a_random_mix(seed: int) -> None:
     assert_fair(check(draw(seed), seed))
 
@@ -60,14 +60,32 @@ def test_nobody_starves_in_a_mix_that_has_defeated_a_rule(name: str) -> None:
     assert_fair(check(MIXES[name], 0))
 
 
+@pytest.mark.heavy
+def test_a_poller_between_two_queues_does_not_starve() -> None:
+    """With this seed, the hash selects member 2, which the poller and the quick writer skip."""
+    poller = Writer("poller", (0.0005, 0.008, 0.0565), period=0.5)
+    quick, distant = Writer("put", (0.008, 0.0005, 0.05)), Writer("put", (0.0565, 0.05, 0.0005))
+    assert_fair(check(Mix((poller, quick, distant, distant), spread=0.1), 11))
+
+
 def test_the_mixes_have_every_kind_of_writer_call_and_cluster() -> None:
     mixes = [*map(draw, range(100))]
     writers = [each for mix in mixes for each in mix.writers]
     assert {len(mix.writers) for mix in mixes} == {*range(2, 13)}
-    assert {mix.down for mix in mixes} == {None, 0, 1, 2}
+    assert {mix.down for mix in mixes} >= {None, 0, 1, 2}
     assert len({(each.kind, each.calls) for each in writers}) == len(CALLS) * len(KINDS)
     assert len({(each.reads, each.calls) for each in writers}) == len(CALLS) * 3
-    assert {len({*each.distances}) for each in writers} == {1, 2, 3}
+    assert {len({*each.distances}) for each in writers} >= {1, 2, 3}
+
+
+def test_a_third_of_the_mixes_are_spread_over_regions_of_every_kind() -> None:
+    mixes = [mix for mix in map(draw, range(150)) if mix.regions is not None]
+    assert len(mixes) == 50
+    shapes = {(mix.members, len({*mix.regions.members})) for mix in mixes}
+    assert shapes == {(3, 3), (3, 2), (5, 5), (5, 3)}
+    nearest = [min(each.distances) for mix in mixes for each in mix.writers]
+    assert min(nearest) < 0.001, "beside a member"
+    assert max(nearest) > 0.02, "in a region without one"
 
 
 @pytest.mark.processes
@@ -78,7 +96,7 @@ def test_a_seed_repeats_exactly_in_another_process() -> None:
     assert check(draw(23), 23).digest in shown
 
 
-VICTIMS = {"0.7.0": READS_FIRST, "0.8.0": APPENDS, "0.9.0": READS_FIRST}
+VICTIMS = dict.fromkeys(BUGS, READS_FIRST) | {"0.8.0": APPENDS}
 
 
 def victims(bug: str, mix: Mix, seed: int) -> list[str]:
@@ -103,4 +121,5 @@ def test_an_earlier_rule_starves_its_known_victim(bug: str, name: str) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("bug", BUGS)
 def test_random_mixes_find_an_earlier_rule(bug: str, search: Search) -> None:
-    search(30, lambda seed: victims(bug, draw(seed), seed))
+    seeds = range(2, 300, 3) if bug == "0.9.0-regions" else range(30)
+    search(len(seeds), lambda index: victims(bug, draw(seeds[index]), seeds[index]))
