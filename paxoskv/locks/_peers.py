@@ -18,6 +18,7 @@ from typing import NamedTuple
 
 from paxoskv import leases
 from paxoskv.client.client import NOTHING, TOMBSTONE, Computed
+from paxoskv.paxos.messages import NO_TOP
 
 
 class _Seen(NamedTuple):
@@ -30,9 +31,14 @@ class Peers:
 
     Args:
         ttl: the ttl of the value, in seconds.
+
+    Attributes:
+        ver: the version with which the agent's last write has ended. A guess may be older, and then
+            says nothing about the peers.
     """
 
     def __init__(self, ttl: float) -> None:
+        self.ver = NO_TOP
         self._ttl = ttl
         self._seen: dict[bytes, _Seen] = {}  # by client id
 
