@@ -177,6 +177,7 @@ async def run(
     history = operations(read_events(sorted(scratch.glob("*.jsonl"))))
     held = holds(read_events(sorted(scratch.glob("*.holds"))))
     steps["direct reads"] = len([*read_events(scratch.glob("*.direct"))])
+    steps["early Accepts"] = len([*read_events(scratch.glob("*.early"))])
     awaited = read_events(scratch.glob("*.awaited"))
     steps["awaited"] = len({(each["key"], each["ver"]) for each in awaited})
     jobs = [*read_events(sorted(scratch.glob("*.jobs")))]

@@ -26,6 +26,7 @@ def summary(result: Result) -> Iterator[str]:
     yield f"{len(result.holds)} blocks held a lock or a permit, or kept a value"
     yield f"{result.steps['direct reads']} reads were completed in the caller's thread"
     yield f"{result.steps['awaited']} versions were learned by Await"
+    yield f"{result.steps['early Accepts']} writes sent an early Accept"
     yield f"{result.steps['jobs succeeded']} of {result.steps['jobs began']} claimed jobs were done"
     if result.http:
         yield "over HTTP: " + ", ".join(f"{n} {step}" for step, n in sorted(result.http.items()))

@@ -50,6 +50,17 @@ async def test_direct_reads_are_linearizable(tmp_path: Path) -> None:
     assert result.steps["direct reads"]
 
 
+@pytest.mark.slow
+async def test_clients_in_regions_send_early_accepts(tmp_path: Path) -> None:
+    features = frozenset({Feature.TRIO, Feature.GEOGRAPHY, Feature.TTLS, Feature.LOCKS})
+    result = await run(
+        tmp_path, acceptors=3, clients=3, seconds=15, seed=6, features=features, say=print
+    )
+    print(*summary(result), sep="\n")
+    assert not result.problems
+    assert result.steps["early Accepts"]
+
+
 @needs_openssl
 @pytest.mark.slow
 async def test_all_features_together_survive_every_fault(tmp_path: Path) -> None:
