@@ -18,7 +18,7 @@ from coverage import Coverage
 
 from tests.checkers.simulation.run import WORKS
 
-from .expected import DEEP_WORKS, MEASURED, REASONS, ROOT, SIMULATED
+from .expected import DEEP_WORKS, DISTANT_WORKS, MEASURED, REASONS, ROOT, SIMULATED
 from .gaps import Gap, gaps_in, within
 
 MODEL = "--small", "--states", "3000", "--faults", "0", "--schedules", "100"
@@ -64,8 +64,9 @@ def _batches(seeds: int) -> Iterator[tuple[int, list[Sequence[str]]]]:
     """Yield commands, each time with their last seed. Only seed 0 runs with every work."""
 
     def simulate(works: Iterable[str], first: int, count: int) -> list[Sequence[str]]:
-        command = "simulation", f"--first={first}", f"--seeds={count}", "--no-geography"
-        return [(*command, f"--work={work}") for work in works]
+        command = "simulation", f"--first={first}", f"--seeds={count}"
+        places = {"--no-geography": works, "--geography": DISTANT_WORKS}
+        return [(*command, place, f"--work={work}") for place in places for work in places[place]]
 
     yield 0, [("model", *MODEL), *simulate(WORKS, 0, 1)]
     for first in range(1, seeds, BATCH):

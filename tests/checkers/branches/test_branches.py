@@ -10,7 +10,7 @@ from coverage import Coverage
 
 from tests.checkers.simulation.run import WORKS
 
-from .expected import DEEP_WORKS, REASONS, ROOT, SIMULATED
+from .expected import DEEP_WORKS, DISTANT_WORKS, REASONS, ROOT, SIMULATED
 from .gaps import Gap, Place, gaps_in, within
 
 EXAMPLE = """\
@@ -69,4 +69,4 @@ def test_a_place_must_be_one_statement(gaps, tmp_path, text):
 
 def test_the_lists_are_up_to_date():
     assert all(place.lines(ROOT) for each in (REASONS | SIMULATED).values() for place in each)
-    assert {*DEEP_WORKS} <= {*WORKS}
+    assert {*DEEP_WORKS, *DISTANT_WORKS} <= {*WORKS}

@@ -33,6 +33,7 @@ _ADDED = {
     11: (purging.AskFrozen, messages.AskReady),
     12: (messages.Await, messages.Standby, messages.AskRoom, messages.AskTrusted),
     13: (paxos.Outline, paxos.FetchRuns, paxos.Runs),
+    14: (paxos.EarlyAccept,),
 }
 _ADDED_FIELDS = {
     paxos.Scan: {"live": 7, "limit": 8},
@@ -53,10 +54,13 @@ def first_version(message: AnyRequest | AnyReply) -> int:
 
 
 @contextmanager
-def earlier_protocols(rng: Random, seconds: float, *, has_rights: bool) -> Iterator[None]:
+def earlier_protocols(
+    rng: Random, seconds: float, *, has_rights: bool, has_guesses: bool
+) -> Iterator[None]:
     """Give each host a version. A third are upgraded within so many seconds.
 
-    If the run ``has_rights``, all versions know of limited certificates.
+    If the run ``has_rights``, all versions know of limited certificates. If it ``has_guesses``,
+    most hosts have the latest, because an early vote needs that at both ends.
     """
     first = Since.RIGHTS if has_rights else LOWEST
     lowest = rng.choice((first, rng.randrange(first, HIGHEST)))
@@ -64,6 +68,8 @@ def earlier_protocols(rng: Random, seconds: float, *, has_rights: bool) -> Itera
 
     @cache
     def draw(host: str) -> tuple[int, float]:
+        if has_guesses and rng.random() < 0.7:
+            return HIGHEST, 0.0
         return rng.choice((lowest, rng.randint(lowest, HIGHEST))), rng.uniform(0, 3 * seconds)
 
     def version_of(host: str) -> int:

@@ -1,0 +1,184 @@
+"""Writes that guess, send early Accepts and ask the near member last, whatever the distances.
+
+The real planner does so only in some geographies, for quiet keys, with the nearest members. It
+claims to affect only speed, so this one draws all that it decides.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Iterable, Iterator
+from contextlib import contextmanager
+from functools import partial
+from random import Random
+from typing import Any
+
+import trio
+
+from bench.harness.simulated import replaced
+from paxoskv.client._call import Call
+from paxoskv.client._contention import Write
+from paxoskv.client._distances import Distances, NearLast, NearLastFanOut
+from paxoskv.client._rounds import Rounds
+from paxoskv.client.client import Client
+from paxoskv.client.links.pending import Pending
+from paxoskv.member.acceptor.answers import Answer, Answers
+from paxoskv.paxos.eras import is_change
+from paxoskv.paxos.messages import NO_TOP, AcceptorId, Instance, Voted
+from paxoskv.paxos.operation import VALUE, VERSION, Known
+from paxoskv.paxos.reader import Guesser
+from paxoskv.paxos.requests import ACCEPT, EARLY_ACCEPT, KIND
+
+from .cluster import Cluster
+from .network import Network
+from .observer import Observer
+
+GUESSED, WRONG, NEVER_ASKED = "guesses", "wrong guesses", "near member never asked"
+"""What :func:`watching_guesses` counts."""
+
+PAUSE = 0.1
+"""For how many seconds, on average, some writers pause after a guess, so that it is outdated."""
+
+
+@contextmanager
+def planned_at_random(rng: Random, seconds: float) -> Iterator[None]:
+    """Let chance plan the writes for so many seconds, and evict the keys that they append to."""
+    evicted, near_last = rng.choice((0.3, 1.0)), rng.choice((0.2, 0.8))
+    plan, early_voter = Distances.plan, Distances.early_voter
+    begin, append, guess = Rounds.__init__, Client._append, Client._guess
+
+    def is_over() -> bool:
+        return trio.current_time() >= seconds  # the shares of a busy key are measured afterwards
+
+    def draw_plan(self: Distances, ready: Iterable[Call], in_progress: Collection[Call]) -> None:
+        if is_over():
+            plan(self, ready, in_progress)
+            return
+        self.are_unequal = True
+        for call in ready:
+            if call.request is not call.first:
+                continue
+            if call.first[KIND] == ACCEPT:
+                call.may_accept_early = rng.random() < 0.9
+                if call.guessed_by is None:
+                    call.skips_fast_path = rng.random() < 0.7
+                elif rng.random() < near_last:
+                    call.skips_fast_path, call.route = False, NearLast(call.guessed_by)
+            elif call.is_good_guess is not None:
+                is_good = call.is_good_guess if rng.random() < 0.9 else None
+                call.begin = partial(Guesser, call.key, is_good)
+
+    def draw_voter(self: Distances, waited: float) -> AcceptorId | None:
+        return early_voter(self, waited) if is_over() else rng.choice([*self._cluster.links])
+
+    def also_without_turns(*args: Any, fast: bool, by_distance: bool = False) -> None:
+        begin(*args, fast=fast, by_distance=by_distance or (fast and not is_over()))
+
+    async def evict(self: Client, write: Write, *args: Any, **options: Any) -> Known | None:
+        if not is_over() and rng.random() < evicted:
+            self._version_cache._young.pop(write.key, None)
+            self._version_cache._old.pop(write.key, None)
+        return await append(self, write, *args, **options)
+
+    async def guess_and_pause(*args: Any, **options: Any) -> Any:
+        found, guessed_by = await guess(*args, **options)
+        if guessed_by is not None and not is_over() and rng.random() < 0.3:
+            await trio.sleep(rng.expovariate(1 / PAUSE))
+        return found, guessed_by
+
+    with (
+        replaced(Distances, "plan", draw_plan),
+        replaced(Distances, "early_voter", draw_voter),
+        replaced(Rounds, "__init__", also_without_turns),
+        replaced(Client, "_append", evict),
+        replaced(Client, "_guess", guess_and_pause),
+    ):
+        yield
+
+
+async def lose_early_votes(
+    rng: Random, cluster: Cluster, network: Network, observer: Observer, seconds: float
+) -> None:
+    """For so many seconds, let some clients miss the answers to an early Accept, and resend it.
+
+    Meanwhile, the call may time out, or others may finish the write and drop its version.
+    """
+
+    async def cut_off(host: str, voter: AcceptorId) -> None:
+        paths = [(name, host) for name in cluster.machines]
+        try:
+            for path in paths:
+                network.block(*path)
+            await trio.sleep(rng.choice((0.1, 1.0)) * rng.random())
+            voters = [each.name for each in cluster.members if each.identity.acceptor == voter]
+            for stream in network.streams():
+                if stream.host == host and stream.peer_host in voters:
+                    stream.break_off()
+                    stream.lose()
+            for name in voters:  # the voter's second answer is the first to arrive
+                network.unblock(name, host)
+            await trio.sleep(rng.random())
+        finally:
+            for path in paths:
+                network.unblock(*path)
+
+    def on_early_accept(host: str, voter: AcceptorId) -> None:
+        if trio.current_time() < seconds and rng.random() < share:
+            nursery.start_soon(cut_off, host, voter)
+
+    share = rng.choice((0.0, 0.1, 0.5))
+    async with trio.open_nursery() as nursery:
+        nursery.cancel_scope.deadline = seconds
+        with replaced(observer, "on_early_accept", on_early_accept):
+            await trio.sleep_forever()
+
+
+@contextmanager
+def watching_guesses(observer: Observer, counts: Counter[str]) -> Iterator[None]:
+    """Count what becomes of guesses, and check two rules whose breach would hardly ever show.
+
+    No guess tells a user's function that a key has no value. An early vote is in the vote log,
+    although the Accept that follows would nearly always put it there.
+    """
+    dispatch = Answers._dispatch
+    guess, next_value, goes_on = Client._guess, Client._next_value, NearLastFanOut.goes_on_after
+
+    async def counted_guess(self: Client, write: Write, *args: Any, **options: Any) -> Any:
+        found, guessed_by = await guess(self, write, *args, **options)
+        if guessed_by is not None:
+            counts[GUESSED] += 1
+            following = Instance(write.key, (NO_TOP if found is None else found[VERSION]) + 1)
+            counts[WRONG] += following in observer.chosen
+        return found, guessed_by
+
+    def counted_route(self: NearLastFanOut, response: Pending) -> bool:
+        result = goes_on(self, response)
+        counts[NEVER_ASKED] += not result
+        return result
+
+    def checked(
+        self: Client, write: Write, compute: Any, known: Known | None, *args: Any, **options: Any
+    ) -> Any:
+        has_value = known is not None and known[VALUE] is not None
+        if write.name in {"update", "modify"} and not (has_value or options["verified"]):
+            cached = self._version_cache.peek(write.key)
+            if known is None or cached is None or cached[VERSION] < known[VERSION]:
+                observer.violated(f"only a guess says that {write.key!r} has no value")
+        return next_value(self, write, compute, known, *args, **options)
+
+    def logged(self: Answers, *frame: Any) -> Answer:
+        log, (*_, requests, _) = self._handlers.vote_log, frame
+        answer = dispatch(self, *frame)
+        if log is not None and not is_change(answer.epoch):
+            for request in (requests[at] for at, reply in answer.replies if type(reply) is Voted):
+                if request[KIND] == EARLY_ACCEPT and Instance(*request[1:3]) not in log._keys:
+                    observer.violated("the vote log lacks an early vote", Instance(*request[1:3]))
+        return answer
+
+    with (
+        replaced(Answers, "_dispatch", logged),
+        replaced(Client, "_guess", counted_guess),
+        replaced(Client, "_next_value", checked),
+        replaced(NearLastFanOut, "goes_on_after", counted_route),
+    ):
+        yield
