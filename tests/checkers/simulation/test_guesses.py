@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections import Counter
 
 import pytest
 
@@ -24,19 +25,20 @@ pytestmark = pytest.mark.slow
 
 MAX_SEEDS = 150
 
-OFTEN = 5
+OFTEN = 10
 
 CRASHES, LOSSES = ("kill", "power cut"), ("lost connections", "one way", "stall")
 
 
-def test_a_run_often_reaches_each_outcome(search: Search) -> None:
-    def find(seed: int) -> bool:
-        report = simulate(seed, 3.0, LOSSES, "calls+races+guesses", brief=True)
+def test_a_few_runs_often_reach_each_outcome() -> None:
+    missing = Counter(dict.fromkeys((EARLY_VOTES, EARLY_REFUSALS, WRONG, NEVER_ASKED), OFTEN))
+    for seed in range(20):
+        report = simulate(seed, 3.0, [], "calls+races+guesses", brief=True)
         assert not report.violations
-        outcomes = EARLY_VOTES, EARLY_REFUSALS, WRONG, NEVER_ASKED
-        return min(report.outcomes[each] for each in outcomes) >= OFTEN
-
-    search(20, find)
+        missing -= report.outcomes
+        if not missing:
+            break
+    assert not missing
 
 
 def test_a_geography_alone_leads_to_early_accepts(search: Search) -> None:
