@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from typing import TypeAlias
 
@@ -11,7 +11,21 @@ from paxoskv.paxos.keyspace import Key
 from paxoskv.paxos.messages import FAST, Ballot, Compacted, Proposal
 from paxoskv.paxos.operation import Indeterminate, Latest, to_latest
 
-from .calls import Denied, Exclusive, Expire, Find, Get, Move, Put, Set, Update, User, Wish
+from .calls import (
+    Create,
+    Denied,
+    Exclusive,
+    Expire,
+    Find,
+    Get,
+    Move,
+    Put,
+    Replace,
+    Set,
+    Update,
+    User,
+    Wish,
+)
 from .frames import Cast
 
 Chosen: TypeAlias = Mapping[int, Proposal]
@@ -91,7 +105,7 @@ def check_result(user: User, found: Chosen) -> None:
                 raise Violation("R9: a call was told a latest version that is none")
             if isinstance(wish, Exclusive) and _has_written(user, found):
                 raise Violation("R11: an exclusive set was told that it came too late, and it won")
-        case ((Get() | Find()), None):
+        case ((Get() | Find() | Replace()), None):
             if user.before:
                 raise Violation("R6: a read found nothing, though something was chosen before")
         case _, Latest(ver, proposal):
@@ -104,6 +118,18 @@ def check_result(user: User, found: Chosen) -> None:
             raise Violation(f"{user.wish} returned {user.result}")
 
 
+def check_appends(users: Iterable[User], found: Chosen) -> None:
+    """Check that no put is written too low, whatever it returns. Only ballot 0 allows that.
+
+    Raises:
+        Violation: one is.
+    """
+    for user in users:
+        earlier = {ver: proposal for ver, proposal in found.items() if ver < user.before}
+        if isinstance(user.wish, Put | Update) and _has_written(user, earlier):
+            raise Violation("R7: a put is written below what was chosen before")
+
+
 def _has_written(user: User, found: Chosen) -> bool:
     tags = [(proposal.value or b"")[:1] for proposal in found.values()]
     own = isinstance(user.wish, Expire) and user.call and user.call.known  # it has no tag
@@ -113,7 +139,9 @@ def _has_written(user: User, found: Chosen) -> bool:
 def _check_latest(user: User, ver: int, proposal: Proposal, found: Chosen) -> None:
     before = user.before
     match user.wish:
-        case Find():
+        case Find() | Create() if proposal.value is None or proposal.value[:1] != user.tag:
+            if _has_written(user, found):
+                raise Violation("R7: a call said that nothing was written, and it was")
             if ver < before - 1:
                 raise Violation(f"R6: a read returned {ver}, and {before - 1} was chosen before")
         case Put() | Update():

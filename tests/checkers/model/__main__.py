@@ -72,6 +72,9 @@ def main(only: str | None, states: int, faults: int, schedules: int, small: bool
     if only is None or only in "random schedules":
         run(schedules, changes=True)
         click.echo(f"random schedules: {schedules}, with changes of the members")
+        reached = run(schedules, distant=True) + run(schedules // 4, changes=True, distant=True)
+        counts = "; ".join(f"{event}: {count}" for event, count in reached.most_common())
+        click.echo(f"random schedules with distant members: {counts}")
     sys.exit(wrong)
 
 

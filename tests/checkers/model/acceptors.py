@@ -8,9 +8,10 @@ from typing import Final, NamedTuple, TypeAlias
 
 from paxoskv.paxos.keyspace import Key
 from paxoskv.paxos.messages import FAST, Compacted, Reply, answers
-from paxoskv.paxos.requests import COMMIT, DROP
+from paxoskv.paxos.requests import COMMIT, DROP, EARLY_ACCEPT
 from paxoskv.wire.codec import to_request
-from tests.paxos.frames import Cast, Member
+from tests.paxos.frames import Cast, Member, for_older_member
+from tests.paxos.moving import id_of
 from tests.paxos.rules import Chosen, check_beliefs, chosen
 
 from .config import WRONG, Config, Frame, Kept
@@ -33,12 +34,14 @@ class Acceptor(NamedTuple):
         key, epoch: what it remembers.
         cast: all votes that it ever cast.
         role: for each epoch, whether it is a member; and last, whether the mover can reach it.
+        me: its id if the configuration names it, so that no other is like it; otherwise empty.
     """
 
     key: Key
     epoch: int
     cast: frozenset[Cast]
     role: tuple[bool, ...]
+    me: bytes
 
 
 class Acceptors:
@@ -59,7 +62,13 @@ class Acceptors:
         self._states: Kept[Acceptor] = Kept()
         groups = [*[epoch.all_members for epoch in config.epochs()], config.party]
         roles = [tuple([who in each for each in groups]) for who in config.all_members]
-        self.blank = [self._number(Acceptor(Key(), 0, frozenset(), role)) for role in roles]
+        named = config.voters + config.older + config.last
+        ids = [id_of(who) if who in named else b"" for who in config.all_members]
+        self.blank = [
+            self._number(Acceptor(Key(), 0, frozenset(), role, me))
+            for role, me in zip(roles, ids, strict=True)
+        ]
+        self._of_voters: set[int] = set()  # the answers of voters to early Accepts
         self.take = cache(self._take)
         self.changes = cache(self._changes)
         self.summed_up = cache(self._summed_up)
@@ -77,8 +86,10 @@ class Acceptors:
 
     def asks(self, acceptor: int, frame: int) -> bool:
         """Return whether a frame is sent to an acceptor."""
-        sender, requests, _, epoch = self.frames[frame]
-        role = self._states[acceptor].role
+        sender, requests, _, epoch, withheld = self.frames[frame]
+        *_, role, me = self._states[acceptor]
+        if me == withheld:
+            return False
         if sender != self._config.mover:
             return not requests or role[epoch]
         is_lesson = requests[0][0] in {COMMIT, DROP}  # for the new members only
@@ -94,26 +105,33 @@ class Acceptors:
 
     def _take(self, acceptor: int, frame: int) -> tuple[int, int]:
         """Let an acceptor take a frame. Return its next state and its answer."""
-        key, now, cast, role = self._states[acceptor]
-        sender, requests, slow_path, epoch = self.frames[frame]
+        key, now, cast, role, me = self._states[acceptor]
+        sender, requests, slow_path, epoch, _ = self.frames[frame]
         if not self.asks(acceptor, frame):
             return acceptor, UNASKED
         if now > epoch and not role[now]:
             return acceptor, AWAY
-        member = Member(copied(key), self._config.keep, now)
+        member = Member(copied(key), self._config.keep, now, me)
+        is_voter = any(each[0] == EARLY_ACCEPT and each[-1] == me for each in requests)
+        is_older = me in map(id_of, self._config.older)
         if slow_path is None:
-            replies = member.answer(epoch, sender, 0, requests)
+            replies = member.answer(
+                epoch, sender, 0, for_older_member(requests) if is_older else requests
+            )
         else:
             member.responded[sender, 0] = requests
             replies = member.answer(epoch, sender, 1, (), [(0, *slow_path)])
         key = member.key if role[member.epoch] else Key()  # nobody asks who was removed
-        after = self._number(Acceptor(key, member.epoch, cast | member.cast, role))
+        after = self._number(Acceptor(key, member.epoch, cast | member.cast, role, me))
         if replies is None:
             return after, AWAY
         for index, reply in replies.items():
             assert answers(reply, to_request(requests[index], sender)), "that is no answer"
         frozen = tuple([(index, type(reply), reply) for index, reply in replies.items()])
-        return after, self.replies.number(replies, frozen)
+        answer = self.replies.number(replies, (is_voter, frozen))
+        if is_voter:
+            self._of_voters.add(answer)
+        return after, answer
 
     def _changes(self, acceptor: int, frame: int) -> tuple[bool, bool]:
         """Return whether a frame would change an acceptor now, and whether it may do so later.
@@ -127,7 +145,7 @@ class Acceptors:
         except WRONG:
             return True, True  # taking it is a step of the system, which raises again
         key = self._states[acceptor].key
-        _, requests, slow_path, _ = self.frames[frame]
+        _, requests, slow_path, *_ = self.frames[frame]
         replied = [each[2] for each in requests if each[0] == COMMIT or slow_path is not None]
         return now, now or any(ver >= key.floor and ver not in key.chosen for ver in replied)
 
@@ -137,11 +155,13 @@ class Acceptors:
         Args:
             answer: the answer.
             took: whether the acceptor had certainly taken the frame before. That may matter only if
-                the reply is that the version was dropped, or if the frame is rejected.
+                the reply is that the version was dropped, if it is the reply of an early Accept's
+                voter, or if the frame is rejected.
         """
         if answer in {AWAY, UNASKED}:
             return frozenset([(AWAY, False)] if answer == AWAY and not took else [])
-        if any(isinstance(reply, Compacted) for reply in self.replies[answer].values()):
+        replies = self.replies[answer].values()
+        if answer in self._of_voters or any(isinstance(reply, Compacted) for reply in replies):
             return frozenset([(answer, True), (answer, took)])
         return frozenset([(answer, False)])
 

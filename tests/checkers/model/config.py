@@ -29,12 +29,14 @@ class Frame(NamedTuple):
         slow_path: None for a frame that asks. Otherwise the frame says that the proposals of such a
             frame are chosen, but for those at these indexes.
         epoch: the number of its epoch. A frame without requests is a notice of that.
+        withheld: the acceptor that never gets it, or None.
     """
 
     sender: bytes
     requests: tuple[Array, ...]
     slow_path: tuple[int, ...] | None = None
     epoch: int = 0
+    withheld: bytes | None = None
 
 
 @dataclass(frozen=True)
@@ -51,6 +53,12 @@ class Config:
         settles: how many ballots the mover may begin.
         in_step: whether all acceptors enter an epoch at the same moment; see `system`.
         fast: how many writes of a client begin at ballot 0.
+        voters: for the first clients, the voter of their early Accepts. Their writes begin with
+            phase 1.
+        older: the acceptors that get a Prepare in place of an early Accept.
+        guesses: whether the look-up of a write may end with the first reply.
+        last: the acceptors after whose guess a write takes the fast path, and never asks them. If
+            it did, that would be the ordinary fast path with a late frame.
         ballots: how many ballots above 0 a client may begin.
         knows: the version that clients remember when they begin, or None.
         keep: how many chosen versions acceptors keep.
@@ -69,6 +77,10 @@ class Config:
     settles: int = 1
     in_step: bool = True
     fast: int = 1
+    voters: str = ""
+    older: str = ""
+    guesses: bool = False
+    last: str = ""
     ballots: int = 1
     knows: int | None = None
     keep: int = 16

@@ -27,6 +27,7 @@ class Explored:
         states: how many states were seen. States that differ only in the order of the acceptors
             count as one.
         ended: in how many of them all calls had returned, or could return at once.
+        refused: how many different steps of clients heard that an early Accept was refused.
         seconds: how long it took.
         complete: whether all states were seen.
         violation: what is wrong, and how it came about; or None.
@@ -34,6 +35,7 @@ class Explored:
 
     states: int
     ended: int
+    refused: int
     seconds: float
     complete: bool
     violation: str | None
@@ -72,7 +74,7 @@ def explore(
         violation = "\n".join(lines) + "\n"
     took = time.monotonic() - began
     complete = violation is None and not waiting
-    return Explored(len(came_from), ended, took, complete, violation)
+    return Explored(len(came_from), ended, system.clients.refused, took, complete, violation)
 
 
 def _story(system: System, came_from: Mapping[State, State | None], last: State) -> Iterator[str]:
@@ -133,6 +135,8 @@ def _frame(frame: Frame) -> str:
     requests = ", ".join([_text(to_request(each, frame.sender)) for each in frame.requests])
     if frame.epoch:
         requests = f"{requests or 'a notice'} in epoch {frame.epoch}"
+    if frame.withheld:
+        requests += f", but not to {frame.withheld[:1].decode()}"
     if frame.slow_path is None:
         return requests
     return f"chosen, except {list(frame.slow_path)}: {requests}"

@@ -66,7 +66,10 @@ def _freeze(thing: Any, seen: dict[int, int]) -> Hashable:
 
 
 def copied(thing: Any, names: Mapping[bytes, bytes] | None = None) -> Any:
-    """Return a copy that can be changed. ``names``: new names for keys of dicts, and in sets."""
+    """Return a copy that can be changed.
+
+    ``names`` has new names for keys of dicts, members of sets, and values of attributes.
+    """
     return _copy(thing, names or {}, {})
 
 
@@ -85,5 +88,8 @@ def _copy(thing: Any, names: Mapping[bytes, bytes], done: dict[int, Any]) -> Any
     if twin is None:
         twin = done[id(thing)] = object.__new__(type(thing))
         for name, value in _attributes(thing).items():
-            setattr(twin, name, value if _is_value(type(value)) else _copy(value, names, done))
+            if type(value) is bytes:
+                setattr(twin, name, names.get(value, value))
+            else:
+                setattr(twin, name, value if _is_value(type(value)) else _copy(value, names, done))
     return twin

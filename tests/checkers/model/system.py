@@ -13,8 +13,8 @@ computed by the real code of `paxoskv.paxos`, only once, and then remembered.
 - An acceptor that crashes goes back to what is durable. An answer leaves only when what it rests on
   is durable (R1, which other tests check). So a crash looks like a frame that never arrived. A
   client that crashes takes no further step, which is always possible here.
-- Members of the same lists are alike. Of all states that differ only in their order, one is
-  explored.
+- Members of the same lists are alike, unless the configuration names them. Of all states that
+  differ only in their order, one is explored.
 
 `plain` is the same system without these shortcuts.
 
@@ -34,7 +34,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 from paxoskv.paxos.requests import ACCEPT
 from tests.paxos.frames import KEY
 from tests.paxos.moving import Epoch
-from tests.paxos.rules import Violation, check_result
+from tests.paxos.rules import Violation, check_appends, check_result
 
 from .acceptors import Acceptors, Answer
 from .clients import GONE, Clients, Outcomes, notice
@@ -257,6 +257,8 @@ class System:
                 self.clients.trying = client, events
                 check_result(self.clients.users[user], found)
             self.clients.trying = None
+            if live.me in self.clients.voters:  # its writes never use ballot 0
+                check_appends(live.users, found)
             over = over and not live.new and len(returned) >= len(live.users)
             if live.me != self.config.mover:  # which needs those that it has begun with
                 for quorum in self._quorums[epoch]:

@@ -20,6 +20,7 @@ from paxoskv.paxos.requests import (
     ACCEPT,
     COMMIT,
     DROP,
+    EARLY_ACCEPT,
     FETCH,
     FIND,
     PREPARE,
@@ -69,8 +70,10 @@ class Clients:
         owner, winner = rng.choice([None, None, *CLIENTS]), self._winners[ver]
         accept = ACCEPT, key, ver, ballot, owner, ver + 1, value_of(owner or sender, ver)
         commit = COMMIT, key, ver, winner, ver + 1
+        early = EARLY_ACCEPT, key, ver, n, ver + 1, value_of(sender, ver)
         return rng.choice(
             [
+                *[(*early, voter) for voter in (IDENTITY.acceptor, IDENTITY.acceptor, b"v" * 16)],
                 *[(*accept, append) for append in (False, False, True)],
                 (PREPARE, key, ver, n),
                 (READ, key, ver),
@@ -124,7 +127,7 @@ def test_both_acceptors_give_the_same_replies_and_reach_the_same_state() -> None
     for seed in range(SEEDS):
         rng = Random(seed)
         keep, latest, clients = rng.choice([1, 2, 100]), 0, Clients(rng)
-        host, model = Host(IDENTITY, Memory(), keep), Member(Key(), keep)
+        host, model = Host(IDENTITY, Memory(), keep), Member(Key(), keep, me=IDENTITY.acceptor)
         for number in range(FRAMES):
             if rng.random() < 0.08:
                 latest += 1

@@ -35,6 +35,11 @@ IN_SCHEDULES = [
     "r4 the lowest ballot counts",
     "r4 a majority is enough at ballot 0",
     "r4 one implicit promise is enough",
+    "r4 an early vote ignores an earlier vote",
+    "r4 any acceptor votes early",
+    "r4 any near promise allows an early accept",
+    "r4 an early accept needs no quorum",
+    "r5 the ballot of an early accept gets another proposal",
     "r5 calls of one client use the same ballots",
     "r5 proposals of one client have the same id",
     "r5 a leap is not remembered",
@@ -106,6 +111,7 @@ def test_a_bug_in_the_algorithm_is_found(name, monkeypatch, search):
 
     if "leap" in name:
         monkeypatch.setattr(ballots, "MAX_STEP", 1)
+    monkeypatch.setattr(schedules, "check_appends", ignore)
     monkeypatch.setattr(schedules, "check_beliefs", ignore)
     monkeypatch.setattr(schedules, "check_result", ignore)
     with monkeypatch.context() as broken:

@@ -289,7 +289,7 @@ def test_the_largest_clusters_and_long_duels_are_cheap_to_check():
 
 def test_random_schedules_are_runs_of_the_spec():
     steps = [check_against_spec(seed) for seed in range(10)]
-    assert {"propose_fast", "propose", "vote", "hand_over"} <= {*sum(steps[1:], steps[0])}
+    assert {"propose_fast", "propose", "vote", "early", "hand_over"} <= {*sum(steps[1:], steps[0])}
 
 
 @pytest.mark.cpu(5)
