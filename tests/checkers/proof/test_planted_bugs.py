@@ -64,6 +64,8 @@ IN_SCHEDULES = [
     "r13 5 votes at ballot 0 count among both lists",
 ]
 
+QUICK = "r4 nothing obliges", "r4 any acceptor votes early"
+
 IN_SIMULATIONS = [
     "r1_the_reply_comes_before_the_disk",
     "r1_a_failed_write_counts",
@@ -99,12 +101,12 @@ def ignore(*_: object) -> None:
     """Take the place of another check."""
 
 
-@pytest.mark.parametrize("name", sample(IN_SCHEDULES, ["r4 nothing obliges"]))
+@pytest.mark.parametrize("name", sample(IN_SCHEDULES, QUICK))
 def test_a_bug_in_the_algorithm_is_found(name, monkeypatch, search):
     def is_found(seed):
         try:
             with suppress(Violation, AssertionError, ProtocolError):
-                schedules.check_against_spec(seed)
+                schedules.check_against_spec(seed, distant="early" in name)
         except NotInSpecError:
             return True
         return False
