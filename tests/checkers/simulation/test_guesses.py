@@ -11,7 +11,7 @@ from paxoskv.client import client
 from paxoskv.client.links import pending
 from paxoskv.member.acceptor import answers
 from paxoskv.paxos import early_accept
-from paxoskv.paxos.messages import NO_TOP, Prepare, Promise, Read
+from paxoskv.paxos.messages import NO_TOP, Prepare, Promise, Read, Voted
 from paxoskv.paxos.prospects import Prospects
 from paxoskv.paxos.requests import EARLY_ACCEPT, KIND
 from tests.checkers.conftest import Search
@@ -78,7 +78,7 @@ def _as_if_sent_once(right):
 
 def _keeping_the_ballot(right):
     def receive(writer, request, acceptor, reply, again):
-        if acceptor == request.voter:
+        if isinstance(reply, Voted):
             return right(writer, request, acceptor, reply, again)
         return writer.receive(acceptor, reply, again)
 
@@ -139,7 +139,7 @@ BUGS = {
     "r5 another proposal follows an early Accept at its ballot": (
         Break(early_accept, "receive", _keeping_the_ballot),
         "races",
-        LOSSES,
+        (),
         "share",
     ),
     "r6 a guess counts as verified": (
