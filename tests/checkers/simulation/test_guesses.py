@@ -27,7 +27,7 @@ MAX_SEEDS = 150
 
 OFTEN = 10
 
-CRASHES, LOSSES = ("kill", "power cut"), ("lost connections", "one way", "stall")
+CRASHES, PARTITIONS = ("kill", "power cut"), ("one way", "partition")
 
 
 def test_a_few_runs_often_reach_each_outcome() -> None:
@@ -145,7 +145,7 @@ BUGS = {
     "r6 a guess counts as verified": (
         Break(client.Client, "_guess", _as_if_from_a_quorum),
         "races+applications",
-        LOSSES,
+        PARTITIONS,
         "",
     ),
     "r7 an early Accept is believed to write nothing": (
