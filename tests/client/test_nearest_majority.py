@@ -14,8 +14,11 @@ import trio
 from paxoskv import Compacted, LockTimeout, Put, VersionTaken, open_kv
 from paxoskv.client._distances import MAX_EARLY_BYTES, MAX_WRITES
 from paxoskv.limits import DEFAULT_KEEP
+from paxoskv.paxos.messages import Chosen, Commit, Instance, Read
 from paxoskv.paxos.requests import ACCEPT, EARLY_ACCEPT, FIND, PREPARE
-from tests.support.network import network
+from paxoskv.wire.codec import to_array
+from paxoskv.wire.frames import requests_payload
+from tests.support.network import STRANGER, network
 
 from .steps import addresses
 
@@ -183,11 +186,11 @@ async def test_a_read_waits_for_a_quorum(autojump_clock):
         assert world.kinds() == [FIND]
 
 
-async def test_a_contended_key_takes_the_fast_path(autojump_clock):
+async def test_a_contended_key_gets_no_early_accept(autojump_clock):
     async with regions(FRANKFURT) as world:
         world.kv._client.mark_contended("warm")
         await world.took(world.kv.put("warm", 1))
-        assert world.kinds() == [ACCEPT]
+        assert world.kinds() in ([ACCEPT], [PREPARE, ACCEPT])  # a probe may find a member slow
 
 
 @pytest.mark.parametrize(("callers", "phases"), [(MAX_WRITES, 3), (MAX_WRITES + 1, 1)])
@@ -252,6 +255,27 @@ async def test_a_guess_decides_nothing(autojump_clock, round_trips):
             await trusting(kv.create("taken", 2))
         written = await trusting(kv.modify("kept", lambda old: Put(0) if old.val == 41 else None))
         assert written.val == 0
+
+
+async def test_a_deletion_that_wins_against_a_guess_is_confirmed_too(autojump_clock):
+    async with regions(FRANKFURT) as world:
+        await world.other.put("key", 1)
+        await trio.sleep(0.1)
+        async with world.near_member_misses() as writer:
+            await writer.delete("key")
+            (tombstone,) = await world.members[1].ask(Read(Instance("key", 1)))
+            await writer.put("key", 41)
+        seen, proposal = [], tombstone[0] if type(tombstone) is Chosen else tombstone.voted.proposal
+
+        def count(old):
+            if not seen:  # the near member catches up a little
+                commit = to_array(Commit(Instance("key", 1), proposal.id, proposal), STRANGER)
+                world.members[0].host.answer(STRANGER, requests_payload(0, [commit]))
+            seen.append(old)
+            return old + 1
+
+        await world.kv.update("key", count)
+        assert seen == [1, 41]
 
 
 async def test_only_a_quorum_refuses_a_lock(autojump_clock):

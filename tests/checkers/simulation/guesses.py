@@ -18,7 +18,8 @@ import trio
 from bench.harness.simulated import replaced
 from paxoskv.client._call import Call
 from paxoskv.client._contention import Write
-from paxoskv.client._distances import Distances, NearLast, NearLastFanOut
+from paxoskv.client._distances import Distances
+from paxoskv.client._near_last import NearLast, NearLastFanOut
 from paxoskv.client._rounds import Rounds
 from paxoskv.client.client import Client
 from paxoskv.client.links.pending import Pending
