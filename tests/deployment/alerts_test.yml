@@ -9,6 +9,8 @@ tests:
       - {series: 'up{job="paxoskv", instance="third"}', values: 1x20}
       - {series: 'paxoskv_ready{job="paxoskv", instance="good"}', values: 1x20}
       - {series: 'paxoskv_ready{job="paxoskv", instance="bad"}', values: 0x20}
+      - {series: 'paxoskv_store_damaged{job="paxoskv", instance="good"}', values: 0x20}
+      - {series: 'paxoskv_store_damaged{job="paxoskv", instance="bad"}', values: 1x20}
       - {series: 'paxoskv_members{job="paxoskv", instance="good"}', values: 3x20}
       - {series: 'paxoskv_members{job="paxoskv", instance="bad"}', values: 3x20}
       - {series: 'paxoskv_members_reachable{job="paxoskv", instance="good"}', values: 3x20}
@@ -52,6 +54,7 @@ tests:
           - {labels: '{alertname="PaxoskvCertificateRejected", severity="warning", instance="bad"}', value: 1}
           - {labels: '{alertname="PaxoskvMemberDown", severity="warning", instance="bad"}', value: 1}
           - {labels: '{alertname="PaxoskvNotReady", severity="critical", instance="bad"}', value: 1}
+          - {labels: '{alertname="PaxoskvStoreDamaged", severity="critical", instance="bad"}', value: 1}
           - {labels: '{alertname="PaxoskvMemberUnreachable", severity="warning", instance="bad"}', value: 1}
           - {labels: '{alertname="PaxoskvDiskLow", severity="warning", instance="bad"}', value: 1}
           - {labels: '{alertname="PaxoskvShortOfSpace", severity="critical", instance="bad"}', value: 1}

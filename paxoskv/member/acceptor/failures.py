@@ -13,6 +13,7 @@ from typing import Final, NoReturn, TypeVar, TypeVarTuple
 import trio
 
 from paxoskv.errors import PaxosKVError, StoreDamaged, StoreError
+from paxoskv.member.storage.scrub_record import ScrubRecord
 
 logger: Final = logging.getLogger("paxoskv.acceptor.host")
 
@@ -30,9 +31,11 @@ class Trouble:
     Attributes:
         not_serving: why clients are refused, or None.
         not_checkpointing: why the current checkpoint makes no progress, or None.
+        scrub_record: whether the store is known to be damaged. That outlasts :meth:`end`.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, scrub_record: ScrubRecord | None = None) -> None:
+        self.scrub_record = scrub_record or ScrubRecord()
         self.not_serving: str | None = None
         self.not_checkpointing: str | None = None
 
@@ -121,7 +124,9 @@ class Lifetime:
 
     def fail(self, error: StoreError) -> StoreError:
         """End the period because the disk has failed, and return the error to raise."""
-        if not isinstance(error, StoreDamaged) and not self.ended.is_set():
+        if isinstance(error, StoreDamaged):
+            self.trouble.scrub_record.note_damage()  # some callers go on after the error
+        elif not self.ended.is_set():
             self.trouble.cannot_serve(str(error))
         self.end(str(error))
         return error

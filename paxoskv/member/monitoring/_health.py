@@ -16,6 +16,7 @@ from typing import Final, NamedTuple, NoReturn, Protocol
 import trio
 
 from paxoskv._base.joining import JoinProgress, Phase
+from paxoskv._primitives.advice import REPLACE_MEMBER
 from paxoskv.client.client import Client
 from paxoskv.client.links.cluster import Cluster
 from paxoskv.errors import StoreError
@@ -123,6 +124,8 @@ class Health:
         membership, space = self._host.membership, self.space()
         if not membership.is_member:
             return "it was removed" if membership.is_removed else "it is not a member yet"
+        if self._host.scrub_record.is_damaged:
+            return f"its store is damaged; check the disk, and {REPLACE_MEMBER}"
         # Open connections outlive a certificate, so the probes would not notice.
         if self._certificates and (expired := self._certificates.expired()):
             return f"its {expired} has expired"

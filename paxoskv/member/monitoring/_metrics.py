@@ -126,6 +126,13 @@ class Metrics(Collector):
             buckets=[*zip(bounds, accumulate(counters.syncs), strict=True)],
             sum_value=counters.sync_seconds,
         )
+        record = self._host.scrub_record
+        yield gauge("store_damaged", "1 if it has found damage: replace it.", record.is_damaged)
+        yield gauge(
+            "scrub_completed_timestamp_seconds",
+            "When it last finished reading its whole store without an error; 0: never.",
+            record.completed,
+        )
         with suppress(StoreError):  # the other metrics matter most when the disk fails
             keys, size = self._host.statistics()
             yield gauge("keys", "Keys that this acceptor stores.", keys)

@@ -103,7 +103,7 @@ class Database:
         self._path = path
         self._cache = Cache(MAX_CACHE_BYTES)
         # The tables that scrubbing has not reached: (first row name, file), in descending order.
-        self._unscrubbed: list[tuple[bytes, str]] = []
+        self._unscrubbed: list[tuple[bytes, str]] | None = None
         options = _options(self._cache)
         options.create_if_missing(is_new)
         options.set_error_if_exists(is_new)
@@ -257,11 +257,12 @@ class Database:
         block cache. The kernel's cached copy of a table is dropped only when the pass reaches that
         table. So clients never find the whole store uncached at once.
         """
-        if not start:
+        if not start or self._unscrubbed is None:  # a pass may have begun before the opening
             self._cache.set_capacity(0)
             self._cache.set_capacity(MAX_CACHE_BYTES)
             with _translate_errors(self._path):
-                tables = [(each["start_key"], each["name"]) for each in self._rocks.live_files()]
+                ahead = [each for each in self._rocks.live_files() if each["end_key"] >= start]
+            tables = [(each["start_key"], each["name"]) for each in ahead]
             self._unscrubbed = sorted(tables, reverse=True)
         while True:
             while self._unscrubbed and self._unscrubbed[-1][0] <= start:

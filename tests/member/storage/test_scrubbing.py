@@ -1,0 +1,181 @@
+"""Damage and the position of scrubbing are remembered across restarts, on both engines."""
+
+from __future__ import annotations
+
+import errno
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from pathlib import Path
+from random import Random
+from unittest.mock import Mock
+
+import pytest
+import trio
+
+from bench.harness.cluster import acceptor_processes
+from paxoskv import open_kv
+from paxoskv._base.tasks import unwrapped
+from paxoskv.errors import StoreDamaged
+from paxoskv.member.acceptor.host import Host
+from paxoskv.member.jobs.scrubbing import SCRUB_INTERVAL, SCRUB_PAGE_INTERVAL, scrub
+from paxoskv.member.monitoring import Health
+from paxoskv.member.storage.disk import STORE, Disk
+from paxoskv.member.storage.scrub_record import DAMAGED, SCRUBBED, ScrubRecord
+from paxoskv.paxos.messages import Commit, Instance, Proposal, ProposalId
+from paxoskv.status import cluster_status
+from tests.member.acceptor.serving import IDENTITY, ME, SlowDisk
+from tests.member.monitoring.scraping import endpoint, get, until
+from tests.support.directories import use_small_journals
+
+GOOD, BAD = b"a needle", b"a noodle"
+
+
+def overwrite(directory: Path, old: bytes, new: bytes) -> None:
+    for file in (directory / STORE).iterdir():
+        if old in (data := file.read_bytes()):
+            file.write_bytes(data.replace(old, new))
+
+
+@contextmanager
+def started(directory: Path) -> Iterator[Host]:
+    with SlowDisk().used(), closing(Disk(directory, IDENTITY)) as disk:
+        yield Host(IDENTITY, disk, scrub_record=ScrubRecord(directory))
+
+
+async def scrub_for(host: Host, seconds: float) -> None:
+    with trio.move_on_after(seconds), unwrapped():
+        await scrub(host, None, Random(1))
+
+
+@pytest.fixture
+async def directory(tmp_path, engine, monkeypatch) -> Path:
+    """A data directory whose pass takes several steps, with ``GOOD`` in its last key."""
+    use_small_journals(monkeypatch)
+    Disk.create(tmp_path, IDENTITY)
+    with started(tmp_path) as host:
+        for number in range(14):
+            value = bytes(50_000) + (GOOD if number == 13 else b"") + bytes(2000)
+            proposal = Proposal(ProposalId(ME, number + 1), value)
+            await host.learn([Commit(Instance(f"key {number:02}", 0), proposal.id, proposal)])
+        host.stop()
+    return tmp_path
+
+
+async def test_damage_is_remembered_until_a_whole_pass_succeeds(directory, caplog):
+    overwrite(directory, GOOD, BAD)
+    with started(directory) as host, pytest.raises(StoreDamaged):
+        await scrub_for(host, 60)
+
+    with started(directory) as host:
+        assert "is damaged; check the disk, and replace" in Health(host, None).problem()
+        await scrub_for(host, 2.5 * SCRUB_INTERVAL)
+        assert caplog.text.count("goes on with its intact keys") == 3
+        assert not host.is_refusing
+        assert host.known("key 00") == 0
+        assert (host.scrub_record.is_damaged, host.scrub_record.completed) == (True, 0)
+
+    overwrite(directory, BAD, GOOD)
+    with started(directory) as host:
+        await scrub_for(host, SCRUB_PAGE_INTERVAL / 4)
+        assert host.scrub_record.is_damaged, "one step is no pass"
+        await scrub_for(host, 60)
+        assert "damaged" not in Health(host, None).problem()
+    assert not ScrubRecord(directory).is_damaged
+
+
+async def test_a_pass_ends_although_the_member_restarts_after_each_step(directory):
+    positions = []
+    while not ScrubRecord(directory).completed:
+        with started(directory) as host:
+            assert host.scrub_record.position not in positions
+            positions.append(host.scrub_record.position)
+            await scrub_for(host, SCRUB_PAGE_INTERVAL / 4)
+    assert len(positions) > 2
+
+
+@pytest.mark.parametrize("is_damaged", [False, True])
+def test_a_torn_record_loses_only_the_position(tmp_path, is_damaged):
+    record = ScrubRecord(tmp_path)
+    if is_damaged:
+        record.note_damage()
+    record.advance(b"row" * 500)
+    record.save()
+    assert ScrubRecord(tmp_path).position == (b"" if is_damaged else b"row" * 85)
+    whole = record.file.read_bytes()
+    for torn in b"", whole[:20], whole[:-1], bytes(len(whole)), whole.replace(b"row", b"sow", 1):
+        record.file.write_bytes(torn)
+        found = ScrubRecord(tmp_path)
+        assert (found.is_damaged, found.position, found.completed) == (is_damaged, b"", 0)
+
+
+def test_a_full_disk_keeps_the_damage_and_no_position_beyond_it(tmp_path, monkeypatch, caplog):
+    record = ScrubRecord(tmp_path)
+    record.advance(b"beyond")
+    record.save()
+    with monkeypatch.context() as patch:
+        patch.setattr(Path, "open", Mock(side_effect=OSError(errno.ENOSPC, "No space left")))
+        record.note_damage()
+    found = ScrubRecord(tmp_path)
+    assert (found.is_damaged, found.position, caplog.text) == (True, b"", "")
+
+
+def test_a_read_only_disk_does_not_hide_the_error(tmp_path, monkeypatch, caplog):
+    record = ScrubRecord(tmp_path)
+    with monkeypatch.context() as patch:
+        patch.setattr(Path, "replace", Mock(side_effect=OSError(errno.EROFS, "Read-only")))
+        with pytest.raises(ExceptionGroup), record.noting_damage():
+            raise ExceptionGroup("", [ValueError(), StoreDamaged("planted")])
+    assert caplog.messages == ["a restart will forget the damage: Read-only"]
+    record.save()
+    assert ScrubRecord(tmp_path).is_damaged
+
+
+def test_the_record_does_not_come_back_in_an_emptied_directory(tmp_path):
+    record = ScrubRecord(tmp_path)
+    (tmp_path / SCRUBBED).unlink()
+    with pytest.raises(FileNotFoundError):
+        record.save()
+    record.note_damage()
+    assert not [*tmp_path.iterdir()]
+
+
+@pytest.mark.processes
+async def test_a_damaged_member_says_so_everywhere_and_serves_its_intact_keys(engine):
+    async with acceptor_processes(1, "--metrics", "127.0.0.1:0") as members:
+        (member,) = members
+        await until(
+            endpoint(member),
+            "/metrics",
+            lambda page: page.samples["scrub_completed_timestamp_seconds"],
+        )
+        async with open_kv([member.address]) as kv:
+            for key, middle in ("a", b""), ("m", GOOD), ("z", b""):
+                for ver in range(3):
+                    await kv.set(key, ver, bytes(9000) + (middle if ver == 1 else b"") + bytes(500))
+        await member.end()
+        overwrite(member.directory, GOOD, BAD)
+        member = members[0] = await member.start_again()
+        with trio.fail_after(30):
+            assert await member.process.wait() == 6
+
+        member = members[0] = await member.start_again()
+        async with open_kv([member.address]) as kv:
+            assert (await kv.get("z")).ver == 2
+        (status,) = (await cluster_status([member.address], 10)).acceptors
+        page = await get(endpoint(member), "/readyz")
+        assert (status.is_ready, page.status) == (False, 503)
+        assert page.text.strip() == f"not ready: {status.why_unready}"
+        assert "replace the member" in page.text
+        samples = (await get(endpoint(member), "/metrics")).samples
+        assert samples["store_damaged"] == 1
+        assert samples["scrub_completed_timestamp_seconds"]
+
+
+@pytest.mark.processes
+async def test_damage_that_prevents_a_start_is_remembered():
+    async with acceptor_processes(1) as (member,):
+        await member.end()
+        (member.directory / "journal-1").write_text("cut")
+        with pytest.raises(RuntimeError, match="cannot be trusted"):
+            await member.start_again()
+        assert (member.directory / DAMAGED).exists()
