@@ -66,6 +66,8 @@ from .rows import Footprint, Row, no_store
 MAX_UNCOMPACTED_TABLES: Final = 20
 """With this many level-0 tables, writers must wait for compaction. A lookup checks each one."""
 
+_TABLE_FORMAT: Final = 6  # earlier releases could not read the default of a later RocksDB
+
 _NEVER: Final = 2**20  # a number of tables in level 0 that is never reached
 
 _COMPACTION_BYTES: Final = 1024 * MIB
@@ -386,6 +388,7 @@ def _options(blocks: Cache) -> Options:
     options.set_stats_dump_period_sec(0)
     options.set_stats_persist_period_sec(0)
     tables = BlockBasedOptions()
+    tables.set_format_version(_TABLE_FORMAT)
     tables.set_block_cache(blocks)
     tables.set_cache_index_and_filter_blocks(True)
     tables.set_bloom_filter(BLOOM_BITS, False)

@@ -55,6 +55,17 @@ def test_rows_are_read_as_they_were_written(path: Path) -> None:
     database.close()
 
 
+def test_tables_have_format_6_whatever_rocksdb_prefers(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    options = _rocks.BlockBasedOptions()
+    options.set_format_version(5)
+    monkeypatch.setattr(_rocks, "BlockBasedOptions", lambda: options)
+    Database.create(tmp_path / "store", [(b"b", b"2")])
+    (table,) = tmp_path.glob("store/*.sst")
+    assert int.from_bytes(table.read_bytes()[-12:-8], "little") == 6
+
+
 def test_rows_are_yielded_as_they_were_at_first(database: Database) -> None:
     rows = database.rows(b"")
     assert next(rows) == (b"b", b"2")
