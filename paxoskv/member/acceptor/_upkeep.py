@@ -4,6 +4,7 @@
 - When checkpointed keys are deleted, scans must skip their rows until the next checkpoint, which an
   idle acceptor would never reach. So the acceptor requests an early checkpoint.
 - After ``compact`` or ``purge`` has dropped versions, the store is compacted to free their space.
+- A store that only repeats an old error is reopened, once the cause is gone.
 """
 
 from __future__ import annotations
@@ -42,6 +43,9 @@ RECLAIM_TIMEOUT: Final = 60.0
 
 FAILURE_TIME: Final = 5.0
 """For how many seconds a failed reclamation is reported, before a request begins another."""
+
+STUCK_INTERVAL: Final = 2.0
+"""Seconds between two checks whether the store must be reopened."""
 
 _POLL: Final = 0.1  # seconds between checks whether a checkpoint or a compaction has ended
 
@@ -98,8 +102,8 @@ class Upkeep:
         """Work until cancelled, or return if there is no store.
 
         Args:
-            lifetime: is ended if the store is damaged. Other disk failures are retried, and left
-                for checkpoints to report.
+            lifetime: is ended if the store is damaged, or is to be reopened. Other disk failures
+                are retried, and left for checkpoints to report.
             is_busy: returns whether clients are active.
             on_freed: called when space was freed, before :meth:`reclaim` reports that.
 
@@ -115,12 +119,22 @@ class Upkeep:
                     nursery.start_soon(self._migrate, is_busy)
                     nursery.start_soon(self._checkpoint_deletions)
                     nursery.start_soon(self._reclaim_on_request, on_freed)
+                    nursery.start_soon(self._reopen_if_stuck, lifetime)
             except* StoreDamaged as group:
                 damage = next(leaves(group))
                 assert isinstance(damage, StoreDamaged)
                 raise lifetime.fail(damage) from None
             except* StoreError:
                 await trio.sleep(REPAIR_INTERVAL)
+
+    async def _reopen_if_stuck(self, lifetime: Lifetime) -> None:
+        """Reopen the store only if that is needed and may succeed: the service stops meanwhile."""
+        assert self._keys.rows is not None
+        while True:
+            await trio.sleep(STUCK_INTERVAL)
+            is_needed = bool(lifetime.trouble.not_checkpointing or self._failure)
+            if is_needed and await run_in_thread(self._keys.rows.should_reopen):
+                lifetime.fail(StoreError("it reopens its store, because its disk works again"))
 
     async def _migrate(self, is_busy: Callable[[], bool]) -> None:
         assert self._keys.rows is not None

@@ -60,13 +60,15 @@ from paxoskv.limits import (
 
 from ._rocks_logs import check_logs
 from .binding import with_user_paths
-from .files import disk_shortage, exists, free_bytes, read_error, sync_directory
+from .files import disk_shortage, exists, free_bytes, read_error, sync_directory, takes_checkpoint
 from .rows import Footprint, Row, no_store
 
 MAX_UNCOMPACTED_TABLES: Final = 20
 """With this many level-0 tables, writers must wait for compaction. A lookup checks each one."""
 
 _TABLE_FORMAT: Final = 6  # earlier releases could not read the default of a later RocksDB
+
+_DAMAGE, _FULL = "Corruption", "No space left on device"  # in RocksDB's messages
 
 _NEVER: Final = 2**20  # a number of tables in level 0 that is never reached
 
@@ -200,6 +202,15 @@ class Database:
             self._rocks.flush()  # waits until the tables and the manifest are synced
             if platform == "darwin":
                 sync_directory(self._path)
+
+    def should_reopen(self) -> bool:
+        """Return whether RocksDB repeats a past error. Only a full disk is forgotten by itself."""
+        try:
+            self._rocks.write(WriteBatch(raw_mode=True))
+        except Exception as error:  # noqa: BLE001 - RocksDB's errors have no class of their own
+            if _FULL not in str(error) and not str(error).startswith(_DAMAGE):
+                return takes_checkpoint(self._path)
+        return False
 
     def is_compacting(self) -> bool:
         """Return whether so many tables await compaction that optional flushes should wait."""
@@ -451,8 +462,10 @@ def _translate_errors(path: Path) -> Iterator[None]:
             raise DirectoryError(
                 f"{path} is in use by another process; stop that one first"
             ) from None
-        if text.startswith("Corruption"):
+        if text.startswith(_DAMAGE):
             raise StoreDamaged(f"{path} is damaged: {text}") from None
         if read := re.search(r"While (?:pread|read|prefetch).*/([\w.-]+): ([^:]+)$", text):
             raise read_error(path / read[1], read[2]) from None
+        if _FULL in text:
+            text += f"; RocksDB needs {WRITE_BUFFER_BYTES // MIB} MiB free to go on"
         raise StoreError(f"{path} cannot be used: {text}") from None

@@ -47,6 +47,7 @@ from .files import (
     is_readable,
     read_error,
     sync_directory,
+    takes_checkpoint,
     why_unwritable,
 )
 from .rows import SQLITE_FILE, SQLITE_FLUSHED, SQLITE_LOG, Footprint, Row
@@ -433,6 +434,10 @@ class Database:
                 self._empty_log()
 
     # --- Space and errors --------------------------------------------------------------
+
+    def should_reopen(self) -> bool:
+        """Return whether changes are refused although the disk works again."""
+        return bool(self._failure) and takes_checkpoint(self._path)
 
     def backlog(self) -> str | None:
         """Return None: there is no compaction to wait for."""

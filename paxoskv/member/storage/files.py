@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from paxoskv.errors import StoreDamaged, StoreError
-from paxoskv.limits import MIB, MIN_FREE_BYTES
+from paxoskv.limits import MIB, MIN_FREE_BYTES, WRITE_BUFFER_BYTES
 
 _ZEROS: Final = bytes(MIB)
 
@@ -159,6 +159,19 @@ def why_unwritable(directory: Path) -> str | None:
     except OSError as error:
         return error.strerror
     return None
+
+
+def takes_checkpoint(directory: Path) -> bool:
+    """Return whether a large file can be written and synced. A small one may fit in a quota."""
+    try:
+        with tempfile.TemporaryFile(dir=directory, buffering=0) as probe:
+            for offset in range(0, WRITE_BUFFER_BYTES, len(_ZEROS)):
+                _write(probe.fileno(), _ZEROS, offset)
+            _sync(probe.fileno())
+            sync_directory(directory)
+    except OSError:
+        return False
+    return True
 
 
 def read_error(path: Path, reason: str) -> StoreError:

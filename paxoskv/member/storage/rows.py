@@ -61,6 +61,9 @@ class Rows(Protocol):
     def flush(self) -> None:
         """Make all earlier writes durable. This may run in another thread."""
 
+    def should_reopen(self) -> bool:
+        """Return whether changes fail although the disk works. This may run in another thread."""
+
     def backlog(self) -> str | None:
         """Return why further writes should wait for compaction, or None if they need not."""
 

@@ -247,6 +247,9 @@ class Rows:
         self._disk._flushed = self._rows.copy()
         self._disk._batches = []
 
+    def should_reopen(self) -> bool:
+        return False
+
     def is_compacting(self) -> bool:
         return self.backlog() is not None
 

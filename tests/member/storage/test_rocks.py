@@ -193,7 +193,7 @@ def _is_refused_on_a_full_disk(database: Database, path: Path) -> bool:
             step()
         except StoreError as error:
             errors.append(str(error))
-    return len(errors) == 2 and "No space left on device" in errors[0]
+    return len(errors) == 2 and "on device; RocksDB needs 32 MiB free" in errors[0]
 
 
 @pytest.mark.skipif(not Path("/dev/full").exists(), reason="only Linux has a device that is full")
@@ -211,6 +211,7 @@ async def test_a_full_disk_is_waited_out(tmp_path: Path) -> None:
         with closing(Database.open(path)) as database:
             if not _is_refused_on_a_full_disk(database, path):
                 continue
+            assert not database.should_reopen()
             assert database.get([b"a", b"b", b"c"]) == [b"1", b"2", None]
             await eventually(flushes)  # to ask all the time does not keep it from going on
             database.write([(b"c", b"3")])
