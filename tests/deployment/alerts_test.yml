@@ -207,3 +207,94 @@ tests:
         eval_time: 5m
         exp_samples:
           - {labels: '{alertname="PaxoskvCertificateExpiring", severity="warning", instance="a"}', value: 1}
+
+  - name: a replacement of 40 minutes raises no critical alert
+    interval: 1m
+    input_series:
+      - {series: 'paxoskv_members{job="paxoskv", instance="new"}', values: 3x60}
+      - {series: 'paxoskv_members_reachable{job="paxoskv", instance="new"}', values: 3x60}
+      - {series: 'paxoskv_serving{job="paxoskv", instance="new"}', values: 1x60}
+      - {series: 'paxoskv_reconfiguring{job="paxoskv", instance="new"}', values: 0x60}
+      - {series: 'paxoskv_caught_up{job="paxoskv", instance="new"}', values: 0x40 1x20}
+      - {series: 'paxoskv_ready{job="paxoskv", instance="new"}', values: 0x40 1x20}
+      - {series: 'paxoskv_keys{job="paxoskv", instance="new"}', values: 0x5 0+140x34 5100+100x20}
+      - {series: 'paxoskv_keys{job="paxoskv", instance="old"}', values: 1000+100x60}
+      - {series: 'paxoskv_ready{job="paxoskv", instance="old"}', values: 0x5 1x60}
+      - {series: 'paxoskv_reconfiguring{job="paxoskv", instance="old"}', values: 1x5 0x60}
+      - {series: 'paxoskv_members{job="paxoskv", instance="old"}', values: 4x5 3x60}
+      - {series: 'paxoskv_members_reachable{job="paxoskv", instance="old"}', values: 3x60}
+      - {series: 'paxoskv_serving{job="paxoskv", instance="old"}', values: 1x60}
+      - {series: 'up{job="paxoskv", instance="new"}', values: 1x60}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (count_over_time(ALERTS{alertstate="firing", severity="critical"}[1h]))
+        eval_time: 60m
+        exp_samples: []
+
+  - name: a copy stalls, although the newcomer gets the keys that clients write
+    interval: 1m
+    input_series:
+      - {series: 'paxoskv_members{job="paxoskv", instance="new"}', values: 3x60}
+      - {series: 'paxoskv_members_reachable{job="paxoskv", instance="new"}', values: 3x60}
+      - {series: 'paxoskv_serving{job="paxoskv", instance="new"}', values: 1x60}
+      - {series: 'paxoskv_reconfiguring{job="paxoskv", instance="new"}', values: 0x60}
+      - {series: 'paxoskv_caught_up{job="paxoskv", instance="new"}', values: 0x60}
+      - {series: 'paxoskv_ready{job="paxoskv", instance="new"}', values: 0x60}
+      - {series: 'paxoskv_keys{job="paxoskv", instance="new"}', values: 10000+100x60}
+      - {series: 'paxoskv_keys{job="paxoskv", instance="old"}', values: 100000+100x60}
+      - {series: 'up{job="paxoskv", instance="new"}', values: 1x60}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (count_over_time(ALERTS{alertstate="firing", severity="critical"}[1h]))
+        eval_time: 9m
+        exp_samples: []
+      - expr: count by (alertname, instance) (count_over_time(ALERTS{alertstate="firing", severity="critical"}[1h]))
+        eval_time: 11m
+        exp_samples:
+          - {labels: '{alertname="PaxoskvReplacementStalled", instance="new"}', value: 1}
+
+  - name: the change of members stalls
+    interval: 1m
+    input_series:
+      - {series: 'paxoskv_members{job="paxoskv", instance="new"}', values: 3x60}
+      - {series: 'paxoskv_members_reachable{job="paxoskv", instance="new"}', values: 3x60}
+      - {series: 'paxoskv_serving{job="paxoskv", instance="new"}', values: 1x60}
+      - {series: 'paxoskv_reconfiguring{job="paxoskv", instance="new"}', values: 0x60}
+      - {series: 'paxoskv_caught_up{job="paxoskv", instance="new"}', values: 0x60}
+      - {series: 'paxoskv_ready{job="paxoskv", instance="new"}', values: 0x60}
+      - {series: 'paxoskv_keys{job="paxoskv", instance="new"}', values: 0x60}
+      - {series: 'paxoskv_keys{job="paxoskv", instance="old"}', values: 1000+100x60}
+      - {series: 'paxoskv_ready{job="paxoskv", instance="old"}', values: 0x60 1x60}
+      - {series: 'paxoskv_reconfiguring{job="paxoskv", instance="old"}', values: 1x60 0x60}
+      - {series: 'paxoskv_members{job="paxoskv", instance="old"}', values: 4x60 3x60}
+      - {series: 'paxoskv_members_reachable{job="paxoskv", instance="old"}', values: 3x60}
+      - {series: 'paxoskv_serving{job="paxoskv", instance="old"}', values: 1x60}
+      - {series: 'up{job="paxoskv", instance="new"}', values: 1x60}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (count_over_time(ALERTS{alertstate="firing", severity="critical"}[1h]))
+        eval_time: 11m
+        exp_samples:
+          - {labels: '{alertname="PaxoskvReplacementStalled", instance="new"}', value: 1}
+          - {labels: '{alertname="PaxoskvReplacementStalled", instance="old"}', value: 1}
+
+  - name: a replacement hides neither a lost quorum nor a failed disk
+    interval: 1m
+    input_series:
+      - {series: 'paxoskv_members{job="paxoskv", instance="new"}', values: 3x60}
+      - {series: 'paxoskv_members_reachable{job="paxoskv", instance="new"}', values: 3x60}
+      - {series: 'paxoskv_serving{job="paxoskv", instance="new"}', values: 0x60}
+      - {series: 'paxoskv_reconfiguring{job="paxoskv", instance="new"}', values: 0x60}
+      - {series: 'paxoskv_caught_up{job="paxoskv", instance="new"}', values: 0x60}
+      - {series: 'paxoskv_ready{job="paxoskv", instance="new"}', values: 0x60}
+      - {series: 'paxoskv_keys{job="paxoskv", instance="new"}', values: 1000+100x60}
+      - {series: 'paxoskv_keys{job="paxoskv", instance="old"}', values: 1000+100x60}
+      - {series: 'paxoskv_ready{job="paxoskv", instance="old"}', values: 0x60 1x60}
+      - {series: 'paxoskv_reconfiguring{job="paxoskv", instance="old"}', values: 1x60 0x60}
+      - {series: 'paxoskv_members{job="paxoskv", instance="old"}', values: 4x60 3x60}
+      - {series: 'paxoskv_members_reachable{job="paxoskv", instance="old"}', values: 2x60}
+      - {series: 'paxoskv_serving{job="paxoskv", instance="old"}', values: 1x60}
+      - {series: 'up{job="paxoskv", instance="new"}', values: 1x60}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (count_over_time(ALERTS{alertstate="firing", severity="critical"}[1h]))
+        eval_time: 1m
+        exp_samples:
+          - {labels: '{alertname="PaxoskvNotReady", instance="new"}', value: 1}
+          - {labels: '{alertname="PaxoskvNotReady", instance="old"}', value: 1}
