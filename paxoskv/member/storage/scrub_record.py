@@ -59,9 +59,8 @@ class ScrubRecord:
                 data = self.file.read_bytes()
                 if data == _with_checksum(content := data[: _CONTENT.size].ljust(_CONTENT.size)):
                     self.completed, position = _CONTENT.unpack(content)
-                    self.position = (
-                        b"" if self.is_damaged else position
-                    )  # it may be past the damage
+                    if not self.is_damaged:  # otherwise the position may be past the damage
+                        self.position = position
 
     def advance(self, position: bytes) -> None:
         """Note that the rows up to a position were read without an error; b"": all of them."""
