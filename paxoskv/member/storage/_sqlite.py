@@ -216,7 +216,11 @@ class Database:
                 self._damaged(f"it, or {SQLITE_LOG}, lacks a part of what was written")
 
     def _verified(self, data: object, checksum: object) -> bytes:
-        return data if isinstance(data, bytes) and crc32(data) == checksum else self._damaged()
+        if not isinstance(data, bytes) or crc32(data) != checksum:
+            self._damaged(
+                f"a block is missing, or has a wrong checksum instead of {checksum!a:.20}"
+            )
+        return data
 
     def _load(self, found: Any) -> RowBlock:
         """Return the block in a result of ``_BLOCKS``."""

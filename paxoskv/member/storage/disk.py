@@ -40,8 +40,8 @@ STORE: Final = "store"
 """The name of the store in a data directory."""
 
 _FORMAT_BYTES: Final = 2  # the identity row begins with the head of its array, and the format
-_SEED: Final = b"journal seed"  # seeds the journal's checksums; kept secret from clients
-_TOKEN_BASE: Final = b"identity: token base"  # the prefix t is taken by the timers
+SEED: Final = b"journal seed"  # seeds the journal's checksums; kept secret from clients
+TOKEN_BASE: Final = b"identity: token base"  # the prefix t is taken by the timers
 
 
 class FilesDeletedError(StoreError):
@@ -89,7 +89,7 @@ class Disk:
         """
         rows = [(OWNER, owner_row(identity, FORMAT)), (COUNT, cbor2.dumps(0)), NEW_LOG]
         if identity.token_base:
-            rows.append((_TOKEN_BASE, cbor2.dumps(identity.token_base)))
+            rows.append((TOKEN_BASE, cbor2.dumps(identity.token_base)))
         if joins is not None:
             rows.append((MEMBERSHIP, membership_row(joins, has_served=False)))
         create_store(directory / STORE, rows)
@@ -144,13 +144,13 @@ class Disk:
             self.close()
             upgrade(self._directory, self._identity)
             database = self._open_store()
-        owner, seed, token_base = database.get([OWNER, _SEED, _TOKEN_BASE])
+        owner, seed, token_base = database.get([OWNER, SEED, TOKEN_BASE])
         self._check_owner(owner)
         self._check_token_base(0 if token_base is None else cbor2.loads(token_base))
         if seed is None:
             Journal.create(self._directory)
             seed = new_id()
-            database.write([(_SEED, seed), (JOURNAL, bytes(8))])
+            database.write([(SEED, seed), (JOURNAL, bytes(8))])
             database.flush()
         self._journal = Journal.open(self._directory, seed)
         if engine_of(self._directory / STORE) is Engine.SQLITE:

@@ -35,7 +35,7 @@ from contextlib import closing, suppress
 from pathlib import Path
 from random import Random
 from struct import Struct
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, Self
 from zlib import crc32
 
 from paxoskv._primitives.advice import REPLACE_MEMBER
@@ -110,7 +110,7 @@ class Journal:
                 raise StoreDamaged(f"{path} has records, but the store is older than the journal")
 
     @classmethod
-    def open(cls, directory: Path, seed: bytes) -> Journal:
+    def open(cls, directory: Path, seed: bytes) -> Self:
         """Open the journal in a data directory.
 
         Raises:
