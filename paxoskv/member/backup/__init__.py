@@ -6,6 +6,7 @@ Read the modules in this order:
 - :mod:`.streams`: backups in pipes.
 - :mod:`.online`: a backup of a running cluster.
 - :mod:`.survivors`: a backup from the surviving data directories of a cluster.
+- :mod:`._salvage`, :mod:`._damage`: what is readable in a damaged directory, and what is not.
 - :mod:`.restore`: the data directories of a new cluster, from a backup.
 - :mod:`.token_base`: where the fencing tokens of a new cluster start.
 - :mod:`.contents`, :mod:`.table`: the keys of a backup without a restore, in a temporary table.

@@ -14,6 +14,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from enum import StrEnum
 from hashlib import sha256
+from itertools import count
 from pathlib import Path
 from typing import IO, Any, Final, NamedTuple, TypeAlias
 
@@ -109,9 +110,14 @@ class BackupWriter:
     Args:
         file: the open file.
         replaces: the earlier backup that this one is to replace, if there is one.
+
+    Attributes:
+        lacks_keys: the caller sets this if keys were unreadable. The backup then replaces no other.
+        path: where :func:`writing` has put the finished file.
     """
 
     def __init__(self, file: IO[bytes], replaces: _Earlier | None = None) -> None:
+        self.lacks_keys, self.path = False, Path()
         self._file = file
         self._replaces = replaces
         self._cluster = b""
@@ -397,7 +403,8 @@ def writing(path: Path) -> Iterator[BackupWriter]:
     """Yield a writer for a new file that only its owner may read.
 
     If the ``with`` block succeeds, the file is durable and atomically replaces ``path``. Otherwise
-    ``path`` is unchanged, and no temporary file is left behind.
+    ``path`` is unchanged, and no temporary file is left behind. A backup that lacks keys
+    replaces nothing: if ``path`` is taken, it gets another name.
 
     Raises:
         BackupError: the file cannot be written, or what is at ``path`` is not a backup.
@@ -408,10 +415,13 @@ def writing(path: Path) -> Iterator[BackupWriter]:
         descriptor, name = tempfile.mkstemp(".partial", ".paxoskv-backup-", target.parent)
         try:
             with open(descriptor, "wb") as file:  # noqa: PTH123 - a descriptor, not a path
-                yield BackupWriter(file, earlier)
+                yield (writer := BackupWriter(file, earlier))
                 file.flush()
                 os.fsync(descriptor)
             sync_directory(target.parent)  # on macOS, only this flushes the drive's cache
+            writer.path, numbers = path, count(1)
+            while writer.lacks_keys and target.exists() and target.stat().st_size:
+                writer.path = target = Path(f"{os.path.realpath(path)}.incomplete-{next(numbers)}")
             Path(name).replace(target)
         except BaseException:
             with suppress(OSError):

@@ -14,6 +14,9 @@ the writer does, so the last acknowledged writes exist on the acceptor only as v
 The directories may contradict each other. If a majority was started from old copies and served
 clients, a key has two histories, each with acknowledged writes. A backup can hold only one, and
 nothing tells which is wanted. So every such key is named, and listed as uncertain.
+
+A damaged directory may be salvaged. It then proves nothing by what it lacks: neither that a key was
+purged, nor that the directory is an old copy.
 """
 
 from __future__ import annotations
@@ -25,6 +28,7 @@ import tempfile
 from collections import defaultdict
 from collections.abc import Generator, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, closing, suppress
+from functools import partial
 from heapq import merge
 from itertools import groupby, takewhile
 from operator import attrgetter
@@ -43,9 +47,11 @@ from paxoskv.member.storage.identity_file import IDENTITY_FILE
 from paxoskv.paxos.eras import zero_of
 from paxoskv.paxos.keyspace import Key
 from paxoskv.paxos.messages import NO_TOP, PURGES, AcceptorId
-from paxoskv.paxos.purging import Ranges
+from paxoskv.paxos.purging import PURGED, Ranges
 
+from ._damage import Damage, report_gaps
 from ._progress import Progress
+from ._salvage import UNREADABLE, Salvage
 from .file import BackupError, BackupSummary, BackupWriter, Guarantee
 
 logger: Final = logging.getLogger("paxoskv.backup.survivors")
@@ -90,6 +96,8 @@ class _Survivor(NamedTuple):
         attestations: what the other survivors have told it about their own disks (rule R10).
         is_refused: whether it is marked as an old copy.
         ranges: what it has purged.
+        is_filled: whether it has copied all keys.
+        damage: what was unreadable.
     """
 
     tops: Generator[_Top, None, None]
@@ -97,10 +105,20 @@ class _Survivor(NamedTuple):
     attestations: list[bytes]
     is_refused: bool
     ranges: Ranges
+    is_filled: bool
+    damage: Damage
 
 
-def back_up_directories(paths: Sequence[Path], writer: BackupWriter) -> BackupSummary:
+class _DamagedError(BackupError):
+    """A directory is damaged, and may be salvaged."""
+
+
+def back_up_directories(
+    paths: Sequence[Path], writer: BackupWriter, *, skip_damaged: bool = False
+) -> BackupSummary:
     """Write the latest version of every key in these directories, without changing them.
+
+    With ``skip_damaged``, this writes what is readable, and may set ``writer.lacks_keys``.
 
     Raises:
         BackupError: the directories belong to different clusters, or one is not a data directory,
@@ -120,26 +138,36 @@ def back_up_directories(paths: Sequence[Path], writer: BackupWriter) -> BackupSu
         writer.begin(first.identity.cluster, first.identity.token_base)
         scratch = Path(stack.enter_context(_scratch_directory()))
         acceptors = [directory.identity.acceptor for directory in directories]
-        survivors = [
-            _extract(directory, scratch / str(number), acceptors)
-            for number, directory in enumerate(directories)
-        ]
-        streams = [stack.enter_context(closing(each.tops)) for each in survivors]
-        pairs, has_old_copy = zip(directories, survivors, strict=True), _has_old_copy(survivors)
-        ranges = {str(directory.path): each.ranges for directory, each in pairs}
-        keys = _unpurged(streams, ranges, has_old_copy=has_old_copy)
-        _merge(keys, writer, has_old_copy=has_old_copy)
+        survivors = {}
+        for number, directory in enumerate(directories):
+            extract = partial(_extract, directory, scratch / str(number), acceptors)
+            try:
+                survivors[str(directory.path)] = extract(salvage=False)
+            except _DamagedError:
+                if not skip_damaged:
+                    raise
+                survivors[str(directory.path)] = extract(salvage=True)
+        streams = [stack.enter_context(closing(each.tops)) for each in survivors.values()]
+        has_old_copy = _has_old_copy([*survivors.values()])
+        damages = {path: each.damage for path, each in survivors.items()}
+        keys = _unpurged(streams, survivors, has_old_copy=has_old_copy)
+        _merge(_readable(keys, damages, writer), writer, has_old_copy=has_old_copy)
+        filled = [each.damage for each in survivors.values() if each.is_filled]
+        writer.lacks_keys |= report_gaps(damages, filled)
     return writer.finish(Guarantee.SURVIVORS)
 
 
 def _unpurged(
-    streams: Sequence[Iterator[_Top]], ranges: dict[str, Ranges], *, has_old_copy: bool
-) -> Iterator[list[_Top]]:
-    """Yield the tops of each key, except those that another directory knows to be purged."""
+    streams: Sequence[Iterator[_Top]], survivors: dict[str, _Survivor], *, has_old_copy: bool
+) -> Iterator[tuple[str, int, list[_Top]]]:
+    """Yield each key, its purged version, and its tops, except those that are purged."""
     for key, group in groupby(merge(*streams, key=attrgetter("key")), attrgetter("key")):
         tops = [*group]
-        lacking = ranges.keys() - {top.source for top in tops}
-        purged = max([ranges[source].version_of(key) for source in lacking], default=NO_TOP)
+        lacking = [survivors[each] for each in survivors.keys() - {top.source for top in tops}]
+        versions = [
+            each.ranges.version_of(key) for each in lacking if not each.damage.may_hide(key)
+        ]
+        purged = max(versions, default=NO_TOP)
         # A member that served from an old copy may have a value that the purge never saw.
         for top in tops if has_old_copy else ():
             if top.ver <= purged and top.value is not None:
@@ -147,8 +175,25 @@ def _unpurged(
                     "the backup omits the purged key %r; compare version %d in %s",
                     *(key, top.ver, top.source),
                 )
-        if newer := [top for top in tops if top.ver > purged]:
-            yield newer
+        yield key, purged, [top for top in tops if top.ver > purged]
+
+
+def _readable(
+    keys: Iterator[tuple[str, int, list[_Top]]], damages: dict[str, Damage], writer: BackupWriter
+) -> Iterator[list[_Top]]:
+    """Yield the tops of the keys that have any, and name the keys whose newest value is lost."""
+    for key, purged, tops in keys:
+        best = max([top.ver for top in tops], default=purged)
+        whole = [top for top in tops if not damages[top.source].has_lost(key, top.ver)]
+        newest = max([top.ver for top in whole], default=purged)
+        if sources := [path for path, each in damages.items() if each.has_lost(key, newest + 1)]:
+            logger.warning(
+                "the latest value of %r is unreadable in %s; the backup %s",
+                *(key, ", ".join(sources), f"has version {best}" if tops else "lacks the key"),
+            )
+            writer.lacks_keys |= not whole
+        if tops:
+            yield tops
 
 
 def _merge(keys: Iterator[list[_Top]], writer: BackupWriter, *, has_old_copy: bool) -> None:
@@ -185,7 +230,9 @@ def _merge(keys: Iterator[list[_Top]], writer: BackupWriter, *, has_old_copy: bo
 def _has_old_copy(survivors: list[_Survivor]) -> bool:
     """Return whether one of the acceptors is known to have forgotten its votes (rule R10)."""
     attestations = [each for survivor in survivors for each in survivor.attestations]
-    return any(each.is_refused or any(map(each.history.lacks, attestations)) for each in survivors)
+    whole = [each for each in survivors if each.damage.has_journal and not each.damage.rows]
+    has_forgotten = any(any(map(each.history.lacks, attestations)) for each in whole)
+    return has_forgotten or any(each.is_refused for each in survivors)
 
 
 def _is_disputed(tops: list[_Top], best: _Top, *, has_old_copy: bool) -> bool:
@@ -233,43 +280,58 @@ def _likeliest(tops: list[_Top]) -> _Top:
     return max(tops, key=lambda top: (top.ver, top.is_chosen, top.ballot, votes.count(top.vote)))
 
 
-def _extract(directory: Directory, scratch: Path, acceptors: list[AcceptorId]) -> _Survivor:
-    """Read a directory, and save its tops in a new scratch directory."""
-    progress = Progress(f"reading {directory.path}")
-    copy, tops = scratch / "copy", scratch / "tops"
+def _extract(
+    directory: Directory, scratch: Path, acceptors: list[AcceptorId], *, salvage: bool
+) -> _Survivor:
+    """Read a directory, or what is readable of it, and save its tops in a scratch directory."""
+    progress = Progress(f"{'salvaging the damaged' if salvage else 'reading'} {directory.path}")
+    copy, tops, damage = scratch / "copy", scratch / "tops", Damage()
     try:
         is_refused = exists(directory.bound / REFUSED_MARK)
         copy.mkdir(parents=True)
-        directory.copy_to(copy)
+        if not salvage:
+            directory.copy_to(copy)
         with (
             closing(OpenDirectory(copy, name=directory.path)) as opened,
-            closing(Disk(opened.bound, directory.identity)) as disk,
+            closing(
+                Salvage(directory, opened.bound, damage)
+                if salvage
+                else Disk(opened.bound, directory.identity)
+            ) as disk,
             tops.open("wb") as file,
         ):
             host = Host(directory.identity, disk)
-            _warn_unless_member(host, directory.path)
-            for batch in _batches(host):
+            _warn_if_behind(host, directory.path, damage)
+            for batch in _batches(host, damage):
                 pickle.dump(batch, file)
                 progress.advance(len(batch))
-        shutil.rmtree(copy)
-    except (DirectoryError, StoreDamaged) as error:
-        raise BackupError(
-            f"cannot read {directory.path}: {error.args[0]}; make the backup from the other "
-            "directories"
-        ) from None
-    except (StoreError, OSError) as error:
+    except (DirectoryError, StoreError, OSError) as error:
+        is_bad_sector = isinstance(error, OSError) and error.errno in UNREADABLE
+        if is_bad_sector or isinstance(error, DirectoryError | StoreDamaged):
+            reason = with_user_paths(error) if is_bad_sector else error.args[0]
+            option = "" if salvage else ", or save what is readable with --skip-damaged"
+            raise _DamagedError(
+                f"cannot read {directory.path}: {reason}; make the backup from the other "
+                f"directories{option}"
+            ) from None
         raise BackupError(
             f"cannot make a temporary copy of {directory.path}: {with_user_paths(error)}; if "
             f"there is no room for it in {tempfile.gettempdir()}, set TMPDIR"
         ) from None
-    attestations = [*map(host.witness.kept, acceptors)]
-    return _Survivor(
-        _load(tops, directory.path), host.witness.history, attestations, is_refused, host.ranges
-    )
+    finally:
+        shutil.rmtree(copy, ignore_errors=True)
+    evidence = host.witness.history, [*map(host.witness.kept, acceptors)], is_refused
+    return _Survivor(_load(tops, directory.path), *evidence, host.ranges, host.is_filled, damage)
 
 
-def _warn_unless_member(host: Host, path: Path) -> None:
-    if host.membership.is_removed:
+def _warn_if_behind(host: Host, path: Path, damage: Damage) -> None:
+    if not damage.has_journal:
+        logger.warning(
+            "%s cannot read all of its journal: unless another directory has those writes, any "
+            "key may be older or missing, or have its value again after a deletion",
+            path,
+        )
+    if host.membership.is_removed and not damage.rows:
         logger.warning("%s was removed from the cluster, and lacks what was written since", path)
     if not host.is_filled:
         logger.warning(
@@ -277,7 +339,7 @@ def _warn_unless_member(host: Host, path: Path) -> None:
         )
 
 
-def _batches(host: Host) -> Iterator[list[tuple[Any, ...]]]:
+def _batches(host: Host, damage: Damage) -> Iterator[list[tuple[Any, ...]]]:
     """Yield the fields of the tops of an acceptor, in the order of the keys."""
     zero = zero_of(host.membership.epoch.number)
     batch: list[tuple[Any, ...]] = []
@@ -286,8 +348,15 @@ def _batches(host: Host) -> Iterator[list[tuple[Any, ...]]]:
         if name == PURGES:
             break
         ver = key.top_from(zero)
-        if ver == NO_TOP:  # the key has no vote here, but its record shows that it was not purged
-            batch.append((name, ver, False, (), (), None, {}))
+        lost, is_dead = damage.tops.get(name, (NO_TOP, False))
+        if is_dead and lost >= ver:  # its summary is enough to restore a tombstone
+            batch.append((name, lost, True, (), (), None, {}))
+            continue
+        # A replay takes a key whose record is unreadable for purged.
+        if ver == NO_TOP or (damage.may_hide(name) and key.register(ver).chosen == PURGED):
+            batch.append(
+                (name, NO_TOP, False, (), (), None, {})
+            )  # this shows that it is not purged
             continue
         _, vote, proposal = key.register(ver)  # as stored, so the ballots of later eras are higher
         versions = _versions(key, ver, zero)

@@ -72,9 +72,18 @@ def _file_to_write(_: click.Context, __: click.Parameter, name: str) -> Path | N
     help="Read this stopped member's directory instead of a running cluster. Repeatable.",
 )
 @click.option("--force", is_flag=True, help="With --from: also replace an online backup.")
+@click.option(
+    "--skip-damaged",
+    is_flag=True,
+    help="With --from: save what is readable; exit with 6 if keys are lost.",
+)
 @partial(with_client, required=False)
 def backup(
-    file: Path | None, directories: tuple[Path, ...], force: bool, client: ClientOptions
+    file: Path | None,
+    directories: tuple[Path, ...],
+    force: bool,
+    skip_damaged: bool,
+    client: ClientOptions,
 ) -> None:
     """Save the latest version of every key to FILE.
 
@@ -91,12 +100,15 @@ def backup(
     check_one_source(client, "DIRECTORY", has_from=bool(directories))
     if directories:
         check_rocksdb()
+    elif skip_damaged:
+        raise click.UsageError("--skip-damaged needs --from")
+    save = partial(_back_up, directories, client, skip_damaged=skip_damaged)
     # trio handles SIGINT during an online backup.
     job = as_long_job(signal.SIGINT) if directories else as_long_job()
     if file is None:
         with temporary_file() as copy:
             with job:
-                summary = _back_up(directories, client, BackupWriter(copy))
+                summary = save(writer := BackupWriter(copy))
             _send_to_stdout(copy)
             copy.seek(0)
             _report("standard output", summary, BackupReader(copy, "the temporary file"), note)
@@ -104,9 +116,16 @@ def backup(
         with job:
             _check_target(file, directories, force=force)
             with writing(file) as writer:
-                summary = _back_up(directories, client, writer)
-        with reading(file) as reader:
-            _report(click.format_filename(file), summary, reader, click.echo)
+                summary = save(writer)
+        with reading(writer.path) as reader:
+            _report(click.format_filename(writer.path), summary, reader, click.echo)
+    if writer.lacks_keys:
+        where = writer.path if file else "standard output"
+        raise BackupError(
+            "the rescue lacks what no directory can read, and has replaced no backup; the rest "
+            f"was written to {where}. Keep the directories, and look for the keys that are named "
+            "above in an earlier backup"
+        )
 
 
 def _send_to_stdout(file: IO[bytes]) -> None:
@@ -150,10 +169,14 @@ def check_one_source(client: ClientOptions, what: str, *, has_from: bool) -> Non
 
 
 def _back_up(
-    directories: tuple[Path, ...], client: ClientOptions, writer: BackupWriter
+    directories: tuple[Path, ...],
+    client: ClientOptions,
+    writer: BackupWriter,
+    *,
+    skip_damaged: bool,
 ) -> BackupSummary:
     if directories:
-        return back_up_directories(directories, writer)
+        return back_up_directories(directories, writer, skip_damaged=skip_damaged)
     try:
         return client.operate(lambda each: back_up(each, writer))
     except Unavailable as error:

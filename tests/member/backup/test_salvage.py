@@ -1,0 +1,266 @@
+"""A backup from damaged data directories."""
+
+from __future__ import annotations
+
+import errno
+import os
+import shutil
+from hashlib import sha256
+
+import pytest
+
+from paxoskv._base.identity import Address
+from paxoskv.errors import StoreDamaged
+from paxoskv.member.acceptor.host import Host
+from paxoskv.member.backup import _salvage
+from paxoskv.member.storage import records
+from paxoskv.member.storage.creation import init_cluster
+from paxoskv.member.storage.directory import hold_directory
+from paxoskv.member.storage.disk import SEED, TOKEN_BASE
+from paxoskv.member.storage.engines import open_store
+from paxoskv.paxos.messages import Ballot, Commit, Instance, Prepare, Proposal, ProposalId
+from paxoskv.paxos.purging import Purge
+from paxoskv.wire.codec import to_array
+from paxoskv.wire.frames import requests_payload
+from tests.member.storage.conftest import engine
+from tests.tools.cli.shell import command
+
+from .files import read
+from .test_survivors import ME, attest, deliver, fingerprint, new_directories
+
+__all__ = ["engine"]
+
+pytestmark = [pytest.mark.heavy, pytest.mark.usefixtures("engine")]
+
+OPTION = "--skip-damaged"
+
+
+@pytest.fixture(autouse=True)
+def small_journals(monkeypatch):
+    for module in "storage.journal", "backup._salvage":
+        monkeypatch.setattr(f"paxoskv.member.{module}.JOURNAL_FILE_BYTES", 2**19)
+    monkeypatch.setattr("paxoskv.member.storage.journal.MAX_RECORD_BYTES", 2**17)
+
+
+def value(key, ver=0, size=300):
+    return (sha256(f"{key} {ver}".encode()).digest() * size)[:size]
+
+
+def put(key, ver=0, size=300):
+    """Return the commit of a value that occurs nowhere else; with the size 0, of a tombstone."""
+    proposal = Proposal(ProposalId(ME, ver + 1), value(key, ver, size) or None)
+    return Commit(Instance(key, ver), proposal.id, proposal)
+
+
+async def store(path, *requests):
+    """Deliver requests, and move them from the journal to the store."""
+    await deliver(path, *requests)
+    await deliver(path)
+    for journal in path.glob("journal-*"):
+        journal.write_bytes(bytes(journal.stat().st_size))
+    await deliver(path)
+
+
+def flip(path, needle, pattern="store/*"):
+    """Flip a bit wherever the files have these bytes."""
+    files = [each for each in path.glob(pattern) if needle in each.read_bytes()]
+    assert files
+    for file in files:
+        file.write_bytes(file.read_bytes().replace(needle, bytes([needle[0] ^ 1]) + needle[1:]))
+
+
+def rescue(file, *directories, option=(OPTION,)):
+    return command("backup", str(file), *[f"--from={each}" for each in directories], *option)
+
+
+def saved(file):
+    return read(file.read_bytes()).latest
+
+
+KEYS = [f"key/{number:03}" for number in range(150)]
+ALL = {key: (0, value(key)) for key in KEYS}
+
+
+async def test_each_key_comes_from_a_directory_that_can_read_it(tmp_path):
+    a, b, _ = new_directories(tmp_path / "old")
+    for path, bad in (a, [12, 70, 149]), (b, [40, 110]):
+        await store(path, *map(put, KEYS))
+        for number in bad:
+            flip(path, value(KEYS[number])[:32])
+    before, file = fingerprint(tmp_path / "old"), tmp_path / "file"
+    done = rescue(file, a, b, option=())
+    assert (done.code, OPTION in done.error, file.exists()) == (6, True, False)
+    done = rescue(file, a, b)
+    assert saved(file) == ALL
+    assert done.code == 0
+    assert done.error.count(f"other than {b} can read the live keys after 'key/") == 2
+    assert fingerprint(tmp_path / "old") == before
+
+
+async def test_a_rescue_that_lacks_keys_names_them_and_replaces_no_backup(tmp_path):
+    a, _, _ = new_directories(tmp_path / "old")
+    await store(a, *map(put, KEYS))
+    file = tmp_path / "file"
+    assert rescue(file, a).code == 0
+    earlier = file.read_bytes()
+    flip(a, value(KEYS[70])[:32])
+    for other in tmp_path / "file.incomplete-1", tmp_path / "file.incomplete-2":
+        done = rescue(file, a, option=(OPTION, "--force"))
+        assert (done.code, f"written to {other}." in done.error) == (6, True)
+        assert file.read_bytes() == earlier
+    lost = [key for key in KEYS if key not in saved(other)]
+    assert KEYS[70] in lost
+    assert len(lost) < 15
+    after, before = KEYS[KEYS.index(lost[0]) - 1], KEYS[KEYS.index(lost[-1]) + 1]
+    assert f"no directory can read all live keys after {after!r}, before {before!r}" in done.error
+    piped = rescue("-", a)
+    assert (piped.code, read(piped.output).latest) == (6, saved(other))
+    assert (rescue(tmp_path / "new", a).code, saved(tmp_path / "new")) == (6, saved(other))
+
+
+async def test_an_unreadable_value_gives_way_to_the_highest_readable_one(tmp_path):
+    a, b, _ = new_directories(tmp_path / "old")
+    await store(a, *[put("key", ver, 5000) for ver in range(3)], put("single", 0, 5000), put("z"))
+    await store(b, put("key", 0, 5000), put("single", 0, 5000))
+    flip(a, value("key", 2)[:32])
+    flip(a, value("single")[:32])
+    done = rescue(tmp_path / "alone", a)
+    assert (done.code, [*saved(tmp_path / "alone")]) == (6, ["key", "z"])
+    assert f"'single' is unreadable in {a}; the backup lacks the key" in done.error
+    done = rescue(tmp_path / "both", a, b)
+    assert (done.code, saved(tmp_path / "both")["key"]) == (0, (1, value("key", 1, 5000)))
+    assert f"'key' is unreadable in {a}; the backup has version 1" in done.error
+
+
+@pytest.fixture
+def unreadable(monkeypatch):
+    """The prefixes of the rows that fail in a damaged store, as if each had a block of its own."""
+    prefixes = []
+
+    class Damaged:
+        def __init__(self, rows):
+            self._rows, self.close = rows, rows.close
+
+        def get(self, names):
+            self._check(names[0])
+            return self._rows.get(names)
+
+        def rows(self, start, end):
+            for name, data in self._rows.rows(start, end):
+                self._check(name)
+                yield name, data
+
+        def _check(self, name):
+            if name.startswith((*prefixes,)):
+                raise StoreDamaged(repr(name))
+
+    def open_damaged(path):
+        return Damaged(open_store(path)) if path.name == "damaged" else open_store(path)
+
+    monkeypatch.setattr(_salvage, "open_store", open_damaged)
+    return prefixes
+
+
+async def damaged(path, *requests):
+    """Store requests, and make sure that the directory must be salvaged."""
+    await store(path, put("~", 0, 5000), put("~", 1, 5000), put("~", 2, 5000), *requests)
+    flip(path, value("~", 1)[:32])
+
+
+async def test_a_deleted_key_stays_deleted_or_is_said_to_be_back(tmp_path, unreadable):
+    a, b, _ = new_directories(tmp_path / "old")
+    await store(b, put("gone"))
+    await damaged(a, put("gone"), put("gone", 1, 0))
+    file = tmp_path / "file"
+    unreadable[:] = [records.register_name(records.registers_prefix("gone"), 1)]
+    assert (rescue(file, a, b).code, saved(file)["gone"]) == (0, (1, None))
+    unreadable[:] = [records.summary_name("gone", dead=True)]
+    done = rescue(file, a, b)
+    assert (done.code, saved(file)["gone"]) == (0, (0, value("gone")))
+    assert "deleted keys from the first, to the last: they may have their values" in done.error
+
+
+@pytest.mark.parametrize("is_in_journal", [False, True])
+async def test_r9_an_unreadable_key_is_not_taken_for_purged(tmp_path, unreadable, is_in_journal):
+    a, b, _ = new_directories(tmp_path / "old")
+    await store(b, put("j/kept"), put("j/purged"))
+    await store(a, put("j/kept"), put("j/l"), Purge("j/", "j0", 2, ("j/kept", "j/l")))
+    await damaged(a)
+    if is_in_journal:
+        await deliver(a, Prepare(Instance("j/kept", 3), Ballot(1, ME)))
+    unreadable[:] = [records.summary_name("j/kept")]
+    assert rescue(tmp_path / "file", a, b).code == 0
+    assert saved(tmp_path / "file")["j/kept"] == (0, value("j/kept"))
+    assert "j/purged" not in saved(tmp_path / "file")
+
+
+@pytest.mark.parametrize(
+    ("row", "code", "said"),
+    [
+        (records.PURGING, 0, "deleted keys may have their values again"),
+        (records.MEMBERSHIP, 0, "cannot tell its members"),
+        (records.FILLING, 0, "may lack any key"),
+        (SEED, 6, "cannot read all of its journal"),
+        (records.OWNER, 0, ""),
+        (TOKEN_BASE, 0, ""),
+    ],
+)
+async def test_the_rows_that_describe_a_member_may_be_lost(tmp_path, unreadable, row, code, said):
+    (a,) = init_cluster(tmp_path / "old", [Address("127.0.0.1", 1)], 12345)
+    await damaged(a, put("key"))
+    unreadable[:] = [row]
+    done = rescue(tmp_path / "file", a)
+    assert (done.code, said in done.error, "key" in saved(tmp_path / "file")) == (code, True, True)
+    assert (12345).to_bytes(2) in (tmp_path / "file").read_bytes()[:80]
+
+
+async def test_the_records_around_a_damaged_one_are_replayed(tmp_path):
+    a, b, _ = new_directories(tmp_path / "old")
+    await store(b, put("before"), put("lost"))
+    await attest(a, to=b)
+    with hold_directory(a) as held:
+        host = Host(held.identity, held.disk())
+        for number, request in enumerate([put("before", 1), put("lost", 1), put("after")]):
+            host.answer(ME, requests_payload(number, [to_array(request, ME)]))
+            await host.durable()
+    flip(a, value("lost", 1)[:32], "journal-*")
+    assert OPTION in rescue(tmp_path / "file", a, option=()).error
+    for directories, code, lost in ([a], 6, {}), ([a, b], 0, {"lost": 0}):
+        done = rescue(file := tmp_path / str(code), *directories)
+        versions = {key: ver for key, (ver, _) in saved(file).items()}
+        assert (done.code, versions) == (code, {"before": 1, "after": 0} | lost)
+        assert f"{a} cannot read all of its journal" in done.error
+
+
+@pytest.mark.parametrize("lost", ["journal-1", "store", "store/*.s[sq]*"])
+async def test_whole_files_may_be_lost(tmp_path, lost):
+    a, b, _ = new_directories(tmp_path / "old")
+    for path in a, b:
+        await store(path, put("key"))
+    for path in a.glob(lost):
+        shutil.rmtree(path) if path.is_dir() else path.unlink()
+    assert OPTION in rescue(tmp_path / "file", a, b, option=()).error
+    assert (rescue(tmp_path / "file", a, b).code, [*saved(tmp_path / "file")]) == (0, ["key"])
+    assert rescue(tmp_path / "alone", a).code == 6
+
+
+async def test_a_bad_sector_costs_only_its_keys(tmp_path, monkeypatch):
+    a, _, _ = new_directories(tmp_path / "old")
+    await store(a, *map(put, KEYS))
+    pread = os.pread
+
+    def fail(*_):
+        raise OSError(errno.EIO, os.strerror(errno.EIO))
+
+    def read_sector(*args):
+        return fail() if value(KEYS[70])[:32] in (data := pread(*args)) else data
+
+    monkeypatch.setattr(shutil, "copyfile", fail)
+    monkeypatch.setattr(os, "pread", read_sector)
+    assert OPTION in rescue(tmp_path / "file", a, option=()).error
+    assert rescue(tmp_path / "file", a).code == 6
+    assert 110 < len(saved(tmp_path / "file")) < len(KEYS)
+
+
+def test_the_option_needs_directories(tmp_path):
+    assert command("backup", str(tmp_path / "file"), OPTION, cluster=["127.0.0.1:1"]).code == 2
