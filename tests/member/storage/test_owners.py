@@ -8,9 +8,12 @@ import sys
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
+from paxoskv.errors import DirectoryError
+from paxoskv.member.founding.volume import hold_volume
 from tests.tools.cli.shell import command
 
 pytestmark = pytest.mark.processes
@@ -75,3 +78,19 @@ def test_the_owner_is_named(made: Path, words: str, pattern: str) -> None:
     assert (done.returncode, done.stderr.count(" belongs to user ")) == (6, 1), done.stderr
     assert any(f"{path} belongs to user " in done.stderr for path in denied)
     assert f"{os.geteuid()}" in done.stderr.split(" belongs to user ")[1].split(",")[0]
+
+
+@pytest.mark.parametrize("cause", ["mount", "immutable"])
+def test_a_mode_that_is_not_the_cause_is_not_blamed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, cause: str
+) -> None:
+    monkeypatch.setattr(os, "access", lambda _, mode: not mode & os.W_OK)
+    if cause == "mount":  # no other owner could write there either
+        monkeypatch.setattr(os, "statvfs", lambda _: SimpleNamespace(f_flag=os.ST_RDONLY))
+        monkeypatch.setattr(os, "geteuid", lambda: tmp_path.stat().st_uid + 1)
+    with (
+        pytest.raises(DirectoryError, match=r"how it is mounted$") as caught,
+        hold_volume(tmp_path),
+    ):
+        pass
+    assert "belongs to" not in str(caught.value)
