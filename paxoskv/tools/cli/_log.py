@@ -69,6 +69,7 @@ class _Writer:
         self._process = os.getpid()
         self._queue: SimpleQueue[tuple[int, bytes, threading.Lock]] = SimpleQueue()
         self._dropped = 0
+        self._torn: set[int] = set()  # the descriptors whose last line was written only in part
         self._is_stalled = False
         self._next_wait = 0.0  # no line is waited for before this time
         threading.Thread(target=self._run, name="paxoskv output", daemon=True).start()
@@ -104,22 +105,30 @@ class _Writer:
             if count := self._dropped + failed - reported:
                 text = f"its output was not read or could not be written; lines dropped: {count}"
                 report = self._formatter.format(_record(text, logging.WARNING))
-                reported += count if _write(self._log, f"{report}\n".encode()) else 0
-            failed += not _write(descriptor, line)
+                reported += count if self._write_line(self._log, f"{report}\n".encode()) else 0
+            failed += not self._write_line(descriptor, line)
             self._is_stalled = False
             written.release()
 
+    def _write_line(self, descriptor: int, line: bytes) -> bool:
+        """End the torn lines, which may be in the same file. Return whether this one is written."""
+        self._torn = {each for each in self._torn if _write(each, b"\n")}
+        rest = line if descriptor in self._torn else _write(descriptor, line)
+        if rest and rest != line:
+            self._torn.add(descriptor)
+        return not rest
 
-def _write(descriptor: int, data: bytes) -> bool:
-    """Write everything, however long that takes. Return False after an error."""
+
+def _write(descriptor: int, data: bytes) -> bytes:
+    """Write everything, however long that takes. After an error, return what is left."""
     while data:
         try:
             data = data[os.write(descriptor, data) :]
         except BlockingIOError:  # another process has made the shared pipe non-blocking
             select.select([], [descriptor], [])
         except OSError:
-            return False
-    return True
+            break
+    return data
 
 
 class _Stream(io.TextIOBase):

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import errno
 import json
+import logging
 import os
 import re
 import signal
@@ -17,6 +19,7 @@ from typing import IO
 import pytest
 
 from bench.harness.cluster import free_addresses
+from paxoskv.tools.cli import _log
 from paxoskv.tools.cli._log import MAX_QUEUED_LINES
 from tests.support.waiting import until
 
@@ -244,3 +247,56 @@ def test_a_mistake_is_reported_in_the_format_and_at_every_level(
         done = command("serve", str(tmp_path), *words, *options)
         assert (done.code, json.loads(done.error)["level"]) == (code, "ERROR")
     assert "'loud' is not one of" in command("serve", "x", PAXOSKV_LOG_LEVEL="loud").error
+
+
+@pytest.mark.parametrize("server", ["start", "serve", "gateway"])
+def test_a_mistake_that_precedes_the_log_is_in_its_format(
+    server: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sys, "unraisablehook", sys.unraisablehook)  # to be restored
+    monkeypatch.setattr("logging.captureWarnings", lambda capture: capture)
+    for words in ["--log-level", "loud"], ["--unknown"], ["--metrics"], ["--help=1"]:
+        for done in (
+            command(server, "--log-format=JSON", *words),
+            command(server, *words, PAXOSKV_LOG_FORMAT="json"),
+        ):
+            assert (done.code, json.loads(done.error)["level"]) == (2, "ERROR")
+    assert json.loads(command(server, "--unknown", "--log-format", "json").error)
+    plain = command(server, "--unknown", "--log-format", "text", PAXOSKV_LOG_FORMAT="json")
+    assert plain.error.startswith("Usage")
+
+
+@pytest.mark.parametrize("server", ["start", "serve", "gateway"])
+def test_warn_is_a_level(server: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    levels: list[int] = []
+    monkeypatch.setattr(_log.ServerLog, "__init__", lambda _, level, **__: levels.append(level))
+    monkeypatch.setattr(_log.ServerLog, "flush", lambda _: None)
+    command(server, "--log-level", "warn", "--metrics=?")
+    command(server, "--metrics=?", PAXOSKV_LOG_LEVEL="WARN")
+    assert levels == [logging.WARNING] * 2
+
+
+@pytest.mark.parametrize("descriptor", [1001, 1002])
+def test_a_torn_line_is_ended_before_the_next(
+    descriptor: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Both descriptors lead to one file, whose disk fills up in a line, and then in the report."""
+    file, room, write = bytearray(), 3, os.write
+
+    def write_some(to: int, data: bytes) -> int:
+        if to not in (1001, 1002):
+            return write(to, data)
+        if len(file) == room:
+            raise OSError(errno.ENOSPC, "full")
+        file.extend(some := data[: room - len(file)])
+        return len(some)
+
+    monkeypatch.setattr(os, "write", write_some)
+    monkeypatch.setattr(_log, "EXIT_WAIT", DEADLINE)
+    writer = _log._Writer(logging.Formatter(), 1002)
+    for line, room in (b"torn\n", 3), (b"lost\n", 3), (b"lost\n", 9), (b"last\n", 999):  # noqa: B007
+        writer.put(descriptor, line)
+        writer.drain()
+    torn, torn_report, report, last = file.decode().splitlines()
+    assert (torn, torn_report, last) == ("tor", "its o", "last")
+    assert re.fullmatch("its output [^:]*: 3", report)
