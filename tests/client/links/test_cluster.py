@@ -21,6 +21,7 @@ from paxoskv.wire.greeting import PROTOCOL, encode_greeting
 from paxoskv.wire.messages import STATUS
 from tests.support import network
 from tests.support.network import Network, in_memory
+from tests.support.waiting import eventually
 
 
 def somewhere(count: int, name: str = "here") -> list[Address]:
@@ -274,6 +275,33 @@ async def test_r10_an_acceptor_at_the_address_of_another_is_one_vote_still(
             net.at[here[1]] = members[0]
             with pytest.raises(paxoskv.Unavailable, match="answers there"):
                 await kv.set("foo", 1, 5)
+
+
+@pytest.mark.parametrize("failure", ["stop", "freeze", "departure"])
+async def test_a_member_that_is_back_in_a_strangers_place_is_found_at_once(
+    failure: str, autojump_clock: MockClock
+) -> None:
+    async with in_memory() as net:
+        here = somewhere(3)
+        members = run(net, new_cluster(here))
+        async with open_kv(texts(here), timeout=3 * RECONNECT_MAX) as kv:
+            await kv.put("foo", 1)
+            members[0].stop()
+            (stranger,) = run(net, new_cluster(here)[:1])
+            await trio.sleep(100)
+            attempts = len(stranger.tried)
+            await eventually(lambda: len(stranger.tried) > attempts, 0.1)
+            await trio.sleep(0.1)
+            members[0].start()
+            net.at[here[0]] = members[0]
+            if failure == "departure":  # an old copy must hear of the epoch before it serves (R10)
+                members[0].tried.clear()
+                stranger.stop()
+                await trio.sleep(RECONNECT_MAX)
+                assert members[0].tried
+            else:
+                getattr(members[1], failure)()
+            await kv.put("foo", 2)
 
 
 async def test_r10_strangers_at_the_addresses_of_members_are_no_answer_and_then_an_error(
