@@ -10,6 +10,7 @@ wants the rows of another table, so all other rows can also be looked up by name
 from __future__ import annotations
 
 import errno
+import gc
 import logging
 import os
 from bisect import bisect_left
@@ -19,7 +20,7 @@ from pathlib import Path
 from typing import Final
 
 from paxoskv._base.identity import Identity
-from paxoskv.errors import StoreDamaged
+from paxoskv.errors import StoreDamaged, StoreError
 from paxoskv.limits import JOURNAL_FILE_BYTES, MIB
 from paxoskv.member.storage import records
 from paxoskv.member.storage.directory import Directory
@@ -68,6 +69,7 @@ class Salvage(Disk):
     def __init__(self, source: Directory, target: Path, damage: Damage) -> None:
         super().__init__(target, source.identity)
         self._damage = damage
+        gc.collect()  # RocksDB keeps a store locked that it has failed to close, until it is freed
         Disk.create(target, source.identity)
         (copy := target / "damaged").mkdir()
         for file in filter(Path.is_file, (source.bound / STORE).glob("*")):
@@ -140,7 +142,8 @@ def _copy_store(path: Path, new: Rows, identity: Identity, damage: Damage) -> No
     """Copy the readable rows of a store, or raise :class:`StoreDamaged` if it is useless."""
     if engine_of(path) is None:
         raise StoreDamaged("it has no store")
-    with closing(open_store(path)) as old:
+    old = open_store(path)
+    try:
         if _get(old, records.OWNER) == records.owner_row(identity, _FORMAT_WITH_BUNDLES):
             raise StoreDamaged("a store of release 0.1.0 must be intact")
         new.write([(records.JOURNAL, bytes(8))])  # if that is unreadable, all records are replayed
@@ -150,6 +153,9 @@ def _copy_store(path: Path, new: Rows, identity: Identity, damage: Damage) -> No
             except StoreDamaged:
                 damage.rows.append(name)
         _copy_keys(old, new, damage)
+    finally:
+        with suppress(StoreError):  # a compaction may have met the damage
+            old.close()
 
 
 def _copy_keys(old: Rows, new: Rows, damage: Damage) -> None:

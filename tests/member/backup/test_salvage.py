@@ -139,7 +139,11 @@ def unreadable(monkeypatch):
 
     class Damaged:
         def __init__(self, rows):
-            self._rows, self.close = rows, rows.close
+            self._rows = rows
+
+        def close(self):
+            self._rows.close()
+            raise StoreDamaged("a compaction has failed")
 
         def get(self, names):
             self._check(names[0])
