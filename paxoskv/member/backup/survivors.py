@@ -27,7 +27,7 @@ import shutil
 import tempfile
 from collections import defaultdict
 from collections.abc import Generator, Iterator, Sequence
-from contextlib import AbstractContextManager, ExitStack, closing, nullcontext, suppress
+from contextlib import AbstractContextManager, ExitStack, closing, suppress
 from functools import partial
 from heapq import merge
 from itertools import groupby, takewhile
@@ -141,10 +141,14 @@ def back_up_directories(
         survivors = {}
         for number, directory in enumerate(directories):
             extract = partial(_extract, directory, scratch / str(number), acceptors)
-            survivor = None
-            with suppress(_DamagedError) if skip_damaged else nullcontext():
-                survivor = extract(salvage=False)
-            survivors[str(directory.path)] = survivor or extract(salvage=True)
+            try:
+                survivors[str(directory.path)] = extract(salvage=False)
+                continue
+            except _DamagedError:
+                if not skip_damaged:
+                    raise
+            # Outside the handler, because the error refers to the store, which must be freed.
+            survivors[str(directory.path)] = extract(salvage=True)
         streams = [stack.enter_context(closing(each.tops)) for each in survivors.values()]
         has_old_copy = _has_old_copy([*survivors.values()])
         damages = {path: each.damage for path, each in survivors.items()}

@@ -23,6 +23,7 @@ from paxoskv.paxos.purging import Purge
 from paxoskv.wire.codec import to_array
 from paxoskv.wire.frames import requests_payload
 from tests.member.storage.conftest import engine
+from tests.tools.cli.documents import blocks
 from tests.tools.cli.shell import command
 
 from .files import read
@@ -264,6 +265,15 @@ async def test_a_bad_sector_costs_only_its_keys(tmp_path, monkeypatch):
     assert OPTION in rescue(tmp_path / "file", a, option=()).error
     assert rescue(tmp_path / "file", a).code == 6
     assert 110 < len(saved(tmp_path / "file")) < len(KEYS)
+
+
+async def test_the_command_of_the_manual(tmp_path, monkeypatch):
+    a, _, _ = new_directories(tmp_path / "old")
+    await damaged(a, put("key"))
+    monkeypatch.chdir(tmp_path)
+    (printed,) = (each for each in blocks("docs/backup.md", "bash") if OPTION in each)
+    _, *words = printed.replace("/var/lib/paxoskv", str(a)).split()
+    assert (command(*words).code, "key" in saved(tmp_path / words[1])) == (0, True)
 
 
 def test_the_option_needs_directories(tmp_path):
