@@ -62,9 +62,7 @@ async def scrub(host: Host, _: Client, rng: Random) -> NoReturn:
         if not record.position:
             due = trio.current_time() + SCRUB_INTERVAL
         if record.file:
-            with suppress(
-                OSError
-            ):  # on a full or read-only disk, only a restart loses the position
+            with suppress(OSError):  # on a full disk, only a restart loses the position
                 await run_in_thread(record.save)
 
     await repeat(step, SCRUB_PAGE_INTERVAL, "check the store", logger, rng)
