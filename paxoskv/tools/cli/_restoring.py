@@ -97,8 +97,8 @@ def describe_guarantee(summary: BackupSummary) -> str:
             return f"It has {acknowledged}. It is not a snapshot: keys are from different moments."
         case Guarantee.SURVIVORS:
             return (
-                "It has the latest version of each key that the surviving directories could read. "
-                "It is not a snapshot: acknowledged writes that reached only other members are "
-                f"missing, and writes that were reported as failed may appear ({keys} with votes "
-                "alone, or on which the directories disagree)."
+                "It has the latest version of each key that the surviving directories had. It is "
+                "not a snapshot: acknowledged writes that reached only other members are missing, "
+                f"and writes that were reported as failed may appear ({keys} with votes alone, or "
+                "on which the directories disagree)."
             )
