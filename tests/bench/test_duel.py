@@ -94,6 +94,26 @@ async def test_how_a_loop_of_sets_catches_up(strategy: str, losses: int) -> None
     assert behind.winners[-2:] == [(5, 0), (6, 1)]
 
 
+@pytest.mark.parametrize(("strategy", "losses"), [("naive", 2), ("backoff", 2), ("fast", 1)])
+async def test_a_racer_skips_the_versions_that_another_client_has_written(
+    strategy: str, losses: int
+) -> None:
+    how = STRATEGIES[strategy]
+    async with (
+        paxoskv.open_local_cluster(1) as cluster,
+        how.open(cluster.addresses) as one,
+        how.open(cluster.addresses) as two,
+    ):
+        await create(cluster.addresses, ["key"])
+        ahead, behind = Proposer(one, "key", 0), Proposer(two, "key", 1)
+        await behind.warm_up()
+        for _ in range(9):
+            assert await how.call(ahead)
+        await trio.sleep(1)  # for the last commit notice
+        assert [await how.call(behind) for _ in range(losses + 1)] == [False] * losses + [True]
+    assert behind.winners[-2:] == [(9, 0), (10, 1)]
+
+
 @pytest.mark.parametrize("strategy", ["set", "set-exclusive", "get-set", "get-set-exclusive"])
 async def test_only_the_exclusive_loops_tell_equal_values_apart(strategy: str) -> None:
     how = STRATEGIES[strategy]
