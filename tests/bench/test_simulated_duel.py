@@ -300,7 +300,8 @@ def test_only_a_proposer_that_has_waited_can_starve() -> None:
     [
         ("", "| rounds/s | decisions/s | max wait ms | fairness |"),
         ("--rate 10,20", "| rate | decisions/s | median ms |   p99 ms |"),
-        ("--far 1 --delay 1 --repetitions 2", "first's share"),
+        ("--far 1 --delay 1 --repetitions 2", "first's share | share, all runs |"),
+        ("--repetitions 2", "| decisions/s, all runs |"),
         ("--keys 1,2 --conflicts 0,100 --acceptors 1,2", "conflicts 100, acceptors 2, keys 2\n|"),
         ("--strategy ./././././././././././././././././mine.py:f", "./mine.py:f |"),
     ],
@@ -311,11 +312,23 @@ def test_a_terminal_gets_a_table_of_80_columns(
     monkeypatch.chdir(tmp_path)
     Path("mine.py").write_text("def f(*_): return 0")
     monkeypatch.setattr(_NamedTextIOWrapper, "isatty", lambda _: True, raising=False)
+    monkeypatch.setenv("COLUMNS", "80")
     output = duel(f"--simulate --round-trips 2 --proposers 2 --strategy fast {options}").stdout
     assert max(map(len, output.splitlines())) <= 80
     assert len({len(line) for line in output.splitlines() if line.startswith("|")}) == 1
     assert shown in output
     assert "For all columns" in output
+
+
+def test_a_wider_terminal_gets_more_columns(monkeypatch: pytest.MonkeyPatch) -> None:
+    options = "--simulate --round-trips 2 --proposers 1 --strategy fast --repetitions 2"
+    piped = duel(options).stdout
+    whole = len(piped.splitlines()[0])
+    monkeypatch.setattr(_NamedTextIOWrapper, "isatty", lambda _: True, raising=False)
+    monkeypatch.setenv("COLUMNS", str(whole))
+    assert duel(options).stdout == piped
+    monkeypatch.setenv("COLUMNS", str(whole - 1))
+    assert duel(options).stdout.splitlines()[0].count("|") == piped.splitlines()[0].count("|") - 1
 
 
 @pytest.mark.heavy
