@@ -30,11 +30,12 @@ PICTURE: Final = re.compile(r"```sh\n(?P<command>[^`]*)```\n\n!\[[^]]*]\((?P<fil
 
 
 def run(command: str, plot: Path | None = None) -> str:
-    """Run a command beside the page's ``mine.py``. Return its output, and copy its plot."""
+    """Run a command beside ``bench/`` and ``mine.py``. Return its output, and copy its plot."""
     _, *arguments = shlex.split(command.replace("\\\n", ""))
     (code,) = re.findall(r"```python\n(.*?)```", PAGE.read_text(encoding="utf-8"), re.DOTALL)
     with TemporaryDirectory() as scratch:
         Path(scratch, "mine.py").write_text(code, encoding="utf-8")
+        Path(scratch, "bench").symlink_to(DOCS.parent / "bench")
         output = subprocess.check_output(  # noqa: S603 - a command of the manual
             [sys.executable, *arguments, "--plot=plot.svg"],
             cwd=scratch,

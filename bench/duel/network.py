@@ -14,6 +14,7 @@ import socket
 import traceback
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import ExitStack, asynccontextmanager, contextmanager
+from contextvars import ContextVar
 from functools import partial
 from types import SimpleNamespace
 from typing import Any, Final, TypeVar
@@ -41,6 +42,9 @@ _ResultT = TypeVar("_ResultT")
 _MEMBER_PORT: Final = 1
 _DIRECT_PORT: Final = 2
 """An acceptor's second port, whose links have the least delay."""
+
+ACCEPTOR: Final[ContextVar[int | None]] = ContextVar("acceptor", default=None)
+"""The index of the acceptor that the current task belongs to. ``new_link`` runs in the caller's."""
 
 
 class _InOrder(random.Random):
@@ -178,6 +182,7 @@ class Network:
     async def _serve(
         self, number: int, member: identity.Identity, connections: trio.MemoryReceiveChannel[Any]
     ) -> None:
+        ACCEPTOR.set(number - 1)
         host = Host(member, Memory())
         server = Server(host)
         try:

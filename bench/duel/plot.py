@@ -12,9 +12,9 @@ from typing import Final, NamedTuple
 
 from bench.report import Column
 
-from .results import Result
-from .svg import GREY, GRID, INK, Picture, text_width
-from .table import COLUMNS, meaning, setting, varying
+from .results import Result, SiteResult, by_site
+from .svg import FONT_SIZE, GREY, GRID, INK, Picture, text_width
+from .table import COLUMNS, SITE, meaning, setting, varying
 
 
 class _Panel(NamedTuple):
@@ -81,17 +81,20 @@ _PANEL_WIDTH, _PANEL_HEIGHT = 350, 200
 _LEFT, _TOP = 70, 90
 _COLUMN, _ROW = 430, 295
 _LEGEND_INDENT, _LEGEND_SIZE = 46, 14
+_SLANTED_WIDTH: Final = 100
 _BOLD: Final = 1.1  # how much wider bold text is
 
 
 def plot(results: Sequence[Result]) -> str:
     """Return the plot of one or more results as SVG.
 
-    The x axis is the first option that varies. Any further one has a curve for each value.
+    The x axis has the sites, or else the first option that varies. Any further one has a curve for
+    each value.
     """
     has_counts = len({result.proposers for result in results}) > 1
-    axis, *others = [*varying(results), *[_PROPOSERS] * has_counts] or [_PROPOSERS]
-    curves = _curves(results, others)
+    axes = [*[SITE] * bool(results[0].sites), *varying(results), *[_PROPOSERS] * has_counts]
+    axis, *others = axes or [_PROPOSERS]
+    curves = _curves([each for result in results for each in by_site(result)], others)
     widest = _LEGEND_INDENT + max(text_width(each.label, _LEGEND_SIZE) for each in curves)
     columns = 2 if _LEFT + _COLUMN + widest <= _WIDTH else 1
     panels = _panels(results[0])
@@ -115,6 +118,8 @@ def plot(results: Sequence[Result]) -> str:
 
 def _panels(first: Result) -> list[_Panel]:
     work, progress, cost, fairness = _PANELS
+    if first.sites:
+        return [*_LATENCY_PANELS]
     if first.rate is not None:
         panels = [*_LATENCY_PANELS, progress, cost]
     else:
@@ -144,12 +149,15 @@ def _panel(
     picture: Picture, panel: _Panel, axis: Column, curves: Sequence[_Curve], left: int, top: int
 ) -> None:
     results = [result for curve in curves for result in curve.results]
-    places = sorted({getattr(result, axis.field) for result in results})
-    limits: dict[float, float] = {}
-    if panel is _PER_ROUND_TRIP and results[0].far is None:
+    places = [*dict.fromkeys(getattr(result, axis.field) for result in results)]
+    places = places if axis is SITE else sorted(places)
+    limits: dict[int, dict[float, float]] = {}  # a site's depends on how many members are down
+    if axis is SITE or (panel is _PER_ROUND_TRIP and results[0].far is None):
         for each in sorted(results, key=_limit):
-            limits[getattr(each, axis.field)] = _limit(each)
-    values = [*limits.values(), *(value for each in results for value in _runs(each, panel))]
+            limit = limits.setdefault(each.down if axis is SITE else 0, {})
+            limit[getattr(each, axis.field)] = _limit(each)
+    values = [value for limit in limits.values() for value in limit.values()]
+    values += [value for each in results for value in _runs(each, panel)]
     ticks = _ticks(values or [0.0], panel.log_from)
     bottom, step = top + _PANEL_HEIGHT, _PANEL_WIDTH / len(places)
 
@@ -165,14 +173,19 @@ def _panel(
     for tick in ticks:
         picture.line((left, y(tick)), (left + _PANEL_WIDTH, y(tick)), stroke=GRID)
         picture.text(left - 8, y(tick), f"{tick:,g}", "end")
-    for place in places:
-        picture.text(x(place), bottom + 18, f"{place:g}", "middle")
-    label = _AXES.get(axis.field, axis.heading)
-    picture.text(left + _PANEL_WIDTH / 2, bottom + 38, label, "middle", fill=GREY)
-    if limits:
-        line = [(x(at) + side * step / 2, y(limits[at])) for at in places for side in (-1, 1)]
+    if axis is SITE:
+        _names(picture, {place: x(place) for place in places}, step, bottom + 18)
+    else:
+        for place in places:
+            picture.text(x(place), bottom + 18, f"{place:g}", "middle")
+        label = _AXES.get(axis.field, axis.heading)
+        picture.text(left + _PANEL_WIDTH / 2, bottom + 38, label, "middle", fill=GREY)
+    for down, limit in limits.items():
+        steps = [at for at in places if at in limit]
+        line = [(x(at) + side * step / 2, y(limit[at])) for at in steps for side in (-1, 1)]
         picture.line(*line, stroke=INK, stroke_width=1.2, stroke_dasharray="5 3")
-        picture.text(line[-1][0] + 16, line[-1][1] + 12, "limit", "end")
+        label = "limit" + f", {down} down" * bool(down)
+        picture.text(line[-1][0] + 16, line[-1][1] + 12, label, "end")
     for _, style, own in curves:
         points = []
         for each in own:
@@ -187,6 +200,17 @@ def _panel(
             _marker(picture, style, *point)
 
 
+def _names(picture: Picture, places: dict[str, float], room: float, y: float) -> None:
+    """Write the sites' names below an axis, slanted if one is wider than its room."""
+    widest = max(map(text_width, places))
+    for name, x in places.items():
+        if widest <= room:
+            picture.text(x, y, name, "middle")
+        else:
+            size = FONT_SIZE * min(_SLANTED_WIDTH / widest, 1.0)
+            picture.text(x, y, name, "end", font_size=size, transform=f"rotate(-25 {x:.1f} {y})")
+
+
 def _runs(result: Result, panel: _Panel) -> list[float]:
     """Return a panel's figure in each repetition that has it."""
     values = (getattr(run, panel.field) for run in result.runs or [result])
@@ -194,7 +218,12 @@ def _runs(result: Result, panel: _Panel) -> list[float]:
 
 
 def _limit(result: Result) -> float:
-    """Return the most decisions in a round trip: one for each proposer, and each shared key."""
+    """Return the most decisions in a round trip: one for each proposer, and each shared key.
+
+    For a site, return its least latency.
+    """
+    if isinstance(result, SiteResult):
+        return result.limit_ms
     by_keys = result.keys * 100 / result.conflicts if result.conflicts else math.inf
     return min(by_keys, result.proposers)
 

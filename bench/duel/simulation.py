@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Awaitable, Callable
+from contextvars import ContextVar
 from functools import partial
 from random import Random
 from typing import Final, TypeVar
@@ -14,7 +15,7 @@ from bench.harness.progress import shown
 from bench.harness.relay import Link
 from paxoskv._base.tasks import background_nursery, map_concurrently
 
-from .network import Network
+from .network import ACCEPTOR, Network
 from .proposer import Job, Tally, compete, create
 from .results import DuelError, Plan, Result, summarize
 
@@ -22,6 +23,9 @@ _ResultT = TypeVar("_ResultT")
 
 STALL_TIMEOUT: Final = 60.0
 """For how many real seconds simulated time may stand still."""
+
+_SITE: Final[ContextVar[str | None]] = ContextVar("site", default=None)
+"""Where the proposer stands that the current task belongs to."""
 
 
 class _Jittery(Link):
@@ -83,8 +87,12 @@ async def _duel(plan: Plan, strategy: str, count: int, network: Network) -> Resu
     jitter, offsets = network.rng("jitter"), network.rng("offsets")
     all_ready, ready = trio.Event(), 0
 
-    def new_link(_: int) -> Link:
-        return _Jittery(plan.delay_ms / 1e3, plan.jitter_ms / 1e3, Random(jitter.random()))  # noqa: S311
+    def new_link(index: int) -> Link:
+        delay_ms = plan.delay_ms
+        if geography := plan.geography:
+            caller = _SITE.get() or geography.members[ACCEPTOR.get() or 0]
+            delay_ms = geography.round_trip_ms(caller, geography.members[index]) / 2
+        return _Jittery(delay_ms / 1e3, plan.jitter_ms / 1e3, Random(jitter.random()))  # noqa: S311
 
     async def start() -> float:
         nonlocal ready
@@ -96,6 +104,7 @@ async def _duel(plan: Plan, strategy: str, count: int, network: Network) -> Resu
         return now
 
     async def propose(job: Job) -> Tally:
+        _SITE.set(job.site)
         return await compete(job, start, network.rng(job.proposer).random())
 
     async with network.acceptors(plan.acceptors, new_link, plan.down) as (addresses, direct):

@@ -1,0 +1,126 @@
+"""Reads the table of ``--sites``, as a spreadsheet saves it."""
+
+from __future__ import annotations
+
+import codecs
+import csv
+import io
+import re
+from pathlib import Path
+from typing import Final, NamedTuple, NoReturn
+
+REGIONS: Final = Path(__file__).with_name("regions.csv")
+"""Round trips between real regions. The file names its source."""
+
+MAX_BYTES: Final = 1 << 20
+"""The largest file: enough for hundreds of sites."""
+
+_NUMBER: Final = re.compile(r"(\d*[.,]?\d+(?:e[+-]?\d\d?)?) ?(?:ms)?", re.IGNORECASE)
+_THOUSANDS: Final = re.compile(r"[1-9]([.,])\d{3}")
+
+
+class SitesError(Exception):
+    """A file is no table of round trips. The message names the cell at fault."""
+
+
+class _Cell(NamedTuple):
+    row: int
+    column: int
+    text: str
+
+    def refuse(self, problem: str) -> NoReturn:
+        letters, left = "", self.column
+        while left:
+            left, letter = divmod(left - 1, 26)
+            letters = chr(ord("A") + letter) + letters
+        raise SitesError(
+            f"cell {letters}{self.row} (row {self.row}, column {self.column}) {problem}"
+        )
+
+
+def read(path: Path) -> dict[str, dict[str, float]]:
+    """Return the round trips in ms, by the site of the row and that of the column.
+
+    An empty diagonal is 0. A row with nothing beyond its first column is a title or a note.
+
+    Raises:
+        SitesError, OSError: the file cannot be read, or is ambiguous.
+    """
+    head, *body = _rows(path)
+    columns = _by_name(head[1:])
+    rows = _by_name([row[0] for row in body])
+    for cells, others, kind in (rows, columns, "column"), (columns, rows, "row"):
+        for name, cell in cells.items():
+            if name not in others:
+                cell.refuse(f"names the site {name!r}, which has no {kind}")
+    numbers = [cell.text for row in body for cell in row[1:] if not _THOUSANDS.match(cell.text)]
+    marks = {mark for mark in ".," if any(mark in each for each in numbers)}
+    return {
+        first.text: {
+            to: _milliseconds(cell, marks, is_diagonal=to == first.text)
+            for to, cell in zip(columns, cells, strict=True)
+        }
+        for first, *cells in body
+    }
+
+
+def _rows(path: Path) -> list[list[_Cell]]:
+    """Return the rows of the table, with equally many cells, and without empty columns."""
+    with path.open("rb") as file:
+        data = file.read(MAX_BYTES + 1)
+    if len(data) > MAX_BYTES:
+        raise SitesError(f"the file has more than {MAX_BYTES:,} bytes")
+    is_wide = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
+    try:
+        text = data.decode("utf-16" if is_wide else "utf-8-sig")
+    except UnicodeDecodeError:
+        text = data.decode("cp1252", "replace")  # what Excel saves as plain CSV
+    try:
+        readings = [
+            [*csv.reader(io.StringIO(text, newline=""), delimiter=each, skipinitialspace=True)]
+            for each in "\t;,"
+        ]
+    except csv.Error as error:
+        raise SitesError(f"the file is not CSV: {error}") from None
+    lines = max(readings, key=lambda rows: sum(_is_number(c) for row in rows for c in row[1:]))
+    filled = {
+        (row, column): " ".join(cell.split())
+        for row, line in enumerate(lines, 1)
+        for column, cell in enumerate(line, 1)
+        if cell.strip()
+    }
+    first = min((column for _, column in filled), default=1)
+    rows = sorted({row for row, column in filled if column > first})
+    if len(rows) < 2:
+        raise SitesError("save the table as CSV, with the sites in its first row and column")
+    named = [column for row, column in filled if row == rows[0] and column > first]
+    for (row, column), cell in filled.items():
+        if column > first and column not in named:
+            _Cell(row, column, cell).refuse(
+                f"has {cell!r}, but row {rows[0]} names no site above it"
+            )
+    return [[_Cell(r, c, filled.get((r, c), "")) for c in (first, *named)] for r in rows]
+
+
+def _is_number(text: str) -> bool:
+    return bool(_NUMBER.fullmatch(text.strip()))
+
+
+def _by_name(cells: list[_Cell]) -> dict[str, _Cell]:
+    found: dict[str, _Cell] = {}
+    for cell in cells:
+        if not (cell.text and cell.text.isprintable()):
+            cell.refuse(f"needs the name of a site, not {cell.text!r}")
+        if found.setdefault(cell.text, cell) is not cell:
+            cell.refuse(f"names the site {cell.text!r} again")
+    return found
+
+
+def _milliseconds(cell: _Cell, decimal_marks: set[str], *, is_diagonal: bool) -> float:
+    if is_diagonal and cell.text in {"", "-", "\N{EN DASH}", "\N{EM DASH}"}:
+        return 0.0
+    if not (number := _NUMBER.fullmatch(cell.text)):
+        cell.refuse(f"needs a round trip in ms, such as 26 or 26.5, not {cell.text!r}")
+    if (mark := _THOUSANDS.fullmatch(number[1])) and mark[1] not in decimal_marks:
+        cell.refuse(f"has {cell.text!r}, which may mean thousands; give it fewer decimals, or none")
+    return float(number[1].replace(",", "."))
