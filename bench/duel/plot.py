@@ -184,8 +184,8 @@ def _panel(
         steps = [at for at in places if at in limit]
         line = [(x(at) + side * step / 2, y(limit[at])) for at in steps for side in (-1, 1)]
         picture.line(*line, stroke=INK, stroke_width=1.2, stroke_dasharray="5 3")
-        label = "limit" + f", {down} down" * bool(down)
-        picture.text(line[-1][0] + 16, line[-1][1] + 12, label, "end")
+        if down == min(limits):
+            picture.text(line[-1][0] + 16, line[-1][1] + 12, "limit", "end")
     for _, style, own in curves:
         points = []
         for each in own:

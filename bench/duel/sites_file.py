@@ -8,6 +8,7 @@ import io
 import re
 from pathlib import Path
 from typing import Final, NamedTuple, NoReturn
+from unicodedata import normalize
 
 REGIONS: Final = Path(__file__).with_name("regions.csv")
 """Round trips between real regions. The file names its source."""
@@ -64,6 +65,11 @@ def read(path: Path) -> dict[str, dict[str, float]]:
     }
 
 
+def normalized(text: str) -> str:
+    """Return a text with single spaces and composed accents: names that look equal must be so."""
+    return normalize("NFC", " ".join(text.split()))
+
+
 def _rows(path: Path) -> list[list[_Cell]]:
     """Return the rows of the table, with equally many cells, and without empty columns."""
     with path.open("rb") as file:
@@ -84,7 +90,7 @@ def _rows(path: Path) -> list[list[_Cell]]:
         raise SitesError(f"the file is not CSV: {error}") from None
     lines = max(readings, key=lambda rows: sum(_is_number(c) for row in rows for c in row[1:]))
     filled = {
-        (row, column): " ".join(cell.split())
+        (row, column): normalized(cell)
         for row, line in enumerate(lines, 1)
         for column, cell in enumerate(line, 1)
         if cell.strip()
