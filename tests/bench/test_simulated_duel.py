@@ -367,7 +367,7 @@ def test_a_trio_without_a_private_name_is_explained(
 
 
 def test_two_winners_end_the_run(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Proposer, "_value", lambda _: "0 0")
+    monkeypatch.setattr(Proposer, "_value", lambda _: "9 0")
     done = duel("--simulate --proposers 2 --strategy fast --round-trips 5")
     assert (done.exit_code, done.stdout) == (1, "")
     assert "had two winners" in done.stderr
