@@ -18,13 +18,15 @@ def attempt_time(cluster: Cluster) -> float:
 
     A first greeting counts as an answer from any distance: a new client has measured nothing yet.
     """
+    if not cluster.links:
+        return LOCK_ATTEMPT_TIMEOUT
     lately = trio.current_time() - LOCK_ATTEMPT_TIMEOUT
     round_trips = {
         acceptor: link.min_round_trip
         for acceptor, link in cluster.links.items()
         if link.up and not link.failed and max(link.served, link.up_since) > lately
     }
-    if not (round_trips and cluster.quorums.reached(round_trips)):
+    if not cluster.quorums.reached(round_trips):
         return LOCK_ATTEMPT_TIMEOUT
     return max(LOCK_ATTEMPT_TIMEOUT, LOCK_ATTEMPT_ROUND_TRIPS * max(round_trips.values()))
 
