@@ -43,19 +43,24 @@ async def relays(
     """
 
     async def serve(front: Address, client: trio.SocketStream) -> None:
-        with suppress(OSError):  # the server is not there; the client sees its connection close
-            async with client, await trio.open_tcp_stream(*routes[front]) as server:
-                link = new_link(front)
-                async with trio.open_nursery() as connection:
-                    end = connection.cancel_scope.cancel
-                    connection.start_soon(_carry, client, server, link, True, end)
-                    connection.start_soon(_carry, server, client, link, False, end)
+        await relay(client, routes[front], partial(new_link, front))
 
     async with background_nursery() as nursery:
         for front in routes:
             listen = partial(trio.serve_tcp, partial(serve, front), front.port, host=front.host)
             await nursery.start(listen)
         yield
+
+
+async def relay(client: trio.SocketStream, back: Address, new_link: Callable[[], Link]) -> None:
+    """Relay one connection to a server, until either side closes it."""
+    with suppress(OSError):  # the server is not there; the client sees its connection close
+        async with client, await trio.open_tcp_stream(*back) as server:
+            link = new_link()
+            async with trio.open_nursery() as connection:
+                end = connection.cancel_scope.cancel
+                connection.start_soon(_carry, client, server, link, True, end)
+                connection.start_soon(_carry, server, client, link, False, end)
 
 
 async def _carry(

@@ -15,7 +15,7 @@ import shutil
 import subprocess
 import sys
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Any, cast
@@ -25,7 +25,9 @@ import trio
 
 from bench.harness.certificates import CA, CERT, KEY
 from bench.harness.cluster import free_addresses
+from bench.harness.health import MemberError
 from bench.harness.load import ORDINARY, Load, Operation
+from bench.harness.regions import Regions
 from bench.harness.relay import Link, relays
 
 from . import Processes, processes_in_scratch, start_process
@@ -89,6 +91,22 @@ class EtcdCluster(Processes):
         self._ids = [each["header"]["member_id"] for each in statuses]
         self._leader = self._ids.index(statuses[0]["leader"])
         return self._leader
+
+    async def move_leader(self, member: int) -> None:
+        """Make a member the leader."""
+        while (leader := await self.leader()) != member:
+            done = await self._control(
+                [self._urls[leader]], "move-leader", f"{self._ids[member]:x}"
+            )
+            if done.returncode:
+                raise MemberError(f"etcd has not moved its leader: {done.stderr.decode()}")
+
+    async def check_leader(self) -> None:
+        """Raise ``MemberError`` unless the leader is the one that :meth:`leader` last found."""
+        done = await self._control([self._urls[self._leader]], "endpoint", "status", "-w=json")
+        leaders = [each["Status"].get("leader") for each in json.loads(done.stdout or "[]") or []]
+        if leaders != [self._ids[self._leader]]:
+            raise MemberError("etcd has lost its leader, so the figures would be wrong")
 
     async def restart(self) -> None:
         """Stop all members, start them again, and wait until they have a leader."""
@@ -180,7 +198,11 @@ class Etcd:
 
     @asynccontextmanager
     async def start(
-        self, members: int = 3, delay: float = 0.0, certificates: Path | None = None
+        self,
+        members: int = 3,
+        delay: float = 0.0,
+        certificates: Path | None = None,
+        regions: Regions | None = None,
     ) -> AsyncIterator[EtcdCluster]:
         """Start the members, and wait until they have a leader.
 
@@ -188,10 +210,11 @@ class Etcd:
             members: how many.
             delay: the one-way delay on every link, in seconds: to clients, and between members.
             certificates: the directory with the files for mutual TLS on every link; None: no TLS.
+            regions: if not None, it gives each link its delay.
         """
         listening = free_addresses(2 * members)
-        advertised = free_addresses(2 * members) if delay else listening
-        routes = dict(zip(advertised, listening, strict=True)) if delay else {}
+        advertised = free_addresses(2 * members) if delay or regions else listening
+        routes = dict(zip(advertised, listening, strict=True))
         scheme = "https" if certificates else "http"
         tls = [
             option
@@ -205,7 +228,7 @@ class Etcd:
         own, public = ([f"{scheme}://{each}" for each in side] for side in (listening, advertised))
         cluster = ",".join(f"m{number}={url}" for number, url in enumerate(public[members:]))
         async with (
-            relays(routes, lambda _: Link(delay)),
+            relays(routes if delay else {}, lambda _: Link(delay)),
             processes_in_scratch() as (scratch, processes),
         ):
             log = scratch / "log"
@@ -226,8 +249,9 @@ class Etcd:
                 ]
                 processes.append(await start_process(command, log))
             running = EtcdCluster(processes, own[:members], public[:members], certificates, log)
-            await running.leader()
-            yield running
+            async with regions.relays(routes, processes) if regions else nullcontext():
+                await running.leader()
+                yield running
 
 
 def _tls_options(directory: Path | None, ca: str, cert: str, key: str) -> list[str]:
