@@ -21,7 +21,7 @@ from bench.systems.etcd import Etcd, aetcd_missing
 
 from . import documents
 from .measurements import FULL, SMOKE, Size
-from .tables import TABLES, Table
+from .tables import REGIONS, TABLES, Table
 
 TIMEOUT_FACTOR: Final = 4
 """A table fails if it takes this many times as long as expected."""
@@ -32,7 +32,8 @@ TIMEOUT_FACTOR: Final = 4
     "--only",
     multiple=True,
     type=click.Choice([*TABLES]),
-    help="Only this table; may be given several times. --docs takes the others from saved results.",
+    help="Only this table; may be given several times. --docs takes the others from saved results, "
+    f"but leaves them as they are for {REGIONS} alone.",
 )
 @click.option(
     "--docs", is_flag=True, help="Write docs/figures.md, its plot, and the README's tables."
@@ -62,7 +63,11 @@ def figures(only: tuple[str, ...], docs: bool, saved: bool, smoke: bool) -> None
         options += " --docs" * docs + " --smoke" * smoke
         raise click.ClickException(f"repeat what has failed: {documents.COMMAND}{options}")
     if docs:
-        for name, text in documents.updated(directory).items():
+        update = documents.updated_regions if names == [REGIONS] else documents.updated
+        texts = update(directory)
+        if not smoke:
+            documents.check_timers(directory)
+        for name, text in texts.items():
             path = (directory if smoke else documents.ROOT) / name
             path.parent.mkdir(parents=True, exist_ok=True)
             path.write_text(text, encoding="utf-8")

@@ -15,12 +15,14 @@ from typing import Final, NamedTuple
 
 import click
 
+from bench.harness.regions import MAX_LATE_MS
 from bench.report import Record
 from bench.report.pages import measured_on, paragraph
 from bench.report.provenance import PROGRAM, busy_note
 
+from . import regions
 from .measurements import FULL
-from .tables import TABLES, duel_plot, duel_summary, speed_summary
+from .tables import REGIONS, TABLES, duel_plot, duel_summary, speed_summary
 
 ROOT: Final = Path(__file__).parents[2]
 README: Final = "README.md"
@@ -68,7 +70,26 @@ def table(name: str, records: Sequence[Record]) -> str:
 def check_blocks() -> None:
     """Raise :exc:`click.ClickException` if a document lacks a block."""
     _filled(PAGE, dict.fromkeys(["machine", *TABLES], ""))
-    _filled(README, dict.fromkeys(["duel", "figures"], ""))
+    _filled(README, dict.fromkeys(["duel", "figures", REGIONS], ""))
+
+
+def check_timers(directory: Path) -> None:
+    """Raise :exc:`click.ClickException` if the relays between regions were late in any run."""
+    late_ms = max(each["late_ms"] for each in load(directory, REGIONS).records)
+    if late_ms > MAX_LATE_MS:
+        raise click.ClickException(
+            f"the relays' timers were {late_ms:.1f} ms late, and at most {MAX_LATE_MS:g} ms may be "
+            f"published; run `{COMMAND} --only {REGIONS} --docs` on a quiet machine"
+        )
+
+
+def updated_regions(directory: Path) -> dict[str, str]:
+    """Like :func:`updated`, but change only this table, which therefore names its machine."""
+    machine, records = load(directory, REGIONS)
+    return {
+        PAGE: _filled(PAGE, {REGIONS: f"{table(REGIONS, records)}\n\n{_measured_on(machine)}"}),
+        README: _filled(README, {REGIONS: regions.text(records, with_range=False)}),
+    }
 
 
 def updated(directory: Path) -> dict[str, str]:
@@ -95,13 +116,17 @@ def updated(directory: Path) -> dict[str, str]:
     summaries = {
         "duel": f"{duel}\n\n{duel_summary(records['duel'])}",
         "figures": f"{speed}\n\n{speed_summary(records)}",
+        REGIONS: regions.text(records[REGIONS], with_range=False),
     }
-    used = {name: text for name, text in machine.items() if name not in UNPUBLISHED}
     return {
-        PAGE: _filled(PAGE, {"machine": measured_on(used), **tables}),
+        PAGE: _filled(PAGE, {"machine": _measured_on(machine), **tables}),
         PLOT: duel_plot(records["duel"]),
         README: _filled(README, summaries),
     }
+
+
+def _measured_on(machine: Mapping[str, str]) -> str:
+    return measured_on({name: text for name, text in machine.items() if name not in UNPUBLISHED})
 
 
 def _filled(document: str, blocks: Mapping[str, str]) -> str:

@@ -13,10 +13,11 @@ import pytest
 
 from bench.duel.proposer import Job, Tally
 from bench.duel.results import summarize
-from bench.figures import command, documents, measurements
+from bench.figures import command, documents, measurements, regions
+from bench.figures.caller import CALLS
 from bench.figures.cells import figure, verdict
 from bench.figures.documents import PAGE, PLOT, README
-from bench.figures.tables import TABLES
+from bench.figures.tables import REGIONS, TABLES
 from bench.report.summary import MEDIAN
 from bench.systems.etcd import Etcd
 from bench.workloads import Outage, wiped
@@ -51,6 +52,10 @@ def root(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     async def replace(sizes, _versions, runs, _beside):
         return {sizes[0]: {name: runs * [wiped.Times(1, 2)] for name in ("paxoskv", "etcd")}}
 
+    async def between_regions(_size):
+        return of_regions()
+
+    monkeypatch.setitem(TABLES, REGIONS, TABLES[REGIONS]._replace(measure=between_regions))
     monkeypatch.setattr(Interleaved, "measure", loads)
     monkeypatch.setattr(Outage, "measure", outage)
     monkeypatch.setattr(measurements, "measure_runs", duels)
@@ -64,6 +69,24 @@ def root(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
         shutil.copy(documents.ROOT / name, tmp_path / name)
     monkeypatch.setattr(documents, "ROOT", tmp_path)
     return tmp_path
+
+
+def of_regions(late_ms: float = 1.0) -> list[dict]:
+    """Return three runs, in which each kind of call compares differently."""
+    runs = {
+        "paxoskv": [(30, 10, 20, 100), (31, 10, 21, 100), (32, 10, 40, 100)],
+        "etcd": 3 * [(15, 20, 30, 103)],
+    }
+    records = [
+        {"geography": name, "site": site, "system": system, "late_ms": 1.0}
+        | dict(zip(CALLS, run, strict=True))
+        for name, sites in regions.GEOGRAPHIES.items()
+        for site in sites.clients
+        for system, own in runs.items()
+        for run in own
+    ]
+    records[-1]["late_ms"] = late_ms
+    return records
 
 
 def texts(root: Path) -> list[str]:
@@ -112,7 +135,7 @@ def test_the_readme_repeats_rows_of_the_page(root: Path) -> None:
     medians = re.sub(r" \(\S+ to \S+\)", "", page)
     published = [row for name in TABLES for row in rows(medians, name)]
     speed, duel = rows(front, "figures"), rows(front, "duel")
-    assert (len(speed), len(duel)) == (8, 6)
+    assert (len(speed), len(duel)) == (7, 6)
     assert all(row[1:] in [each[1:] for each in published] for row in speed)
     assert all(row in [each[:4] + each[5:] for each in published] for row in duel)
     assert "| `get-set` | 0.04 | 0.04 | +0 % |" in page
@@ -144,6 +167,37 @@ def test_tables_of_two_releases_are_not_mixed(root: Path, monkeypatch: pytest.Mo
     bench("figures")
     monkeypatch.setattr(command, "describe", lambda: {**MACHINE, "paxoskv": "9.0"})
     assert "software of lock differs" in bench("figures", "--only", "lock", "--docs").stderr
+    assert texts(root) == before
+
+
+def test_the_regions_are_published_without_the_other_tables(root: Path) -> None:
+    def outside(pages: list[str]) -> list[str]:
+        return [re.sub(r"(?s)<!-- regions:.*end of regions -->", "", each) for each in pages]
+
+    before = texts(root)
+    assert bench("figures", "--only", "regions", "--docs").exit_code == 0
+    front, page = texts(root)
+    assert outside([front, page]) == outside(before)
+    assert not (root / PLOT).exists()
+    cells = ["31 / **15**", "**10** / 20", "21 / 30", "100 / 100"]
+    assert [each[2:] for each in rows(front, REGIONS)] == 6 * [cells]
+    leaders = [each[1] for each in rows(front, REGIONS) if "leader" in each[1]]
+    assert leaders == ["London (etcd's leader)", "Washington (etcd's leader)"]
+    assert rows(page, REGIONS)[0][2] == "31 (30 to 32) / **15**"
+    assert page.count("Measured on") == 2
+
+
+@pytest.mark.parametrize("only", [(), ("--only", "regions")])
+def test_one_run_with_late_timers_publishes_nothing(root: Path, only: tuple[str, ...]) -> None:
+    async def late(_size):
+        return of_regions(late_ms=2.1)
+
+    before = texts(root)
+    TABLES[REGIONS] = TABLES[REGIONS]._replace(measure=late)  # the fixture restores it
+    for saved in (), ("--saved",):
+        done = bench("figures", "--docs", *only, *saved)
+        assert done.exit_code == 1
+        assert "timers were 2.1 ms late" in done.stderr
     assert texts(root) == before
 
 

@@ -1,0 +1,92 @@
+"""The table of regions: a member and a client in each of three, with real distances."""
+
+from __future__ import annotations
+
+import json
+import sys
+from collections.abc import Sequence
+from statistics import median
+from typing import Final
+
+from bench.duel import sites_file
+from bench.duel.measure import REPLY_TIMEOUT, Arena, ask_all, best_leader, open_arena
+from bench.duel.results import Plan
+from bench.duel.sites import Geography
+from bench.harness.progress import say
+from bench.report import OURS, Record, head, row
+from bench.report.summary import PEER
+
+from .caller import CALLS
+from .cells import figure
+from .measurements import Size
+
+CALLER: Final = sys.executable, "-m", "bench.figures.caller"
+
+CLEARLY: Final = 1.05
+"""The least ratio of two medians that does not round to 1."""
+
+GEOGRAPHIES: Final = {
+    name: Geography(sites_file.read(sites_file.REGIONS), sites, sites)
+    for name, sites in [
+        ("Europe", ("Frankfurt", "London", "Madrid")),
+        ("Atlantic", ("Dallas", "Washington", "London")),
+    ]
+}
+
+
+async def measure(size: Size) -> list[Record]:
+    """Measure each geography. Its clients call at the same time, and the systems take turns."""
+    records: list[Record] = []
+    for name, sites in GEOGRAPHIES.items():
+        plan = Plan([len(sites.clients)], (), len(sites.members), 0, 1, 0, geography=sites)
+        async with (
+            open_arena(plan, etcd=False, command=CALLER) as ours,
+            open_arena(plan, etcd=True, command=CALLER) as theirs,
+        ):
+            for run in range(size.repetitions):
+                for system, arena in (OURS, ours), (PEER, theirs):
+                    own = await _run(arena, system, sites.clients, run, size.calls)
+                    records += [{"geography": name, **each} for each in own]
+                    say(f"{name}, {system}: the timers were {own[0]['late_ms']:.1f} ms late")
+    return records
+
+
+async def _run(
+    arena: Arena, system: str, sites: Sequence[str], run: int, calls: int
+) -> list[Record]:
+    assert arena.regions is not None
+    jobs = [
+        (system == PEER, arena.nearest.get(site, arena.addresses), f"{site}/{run}", calls)
+        for site in sites
+    ]
+    await ask_all(arena.proposers, [*map(json.dumps, jobs)], REPLY_TIMEOUT)
+    await arena.begin()
+    replies = await ask_all(arena.proposers, ["go"] * len(sites), REPLY_TIMEOUT)
+    common = {"system": system, "late_ms": arena.regions.late_ms}
+    await arena.check()
+    return [
+        {**common, "site": site, **dict(zip(CALLS, json.loads(reply), strict=True))}
+        for site, reply in zip(sites, replies, strict=True)
+    ]
+
+
+def text(records: Sequence[Record], *, with_range: bool = True) -> str:
+    """Return the table in Markdown, under its caption."""
+    lines = head(["regions", "from", *CALLS], texts=2)
+    for name, sites in GEOGRAPHIES.items():
+        leader = sites.members[best_leader(sites)]
+        for site in sites.clients:
+            own = [each for each in records if (each["geography"], each["site"]) == (name, site)]
+            cells = [_cell(own, call, with_range=with_range) for call in CALLS]
+            lines.append(row([name, site + " (etcd's leader)" * (site == leader), *cells]))
+    caption = "Milliseconds for paxoskv / etcd, with emulated distances. Bold is clearly faster."
+    return "\n".join([caption, "", *lines])
+
+
+def _cell(records: Sequence[Record], call: str, *, with_range: bool) -> str:
+    runs = [[each[call] for each in records if each["system"] == name] for name in (OURS, PEER)]
+    cells = [figure(each, with_range=with_range) for each in runs]
+    for index, (own, other) in enumerate([runs, runs[::-1]]):
+        if max(own) < min(other) and CLEARLY * median(own) < median(other):
+            cells[index] = f"**{cells[index]}**"
+    return " / ".join(cells)
