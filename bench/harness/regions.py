@@ -27,15 +27,15 @@ from .relay import Link, relay
 
 MAX_LATE_MS: Final = 2.0
 """If the relays' timers are later than this on average, the machine is too busy to keep distances.
-Trio rounds a wait up to whole milliseconds, so they are about half as late on a quiet one."""
+Trio rounds a wait up to whole milliseconds, so they are a little late on a quiet one too."""
 
-BYPASS_INTERVAL: Final = 1.0
-"""Seconds between two searches for a connection that bypasses the relays."""
+BYPASS_INTERVAL: Final = 3.0
+"""Seconds between two searches for a connection that bypasses the relays. One takes about 10 ms."""
 
 # From linux/netlink.h, sock_diag.h and inet_diag.h.
 _SOCK_DIAG, _BY_FAMILY, _DUMP, _ESTABLISHED = 4, 20, 0x301, 1 << 1
 _REQUEST: Final = struct.Struct("=IHH8xBB2xIHH44x")
-_REPLY: Final = struct.Struct("=I80xI")
+_REPLY: Final = struct.Struct("=I18xH60xI")
 
 
 class _TimedLink(Link):
@@ -105,10 +105,10 @@ class Regions:
         await trio.to_thread.run_sync(self._check, dict(self._sites))
 
     def _check(self, sites: Mapping[int, str]) -> None:
-        relayed = _files(os.getpid())
+        ports, relayed = _connections(), _files(os.getpid())
         for back, server in self._servers.items():
-            direct = _connections(back.port) - relayed - _files(server)  # etcd calls itself
-            if pid := _owner(direct, sites.keys() - {server}):
+            direct = {name for name, port in ports.items() if port == back.port} - relayed
+            if pid := _owner(direct and direct - _files(server), sites):  # etcd calls itself
                 raise MemberError(
                     f"process {pid} in {sites[pid]} has bypassed the relay of the member in "
                     f"{sites[server]}, so the figures would be wrong"
@@ -127,7 +127,7 @@ class Regions:
             except OSError:  # it has hung up
                 return
             if pid := await trio.to_thread.run_sync(
-                lambda: _owner(_connections(front.port, port), sites)
+                lambda: _owner({*_connections(port, front.port)}, sites)
             ):
                 delay = self._round_trip_ms(sites[pid], sites[self._servers[back]]) / 2e3
                 await relay(client, back, partial(_TimedLink, delay, self.late))
@@ -147,20 +147,20 @@ def _files(pid: int) -> set[str]:
     return names
 
 
-def _connections(port: int, source: int = 0) -> set[str]:
-    """Return the names of the sockets that are connected to a port, from ``source`` if not 0.
+def _connections(source: int = 0, port: int = 0) -> dict[str, int]:
+    """Return the remote port of each socket that joins two ports, by its name. 0 is any port.
 
     This asks as ``ss`` does. ``/proc/net/tcp`` is slow, and skips rows if sockets close meanwhile.
     """
-    found = set()
+    found = {}
     for family in socket.AF_INET, socket.AF_INET6:  # gRPC reaches 127.0.0.1 from the second
         with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, _SOCK_DIAG) as kernel:
             wanted = family, socket.IPPROTO_TCP, _ESTABLISHED, *map(socket.htons, (source, port))
             kernel.send(_REQUEST.pack(_REQUEST.size, _BY_FAMILY, _DUMP, *wanted))
             data = kernel.recv(1 << 16)
             while int.from_bytes(data[4:6], sys.byteorder) == _BY_FAMILY:
-                size, inode = _REPLY.unpack_from(data)
-                found.add(f"socket:[{inode}]")
+                size, remote, inode = _REPLY.unpack_from(data)
+                found[f"socket:[{inode}]"] = socket.ntohs(remote)
                 data = data[size:] or kernel.recv(1 << 16)
             if error := -int.from_bytes(data[16:20], sys.byteorder, signed=True):
                 raise OSError(error, f"the kernel does not list its sockets: {os.strerror(error)}")

@@ -18,6 +18,7 @@ from bench.figures.caller import CALLS
 from bench.figures.cells import figure, verdict
 from bench.figures.documents import PAGE, PLOT, README
 from bench.figures.tables import REGIONS, TABLES
+from bench.harness.regions import MAX_LATE_MS
 from bench.report.summary import MEDIAN
 from bench.systems.etcd import Etcd
 from bench.workloads import Outage, wiped
@@ -190,14 +191,14 @@ def test_the_regions_are_published_without_the_other_tables(root: Path) -> None:
 @pytest.mark.parametrize("only", [(), ("--only", "regions")])
 def test_one_run_with_late_timers_publishes_nothing(root: Path, only: tuple[str, ...]) -> None:
     async def late(_size):
-        return of_regions(late_ms=2.1)
+        return of_regions(late_ms=MAX_LATE_MS + 0.1)
 
     before = texts(root)
     TABLES[REGIONS] = TABLES[REGIONS]._replace(measure=late)  # the fixture restores it
     for saved in (), ("--saved",):
         done = bench("figures", "--docs", *only, *saved)
         assert done.exit_code == 1
-        assert "timers were 2.1 ms late" in done.stderr
+        assert f"timers were {MAX_LATE_MS + 0.1:.1f} ms late" in done.stderr
     assert texts(root) == before
 
 
