@@ -85,7 +85,8 @@ class EtcdCluster(Processes):
         with trio.fail_after(START_TIMEOUT):
             while True:
                 statuses = await self._statuses()
-                if len(statuses) == len(self._urls) and all(each["leader"] for each in statuses):
+                leaders = {each.get("leader") for each in statuses}  # none during an election
+                if len(statuses) == len(self._urls) and len(leaders) == 1 and all(leaders):
                     break
                 await trio.sleep(0.1)
         self._ids = [each["header"]["member_id"] for each in statuses]

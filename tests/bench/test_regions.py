@@ -134,6 +134,20 @@ async def test_no_site_of_a_real_duel_is_quicker_than_its_distances(
         assert 0 < wins <= 2000 / least + 1
 
 
+async def test_etcd_has_a_leader_once_all_members_agree(tmp_path) -> None:
+    answers = [[7, 0], [7, 8], [8, 8]]
+
+    async def statuses() -> list[dict]:
+        return [
+            {"header": {"member_id": member}} | ({"leader": leader} if leader else {})
+            for member, leader in zip((7, 8), answers.pop(0), strict=True)
+        ]
+
+    cluster = EtcdCluster([], ["a", "b"], [], None, tmp_path)
+    cluster._statuses = statuses
+    assert await cluster.leader() == 1
+
+
 @pytest.mark.slow
 async def test_etcd_is_called_at_the_nearest_member_and_must_keep_its_leader() -> None:
     if missing := Etcd().missing():
