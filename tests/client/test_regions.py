@@ -104,6 +104,27 @@ async def test_a_client_finds_the_queue_although_earlier_releases_hold_other_tur
 
 
 @pytest.mark.heavy
+async def test_a_client_does_not_chase_rivals_in_two_queues(autojump_clock: MockClock) -> None:
+    async with regions(WORLD, (1, 1, 1)) as (members, groups):
+        for (kv,), member in zip(groups[1:], reversed(members[1:]), strict=True):
+            never_moves(kv)
+            await kv.get("anything")
+            link = kv._client.cluster.links[member.identity.acceptor]
+            kv._client._contention.coordinators.of = lambda *_, link=link: link
+        coordinators, moves = groups[0][0]._client._contention.coordinators, []
+        of, ids = coordinators.of, [member.identity.acceptor for member in members]
+
+        def noted(*args):
+            moves.append(ids.index((link := of(*args)).acceptor))
+            return link
+
+        coordinators.of = noted
+        assert min(await shares(members, groups, 16)) > 0
+        assert moves == sorted(moves)
+        assert {*moves} == {0, 1}
+
+
+@pytest.mark.heavy
 async def test_near_regions_queue_near_each_other_although_the_hash_selects_a_distant_member(
     autojump_clock: MockClock,
 ) -> None:
