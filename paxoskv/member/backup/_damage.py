@@ -10,7 +10,7 @@ from typing import Final, TypeAlias
 
 from paxoskv.paxos.messages import PURGES
 
-logger: Final = logging.getLogger("paxoskv.backup._damage")
+logger: Final = logging.getLogger("paxoskv.backup.survivors")
 
 Gap: TypeAlias = tuple[str, str]
 """The keys strictly between these two."""

@@ -33,7 +33,7 @@ from paxoskv.paxos.messages import NO_TOP, PURGES
 
 from ._damage import ALL_KEYS, Damage, Gap
 
-logger: Final = logging.getLogger("paxoskv.backup._salvage")
+logger: Final = logging.getLogger("paxoskv.backup.survivors")
 
 UNREADABLE: Final = errno.EIO, errno.EBADMSG
 """How the system reports a bad sector, and a wrong checksum of the file system."""
