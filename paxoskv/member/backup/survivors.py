@@ -356,9 +356,7 @@ def _batches(host: Host, damage: Damage) -> Iterator[list[tuple[Any, ...]]]:
             continue
         # A replay takes a key whose record is unreadable for purged.
         if ver == NO_TOP or (damage.may_hide(name) and key.register(ver).chosen == PURGED):
-            batch.append(
-                (name, NO_TOP, False, (), (), None, {})
-            )  # this shows that it is not purged
+            batch.append((name, NO_TOP, False, (), (), None, {}))  # it shows the key is not purged
             continue
         _, vote, proposal = key.register(ver)  # as stored, so the ballots of later eras are higher
         versions = _versions(key, ver, zero)

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from unittest.mock import Mock
 
+import pytest
 import trio
 
 from paxoskv.limits import MIB
@@ -14,6 +15,7 @@ from paxoskv.member.acceptor._upkeep import STUCK_INTERVAL
 from paxoskv.member.acceptor.host import Host
 from paxoskv.member.storage import files
 from paxoskv.member.storage.disk import Disk
+from paxoskv.member.storage.files import takes_checkpoint
 from paxoskv.paxos.messages import Commit, Instance, Proposal, ProposalId
 from tests.member.acceptor.serving import IDENTITY, ME, SlowDisk
 from tests.support.directories import use_small_journals
@@ -57,3 +59,17 @@ async def test_saving_resumes_after_a_failed_flush(tmp_path, engine, monkeypatch
             assert reopen.call_count == 1
             assert host.known("a") == host.known("meanwhile") == 0
             nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize("failing", ["_sync", "sync_directory"])
+def test_a_disk_that_takes_data_but_fails_a_sync_takes_no_checkpoint(
+    tmp_path, monkeypatch, failing
+):
+    def fail(_):
+        raise OSError("Input/output error")
+
+    for name in "_sync", "sync_directory":
+        monkeypatch.setattr(f"paxoskv.member.storage.files.{name}", lambda _: None)
+    assert takes_checkpoint(tmp_path)
+    monkeypatch.setattr(f"paxoskv.member.storage.files.{failing}", fail)
+    assert not takes_checkpoint(tmp_path)

@@ -179,3 +179,13 @@ async def test_damage_that_prevents_a_start_is_remembered():
         with pytest.raises(RuntimeError, match="cannot be trusted"):
             await member.start_again()
         assert (member.directory / DAMAGED).exists()
+
+
+def test_the_mark_of_damage_is_synced_after_its_rename(tmp_path, monkeypatch):
+    record, synced = ScrubRecord(tmp_path), []
+    monkeypatch.setattr(
+        "paxoskv.member.storage.scrub_record.sync_directory",
+        lambda path: synced.append([each.name for each in path.iterdir()]),
+    )
+    record.note_damage()
+    assert synced == [["damaged"]]
