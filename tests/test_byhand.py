@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import math
-import socket
-from collections.abc import Iterator
 from typing import Any
 
 import pytest
@@ -179,14 +177,6 @@ async def test_the_highest_ballot_by_hand_leaves_some_to_others() -> None:
         async with open_proposer(cluster.addresses, "foo", 0) as x:
             assert (await x.prepare(MAX_BALLOT_BY_HAND)).quorum
         assert (await kv.put("foo", 1)).ver == 0
-
-
-@pytest.fixture
-def nobody() -> Iterator[str]:
-    """An address where nobody listens. The test holds the port, so no other program takes it."""
-    with socket.socket() as held:
-        held.bind(("127.0.0.1", 0))
-        yield f"127.0.0.1:{held.getsockname()[1]}"
 
 
 async def test_calls_that_wait_when_the_block_ends_raise(nobody: str) -> None:
