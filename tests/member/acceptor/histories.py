@@ -7,7 +7,7 @@ all that it says later, and all that it still has after a start.
 from __future__ import annotations
 
 import errno
-import random
+import threading
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
@@ -19,6 +19,7 @@ import cbor2
 import trio
 from trio.testing import MockClock
 
+from bench.harness.simulated import ThreadRandom
 from paxoskv._base.identity import Address, Identity, new_cluster
 from paxoskv._base.tasks import leaves
 from paxoskv.errors import ProtocolError, StoreDamaged, StoreError
@@ -469,5 +470,6 @@ def _small_and_in_order(rng: Random) -> Iterator[None]:
         patched.enter_context(patch.object(failures.logger, "disabled", True))
         patched.enter_context(patch.object(_group_commit, "QUICK_FLUSH", rng.choice((0.0, 0.005))))
         patched.enter_context(patch.object(run, "_ALLOW_DETERMINISTIC_SCHEDULING", True))
-        patched.enter_context(patch.object(run, "_r", random.Random(rng.random())))
+        order = ThreadRandom(Random(rng.random()), threading.get_ident())
+        patched.enter_context(patch.object(run, "_r", order))
         yield

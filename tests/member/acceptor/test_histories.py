@@ -6,12 +6,15 @@ Each rule that this rests on is also broken on purpose, and then some history mu
 from __future__ import annotations
 
 import os
+import threading
 from collections import Counter
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, suppress
 from unittest.mock import patch
 
 import pytest
+import trio
 
 from paxoskv.errors import ProtocolError, StoreDamaged
 from paxoskv.member.acceptor._records import RecordBuffer
@@ -41,8 +44,23 @@ def run(histories: int) -> Counter[str]:
 @pytest.mark.parametrize("histories", sizes(3, HISTORIES))
 def test_r1_nothing_that_was_reported_is_ever_lost_or_changed(histories: int) -> None:
     events = run(histories)
-    least = histories if histories == HISTORIES else 0  # few histories vary too much
-    assert min(events[each] for each in ("kills", "failures", "flush")) > least
+    assert min(events["kills"], events["flush"]) > histories
+    if histories == HISTORIES:  # a few histories may have no failure
+        assert events["failures"] > histories
+
+
+def test_another_trio_thread_changes_no_history() -> None:
+    async def spin() -> None:
+        while not has_ended.is_set():  # noqa: ASYNC110
+            await trio.sleep(0.001)
+
+    alone, has_ended = run(1), threading.Event()
+    with ThreadPoolExecutor(1) as pool:
+        pool.submit(trio.run, spin)
+        try:
+            assert run(1) == alone
+        finally:
+            has_ended.set()
 
 
 # --- Breaks -------------------------------------------------------------------------------
