@@ -82,7 +82,7 @@ async def start_member(
     server = Server(host, connections, tls.accept if tls else None)
     replacement = Replacement(host, encrypt) if joins else None
     health = Health(host, path, tls, replacement)
-    host.hooks.why_unready = health.explain
+    host.hooks.readiness = health.readiness
     if tls:
         host.hooks.trusted = tls.trusted
     address: str = await nursery.start(server.serve, listeners)

@@ -18,7 +18,7 @@ from paxoskv.errors import ProtocolError
 from paxoskv.paxos.messages import NO_TOP
 from paxoskv.paxos.requests import ACCEPT, COMMIT, FIND, SCAN
 from paxoskv.wire.codec import read_reply, read_request, reply_array, to_array
-from paxoskv.wire.messages import RECLAIM, STATUS, TURN, AnyReply, AnyRequest
+from paxoskv.wire.messages import ASK_READY, RECLAIM, STATUS, TURN, AnyReply, AnyRequest
 
 from .examples import ME, OTHER, REPLIES, REQUESTS
 
@@ -55,7 +55,7 @@ def shortest(array: list[Any]) -> list[Any]:
         array[owner] = None
     if array[0] == FIND:
         array[3] = NO_TOP
-    least = {SCAN: 3, TURN: 2, STATUS: 1, RECLAIM: 1}.get(array[0], len(array))
+    least = {SCAN: 3, TURN: 2, STATUS: 1, RECLAIM: 1, ASK_READY: 1}.get(array[0], len(array))
     while len(array) > least and not array[-1]:
         array.pop()
     return array
@@ -85,8 +85,9 @@ def test_a_changed_request(kind: type) -> None:
 def test_a_changed_reply(kind: type) -> None:
     def agree(reply: AnyReply, array: list[Any]) -> None:
         assert type(reply) is kind
-        if getattr(reply, "problem", None) == "":  # an acceptor omits it
-            array = array[: len(reply)]
+        for name in "joining", "problem":  # an acceptor omits them if they are empty
+            if reply._fields[len(array) - 2 : len(array) - 1] == (name,) and not array[-1]:
+                array = array[:-1]
         assert cbor2.dumps(reply_array(reply)) == cbor2.dumps(array)
 
     check([data for reply, data in REPLIES if type(reply) is kind], read_reply, agree)

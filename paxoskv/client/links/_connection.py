@@ -39,6 +39,12 @@ BROKEN: Final = "the connection broke"
 """Why a connection has ended, if nothing more is known."""
 
 
+class CannotServe(str):
+    """Why a connection has ended, if the acceptor said that its disk is full or failing."""
+
+    __slots__ = ()
+
+
 class ClientConnection:
     """The client's end of a connection. Creating it sends the hello; :meth:`run` does the rest.
 
@@ -164,7 +170,7 @@ class ClientConnection:
                     else:
                         self._on_replies(payload)
             except StoreError as error:
-                return f"cannot serve now: {error}"
+                return CannotServe(f"cannot serve now: {error}")
             except ProtocolError as error:
                 return f"broke the protocol: {error}"
             if buffer or self.in_flight.size > PROGRESS_BYTES:

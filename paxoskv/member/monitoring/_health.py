@@ -24,6 +24,7 @@ from paxoskv.limits import MAX_VERSION, MIN_FREE_BYTES
 from paxoskv.member.acceptor.host import NOT_FILLED, Host
 from paxoskv.paxos.messages import AcceptorId
 from paxoskv.paxos.requests import READ
+from paxoskv.wire.messages import Readiness
 from paxoskv.wire.tls import Certificates
 
 PROBE_INTERVAL: Final = 1.0
@@ -103,10 +104,16 @@ class Health:
                 self._synced = trio.current_time()
             await trio.sleep(PROBE_INTERVAL)
 
-    def explain(self) -> str | None:
-        """Return :meth:`problem`. While the acceptor is joining, append how far it has got."""
+    def readiness(self) -> Readiness:
+        """Return :meth:`problem`. While the acceptor is joining, add how far it has got."""
         problem, progress = self.problem(), self._join_progress()
-        return f"{problem}; {progress}" if problem and progress else problem
+        if problem and progress:
+            return Readiness(f"{problem}; {progress}", progress)
+        return Readiness(problem or "")
+
+    def explain(self) -> str | None:
+        """Return the text of :meth:`readiness`, or None if the acceptor is ready."""
+        return self.readiness().problem or None
 
     def _join_progress(self) -> JoinProgress | None:
         # The state on disk decides the phase: the process may have restarted, or `paxoskv members`

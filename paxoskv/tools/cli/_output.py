@@ -15,10 +15,9 @@ from typing import Any, Final, NamedTuple, TextIO
 import click
 
 from paxoskv._base.identity import Epoch
-from paxoskv._base.joining import JoinProgress
 from paxoskv._base.jsonvalues import jsonable
 from paxoskv.entry import Entry
-from paxoskv.status import ClusterStatus
+from paxoskv.status import ClusterReport, MemberReport
 from paxoskv.wire.messages import Trusted
 
 from ._log import ServerLog
@@ -81,11 +80,10 @@ def show_nothing(key: str, ver: int | None) -> None:
     note(f"{_dump(key)} has no {what}")
 
 
-def show_status(
-    status: ClusterStatus, as_json: bool, cas: Mapping[str, Trusted] | None = None
-) -> None:
-    """Print the state of each acceptor, one per line. ``cas``: what each address trusts."""
-    cas = cas or {}
+def show_status(report: ClusterReport, as_json: bool) -> None:
+    """Print the state of each acceptor, one per line."""
+    status, members = report
+    cas = {each.status.address: each.cas for each in members if each.cas is not None}
     different = [*_different_cas(cas)]
     for option, fingerprint, name, having in different:
         lacking = [address for address in cas if address not in having]
@@ -97,23 +95,10 @@ def show_status(
         )
     if status.changing:
         warn(_CHANGING)
-    for each in status.acceptors:
-        if each.unreachable:
-            warn(f"{each.address} cannot reach {', '.join(each.unreachable)}; its log says why")
-        if each.disk_problem:
-            warn(f"{each.address} may soon refuse requests: {each.disk_problem}")
-        if not each.is_filled:
-            warn(f"{each.address} is not ready: it is new, and still copies the keys")
-        if each.frozen:
-            start, end = each.frozen
-            warn(
-                f"{each.address} keeps the keys from {start!r} to {end!r} frozen for an "
-                "interrupted purge, so their clients wait; run `paxoskv purge` again to thaw them"
-            )
-        if "cannot serve now" in each.problem:  # it runs, so starting it would not help
-            warn(f"the disk of {each.address} is full or failing: {each.problem}")
+    for member in members:
+        _warn_of_problems(member)
     if as_json or not sys.stdout.isatty():
-        for each in status.acceptors:
+        for each, joining, *_ in members:
             fields = asdict(each)
             del fields["disk_problem"], fields["is_filled"], fields["is_ready"]
             for name in "why_unready", "unreachable", "frozen":
@@ -124,16 +109,16 @@ def show_status(
             if status.purged:
                 fields["purged"] = status.purged
             fields["ready"] = not each.problem and each.is_ready
-            if progress := JoinProgress.find(each.why_unready):
-                fields["joining"] = progress._asdict()
+            if joining:
+                fields["joining"] = joining._asdict()
             if different and each.address in cas:
                 fields["different_cas"] = [ca.as_seen_by(each.address) for ca in different]
             click.echo(_dump({"up": not each.problem, **fields}))
         return
     width = max(len(each.address) for each in status.acceptors)
-    for each in status.acceptors:
+    for each, joining, *_ in members:
         address = click.style(f"{each.address:{width}}", bold=True)
-        if each.problem and each.why_unready:
+        if each.problem and joining:
             click.echo(f"{address}  {click.style('joining', fg='yellow')}  {each.problem}")
         elif each.problem:
             click.echo(f"{address}  {click.style('down', fg='red')}  {each.problem}")
@@ -154,6 +139,24 @@ def show_status(
         n, quorum = len(status.acceptors), status.quorum
         counted = f"{answering} of {n} acceptors answered, and {quorum} are needed"
         note(counted if answering else "no acceptor answered")
+
+
+def _warn_of_problems(member: MemberReport) -> None:
+    status, address = member.status, member.status.address
+    if status.unreachable:
+        warn(f"{address} cannot reach {', '.join(status.unreachable)}; its log says why")
+    if status.disk_problem:
+        warn(f"{address} may soon refuse requests: {status.disk_problem}")
+    if not status.is_filled:
+        warn(f"{address} is not ready: it is new, and still copies the keys")
+    if status.frozen:
+        start, end = status.frozen
+        warn(
+            f"{address} keeps the keys from {start!r} to {end!r} frozen for an "
+            "interrupted purge, so their clients wait; run `paxoskv purge` again to thaw them"
+        )
+    if member.cannot_serve:  # it runs, so starting it would not help
+        warn(f"the disk of {address} is full or failing: {status.problem}")
 
 
 class _DifferentCa(NamedTuple):

@@ -40,6 +40,8 @@ _ADDED_FIELDS = {
     messages.Turn: {"millis": 8, "urgent": 8, "once": 12},
     messages.Status: {"explain": 8},
     messages.Reclaim: {"explain": 8},
+    messages.AskReady: {"progress": 14},
+    messages.Readiness: {"joining": 14},
 }
 """What each version has added, by ``docs/protocol.md``."""
 

@@ -160,7 +160,7 @@ async def test_status_shows_what_each_member_says(autojump_clock: MockClock, mon
         return [(each.is_ready, each.why_unready) for each in status.acceptors]
 
     async with network() as (first, second, _):
-        second.host.hooks.why_unready = Health(second.host, None).problem
+        second.host.hooks.readiness = Health(second.host, None).readiness
         assert await readiness() == [(True, ""), (False, "it is starting"), (True, "")]
         monkeypatch.setattr("paxoskv.wire.greeting.HIGHEST", 10)
         assert await readiness() == [(None, "")] * 3

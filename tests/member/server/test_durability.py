@@ -28,7 +28,8 @@ from paxoskv.member.storage.directory import hold_directory
 from paxoskv.member.storage.disk import STORE
 from paxoskv.member.storage.identity_file import IDENTITY_FILE
 from paxoskv.member.storage.journal import BLOCK
-from paxoskv.status import cluster_status
+from paxoskv.status import cluster_status, report_status
+from paxoskv.tools.cli._output import show_status
 from paxoskv.values import to_entry
 from tests.support.waiting import eventually
 
@@ -232,7 +233,7 @@ async def refused(call: Callable[[], Awaitable[object]], reason: str) -> None:
 
 
 @pytest.mark.processes
-async def test_a_full_disk_is_waited_out() -> None:
+async def test_a_full_disk_is_waited_out(capsys) -> None:
     async with acceptor_processes(1) as (acceptor,):
         # Only calls that must fail have a short timeout, which a busy machine may exceed.
         async with (
@@ -246,6 +247,8 @@ async def test_a_full_disk_is_waited_out() -> None:
             for _ in range(3):
                 await refused(lambda: kv.put("foo", "never told"), "File too large")
             await refused(lambda: kv.get("foo"), "cannot serve now")
+            show_status(await report_status([acceptor.address], 5), as_json=True)
+            assert f"the disk of {acceptor.address} is full or failing" in capsys.readouterr().err
             resource.prlimit(acceptor.process.pid, resource.RLIMIT_FSIZE, (hard, hard))
             with trio.fail_after(60):
                 while True:
