@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 import re
 import shutil
+from dataclasses import asdict
 from dataclasses import replace as replace_fields
 from itertools import count
 from pathlib import Path
@@ -12,12 +13,12 @@ from pathlib import Path
 import pytest
 
 from bench.duel.proposer import Job, Tally
-from bench.duel.results import summarize
+from bench.duel.results import Plan, summarize
 from bench.figures import command, documents, measurements, regions
 from bench.figures.caller import CALLS
 from bench.figures.cells import figure, verdict
 from bench.figures.documents import PAGE, PLOT, README
-from bench.figures.tables import REGIONS, TABLES
+from bench.figures.tables import REGIONS, TABLES, duel_summary
 from bench.harness.regions import MAX_LATE_MS
 from bench.report.summary import MEDIAN
 from bench.systems.etcd import Etcd
@@ -117,6 +118,16 @@ def test_a_figure_has_its_median_and_range() -> None:
 )
 def test_faster_or_slower_must_hold_for_every_run(ours: list[float], expected: str) -> None:
     assert verdict(MEDIAN, ours, [4, 5, 6]) == expected
+
+
+@pytest.mark.parametrize(("decisions", "cell"), [((3, 3, 9), "-"), ((3, 4, 4), "0.25")])
+def test_fairness_needs_a_decision_for_each_proposer(decisions: tuple[int, ...], cell: str) -> None:
+    jobs = 4 * [Job([], "naive", "key", 0, 1.0, 0.0)]
+    plan = Plan([4], ["naive"], acceptors=3, seconds=1.0, keys=1, delay_ms=0.0)
+    result = summarize(plan, jobs, 4 * [Tally(0.0, 1.0, 1, [0.5], [(1, 0)], 1)], 0.0)
+    records = [asdict(result) | {"decisions": each, "fairness": 0.25} for each in decisions]
+    for table in duel_summary(records), TABLES["duel"].text(records):
+        assert table.endswith(f" | {cell} |")
 
 
 def test_every_row_has_three_runs_of_each_system(root: Path) -> None:
