@@ -1,4 +1,9 @@
-"""Loads the backoff function that ``--strategy FILE.py:FUNCTION`` names, and reports its faults."""
+"""Loads the backoff function that ``--strategy FILE.py:FUNCTION`` names, and reports its faults.
+
+Each proposer loads the file anew for each duel, and what it prints goes to standard error. If the
+function raises, or returns anything but a finite number of at least 0, the run ends and names that
+call. A seed fixes a simulated duel only if the function draws from nothing but ``random``.
+"""
 
 from __future__ import annotations
 
