@@ -9,6 +9,9 @@ So a request that **finds nothing, where the cleaned path has keys**, gets 400. 
 would take a second lock beside the cleaned key: see :func:`is_claim`. Every other request means
 what it says, and a plain PUT still creates ``/app/port``. Only keys that the token may read count,
 so the 400 reveals nothing.
+
+For example, if only ``a/b`` exists, a GET or an ``acquire`` of ``a//b`` or ``/a/b`` gets 400, and
+so does ``cas=0`` of ``a//b``. But ``cas=0`` of ``/a/b``, or a plain PUT of either, creates the key.
 """
 
 from __future__ import annotations
