@@ -10,6 +10,7 @@ from paxoskv._base.identity import Epoch, Identity, Member
 from paxoskv.member.founding import blank
 from paxoskv.member.founding.volume import DiskVolume
 from paxoskv.member.monitoring._health import Health
+from paxoskv.wire.messages import Readiness
 
 from .acceptor import run
 
@@ -50,7 +51,7 @@ def _join_without_a_quorum() -> None:
 
 
 def _hide_the_progress() -> None:
-    Health.explain = Health.problem
+    Health.readiness = lambda self: Readiness(self.problem() or "")
 
 
 def _bypass_the_log() -> None:
