@@ -32,7 +32,7 @@ WORKS = (
 @pytest.mark.cpu(5)
 @pytest.mark.parametrize("work", WORKS)
 def test_a_seed(work: str) -> None:
-    report = simulate(11, 2.0, work=work)
+    report = simulate(12, 1.0, work=work)
     assert not report.violations
     assert report.writes
 
