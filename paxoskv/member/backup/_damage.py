@@ -47,12 +47,12 @@ class Damage:
         return self.gaps[dead] if self.has_journal else [ALL_KEYS]
 
 
-def report_gaps(damages: dict[str, Damage], filled: Sequence[Damage]) -> bool:
+def report_gaps(damages: dict[str, Damage], complete: Sequence[Damage]) -> bool:
     """Name the ranges that some or all directories cannot read. Return whether all fail in one.
 
     Args:
         damages: that of each directory, by its path.
-        filled: that of the filled directories. The others may lack any key.
+        complete: that of the filled members. A new or a removed one may lack any key.
     """
     lacks_keys = False
     for dead, keys, risk in (
@@ -60,7 +60,7 @@ def report_gaps(damages: dict[str, Damage], filled: Sequence[Damage]) -> bool:
         (True, "deleted keys", "may have their values again"),
     ):
         common = [gap for each in damages.values() for gap in each.unread(dead=dead)]
-        for each in filled:
+        for each in complete:
             pairs = product(common, each.unread(dead=dead))
             overlaps = {(max(a, c), min(b, d)) for (a, b), (c, d) in pairs}
             common = [(after, before) for after, before in overlaps if after < before]

@@ -44,6 +44,7 @@ from paxoskv.member.storage.disk import Disk
 from paxoskv.member.storage.files import exists
 from paxoskv.member.storage.history import History
 from paxoskv.member.storage.identity_file import IDENTITY_FILE
+from paxoskv.member.storage.records import FILLING, MEMBERSHIP
 from paxoskv.paxos.eras import zero_of
 from paxoskv.paxos.keyspace import Key
 from paxoskv.paxos.messages import NO_TOP, PURGES, AcceptorId
@@ -96,7 +97,7 @@ class _Survivor(NamedTuple):
         attestations: what the other survivors have told it about their own disks (rule R10).
         is_refused: whether it is marked as an old copy.
         ranges: what it has purged.
-        is_filled: whether it has copied all keys.
+        is_complete: whether it is known to be a filled member, which has all keys.
         damage: what was unreadable.
     """
 
@@ -105,7 +106,7 @@ class _Survivor(NamedTuple):
     attestations: list[bytes]
     is_refused: bool
     ranges: Ranges
-    is_filled: bool
+    is_complete: bool
     damage: Damage
 
 
@@ -154,8 +155,8 @@ def back_up_directories(
         damages = {path: each.damage for path, each in survivors.items()}
         keys = _unpurged(streams, survivors, has_old_copy=has_old_copy)
         _merge(_readable(keys, damages, writer), writer, has_old_copy=has_old_copy)
-        filled = [each.damage for each in survivors.values() if each.is_filled]
-        writer.lacks_keys |= report_gaps(damages, filled)
+        complete = [each.damage for each in survivors.values() if each.is_complete]
+        writer.lacks_keys |= report_gaps(damages, complete)
     return writer.finish(Guarantee.SURVIVORS)
 
 
@@ -323,7 +324,9 @@ def _extract(
     finally:
         shutil.rmtree(copy, ignore_errors=True)
     evidence = host.witness.history, [*map(host.witness.kept, acceptors)], is_refused
-    return _Survivor(_load(tops, directory.path), *evidence, host.ranges, host.is_filled, damage)
+    is_complete = host.is_filled and not host.membership.is_removed
+    is_complete &= {FILLING, MEMBERSHIP}.isdisjoint(damage.rows)  # the rows that would deny it
+    return _Survivor(_load(tops, directory.path), *evidence, host.ranges, is_complete, damage)
 
 
 def _warn_if_behind(host: Host, path: Path, damage: Damage) -> None:

@@ -9,7 +9,7 @@ from hashlib import sha256
 
 import pytest
 
-from paxoskv._base.identity import Address
+from paxoskv._base.identity import Address, Epoch, Member
 from paxoskv.errors import StoreDamaged
 from paxoskv.member.acceptor.host import Host
 from paxoskv.member.backup import _salvage
@@ -217,6 +217,24 @@ async def test_the_rows_that_describe_a_member_may_be_lost(tmp_path, unreadable,
     done = rescue(tmp_path / "file", a)
     assert (done.code, said in done.error, "key" in saved(tmp_path / "file")) == (code, True, True)
     assert (12345).to_bytes(2) in (tmp_path / "file").read_bytes()[:80]
+
+
+@pytest.mark.parametrize("doubt", [None, "removed", records.FILLING, records.MEMBERSHIP])
+async def test_a_directory_that_may_lack_any_key_does_not_make_up_for_a_gap(
+    tmp_path, unreadable, doubt
+):
+    a, b, _ = new_directories(tmp_path / "old")
+    await damaged(a, put("early"), put("late"))
+    await damaged(b, put("early"))
+    unreadable[:] = [records.summary_name("late")]
+    if doubt == "removed":
+        await deliver(b, then=Epoch(2, (Member(b"n" * 16, Address("127.0.0.1", 9)),)))
+    elif doubt:
+        unreadable.append(doubt)
+    done = rescue(tmp_path / "file", a, b)
+    assert "late" not in saved(tmp_path / "file")
+    assert done.code == (6 if doubt else 0)
+    assert ("no directory can read all live keys after 'early'" in done.error) == bool(doubt)
 
 
 async def test_the_records_around_a_damaged_one_are_replayed(tmp_path):
