@@ -172,6 +172,29 @@ async def test_a_damaged_member_says_so_everywhere_and_serves_its_intact_keys(en
 
 
 @pytest.mark.processes
+async def test_two_members_with_different_bad_blocks_serve_every_key(engine):
+    values = {key: bytes(9000) + key.encode() + GOOD + bytes(9000) for key in "amz"}
+    async with acceptor_processes(3) as members:
+        addresses = [member.address for member in members]
+        async with open_kv(addresses) as kv:
+            for key, value in values.items():
+                for ver in range(3):
+                    await kv.set(key, ver, value if ver == 1 else bytes(9000))
+        for number, key in enumerate((b"a", b"m")):
+            await members[number].end()
+            overwrite(members[number].directory, key + GOOD, key + BAD)
+            members[number] = await members[number].start_again()
+            with trio.fail_after(30):
+                assert await members[number].process.wait() == 6
+            members[number] = await members[number].start_again()
+        async with open_kv(addresses, timeout=20) as kv:
+            for key in values:
+                assert (await kv.put(key, "new")).ver == 3
+        statuses = (await cluster_status(addresses, 10)).acceptors
+        assert [each.is_ready for each in statuses] == [False, False, True]
+
+
+@pytest.mark.processes
 async def test_damage_that_prevents_a_start_is_remembered():
     async with acceptor_processes(1) as (member,):
         await member.end()
