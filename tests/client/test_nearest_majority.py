@@ -11,7 +11,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 import pytest
 import trio
 
-from paxoskv import Compacted, LockTimeout, Put, VersionTaken, open_kv
+from paxoskv import Compacted, LockTimeout, Put, Unavailable, VersionTaken, open_kv
 from paxoskv.client._distances import MAX_EARLY_BYTES, MAX_WRITES
 from paxoskv.limits import DEFAULT_KEEP
 from paxoskv.paxos.messages import Chosen, Commit, Instance, Read
@@ -62,6 +62,15 @@ class Regions:
         self.members[0].start()
         await trio.sleep(3)  # until `kv` has reconnected
         await self.kv.put("warm", 0)
+
+    async def count_beyond_the_near_member(self):
+        """Leave "count" at 0 on the near member, until the others have dropped the next version."""
+        await self.other.put("count", 0)
+        await trio.sleep(0.1)
+        async with self.near_member_misses() as writer:
+            for _ in range(DEFAULT_KEEP + 4):
+                await writer.add("count")
+        await trio.sleep(0.3)
 
 
 @asynccontextmanager
@@ -297,16 +306,33 @@ async def test_r7_a_guess_of_a_dropped_version_is_ruled_out_while_a_member_hangs
     autojump_clock, round_trips, hangs
 ):
     async with regions(round_trips) as world:
-        await world.other.put("count", 0)
-        await trio.sleep(0.1)
-        async with world.near_member_misses() as writer:
-            for _ in range(DEFAULT_KEEP + 4):
-                await writer.update("count", lambda old: old + 1)
-        await trio.sleep(0.3)
+        await world.count_beyond_the_near_member()
         world.members[hangs].freeze()
         seen = []
         entry = await world.kv.update("count", lambda old: seen.append(old) or old + 1)
         assert (seen[0], entry.val) == (0, DEFAULT_KEEP + 5)
+
+
+@pytest.mark.parametrize("returns", [False, True])
+async def test_r7_only_the_voter_rules_out_an_early_accept_of_a_dropped_version(
+    autojump_clock, returns
+):
+    """A rival may have completed its vote before the version was dropped."""
+
+    async def hang_for_a_while():
+        await trio.sleep(0.5)
+        world.members[1].thaw()
+
+    async with regions(FRANKFURT) as world, trio.open_nursery() as nursery:
+        await world.count_beyond_the_near_member()
+        world.members[1].freeze()
+        if returns:
+            nursery.start_soon(hang_for_a_while)
+        else:
+            with pytest.raises(Unavailable) as raised:
+                await world.kv.add("count")
+            assert raised.value.maybe.ver == 1
+        assert await world.kv.add("count") == DEFAULT_KEEP + 5
 
 
 async def test_r11_an_exclusive_set_of_a_dropped_version_knows_that_it_has_lost(autojump_clock):
