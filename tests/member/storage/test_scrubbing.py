@@ -20,6 +20,7 @@ from paxoskv.member.acceptor.host import Host
 from paxoskv.member.jobs.scrubbing import SCRUB_INTERVAL, SCRUB_PAGE_INTERVAL, scrub
 from paxoskv.member.monitoring import Health
 from paxoskv.member.storage.disk import STORE, Disk
+from paxoskv.member.storage.engines import open_store
 from paxoskv.member.storage.scrub_record import DAMAGED, SCRUBBED, ScrubRecord
 from paxoskv.paxos.messages import Commit, Instance, Proposal, ProposalId
 from paxoskv.status import cluster_status
@@ -58,6 +59,9 @@ async def directory(tmp_path, engine, monkeypatch) -> Path:
             proposal = Proposal(ProposalId(ME, number + 1), value)
             await host.learn([Commit(Instance(f"key {number:02}", 0), proposal.id, proposal)])
         host.stop()
+    # In a file of its own, the last key would share its block with rows that a start reads.
+    with closing(open_store(tmp_path / STORE)) as rows:
+        assert rows.compact(b"") is None
     return tmp_path
 
 
