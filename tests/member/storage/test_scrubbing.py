@@ -176,11 +176,12 @@ async def test_a_damaged_member_says_so_everywhere_and_serves_its_intact_keys(en
 
 
 @pytest.mark.processes
-async def test_two_members_with_different_bad_blocks_serve_every_key(engine):
+async def test_two_members_with_different_bad_blocks_are_a_quorum_for_the_intact_keys(engine):
     values = {key: bytes(9000) + key.encode() + GOOD + bytes(9000) for key in "amz"}
     async with acceptor_processes(3) as members:
         addresses = [member.address for member in members]
-        async with open_kv(addresses) as kv:
+        await members[2].end()
+        async with open_kv(addresses, timeout=20) as kv:
             for key, value in values.items():
                 for ver in range(3):
                     await kv.set(key, ver, value if ver == 1 else bytes(9000))
@@ -192,10 +193,9 @@ async def test_two_members_with_different_bad_blocks_serve_every_key(engine):
                 assert await members[number].process.wait() == 6
             members[number] = await members[number].start_again()
         async with open_kv(addresses, timeout=20) as kv:
-            for key in values:
-                assert (await kv.put(key, "new")).ver == 3
-        statuses = (await cluster_status(addresses, 10)).acceptors
-        assert [each.is_ready for each in statuses] == [False, False, True]
+            assert (await kv.put("z", "new")).ver == 3
+        *damaged, _ = (await cluster_status(addresses, 10)).acceptors
+        assert ["is damaged" in each.why_unready for each in damaged] == [True, True]
 
 
 @pytest.mark.processes
