@@ -181,7 +181,8 @@ class Copies:
             await trio.sleep(self._rng.uniform(0, 1))
         self._stop(victim)
         await self._start(victim)
-        await trio.sleep(10)
+        # The copy takes two round trips for each page, and a page may have only two keys.
+        await trio.sleep(10 + 2 * len(self._observer.chosen) * self._network.farthest)
         self._observer.check_spread(victim)
 
     def _put_back(self, machine: Machine, image: Image) -> None:
