@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import trio
 
-from paxoskv.paxos.messages import AcceptorId, Voted
+from paxoskv.paxos.messages import AcceptorId, Compacted, Voted
 
 from .fanout import Count, FanOut
 from .links.cluster import Cluster
@@ -35,8 +35,9 @@ class NearLast:
 class NearLastFanOut(FanOut):
     """An Accept at ballot 0 that the near member gets only once the rest of a quorum has voted.
 
-    With three members, if the first reply is no vote, the near member is never asked. Two members
-    then have no vote for the proposal, which rules it out (rule R7), even if the third one hangs.
+    With three members, if the first reply denies a vote, the near member is never asked. Two
+    members then have no vote for the proposal, which rules it out (rule R7), even if the third one
+    hangs. A Compacted in reply to a resent frame denies nothing.
     """
 
     __slots__ = ("_ask_near", "_near", "_refusals_left", "_votes_left")
@@ -54,7 +55,7 @@ class NearLastFanOut(FanOut):
         """Count a response, and return False if the near member should never be asked."""
         if type(response.last_reply) is Voted:
             self._votes_left -= 1
-        else:
+        elif not (response.resent and type(response.last_reply) is Compacted):
             self._refusals_left -= 1
         if self._votes_left == 0:
             self._ask_near.set()

@@ -18,6 +18,7 @@ from paxoskv.paxos.messages import Chosen, Commit, Instance, Read
 from paxoskv.paxos.requests import ACCEPT, EARLY_ACCEPT, FIND, PREPARE
 from paxoskv.wire.codec import to_array
 from paxoskv.wire.frames import requests_payload
+from paxoskv.wire.messages import ASK_LAG
 from tests.support.network import STRANGER, network
 
 from .steps import addresses
@@ -52,6 +53,21 @@ class Regions:
         me, wanted = self.kv._client.cluster.me, (FIND, PREPARE, ACCEPT, EARLY_ACCEPT)
         frames = [frame for frame in self.members[member].frames if frame.client == me]
         return [kind for frame in frames for kind, *_ in frame.requests if kind in wanted]
+
+    def lag_checks(self):
+        """Return the members that were asked whether they lag, once for each question."""
+        asked = [(at, each.requests) for at, each in enumerate(self.members)]
+        return [at for at, requests in asked for kind, *_ in requests if kind == ASK_LAG]
+
+    async def downgrade(self, member, monkeypatch):
+        """Let a member's connections speak protocol 13."""
+        self.members[member].stop()
+        await trio.sleep(0.1)
+        with monkeypatch.context() as patch:
+            patch.setattr("paxoskv.wire.greeting.HIGHEST", 13)
+            self.members[member].start()
+            await trio.sleep(3)
+        await self.kv.put("warm", 0)
 
     @asynccontextmanager
     async def near_member_misses(self):
@@ -186,6 +202,25 @@ async def test_these_writes_send_the_textbook_messages(autojump_clock, round_tri
         await trio.sleep(0.1)
         assert [world.kinds(member) for member in range(3)] == [kinds] * 3
         assert ms >= 2 * 13 or not options
+        assert not world.lag_checks()
+
+
+async def test_only_a_guess_or_an_idle_client_asks_whether_the_near_member_lags(autojump_clock):
+    async def burst():
+        async with trio.open_nursery() as nursery:
+            for number in range(MAX_WRITES):
+                nursery.start_soon(world.kv.create, f"{number}", 0)
+
+    async with regions(FRANKFURT) as world:
+        assert (await world.took(world.kv.put("warm", 0)), world.lag_checks()) == (15, [])
+        assert (await world.took(burst()), world.lag_checks()) == (16, [0])
+        await trio.sleep(2)
+        assert (await world.took(world.kv.put("warm", 0)), world.lag_checks()) == (15, [0])
+
+
+async def test_an_exclusive_set_without_a_fast_path_gets_its_early_accept(autojump_clock):
+    async with regions((3, 20, 28)) as world:
+        assert await world.took(world.kv.set("new", 7, 1, exclusive=True)) == 3 + 20 + 3
 
 
 async def test_a_read_waits_for_a_quorum(autojump_clock):
@@ -317,7 +352,10 @@ async def test_r7_a_guess_of_a_dropped_version_is_ruled_out_while_a_member_hangs
 async def test_r7_only_the_voter_rules_out_an_early_accept_of_a_dropped_version(
     autojump_clock, returns
 ):
-    """A rival may have completed its vote before the version was dropped."""
+    """A rival may have completed its vote before the version was dropped.
+
+    These members do not probe each other, so the near one does not know that it lags.
+    """
 
     async def hang_for_a_while():
         await trio.sleep(0.5)
@@ -335,14 +373,33 @@ async def test_r7_only_the_voter_rules_out_an_early_accept_of_a_dropped_version(
         assert await world.kv.add("count") == DEFAULT_KEEP + 5
 
 
-async def test_r11_an_exclusive_set_of_a_dropped_version_knows_that_it_has_lost(autojump_clock):
+async def test_r7_a_resent_fast_path_after_a_guess_waits_for_the_third_member(autojump_clock):
+    """The first member's Compacted rules nothing out, but the other two members still can."""
+    async with regions((1, 400, 400)) as world, trio.open_nursery() as nursery:
+        await world.count_beyond_the_near_member()
+        await trio.sleep(1)
+        nursery.start_soon(world.kv.add, "count")
+        await trio.sleep(0.01)
+        assert world.kinds()[-2:] == [FIND, ACCEPT]
+        world.move((1, 1, 400))
+        world.members[1].cut()
+        await trio.sleep(2)
+        assert (await world.other.get("count")).val == DEFAULT_KEEP + 5
+
+
+@pytest.mark.parametrize("ver", [0, 2], ids=["the next version", "an unexpected version"])
+@pytest.mark.parametrize("voter", [13, 100], ids=["the voter is first", "the voter is last"])
+async def test_r11_an_exclusive_set_of_a_dropped_version_knows_that_it_has_lost(
+    autojump_clock, voter, ver
+):
     async with regions(FRANKFURT) as world:
         async with world.near_member_misses() as writer:
             for number in range(DEFAULT_KEEP + 4):
                 await writer.put("key", number)
         await trio.sleep(0.3)
+        world.move((1, voter, 29))
         with pytest.raises(Compacted):
-            await world.kv.set("key", 0, "late", exclusive=True)
+            await world.kv.set("key", ver, "late", exclusive=True)
         assert EARLY_ACCEPT in world.kinds()
 
 
@@ -394,17 +451,38 @@ async def test_a_near_member_that_hangs_costs_two_phases_with_the_others(autojum
 @pytest.mark.parametrize(("older", "ms"), [(0, 15), (1, 26), (2, 15)])
 async def test_only_the_voter_needs_protocol_14(autojump_clock, older, ms, monkeypatch):
     async with regions(FRANKFURT) as world:
-        member = world.members[older]
-        member.stop()
-        await trio.sleep(0.1)
-        with monkeypatch.context() as patch:
-            patch.setattr("paxoskv.wire.greeting.HIGHEST", 13)
-            member.start()
-            await trio.sleep(3)
-        await world.kv.put("warm", 0)
+        await world.downgrade(older, monkeypatch)
         assert await world.took(world.kv.put("warm", 1)) == ms
         await trio.sleep(0.1)
         assert EARLY_ACCEPT not in world.kinds(older)
+
+
+@pytest.mark.parametrize(("cached", "ms"), [(True, 15), (False, 1 + 26)])
+async def test_a_near_member_of_protocol_13_is_not_asked_whether_it_lags(
+    autojump_clock, cached, ms, monkeypatch
+):
+    async with regions(FRANKFURT) as world:
+        await world.other.put("key", 0)
+        await trio.sleep(0.1)
+        await world.downgrade(0, monkeypatch)
+        await trio.sleep(2)
+        assert await world.took(world.kv.put("warm" if cached else "key", 1)) == ms
+        assert not world.lag_checks()
+
+
+async def test_a_near_member_that_is_downgraded_gets_no_resent_lag_check(
+    autojump_clock, monkeypatch
+):
+    async with regions((20, 200, 500)) as world, trio.open_nursery() as nursery:
+        await trio.sleep(2)
+        world.members[0].frames.clear()
+        nursery.start_soon(world.kv.put, "warm", 1)
+        await trio.sleep(0.005)
+        monkeypatch.setattr("paxoskv.wire.greeting.HIGHEST", 13)
+        world.members[0].cut()
+        await trio.sleep(1)
+        assert world.kinds(0) == [PREPARE, PREPARE, ACCEPT]
+        assert world.lag_checks() == [0]
 
 
 async def test_a_voter_that_is_downgraded_gets_the_resent_request_as_a_prepare(

@@ -19,6 +19,7 @@ from bench.harness.simulated import replaced
 from paxoskv.client._call import Call
 from paxoskv.client._contention import Write
 from paxoskv.client._distances import Distances
+from paxoskv.client._lag_check import check_lag, must_hold_back
 from paxoskv.client._near_last import NearLast, NearLastFanOut
 from paxoskv.client._rounds import Rounds
 from paxoskv.client.client import Client
@@ -65,12 +66,18 @@ def planned_at_random(rng: Random, seconds: float) -> Iterator[None]:
                     call.skips_fast_path = rng.random() < 0.7
                 elif rng.random() < near_last:
                     call.skips_fast_path, call.route = False, NearLast(call.guessed_by)
+                if (call.skips_fast_path or call.begin) and (members := [*self._cluster.links]):
+                    check_lag([call], self._cluster, rng.choice(members), rng.choice(members))
             elif call.is_good_guess is not None:
                 is_good = call.is_good_guess if rng.random() < 0.9 else None
                 call.begin = partial(Guesser, call.key, is_good)
 
-    def draw_voter(self: Distances, waited: float) -> AcceptorId | None:
-        return early_voter(self, waited) if is_over() else rng.choice([*self._cluster.links])
+    def draw_voter(self: Distances, calls: Iterable[Call], waited: float) -> AcceptorId | None:
+        if is_over():
+            return early_voter(self, calls, waited)
+        if any(map(must_hold_back, calls)) and rng.random() < 0.2:  # no rule may depend on it
+            return None
+        return rng.choice([*self._cluster.links])
 
     def also_without_turns(*args: Any, fast: bool, by_distance: bool = False) -> None:
         begin(*args, fast=fast, by_distance=by_distance or (fast and not is_over()))

@@ -33,7 +33,7 @@ _ADDED = {
     11: (purging.AskFrozen, messages.AskReady),
     12: (messages.Await, messages.Standby, messages.AskRoom, messages.AskTrusted),
     13: (paxos.Outline, paxos.FetchRuns, paxos.Runs),
-    14: (paxos.EarlyAccept,),
+    14: (paxos.EarlyAccept, messages.AskLag),
 }
 _ADDED_FIELDS = {
     paxos.Scan: {"live": 7, "limit": 8},
