@@ -12,6 +12,7 @@ import pytest
 import trio
 
 from paxoskv import Compacted, LockTimeout, Put, Unavailable, VersionTaken, open_kv
+from paxoskv.byhand import open_proposer
 from paxoskv.client._distances import MAX_EARLY_BYTES, MAX_WRITES
 from paxoskv.limits import DEFAULT_KEEP
 from paxoskv.paxos.messages import Chosen, Commit, Instance, Read
@@ -203,6 +204,18 @@ async def test_these_writes_send_the_textbook_messages(autojump_clock, round_tri
         assert [world.kinds(member) for member in range(3)] == [kinds] * 3
         assert ms >= 2 * 13 or not options
         assert not world.lag_checks()
+
+
+async def test_a_proposer_by_hand_sends_the_textbook_messages(autojump_clock):
+    async with network() as members:
+        for member, ms in zip(members, FRANKFURT, strict=True):
+            member.delay = ms / 1000
+        async with open_proposer(addresses(members), "key", 0) as proposer:
+            for ballot in 1, 2, 3:
+                await proposer.prepare(ballot)
+            await proposer.accept("mine")
+        for member in members:
+            assert [kind for kind, *_ in member.requests][:4] == [PREPARE] * 3 + [ACCEPT]
 
 
 async def test_only_a_guess_or_an_idle_client_asks_whether_the_near_member_lags(autojump_clock):
