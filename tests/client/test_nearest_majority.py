@@ -19,7 +19,7 @@ from paxoskv.paxos.messages import Chosen, Commit, Instance, Read
 from paxoskv.paxos.requests import ACCEPT, EARLY_ACCEPT, FIND, PREPARE
 from paxoskv.wire.codec import to_array
 from paxoskv.wire.frames import requests_payload
-from paxoskv.wire.messages import ASK_LAG
+from paxoskv.wire.messages import ASK_LAG, Turn
 from tests.support.network import STRANGER, network
 
 from .steps import addresses
@@ -248,6 +248,17 @@ async def test_a_contended_key_gets_no_early_accept(autojump_clock):
         world.kv._client.mark_contended("warm")
         await world.took(world.kv.put("warm", 1))
         assert world.kinds() in ([ACCEPT], [PREPARE, ACCEPT])  # a probe may find a member slow
+
+
+async def test_a_far_coordinator_ends_the_early_accepts_of_a_contended_key(autojump_clock):
+    """Its vote says that another client has the turn, but arrives after the write has returned."""
+    async with regions(FRANKFURT) as world:
+        await trio.sleep(0.3)
+        await world.members[2].ask(Turn("warm", millis=1000))
+        await world.kv.put("warm", 1)
+        assert EARLY_ACCEPT in world.kinds()
+        await world.took(world.kv.put("warm", 2))
+        assert EARLY_ACCEPT not in world.kinds()
 
 
 @pytest.mark.parametrize(("callers", "phases"), [(MAX_WRITES, 3), (MAX_WRITES + 1, 1)])
