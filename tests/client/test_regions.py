@@ -11,7 +11,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from paxoskv import KV
+from paxoskv import KV, VersionTaken
 from paxoskv.wire.messages import TURN
 from tests.support.network import Member, network
 
@@ -28,10 +28,11 @@ LEAST_SHARE = 0.6
 
 @asynccontextmanager
 async def regions(
-    round_trips: tuple[tuple[int, ...], ...], counts: tuple[int, ...]
+    round_trips: tuple[tuple[int, ...], ...], counts: tuple[int, ...], **options: float
 ) -> AsyncIterator[tuple[list[Member], list[list[KV]]]]:
     """Yield each region's member and clients. The hash selects the first member, then the next."""
-    async with network() as members, clients(members, [0] * sum(counts), timeout=10) as opened:
+    options.setdefault("timeout", 10)
+    async with network() as members, clients(members, [0] * sum(counts), **options) as opened:
         by_id = sorted(members, key=lambda member: member.identity.acceptor)
         first = by_id.index(coordinator_of(members, "foo"))
         ring, unplaced = by_id[first:] + by_id[:first], iter(opened)
@@ -82,6 +83,14 @@ def never_moves(kv: KV) -> None:
     kv._client._contention.coordinators.with_queues = AsyncMock(return_value=[])
 
 
+async def join(kv: KV, member: Member) -> None:
+    """Let a client write once, and then queue at a member as if it had found its rivals there."""
+    await kv.put("foo", 0)
+    client = kv._client
+    client.mark_contended("foo")
+    client._turns.contended["foo"].rivals_at = client.cluster.links[member.identity.acceptor]
+
+
 @pytest.mark.heavy
 async def test_a_region_that_others_skip_joins_their_queue(autojump_clock: MockClock) -> None:
     async with regions(WORLD, (4, 2, 2)) as (members, groups):
@@ -95,33 +104,41 @@ async def test_a_region_that_others_skip_joins_their_queue(autojump_clock: MockC
 async def test_a_client_finds_the_queue_although_earlier_releases_hold_other_turns(
     autojump_clock: MockClock,
 ) -> None:
-    async with regions(WORLD, (4, 2, 2)) as (members, groups):
+    """With a few seeds, the old clients keep one of another region waiting for over 10 s."""
+    async with regions(WORLD, (4, 2, 2), timeout=30) as (members, groups):
         new, *old = groups[0]
         for kv in old:
             never_moves(kv)
-        assert min(await shares(members, groups, 20)) > 0
+        own, *_ = await shares(members, groups, 20)
+        assert own >= LEAST_SHARE
         assert queues(members, [new]) == [False, True, False]
 
 
 @pytest.mark.heavy
 async def test_a_client_does_not_chase_rivals_in_two_queues(autojump_clock: MockClock) -> None:
+    """It moves back only after a write."""
     async with regions(WORLD, (1, 1, 1)) as (members, groups):
         for (kv,), member in zip(groups[1:], reversed(members[1:]), strict=True):
             never_moves(kv)
             await kv.get("anything")
             link = kv._client.cluster.links[member.identity.acceptor]
             kv._client._contention.coordinators.of = lambda *_, link=link: link
-        coordinators, moves = groups[0][0]._client._contention.coordinators, []
-        of, ids = coordinators.of, [member.identity.acceptor for member in members]
+        kv, writes = groups[0][0], []
+        put, turns = kv.put, kv._client._turns
+        wait, ids = turns._wait_in_other_queues, [each.identity.acceptor for each in members]
 
-        def noted(*args):
-            moves.append(ids.index((link := of(*args)).acceptor))
-            return link
+        async def noted_put(*args):
+            writes.append([])
+            await put(*args)
 
-        coordinators.of = noted
+        async def noted_wait(record, turn, coordinator):
+            writes[-1].append(ids.index(coordinator.acceptor))
+            return await wait(record, turn, coordinator)
+
+        kv.put, turns._wait_in_other_queues = noted_put, noted_wait
         assert min(await shares(members, groups, 16)) > 0
-        assert moves == sorted(moves)
-        assert {*moves} == {0, 1}
+        assert all(moves == sorted(moves) for moves in writes)
+        assert {each for moves in writes for each in moves} == {0, 1}
 
 
 @pytest.mark.heavy
@@ -141,6 +158,45 @@ async def test_a_client_leaves_the_queue_that_it_has_joined_if_that_member_fails
         await shares(members, groups, 6)
         members[1].stop()
         assert min(await shares(members, groups, 10)) >= LEAST_SHARE
+
+
+@pytest.mark.heavy
+@pytest.mark.parametrize(("usual", "skips"), [(70, False), (100, True)])
+async def test_a_client_skips_a_coordinator_for_its_distance_and_not_for_jitter(
+    usual: int, skips: bool, autojump_clock: MockClock
+) -> None:
+    """The grace period is 83 ms, and the coordinator now takes 100."""
+    async with regions(((usual, 40, 1),), (3,)) as (members, groups):
+        await shares(members, groups, 2)
+        members[0].distances = dict.fromkeys(members[0].distances, 0.05)
+        await shares(members, groups, 6)
+        assert queues(members, groups[0]) == [not skips, skips, False]
+
+
+@pytest.mark.heavy
+async def test_a_client_returns_from_a_queue_whose_writers_have_returned(
+    autojump_clock: MockClock,
+) -> None:
+    async with regions(TRIANGLE, (2, 2, 2)) as (members, groups):
+        follower = groups[2][0]
+        await join(follower, members[1])
+        assert min(await shares(members, groups, 12)) >= LEAST_SHARE
+        assert queues(members, [follower]) == [True, False, False]
+
+
+async def test_a_client_returns_to_its_coordinator_only_after_a_write(
+    autojump_clock: MockClock,
+) -> None:
+    async with regions(TRIANGLE, (1, 0, 0)) as (members, [[kv], *_]):
+        await join(kv, members[1])
+        kv._client._turns.contended["foo"].will_return = True
+        with pytest.raises(VersionTaken):
+            await kv.set("foo", 0, "too late")
+        await kv.put("foo", 1)
+        assert queues(members, [kv]) == [False, True, False]
+        await trio.sleep(0.1)  # it passes the turn on
+        await kv.put("foo", 2)
+        assert queues(members, [kv]) == [True, True, False]
 
 
 @pytest.mark.heavy
