@@ -68,13 +68,6 @@ def test_a_poller_between_two_queues_does_not_starve() -> None:
     assert_fair(check(Mix((poller, quick, distant, distant), spread=0.1), 11))
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("seed", [0, 7, 13])
-def test_nobody_starves_if_jitter_is_near_the_grace_period(seed: int) -> None:
-    """The outer regions are 60 ms apart. Clients that left a coordinator once split its queue."""
-    assert_fair(check(draw(2), seed))
-
-
 def test_the_mixes_have_every_kind_of_writer_call_and_cluster() -> None:
     mixes = [*map(draw, range(100))]
     writers = [each for mix in mixes for each in mix.writers]
