@@ -1,4 +1,4 @@
-"""Holds back an early Accept while the near member may lag. This affects no rule of Paxos.
+"""Holds back a guess or an early Accept while the near member may lag. No rule depends on this.
 
 A member that lags may promise for a version that the others have dropped. Only the voter can then
 say that it has refused the early Accept. If the voter is silent, the outcome stays unknown. One
@@ -40,12 +40,12 @@ def check_lag(calls: Iterable[Call], cluster: Cluster, near: AcceptorId, voter: 
 
 
 def must_hold_back(call: Call) -> bool:
-    """Return whether a write must not send an early Accept now."""
+    """Return whether a call must not follow a guess or send an early Accept now."""
     if call.lag_check is None:
         return _is_speculative(call)  # an earlier release cannot say whether it lags
     return call.lag_check.last_reply != Lag(is_suspected=False)
 
 
 def _is_speculative(call: Call) -> bool:
-    """Return whether a write follows a guess, or is an exclusive set of an unexpected version."""
-    return call.guessed_by is not None or call.begin is not None
+    """Return whether a call asks for a guess, or is an exclusive set of an unexpected version."""
+    return call.begin is not None

@@ -55,7 +55,8 @@ def receive(
 ) -> Outcome[Any] | None:
     """Hand a reply to a writer that is still in phase 1; see :meth:`.Operation.receive`."""
     awaits_voter = acceptor != request.voter and request.voter not in writer.replied
-    if awaits_voter and type(reply) is Compacted and type(writer) is ExclusiveProposer:
+    is_forgotten = type(reply) is Compacted and reply.winner is None
+    if awaits_voter and is_forgotten and type(writer) is ExclusiveProposer:
         return WAIT_FOR_ALL  # this reply would end the set, and only the voter can say that it lost
     if type(reply) is Voted:
         if acceptor != request.voter:

@@ -15,7 +15,7 @@ an unused version below the latest one can still be written.
 
 from __future__ import annotations
 
-from .messages import FAST, Accept, AcceptorId, Compacted, Proposal
+from .messages import FAST, Accept, Proposal
 from .operation import WAIT_FOR_ALL, Done, Outcome
 from .proposer import Decision, Proposer
 
@@ -27,8 +27,6 @@ class ExclusiveProposer(Proposer):
     not finish a vote for an append, so such a vote above a gap would block it.
     """
 
-    _dropped: Compacted | None  # a reply to the append, while that may have been chosen
-
     @property
     def _votes_to_be_adopted(self) -> int:
         return self.quorums.obliging
@@ -36,22 +34,9 @@ class ExclusiveProposer(Proposer):
     def _accept(self, proposal: Proposal) -> Accept:
         return super()._accept(proposal)._replace(append=self._ballot == FAST)
 
-    def _begin_phase(self, *, is_preparing: bool) -> None:
-        super()._begin_phase(is_preparing=is_preparing)
-        self._dropped = None
-
-    def _on_compacted(
-        self, acceptor: AcceptorId, reply: Compacted, again: bool
-    ) -> Outcome[Decision] | None:
-        done = super()._on_compacted(acceptor, reply, again)
-        if self._ballot != FAST:
-            return done
-        self._dropped = reply
-        return self._on_undecided()
-
     def _on_undecided(self) -> Outcome[Decision] | None:
         """Once the version is dropped, wait for the replies that may rule the append out."""
-        if self._dropped is None:
+        if self._dropped is None or (self._ballot != FAST and self.maybe is not None):
             return super()._on_undecided()
         if self.maybe is None or self._all_replied:
             return Done(self._dropped)

@@ -59,6 +59,8 @@ class Record:
         self._fields = fields
         self._readers = [item.read for item in self.items]
         self._takers = [field.take if isinstance(field, Record) else next for field in fields]
+        if not self.is_flat and self.items[-1].is_trailing:
+            self._takers[-1] = lambda values: next(values, None)
 
     def read(self, items: Iterable[Any]) -> Any:
         """Validate the items of a whole array, and return the tuple.

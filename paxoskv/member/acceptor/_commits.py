@@ -12,6 +12,7 @@ from collections import deque
 from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
+from paxoskv import leases
 from paxoskv.leases import LEASED
 from paxoskv.limits import MAX_GROUP_COMMIT_BYTES, MAX_TRACKED_VOTES, MAX_UNCOMMITTED_BYTES
 from paxoskv.member.storage.keys import Keys
@@ -19,6 +20,7 @@ from paxoskv.paxos.acceptor import Register
 from paxoskv.paxos.keyspace import Acceptor, FlatVote
 from paxoskv.paxos.messages import ProposalId
 from paxoskv.paxos.requests import ACCEPT, COMMIT, KIND
+from paxoskv.paxos.winners import Winners
 from paxoskv.wire.frames import requests_payload
 
 from ._expiring import Expiring
@@ -46,6 +48,9 @@ class CommitTracker:
         record: the next record of the journal.
         watches: is notified of each chosen version.
         expiring: is notified of each chosen value that starts or stops a timer.
+
+    Attributes:
+        winners: the ids in the latest commits.
     """
 
     def __init__(
@@ -56,6 +61,7 @@ class CommitTracker:
         watches: AcceptorWatches,
         expiring: Expiring,
     ) -> None:
+        self.winners = Winners(leases.now)
         self._acceptor = acceptor
         self._keys = keys
         self._record = record
@@ -111,6 +117,7 @@ class CommitTracker:
                 acceptor.missed_unknown = True
                 continue
             commits = []
+            winners: dict[tuple[str, int], tuple[bytes, int]] = {}
             for index, request in enumerate(requests):
                 if request[KIND] != ACCEPT:
                     continue
@@ -121,7 +128,7 @@ class CommitTracker:
                 if name not in hot:
                     keys.prefetch([name])
                 key = changed[name] = hot[name]
-                proposal_id = owner or sender, serial
+                proposal_id = winners[name, ver] = owner or sender, serial
                 vote = key.registers.get(ver)
                 if isinstance(vote, Register):
                     vote = _flatten(vote)
@@ -141,6 +148,7 @@ class CommitTracker:
                     self._expiring.update(name, key)
                 if needs_commits:
                     commits.append((COMMIT, name, ver, owner, serial))
+            self.winners.add(winners)
             if commits:
                 record.add(sender, requests_payload(number, commits), len(commits))
 

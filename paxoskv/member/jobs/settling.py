@@ -93,7 +93,7 @@ async def _settle(
     with skip_if_corrupt(client, logger, "settle", key):
         decision = await client.settle(key, ver, None)
         if isinstance(decision, Compacted):
-            ver, decision, _ = decision
+            ver, decision = decision.latest, decision.proposal
         if decision is not None and host.known(key) < ver:
             await host.learn([Commit(Instance(key, ver), decision.id, decision)])
     del unsettled[instance]

@@ -101,6 +101,11 @@ class Metrics(Collector):
         yield gauge("connections_limit", "Connections allowed.", self._server.max_connections)
         yield gauge("buffered_bytes", "Unfinished requests and unsent replies.", now.held_bytes)
         yield gauge("watches", "Watches of keys and prefixes that wait.", now.watches)
+        yield gauge(
+            "remembered_winners_seconds",
+            "How far back it can tell a delayed write whether it has happened.",
+            self._host.winners.reach(),
+        )
 
     def _usage(self) -> Iterator[Metric]:
         totals = self._host.counters.usage.totals

@@ -45,7 +45,7 @@ from paxoskv.member.acceptor.usage import label_for
 from paxoskv.member.acceptor.watches import ConnectionWatches
 from paxoskv.member.acceptor.writer_queues import Waiter
 from paxoskv.paxos.messages import Instance
-from paxoskv.wire.codec import with_column_pages, without_superseded
+from paxoskv.wire.codec import with_column_pages, without_superseded, without_winner
 from paxoskv.wire.epochs import NOTICE, encode_notice, open_notice
 from paxoskv.wire.frames import FrameBuffer, encode_farewell, encode_replies, frame
 from paxoskv.wire.greeting import LOWEST, SPACE_NOTICES, decode_hello, encode_greeting
@@ -364,6 +364,9 @@ class Connection:
         answer = host.answer(self._client, payload)
         if empty:
             _guard.report_settled(answer, empty)
+        if self.protocol < Since.WINNER:
+            replies = [(at, without_winner(each)) for at, each in answer.replies]
+            answer = answer._replace(replies=replies, names_winners=False)
         if self.protocol < Since.SUPERSEDED:
             answer.replies[:] = [(at, without_superseded(each)) for at, each in answer.replies]
         elif self.protocol >= Since.COLUMN_PAGE and answer.deferred:

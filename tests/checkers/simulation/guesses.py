@@ -14,13 +14,13 @@ from random import Random
 from typing import Any
 
 import trio
+from paxoskv.client._near_last import NearLast, NearLastFanOut
 
 from bench.harness.simulated import replaced
 from paxoskv.client._call import Call
 from paxoskv.client._contention import Write
 from paxoskv.client._distances import Distances
 from paxoskv.client._lag_check import check_lag, must_hold_back
-from paxoskv.client._near_last import NearLast, NearLastFanOut
 from paxoskv.client._rounds import Rounds
 from paxoskv.client.client import Client
 from paxoskv.client.links.pending import Pending
