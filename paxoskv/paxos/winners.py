@@ -10,7 +10,6 @@ That is why the table needs no disk, and is not copied to a new member.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from sys import getsizeof
 from typing import Final
 
 from paxoskv.limits import MIB
@@ -46,7 +45,7 @@ class Winners:
     def add(self, chosen: Mapping[tuple[str, int], tuple[bytes, int]]) -> None:
         """Record the commits of one frame: the chosen id, by key and version."""
         entries = {f"{ver} {key}": id_ for (key, ver), id_ in chosen.items()}
-        size = sum(map(getsizeof, entries), _ENTRY_BYTES * len(entries))
+        size = sum(map(str.__sizeof__, entries), _ENTRY_BYTES * len(entries))
         if 2 * (self._size + size) > MAX_WINNER_BYTES:
             self._old, self._young, self._size = self._young, {}, 0
             self._old_since, self._young_since = self._young_since, self._now()
