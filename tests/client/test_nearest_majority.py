@@ -15,12 +15,23 @@ from paxoskv import Compacted, LockTimeout, Put, Unavailable, VersionTaken, open
 from paxoskv.byhand import open_proposer
 from paxoskv.client._distances import MAX_EARLY_BYTES, MAX_WRITES
 from paxoskv.limits import DEFAULT_KEEP
-from paxoskv.paxos.messages import Chosen, Commit, Instance, Read
+from paxoskv.paxos.messages import (
+    FAST,
+    Accept,
+    Chosen,
+    Commit,
+    Instance,
+    Proposal,
+    ProposalId,
+    Read,
+)
 from paxoskv.paxos.requests import ACCEPT, EARLY_ACCEPT, FIND, PREPARE
+from paxoskv.values import encode_value
 from paxoskv.wire.codec import to_array
 from paxoskv.wire.frames import requests_payload
 from paxoskv.wire.messages import ASK_LAG, Turn
 from tests.support.network import STRANGER, network
+from tests.support.winners import forget_winners
 
 from .steps import addresses
 
@@ -60,12 +71,12 @@ class Regions:
         asked = [(at, each.requests) for at, each in enumerate(self.members)]
         return [at for at, requests in asked for kind, *_ in requests if kind == ASK_LAG]
 
-    async def downgrade(self, member, monkeypatch):
-        """Let a member's connections speak protocol 13."""
+    async def downgrade(self, member, monkeypatch, protocol=13):
+        """Let a member's connections speak an earlier protocol."""
         self.members[member].stop()
         await trio.sleep(0.1)
         with monkeypatch.context() as patch:
-            patch.setattr("paxoskv.wire.greeting.HIGHEST", 13)
+            patch.setattr("paxoskv.wire.greeting.HIGHEST", protocol)
             self.members[member].start()
             await trio.sleep(3)
         await self.kv.put("warm", 0)
@@ -203,7 +214,7 @@ async def test_these_writes_send_the_textbook_messages(autojump_clock, round_tri
         await trio.sleep(0.1)
         assert [world.kinds(member) for member in range(3)] == [kinds] * 3
         assert ms >= 2 * 13 or not options
-        assert not world.lag_checks()
+        assert world.lag_checks() == ([0] if round_trips == (1, 30, 30) else []), "for a guess"
 
 
 async def test_a_proposer_by_hand_sends_the_textbook_messages(autojump_clock):
@@ -292,6 +303,18 @@ async def test_the_members_keep_no_frame_and_miss_no_commit(autojump_clock):
             assert not member.host.acceptor.missed
 
 
+async def test_the_writes_of_a_burst_share_their_rounds(autojump_clock):
+    async def burst():
+        async with trio.open_nursery() as nursery:
+            for number in range(MAX_WRITES):
+                nursery.start_soon(world.kv.create, f"{number}", 0)
+
+    async with regions(MADRID) as world:
+        rounds = world.kv._client.rounds.count
+        assert await world.took(burst()) == 1 + 29
+        assert world.kv._client.rounds.count == rounds + 2
+
+
 # --- a near member in trouble ------------------------------------------------------------------
 
 
@@ -372,9 +395,9 @@ async def test_r7_a_guess_of_a_dropped_version_is_ruled_out_while_a_member_hangs
         assert (seen[0], entry.val) == (0, DEFAULT_KEEP + 5)
 
 
-@pytest.mark.parametrize("returns", [False, True])
-async def test_r7_only_the_voter_rules_out_an_early_accept_of_a_dropped_version(
-    autojump_clock, returns
+@pytest.mark.parametrize(("returns", "remembers"), [(False, False), (True, False), (False, True)])
+async def test_r7_only_the_voter_or_the_winner_rules_out_an_early_accept_of_a_dropped_version(
+    autojump_clock, monkeypatch, returns, remembers
 ):
     """A rival may have completed its vote before the version was dropped.
 
@@ -385,20 +408,21 @@ async def test_r7_only_the_voter_rules_out_an_early_accept_of_a_dropped_version(
         await trio.sleep(0.5)
         world.members[1].thaw()
 
+    if not remembers:
+        forget_winners(monkeypatch)
     async with regions(FRANKFURT) as world, trio.open_nursery() as nursery:
         await world.count_beyond_the_near_member()
         world.members[1].freeze()
         if returns:
             nursery.start_soon(hang_for_a_while)
-        else:
+        elif not remembers:
             with pytest.raises(Unavailable) as raised:
                 await world.kv.add("count")
             assert raised.value.maybe.ver == 1
         assert await world.kv.add("count") == DEFAULT_KEEP + 5
 
 
-async def test_r7_a_resent_fast_path_after_a_guess_waits_for_the_third_member(autojump_clock):
-    """The first member's Compacted rules nothing out, but the other two members still can."""
+async def test_r7_a_resent_fast_path_after_a_guess_learns_who_has_won(autojump_clock):
     async with regions((1, 400, 400)) as world, trio.open_nursery() as nursery:
         await world.count_beyond_the_near_member()
         await trio.sleep(1)
@@ -469,6 +493,18 @@ async def test_a_near_member_that_hangs_costs_two_phases_with_the_others(autojum
         assert max([await world.took(world.kv.put("warm", 0)) for _ in range(3)]) <= 2 * 29
 
 
+async def test_a_write_after_a_guess_needs_only_a_majority(autojump_clock):
+    """Of five members, two fall silent, and one has a rival's vote."""
+    async with regions((1, 40, 40, 40, 40)) as world:
+        await world.other.put("key", 0)
+        await trio.sleep(0.1)
+        rival = Proposal(ProposalId(STRANGER, 1), encode_value(7))
+        await world.members[1].ask(Accept(Instance("key", 1), FAST, rival, append=True))
+        for member in world.members[3:]:
+            member.freeze()
+        assert await world.took(world.kv.add("key")) < 500
+
+
 # --- earlier releases --------------------------------------------------------------------------
 
 
@@ -481,7 +517,15 @@ async def test_only_the_voter_needs_protocol_14(autojump_clock, older, ms, monke
         assert EARLY_ACCEPT not in world.kinds(older)
 
 
-@pytest.mark.parametrize(("cached", "ms"), [(True, 15), (False, 1 + 26)])
+@pytest.mark.parametrize("older", range(3))
+async def test_a_write_guesses_only_if_all_members_name_winners(autojump_clock, older, monkeypatch):
+    async with regions(FRANKFURT) as world:
+        await world.other.put("key", 0)
+        await world.downgrade(older, monkeypatch, protocol=14)
+        assert await world.took(world.kv.put("key", 1)) == 13 + 15
+
+
+@pytest.mark.parametrize(("cached", "ms"), [(True, 15), (False, 13 + 15)])
 async def test_a_near_member_of_protocol_13_is_not_asked_whether_it_lags(
     autojump_clock, cached, ms, monkeypatch
 ):

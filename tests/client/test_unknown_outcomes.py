@@ -1,6 +1,7 @@
 """Across regions, writes end with an unknown outcome no more often than on the fast path.
 
 The members run their background jobs here, so they notice what they miss. The clock is a mock.
+Their tables of winners are empty, as after a restart, so only the lag check can help.
 """
 
 from __future__ import annotations
@@ -18,13 +19,13 @@ from paxoskv import Compacted, Unavailable, open_kv
 from paxoskv.limits import (
     ABSENCE_THRESHOLD,
     CATCH_UP_CHECK_INTERVAL,
-    DEFAULT_KEEP,
     MIN_CATCH_UP_INTERVAL,
 )
 from paxoskv.member.jobs.background import Background
 from paxoskv.paxos.requests import EARLY_ACCEPT, KIND
 from paxoskv.wire.messages import AskLag
 from tests.support.network import network
+from tests.support.winners import DROPPED, forget_winners
 
 from .steps import addresses
 
@@ -37,11 +38,13 @@ ATLANTIC = (1, 31, 113), (31, 1, 75), (113, 75, 1)
 NEAR, VOTER, FAR = range(3)
 """The regions, as a client in the first one sees them."""
 
-DROPPED = DEFAULT_KEEP + 4
-"""After so many writes, the members have dropped the first."""
-
 NOTICED = CATCH_UP_CHECK_INTERVAL + 0.3
 """Within so many seconds, a member notices that another one is silent."""
+
+
+@pytest.fixture(autouse=True)
+def _empty_tables(monkeypatch):
+    forget_winners(monkeypatch)
 
 
 class World:
@@ -134,8 +137,9 @@ async def test_r7_a_write_across_a_broken_link_has_a_known_outcome(autojump_cloc
         began, seen = trio.current_time(), []
         await count_up(writer, "count", DROPPED)
         await trio.sleep_until(began + idle)
+        assert world.members[NEAR].host.known("count") == 0, "the near member does not lag"
         entry = await kv.update("count", lambda old: seen.append(old) or old + 1)
-    assert seen == [0, DROPPED], "the near member did not lag"
+    assert seen == [0] * is_cached + [DROPPED]
     assert entry.val == DROPPED + 1
 
 
@@ -156,7 +160,7 @@ async def test_r7_a_write_beside_a_member_that_catches_up_has_a_known_outcome(
         world.members[VOTER].freeze()
         if call == "update":
             await kv.update("count", lambda old: seen.append(old) or old + 1)
-            assert seen == [0, DROPPED]
+            assert seen == [DROPPED]
         else:
             with pytest.raises(Compacted):
                 await kv.set("count", 2, "late", exclusive=True)

@@ -1,4 +1,4 @@
-"""The guess: a write's look-up may end with the first reply, if that shows what is chosen."""
+"""The guess: a write's look-up may end with one reply, if that shows what is chosen."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def anything(_):
 
 
 def guesser_of(is_good):
-    return Guesser("foo", is_good, Quorums(3), Ballots(b"m" * 16))
+    return Guesser("foo", id_of("A"), is_good, Quorums(3), Ballots(b"m" * 16))
 
 
 @pytest.fixture
@@ -55,12 +55,20 @@ def test_r7_a_vote_is_no_guess_because_it_may_never_be_chosen(acceptors):
     assert (guesser.guessed_by, guesser.first_top) == (None, 1)
 
 
-@pytest.mark.parametrize("is_good", [None, lambda proposal: proposal is not None])
+@pytest.mark.parametrize("is_good", [lambda _: False, lambda proposal: proposal is not None])
 def test_r6_after_an_unwanted_first_reply_a_quorum_decides(acceptors, is_good):
     latest = choose(acceptors, "BC", 0)
     guesser = guesser_of(is_good)
     assert acceptors.drive(guesser, "AB") == latest
     assert (guesser.guessed_by, guesser.first_top) == (None, NO_TOP)
+
+
+def test_only_the_near_acceptor_gives_a_guess(acceptors):
+    """The others were not asked whether they lag."""
+    _, latest = choose(acceptors, "ABC", 0), choose(acceptors, "BC", 1)
+    guesser = guesser_of(anything)
+    assert acceptors.drive(guesser, "BC") == latest
+    assert (guesser.guessed_by, guesser.first_top) == (None, None)
 
 
 def test_the_caller_judges_the_proposal(acceptors):

@@ -20,6 +20,7 @@ from paxoskv.values import encode_value
 from paxoskv.wire.messages import PASS, RECLAIM, TURN, WATCH
 from tests.support.network import STRANGER
 from tests.support.waiting import eventually
+from tests.support.winners import forget_winners
 
 from .clusters import certified, guarded, limited
 
@@ -92,7 +93,10 @@ async def test_the_writers_of_busy_keys_lose_their_right(autojump_clock, pause):
 
 
 @pytest.mark.parametrize("before", [WIDE, None], ids=["limited", "full"])
-async def test_r7_a_write_that_shares_a_refused_frame_is_applied_once(autojump_clock, before):
+@pytest.mark.parametrize("remembers", [False, True])
+async def test_r7_a_write_that_shares_a_refused_frame_is_applied_once(
+    autojump_clock, monkeypatch, before, remembers
+):
     """Its votes are cast and its version is dropped, but it has not heard of either."""
 
     async def denied():
@@ -100,6 +104,10 @@ async def test_r7_a_write_that_shares_a_refused_frame_is_applied_once(autojump_c
             await kv.get("old/k")
 
     async def update():
+        if remembers:
+            assert (await kv.update("new/n", lambda n: n + 1000)).val == 1000
+            return
+        forget_winners(monkeypatch)
         with pytest.raises(Unavailable) as raised:
             await kv.update("new/n", lambda n: n + 1000)
         assert raised.value.maybe.val == 1000
@@ -208,10 +216,17 @@ async def test_a_write_that_has_not_left_the_client_is_denied(autojump_clock):
                 nursery.cancel_scope.cancel()
 
 
-async def test_a_set_that_may_be_chosen_is_not_denied_while_it_looks_up_the_latest(autojump_clock):
+@pytest.mark.parametrize("remembers", [False, True])
+async def test_a_set_that_may_be_chosen_is_not_denied_while_it_looks_up_the_latest(
+    autojump_clock, monkeypatch, remembers
+):
     """``Denied`` would say that nothing was written."""
 
     async def set_():
+        if remembers:
+            assert (await kv.set("old/k", 0, "chosen")).val == "chosen"
+            return
+        forget_winners(monkeypatch)
         with pytest.raises(Unavailable, match="may not read") as raised:
             await kv.set("old/k", 0, "chosen")
         assert raised.value.maybe.val == "chosen"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from operator import attrgetter
 from typing import Any
 
 import cbor2
@@ -140,7 +141,7 @@ replies: st.SearchStrategy[AnyReply] = (
     | st.builds(Refusal, ballots, st.none() | votes, tops)
     | st.builds(Chosen, proposals, tops)
     | st.builds(Superseded, proposals, versions, proposals, tops)
-    | st.builds(Compacted, versions, proposals, tops)
+    | st.builds(Compacted, versions, proposals, tops, st.none() | proposals.map(attrgetter("id")))
     | st.just(Noted())
     | st.builds(Found, tops, st.none() | votes | proposals, tops)
     | st.builds(LatestChosen, tops, st.none() | proposals)

@@ -12,6 +12,7 @@ import trio
 from trio.testing import MockClock
 
 from bench.harness.certificates import certify, make_ca
+from paxoskv import leases, open_kv
 from paxoskv.limits import CATCH_UP_INTERVAL
 from paxoskv.member.jobs._learner import Learner
 from paxoskv.member.jobs.background import Background
@@ -134,6 +135,21 @@ async def test_a_member_is_caught_up_only_once_it_has_learned_what_it_missed(
         routine = [await caught_up_after(15) for _ in range(int(CATCH_UP_INTERVAL) // 15 + 2)]
         assert all(routine)
         nursery.cancel_scope.cancel()
+
+
+async def test_the_reach_of_the_winners_grows_until_the_table_is_full(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(leases, "now", trio.current_time)
+    monkeypatch.setattr("paxoskv.paxos.winners.MAX_WINNER_BYTES", 2000)  # twice three entries
+    async with network(1) as (member,), open_kv([member.address]) as kv:
+        server = Server(member.host)
+        await trio.sleep(100)
+        assert scrape(server).samples["remembered_winners_seconds"] == pytest.approx(100, abs=0.1)
+        for number in range(20):
+            await kv.put("key", number)
+            await trio.sleep(1)
+        assert 3 <= scrape(server).samples["remembered_winners_seconds"] <= 7
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="they are read from /proc")
