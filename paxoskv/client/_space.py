@@ -73,7 +73,9 @@ async def admit_set(cluster: Cluster, rounds: Rounds, call: Call, ver: int) -> N
     if isinstance(done, Done) and done.result is not None:
         return
     read = Read(Instance(call.key, ver))
-    timeout = max(min(_VOTE_WAIT + rounds.grace_period(), call.deadline - trio.current_time()), 0)
+    timeout = max(
+        min(_VOTE_WAIT + rounds.grace_period(writes=True), call.deadline - trio.current_time()), 0
+    )
     responses = await map_concurrently(
         lambda link: cluster.ask(link, [read], cluster.epoch.number, timeout=timeout),
         [link for link in cluster.links.values() if link.may_connect],
