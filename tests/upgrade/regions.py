@@ -46,7 +46,8 @@ class Tapped(Link):
 class Regions(Processes):
     """Only the voter runs this release."""
 
-    async def run(self) -> None:
+    async def run(self, *, has_early_accept: bool) -> None:
+        """``has_early_accept``: whether the earlier release knows that request."""
         fronts, behind = free_addresses(3), free_addresses(3)
         names, sent = dict(zip(fronts, MEMBERS, strict=True)), {name: [] for name in MEMBERS}
         data, leaving = self._scratch / "data", trio.CancelScope()
@@ -84,7 +85,8 @@ class Regions(Processes):
                 await kv.get("lone")
             await self.finish("voter", signal.SIGKILL)
         assert early_accept_of("shared") in b"".join(sent["voter"])
-        assert not any(early_accept_of("shared") in b"".join(sent[old]) for old in ("near", "far"))
+        for old in "near", "far":
+            assert (early_accept_of("shared") in b"".join(sent[old])) == has_early_accept
         await serve(2, "voter", "old")
         await self.finish("voter")
         with hold_directory(data / "2") as directory, closing(directory.disk()) as disk:

@@ -115,6 +115,60 @@ async def test_what_is_on_disk_is_reported_at_once(disk: SlowDisk, acceptor: Ser
     ]
 
 
+async def test_a_look_up_that_shows_no_undecided_vote_waits_for_no_disk(
+    disk: SlowDisk, acceptor: Serving
+) -> None:
+    writer, reader = await acceptor.connect(), await acceptor.connect()
+    await writer.ask(ACCEPT)
+    disk.hold()
+    await writer.send(COMMIT, accept("bar"))
+    assert await writer.is_silent()
+    with trio.fail_after(1):
+        found = await reader.ask(Find("foo", END), Find("new", END))
+    assert found == [Found(0, P, 0), Found(NO_TOP, None, NO_TOP)]
+
+
+async def test_r13_a_look_up_waits_for_its_epoch(acceptor: Serving) -> None:
+    host = acceptor.host
+    payload = requests_payload(1, [to_array(Find("foo", END), ME)], epoch=4)
+    host.enter(host.membership.epoch._replace(number=2))
+    await host.durable()
+    host.enter(host.membership.epoch._replace(number=4))
+    assert host.answer(ME, payload).needs_sync
+    await host.durable()
+    assert not host.answer(ME, payload).needs_sync
+
+
+async def test_r13_a_sync_that_began_in_an_earlier_epoch_does_not_count(
+    disk: SlowDisk, acceptor: Serving
+) -> None:
+    host, writer = acceptor.host, await acceptor.connect()
+    disk.hold()
+    await writer.send(ACCEPT)
+    assert await writer.is_silent()
+    host.enter(host.membership.epoch._replace(number=2))
+    disk.go_on()
+    disk.hold()
+    await wait_all_tasks_blocked()
+    payload = requests_payload(1, [to_array(Find("new", END), ME)], epoch=2)
+    assert host.answer(ME, payload).needs_sync
+    disk.go_on()
+
+
+async def test_a_look_up_whose_reply_is_built_later_waits(acceptor: Serving) -> None:
+    """By then, it may show a vote."""
+    await (await acceptor.connect()).ask(ACCEPT, COMMIT)
+    payload = requests_payload(1, [to_array(Find("foo", END), ME)] * 2)
+    with patch.object(answers, "MAX_BATCH_BYTES", 1):
+        assert acceptor.host.answer(ME, payload).needs_sync
+
+
+async def test_a_failed_disk_answers_no_look_up(acceptor: Serving) -> None:
+    acceptor.host.fail(StoreError("it has failed"))
+    with pytest.raises(StoreError):
+        acceptor.host.answer(ME, requests_payload(1, [to_array(Find("foo", END), ME)]))
+
+
 async def test_r8_a_commit_is_answered_at_once_and_written_later(
     disk: SlowDisk, acceptor: Serving, autojump_clock: MockClock
 ) -> None:
