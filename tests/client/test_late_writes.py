@@ -14,6 +14,7 @@ import trio
 from paxoskv import Compacted, Unavailable, VersionTaken, leases, open_kv
 from paxoskv.client._version_cache import MAX_VERSION_AGE
 from paxoskv.limits import MAX_BATCH_BYTES
+from paxoskv.paxos.messages import Instance
 from paxoskv.paxos.requests import ACCEPT, COMMIT, FIND, KIND, PREPARE
 from tests.support.network import network
 from tests.support.winners import DROPPED, forget_winners, overtake
@@ -161,6 +162,39 @@ async def test_r8_only_a_writer_sends_the_commit_that_it_has_counted(autojump_cl
             assert commits() == 1
 
         await overtake(members, kv, partial(kv.add, "n", 1000), rival)
+
+
+@pytest.mark.parametrize("is_down", [False, True], ids=["on its way", "without a connection"])
+async def test_r8_a_notice_that_a_broken_connection_has_lost_is_sent_again(autojump_clock, is_down):
+    async with counter() as (members, kv, _):
+        await trio.sleep(1)
+        await kv.put("n", 1)
+        for member in members:
+            member.cut_off = True
+            if is_down:
+                member.stop()
+        await trio.sleep(0.1)
+        for member in members:
+            assert member.host.winners.of(Instance("n", 1)) is None
+            member.cut_off = False
+            member.cut()
+            member.start()
+        await trio.sleep(1)
+        assert all(member.host.winners.of(Instance("n", 1)) for member in members)
+
+
+@pytest.mark.parametrize("evidence", ["a later answer", "time"])
+async def test_a_notice_that_has_arrived_causes_no_catch_up_after_a_reconnect(
+    autojump_clock, evidence
+):
+    async with counter() as (members, kv, _):
+        await trio.sleep(0.1)
+        if evidence == "a later answer":
+            await kv.get("n")
+        await trio.sleep(60 if evidence == "time" else 0.1)
+        members[0].cut()
+        await trio.sleep(1)
+        assert not members[0].host.acceptor.missed_unknown
 
 
 # --- a cached version that is old ----------------------------------------------------------------
