@@ -33,7 +33,10 @@ async def leave_unfinished(members, ver):
 
 
 async def history(kv):
-    return {entry.ver: entry.val for entry in await kv.history("key")}
+    entries = await kv.history("key")
+    versions = [entry.ver for entry in entries]
+    assert versions == sorted({*versions})
+    return {entry.ver: entry.val for entry in entries}
 
 
 @pytest.mark.no_lag
@@ -59,7 +62,7 @@ async def test_gaps_and_unfinished_writes(autojump_clock, seed):
             await leave_unfinished(members[: {"one vote": 1, "two votes": 2}.get(kind, 0)], ver)
         members[2].stop()
         expected = {ver: ver for ver, kind in enumerate(kinds) if kind in ("chosen", "two votes")}
-        assert [*(await history(kv)).items()] == [*expected.items()]
+        assert await history(kv) == expected
 
 
 async def test_a_reader_has_the_members_finish_a_version(autojump_clock):

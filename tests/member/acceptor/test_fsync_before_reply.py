@@ -53,6 +53,7 @@ from paxoskv.paxos.messages import (
     Vote,
     Voted,
 )
+from paxoskv.paxos.purging import Freeze, Thaw
 from paxoskv.paxos.requests import ACCEPT as ACCEPT_KIND
 from paxoskv.wire.codec import to_array
 from paxoskv.wire.frames import encode_requests, open_replies, requests_payload
@@ -161,6 +162,22 @@ async def test_a_look_up_whose_reply_is_built_later_waits(acceptor: Serving) -> 
     payload = requests_payload(1, [to_array(Find("foo", END), ME)] * 2)
     with patch.object(answers, "MAX_BATCH_BYTES", 1):
         assert acceptor.host.answer(ME, payload).needs_sync
+
+
+@pytest.mark.parametrize("reason", ["a freeze", "the check for an old copy"])
+async def test_a_look_up_that_needs_no_sync_is_still_held_back(
+    reason: str, acceptor: Serving
+) -> None:
+    admin, reader = await acceptor.connect(), await acceptor.connect()
+    if reason == "a freeze":
+        await admin.ask(Freeze(0, "f", "g", 2000))
+    else:
+        acceptor.host.gate.close(lambda _: None)
+    await reader.send(Find("foo", END))
+    assert await reader.is_silent()
+    acceptor.host.gate.open()
+    await admin.ask(Thaw(0))
+    assert await reader.replies(Find("foo", END)) == [Found(NO_TOP, None, NO_TOP)]
 
 
 async def test_a_failed_disk_answers_no_look_up(acceptor: Serving) -> None:
