@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from random import Random
 from typing import Any
@@ -18,6 +18,9 @@ from .network import Network
 
 PORT = 3331
 
+SIZES = 1, 2, 3, 3, 3, 4, 5
+"""How many members a run may begin with, unless its work decides."""
+
 KEEP = [1], [1], [3], [8], [1, 3], [2, 8]
 """For a run, the numbers of versions that a member may keep. Few make compaction frequent."""
 
@@ -30,6 +33,7 @@ class Cluster:
         network: the network that connects them.
         check: is called when an acceptor has opened its disk.
         violated: reports what must not have happened.
+        sizes: how many there may be at first.
 
     Attributes:
         machines: those that are not scrapped, by their names.
@@ -43,6 +47,7 @@ class Cluster:
         network: Network,
         check: Callable[[Machine], None],
         violated: Callable[[str], None],
+        sizes: Sequence[int] = SIZES,
     ) -> None:
         self.machines: dict[str, Machine] = {}
         self.members: list[Machine] = []
@@ -50,7 +55,7 @@ class Cluster:
         self._network = network
         self._checks = check, violated
         rng = Random(f"{seed} cluster")
-        self._named = rng.choice((1, 2, 3, 3, 3, 4, 5))
+        self._named = rng.choice(sizes)
         self.keep = rng.choice(KEEP)
         self._sync_time = rng.choice((0.0, 0.001, 0.01))
         self._clients: dict[trio.CancelScope, tuple[KV, list[str]]] = {}
