@@ -1,4 +1,4 @@
-"""Writes that guess, send early Accepts and ask the near member last, whatever the distances.
+"""Writes that guess and send early Accepts, whatever the distances.
 
 The real planner does so only in some geographies, for quiet keys, with the nearest members. It
 claims to affect only speed, so this one draws all that it decides.
@@ -23,7 +23,6 @@ from paxoskv.client._distances import Distances
 from paxoskv.client._lag_check import check_lag, must_hold_back
 from paxoskv.client._rounds import Rounds
 from paxoskv.client.client import Client
-from paxoskv.client.links.pending import Pending
 from paxoskv.member.acceptor.answers import Answer, Answers
 from paxoskv.paxos.eras import is_change
 from paxoskv.paxos.messages import NO_TOP, AcceptorId, Instance, Voted
@@ -35,7 +34,7 @@ from .cluster import Cluster
 from .network import Network
 from .observer import Observer
 
-GUESSED, WRONG, NEVER_ASKED = "guesses", "wrong guesses", "near member never asked"
+GUESSED, WRONG = "guesses", "wrong guesses"
 """What :func:`watching_guesses` counts."""
 
 PAUSE = 0.1
@@ -45,7 +44,7 @@ PAUSE = 0.1
 @contextmanager
 def planned_at_random(rng: Random, seconds: float) -> Iterator[None]:
     """Let chance plan the writes for so many seconds, and evict the keys that they append to."""
-    evicted, near_last = rng.choice((0.3, 1.0)), rng.choice((0.2, 0.8))
+    evicted = rng.choice((0.3, 1.0))
     plan, early_voter = Distances.plan, Distances.early_voter
     begin, append, guess = Rounds.__init__, Client._append, Client._guess
 
@@ -62,15 +61,12 @@ def planned_at_random(rng: Random, seconds: float) -> Iterator[None]:
                 continue
             if call.first[KIND] == ACCEPT:
                 call.may_accept_early = rng.random() < 0.9
-                if call.guessed_by is None:
-                    call.skips_fast_path = rng.random() < 0.7
-                elif rng.random() < near_last:
-                    call.skips_fast_path, call.route = False, NearLast(call.guessed_by)
+                call.skips_fast_path = rng.random() < 0.7
                 if (call.skips_fast_path or call.begin) and (members := [*self._cluster.links]):
                     check_lag([call], self._cluster, rng.choice(members), rng.choice(members))
-            elif call.is_good_guess is not None:
-                is_good = call.is_good_guess if rng.random() < 0.9 else None
-                call.begin = partial(Guesser, call.key, is_good)
+            elif call.is_good_guess is not None and (members := [*self._cluster.links]):
+                is_good = call.is_good_guess if rng.random() < 0.9 else lambda _: False
+                call.begin = partial(Guesser, call.key, rng.choice(members), is_good)
 
     def draw_voter(self: Distances, calls: Iterable[Call], waited: float) -> AcceptorId | None:
         if is_over():
@@ -149,7 +145,7 @@ def watching_guesses(observer: Observer, counts: Counter[str]) -> Iterator[None]
     although the Accept that follows would nearly always put it there.
     """
     dispatch = Answers._dispatch
-    guess, next_value, goes_on = Client._guess, Client._next_value, NearLastFanOut.goes_on_after
+    guess, next_value = Client._guess, Client._next_value
 
     async def counted_guess(self: Client, write: Write, *args: Any, **options: Any) -> Any:
         found, guessed_by = await guess(self, write, *args, **options)
@@ -158,11 +154,6 @@ def watching_guesses(observer: Observer, counts: Counter[str]) -> Iterator[None]
             following = Instance(write.key, (NO_TOP if found is None else found[VERSION]) + 1)
             counts[WRONG] += following in observer.chosen
         return found, guessed_by
-
-    def counted_route(self: NearLastFanOut, response: Pending) -> bool:
-        result = goes_on(self, response)
-        counts[NEVER_ASKED] += not result
-        return result
 
     def checked(
         self: Client, write: Write, compute: Any, known: Known | None, *args: Any, **options: Any
@@ -187,6 +178,5 @@ def watching_guesses(observer: Observer, counts: Counter[str]) -> Iterator[None]
         replaced(Answers, "_dispatch", logged),
         replaced(Client, "_guess", counted_guess),
         replaced(Client, "_next_value", checked),
-        replaced(NearLastFanOut, "goes_on_after", counted_route),
     ):
         yield

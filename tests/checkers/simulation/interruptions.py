@@ -28,7 +28,7 @@ SIZES = 3, 5
 CALLS = "put", "update", "add", "create", "set"
 """The writes that must learn their outcome. The set is exclusive."""
 
-PAIRS = 2
+PAIRS = 3
 """How many visits there are at a time, each with hosts of its own."""
 
 

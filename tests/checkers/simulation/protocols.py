@@ -42,6 +42,7 @@ _ADDED_FIELDS = {
     messages.Reclaim: {"explain": 8},
     messages.AskReady: {"progress": 14},
     messages.Readiness: {"joining": 14},
+    paxos.Compacted: {"winner": 15},
 }
 """What each version has added, by ``docs/protocol.md``."""
 

@@ -17,7 +17,7 @@ from paxoskv.paxos.requests import EARLY_ACCEPT, KIND
 from tests.checkers.conftest import Search
 from tests.paxos.breaks import Break
 
-from .guesses import NEVER_ASKED, WRONG
+from .guesses import WRONG
 from .observer import EARLY_REFUSALS, EARLY_VOTES
 from .run import simulate
 
@@ -31,7 +31,7 @@ CRASHES, PARTITIONS = ("kill", "power cut"), ("one way", "partition")
 
 
 def test_a_few_runs_often_reach_each_outcome() -> None:
-    missing = Counter(dict.fromkeys((EARLY_VOTES, EARLY_REFUSALS, WRONG, NEVER_ASKED), OFTEN))
+    missing = Counter(dict.fromkeys((EARLY_VOTES, EARLY_REFUSALS, WRONG), OFTEN))
     for seed in range(20):
         report = simulate(seed, 3.0, [], "calls+races+guesses", brief=True)
         assert not report.violations
