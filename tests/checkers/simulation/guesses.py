@@ -14,7 +14,6 @@ from random import Random
 from typing import Any
 
 import trio
-from paxoskv.client._near_last import NearLast, NearLastFanOut
 
 from bench.harness.simulated import replaced
 from paxoskv.client._call import Call
