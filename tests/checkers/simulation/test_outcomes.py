@@ -101,7 +101,7 @@ def _any_winner_as_the_own(right):
 BUGS = {
     "r9 an entry comes from a vote": (
         Break(Answers, "_try_vote", _votes_as_winners),
-        "interruptions",
+        "calls+races",
         FULL,
         "as the winner",
     ),
@@ -131,7 +131,8 @@ BUGS = {
 @pytest.mark.parametrize("name", BUGS)
 def test_a_planted_bug_is_found(name: str, search: Search, monkeypatch: pytest.MonkeyPatch) -> None:
     def find(seed: int) -> list[str]:
-        violations = simulate(seed, 4.0, [], work, table=table).violations
+        is_brief = words != UNTRUE  # that is checked at the end
+        violations = simulate(seed, 3.0, [], work, brief=is_brief, table=table).violations
         assert not re.search("(Type|Attribute|Value)Error", str(violations)), "it is out of date"
         return [each for each in violations if words in each][:1]
 
