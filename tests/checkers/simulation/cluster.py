@@ -24,6 +24,9 @@ SIZES = 1, 2, 3, 3, 3, 4, 5
 KEEP = [1], [1], [3], [8], [1, 3], [2, 8]
 """For a run, the numbers of versions that a member may keep. Few make compaction frequent."""
 
+SLOW_SYNC = 0.001, 0.03
+"""The range of seconds that the fsync of a slow disk takes."""
+
 
 class Cluster:
     """The machines of a run.
@@ -34,6 +37,7 @@ class Cluster:
         check: is called when an acceptor has opened its disk.
         violated: reports what must not have happened.
         sizes: how many there may be at first.
+        has_slow_disks: whether all members, or one of the first, have a ``SLOW_SYNC``.
 
     Attributes:
         machines: those that are not scrapped, by their names.
@@ -48,6 +52,8 @@ class Cluster:
         check: Callable[[Machine], None],
         violated: Callable[[str], None],
         sizes: Sequence[int] = SIZES,
+        *,
+        has_slow_disks: bool = False,
     ) -> None:
         self.machines: dict[str, Machine] = {}
         self.members: list[Machine] = []
@@ -58,6 +64,9 @@ class Cluster:
         self._named = rng.choice(sizes)
         self.keep = rng.choice(KEEP)
         self._sync_time = rng.choice((0.0, 0.001, 0.01))
+        least, most = SLOW_SYNC
+        self._slow_sync = least * (most / least) ** rng.random() if has_slow_disks else 0.0
+        self._only_slow = rng.choice((None, f"a{rng.randint(1, self._named)}"))
         self._clients: dict[trio.CancelScope, tuple[KV, list[str]]] = {}
 
     @property
@@ -79,7 +88,13 @@ class Cluster:
 
     def _make(self, identity: Identity, joins: Epoch | None) -> Machine:
         name = identity.address.host
-        disk = Disk(Random(f"{self._seed} disk of {name}"), self._sync_time, joins)
+        rng = Random(f"{self._seed} disk of {name}")
+        if not self._slow_sync:
+            disk = Disk(rng, self._sync_time, joins)
+        else:
+            sync_time = self._slow_sync if self._only_slow in {None, name} else 0.0002
+            self._network.trace.note(name, "has an fsync of", f"{1000 * sync_time:.1f} ms")
+            disk = Disk(rng, sync_time, joins, is_steady=True)
         jitter = Random(f"{self._seed} jitter of {name}")
         machine = Machine(identity, self.keep, self._network, disk, jitter, *self._checks)
         self.machines[name] = machine

@@ -46,6 +46,7 @@ class Disk(disks.Disk):
         rng: decides how long everything takes, and what a crash leaves.
         sync_time: how many seconds a sync usually takes, on average.
         joins: for a newcomer, the epoch of its cluster.
+        is_steady: whether all syncs take about as long, as on a network disk.
 
     Attributes:
         sync_time: how many seconds a sync takes at the moment, on average.
@@ -56,9 +57,12 @@ class Disk(disks.Disk):
         initial: what ``paxoskv init`` or ``paxoskv join`` has made.
     """
 
-    def __init__(self, rng: Random, sync_time: float, joins: Epoch | None) -> None:
+    def __init__(
+        self, rng: Random, sync_time: float, joins: Epoch | None, *, is_steady: bool = False
+    ) -> None:
         super().__init__(rng, FILE_BYTES, self._happens)
         self.usual_sync_time = self.sync_time = sync_time
+        self._is_steady = is_steady
         self.full = False
         self.failing = 0.0
         self.fails_once = False
@@ -108,8 +112,8 @@ class Disk(disks.Disk):
 
     async def sync(self) -> None:
         """Wait as long as a sync takes. Like a thread that waits, this cannot be cancelled."""
-        takes = self.rng.expovariate(1.0) * self.sync_time
-        with trio.CancelScope(shield=True), trio.move_on_after(takes):
+        factor = self.rng.uniform(0.8, 1.2) if self._is_steady else self.rng.expovariate(1.0)
+        with trio.CancelScope(shield=True), trio.move_on_after(factor * self.sync_time):
             await self._go_on.wait()
 
     def _happens(self, access: str) -> None:

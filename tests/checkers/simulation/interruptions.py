@@ -61,7 +61,8 @@ class Interruptions:
         self._outcomes = Outcomes(observer, counts)
         self._keys = (f"k{number}" for number in count())
         names = [machine.name for machine in cluster.members]
-        self._minority = rng.sample(names, rng.choice((0, len(names) // 2)))
+        is_any_down = not all(machine.is_started for machine in cluster.members)
+        self._minority = [] if is_any_down else rng.sample(names, rng.choice((0, len(names) // 2)))
 
     async def run(self, until: float) -> None:
         """Let visits begin until a time. Then check what their writers were told."""

@@ -78,6 +78,11 @@ class Machine:
     def __str__(self) -> str:
         return self.name
 
+    @property
+    def is_started(self) -> bool:
+        """Whether the acceptor was started, and has not crashed since."""
+        return self._scope is not None
+
     async def start(self, nursery: trio.Nursery) -> None:
         """Start the acceptor, unless it runs, or is scrapped."""
         if self._scope is None:
@@ -151,6 +156,13 @@ class Machine:
     def position(self) -> int:
         """The number of the last record with requests that the acceptor has synced."""
         return self.host.witness.history.synced
+
+    @property
+    def has_unsynced(self) -> bool:
+        """Whether the acceptor has answered a frame that changes it, and is not yet on disk."""
+        state = self.host._state
+        commit = state.group_commit
+        return bool(state.record.frames) or commit._durable < commit._journal.number
 
     def damage_attestations(self, rng: Random) -> None:
         """Flip a bit in each attestation that the running acceptor keeps."""
