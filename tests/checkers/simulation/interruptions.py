@@ -138,8 +138,10 @@ class Interruptions:
     async def _pause(self, host: str) -> None:
         self._network.trace.note(host, "is stopped")
         self._processes.stop(host)
-        await trio.sleep(self._rng.choice((0.1, 1.0, 2.0)))
-        self._processes.go_on(host)
+        try:
+            await trio.sleep(self._rng.choice((0.1, 1.0, 2.0)))
+        finally:  # or an error in another task could never end the run
+            self._processes.go_on(host)
 
     async def _reset(self, host: str) -> None:
         """Break a host's connections. What it has sent may arrive, but no answer does."""
