@@ -14,6 +14,7 @@ from random import Random
 
 import trio
 
+from paxoskv.limits import COMMIT_DELAY
 from tests.checkers.linearizability.history import Event, Recorder
 
 from .cluster import Cluster
@@ -99,10 +100,13 @@ class Interruptions:
         rng, key, call = self._rng, next(self._keys), self._rng.choice(CALLS)
         calls = {"add": ["add"], "create": ["create", "delete"]}.get(call, ["put", "update", "set"])
         enough = max(self._cluster.keep) + 2  # versions to drop the visitor's
+        loses_notice = rng.choice((0, 1, None, None, None))  # after which of the rival's writes
 
         async def overtake(versions: int) -> None:
             for number in range(versions):
                 await rival.write(calls[number % 2] if call == "create" else rng.choice(calls), key)
+                if number == loses_notice:
+                    await self._lose_notice(rival.host)
 
         if rng.random() < 0.8:  # then the visitor may have cached a version
             await rng.choice((visitor, rival)).write(calls[0], key)
@@ -149,6 +153,16 @@ class Interruptions:
         for stream in streams:
             stream.incoming.sever()
         await trio.sleep(self._rng.choice((0.0, 0.1, 1.0)) * self._rng.random())
+        for stream in streams:
+            stream.break_off()
+            stream.lose()
+
+    async def _lose_notice(self, host: str) -> None:
+        """Break a host's connections while they carry the commit notice of its last write."""
+        streams = self._streams(host)
+        for stream in streams:
+            stream.outgoing.sever()
+        await trio.sleep(2 * COMMIT_DELAY)
         for stream in streams:
             stream.break_off()
             stream.lose()
