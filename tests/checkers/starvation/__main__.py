@@ -31,9 +31,10 @@ def main(seeds: int, first: int, seed: int | None, bug: str | None) -> None:
         results += report.results
         down = "" if mix.down is None else ", a member is down"
         where = "" if mix.regions is None else f", {mix.members} members in regions"
+        disks = f", {len(mix.fsyncs)} with a slow disk" if mix.fsyncs else ""
         click.echo(
             f"seed {number}: {'FAILED' if report.starved else 'ok'}; {len(mix.writers)} writers"
-            f"{where}{down}, a lap of {1000 * mix.lap:.0f} ms; "
+            f"{where}{down}{disks}, a lap of {1000 * mix.lap:.0f} ms; "
             f"at most {max(each.longest for each in report.results):.1f} laps"
         )
         for result in report.results:
@@ -41,6 +42,8 @@ def main(seeds: int, first: int, seed: int | None, bug: str | None) -> None:
                 click.echo(f"    {result}")
         if seed is not None:
             click.echo(mix.regions or "the members stand side by side")
+            for member, seconds in mix.fsyncs.items():
+                click.echo(f"an fsync of member {member} takes {1000 * seconds:.1f} ms")
             click.echo(f"trace {report.digest}")
         if report.starved:
             failed.append(number)

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import math
-from dataclasses import dataclass, replace
+from collections.abc import Mapping
+from dataclasses import dataclass, field, replace
 from random import Random
 
 from paxoskv.limits import MAX_TURN_SLICE, TURN_TIME
@@ -23,6 +24,9 @@ CALLS = "direct", "tasks", "attempts", "scoped"
 """In the writer's own task; each call in a new task; each attempt; each call in a cancel scope."""
 
 NEAR, FARTHEST = 0.0003, 0.075
+
+SLOW_FSYNCS = 0.001, 0.03
+"""The range of the seconds that an fsync takes on a network disk, on average."""
 
 SLOWER_WITH_A_MEMBER_DOWN = 4
 """Writes then take both phases, reads may have to finish them, and nobody can stand by."""
@@ -77,12 +81,14 @@ class Mix:
         spread: by which fraction each distance varies from message to message.
         down: the number of the member that is down, or None.
         regions: where the members stand; None: three stand side by side.
+        fsyncs: the average seconds of an fsync, by the number of each member that has a slow disk.
     """
 
     writers: tuple[Writer, ...]
     spread: float = 0.02
     down: int | None = None
     regions: Geography | None = None
+    fsyncs: Mapping[int, float] = field(default_factory=dict)
 
     @property
     def members(self) -> int:
@@ -92,15 +98,16 @@ class Mix:
     @property
     def lap(self) -> float:
         """The seconds that it takes to serve each writer once. A near one may use a whole slice."""
+        fsync = max(self.fsyncs.values(), default=0.0)  # a part of the round trip of each write
         lap = sum(
-            max(2 * each.reads * max(each.distances) + each.work, MAX_TURN_SLICE)
+            max(2 * each.reads * max(each.distances) + fsync + each.work, MAX_TURN_SLICE)
             for each in self.writers
         )
         return lap if self.down is None else SLOWER_WITH_A_MEMBER_DOWN * lap
 
 
 def draw(seed: int) -> Mix:
-    """Return the mix of a seed. Every third one is spread over regions."""
+    """Return the mix of a seed. Every third is spread over regions; every fourth has slow disks."""
     rng = Random(f"{seed} mix")
     kinds = rng.sample(KINDS, rng.randint(2, 5))  # few kinds, so that some mixes have no busy one
     is_calm = rng.random() < 0.3
@@ -115,7 +122,15 @@ def draw(seed: int) -> Mix:
         writers = [replace(each, distances=at) for each, at in zip(writers, places, strict=True)]
     down = rng.randrange(len(writers[0].distances)) if rng.random() < 0.2 else None
     spread = rng.choice([0.02, 0.1, 0.3])
-    return Mix(tuple(_varied(rng, each) for each in writers), spread, down, regions)
+    mix = Mix(tuple(_varied(rng, each) for each in writers), spread, down, regions)
+    return _with_slow_disks(rng, mix) if seed % 4 == 1 else mix
+
+
+def _with_slow_disks(rng: Random, mix: Mix) -> Mix:
+    """Give all members equally slow disks, or just one of those that are up."""
+    up = [member for member in range(mix.members) if member != mix.down]
+    slow = rng.choice([up, [rng.choice(up)]])
+    return replace(mix, fsyncs=dict.fromkeys(slow, _between(rng, *SLOW_FSYNCS)))
 
 
 def _writer(rng: Random, kinds: list[str], *, is_calm: bool) -> Writer:

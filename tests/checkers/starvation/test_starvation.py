@@ -55,6 +55,21 @@ def test_nobody_starves_in_a_random_mix(seed: int) -> None:
 
 
 @pytest.mark.heavy
+@pytest.mark.parametrize(("seed", "disks", "is_one_down"), [(9, 3, False), (37, 1, True)])
+def test_nobody_starves_beside_slow_disks(seed: int, disks: int, is_one_down: bool) -> None:
+    mix = draw(seed)
+    assert (len(mix.fsyncs), mix.down is not None) == (disks, is_one_down)
+    assert_fair(check(mix, seed))
+
+
+@pytest.mark.heavy
+def test_a_write_waits_for_a_slow_disk() -> None:
+    mix = Mix((Writer("put", HERE),), down=0, fsyncs={1: 0.03})
+    writer, _ = check(mix, 0).results
+    assert writer.longest * mix.lap > 0.06, "an fsync for each phase"
+
+
+@pytest.mark.heavy
 @pytest.mark.parametrize("name", MIXES)
 def test_nobody_starves_in_a_mix_that_has_defeated_a_rule(name: str) -> None:
     assert_fair(check(MIXES[name], 0))
@@ -86,6 +101,16 @@ def test_a_third_of_the_mixes_are_spread_over_regions_of_every_kind() -> None:
     nearest = [min(each.distances) for mix in mixes for each in mix.writers]
     assert min(nearest) < 0.001, "beside a member"
     assert max(nearest) > 0.02, "in a region without one"
+
+
+def test_a_quarter_of_the_mixes_have_slow_disks_of_every_kind() -> None:
+    mixes = [mix for mix in map(draw, range(200)) if mix.fsyncs]
+    assert len(mixes) == 50
+    shapes = {(len(mix.fsyncs) > 1, mix.down is None, mix.regions is None) for mix in mixes}
+    assert len(shapes) == 8
+    fsyncs = [seconds for mix in mixes for seconds in mix.fsyncs.values()]
+    assert 0.001 <= min(fsyncs) < 0.002
+    assert 0.025 < max(fsyncs) <= 0.03
 
 
 @pytest.mark.processes
