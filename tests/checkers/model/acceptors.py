@@ -4,17 +4,18 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import cache
+from itertools import product
 from typing import Final, NamedTuple, TypeAlias
 
 from paxoskv.paxos.keyspace import Key
-from paxoskv.paxos.messages import FAST, Compacted, Reply, answers
+from paxoskv.paxos.messages import FAST, Compacted, Instance, ProposalId, Reply, answers
 from paxoskv.paxos.requests import COMMIT, DROP, EARLY_ACCEPT
 from paxoskv.wire.codec import to_request
 from tests.paxos.frames import Cast, Member, for_older_member
 from tests.paxos.moving import id_of
-from tests.paxos.rules import Chosen, check_beliefs, chosen
+from tests.paxos.rules import Chosen, Violation, check_beliefs, chosen
 
-from .config import WRONG, Config, Frame, Kept
+from .config import WRONG, Config, Frame, Kept, Table
 from .frozen import copied
 
 Answer: TypeAlias = tuple[int, bool]
@@ -31,7 +32,7 @@ class Acceptor(NamedTuple):
     """An acceptor.
 
     Attributes:
-        key, epoch: what it remembers.
+        key, epoch, winners: what it remembers.
         cast: all votes that it ever cast.
         role: for each epoch, whether it is a member; and last, whether the mover can reach it.
         me: its id if the configuration names it, so that no other is like it; otherwise empty.
@@ -39,6 +40,7 @@ class Acceptor(NamedTuple):
 
     key: Key
     epoch: int
+    winners: frozenset[tuple[Instance, ProposalId]]
     cast: frozenset[Cast]
     role: tuple[bool, ...]
     me: bytes
@@ -62,10 +64,10 @@ class Acceptors:
         self._states: Kept[Acceptor] = Kept()
         groups = [*[epoch.all_members for epoch in config.epochs()], config.party]
         roles = [tuple([who in each for each in groups]) for who in config.all_members]
-        named = config.voters + config.older + config.last
+        named = config.voters + config.older
         ids = [id_of(who) if who in named else b"" for who in config.all_members]
         self.blank = [
-            self._number(Acceptor(Key(), 0, frozenset(), role, me))
+            self._number(Acceptor(Key(), 0, frozenset(), frozenset(), role, me))
             for role, me in zip(roles, ids, strict=True)
         ]
         self._of_voters: set[int] = set()  # the answers of voters to early Accepts
@@ -86,10 +88,8 @@ class Acceptors:
 
     def asks(self, acceptor: int, frame: int) -> bool:
         """Return whether a frame is sent to an acceptor."""
-        sender, requests, _, epoch, withheld = self.frames[frame]
-        *_, role, me = self._states[acceptor]
-        if me == withheld:
-            return False
+        sender, requests, _, epoch = self.frames[frame]
+        role = self._states[acceptor].role
         if sender != self._config.mover:
             return not requests or role[epoch]
         is_lesson = requests[0][0] in {COMMIT, DROP}  # for the new members only
@@ -105,13 +105,14 @@ class Acceptors:
 
     def _take(self, acceptor: int, frame: int) -> tuple[int, int]:
         """Let an acceptor take a frame. Return its next state and its answer."""
-        key, now, cast, role, me = self._states[acceptor]
-        sender, requests, slow_path, epoch, _ = self.frames[frame]
+        key, now, winners, cast, role, me = self._states[acceptor]
+        sender, requests, slow_path, epoch = self.frames[frame]
         if not self.asks(acceptor, frame):
             return acceptor, UNASKED
         if now > epoch and not role[now]:
             return acceptor, AWAY
         member = Member(copied(key), self._config.keep, now, me)
+        member.winners, member.remembers = dict(winners), self._config.table is not Table.EMPTY
         is_voter = any(each[0] == EARLY_ACCEPT and each[-1] == me for each in requests)
         is_older = me in map(id_of, self._config.older)
         if slow_path is None:
@@ -121,17 +122,31 @@ class Acceptors:
         else:
             member.responded[sender, 0] = requests
             replies = member.answer(epoch, sender, 1, (), [(0, *slow_path)])
-        key = member.key if role[member.epoch] else Key()  # nobody asks who was removed
-        after = self._number(Acceptor(key, member.epoch, cast | member.cast, role, me))
+        key, winners = member.key, frozenset(member.winners.items())
+        if not role[member.epoch]:  # nobody asks who was removed
+            key, winners = Key(), frozenset()
+        after = self._number(Acceptor(key, member.epoch, winners, cast | member.cast, role, me))
         if replies is None:
             return after, AWAY
         for index, reply in replies.items():
             assert answers(reply, to_request(requests[index], sender)), "that is no answer"
+        return after, self._answer(replies, is_voter=is_voter)
+
+    def _answer(self, replies: dict[int, Reply], *, is_voter: bool) -> int:
+        """Return the number of an answer."""
         frozen = tuple([(index, type(reply), reply) for index, reply in replies.items()])
         answer = self.replies.number(replies, (is_voter, frozen))
         if is_voter:
             self._of_voters.add(answer)
-        return after, answer
+        return answer
+
+    def _forgotten(self, answer: int) -> int:
+        """Return the answer of an acceptor that has forgotten all winners."""
+        replies = {
+            index: reply._replace(winner=None) if isinstance(reply, Compacted) else reply
+            for index, reply in self.replies[answer].items()
+        }
+        return self._answer(replies, is_voter=answer in self._of_voters)
 
     def _changes(self, acceptor: int, frame: int) -> tuple[bool, bool]:
         """Return whether a frame would change an acceptor now, and whether it may do so later.
@@ -162,7 +177,8 @@ class Acceptors:
             return frozenset([(AWAY, False)] if answer == AWAY and not took else [])
         replies = self.replies[answer].values()
         if answer in self._of_voters or any(isinstance(reply, Compacted) for reply in replies):
-            return frozenset([(answer, True), (answer, took)])
+            other = self._forgotten(answer) if self._config.table is Table.UNRELIABLE else answer
+            return frozenset(product((answer, other), (True, took)))
         return frozenset([(answer, False)])
 
     def _found(self, acceptors: Sequence[int]) -> int:
@@ -176,4 +192,7 @@ class Acceptors:
         found = chosen(casts, self._config.lists)
         for state in states:
             check_beliefs(state.key, found)
+            for (_, ver), winner in state.winners:
+                if ver not in found or found[ver].id != winner:
+                    raise Violation(f"R8: an acceptor remembers a false winner of version {ver}")
         return self.chosen.number(found, frozenset(found.items()))

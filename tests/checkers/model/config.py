@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Hashable, Sequence
 from dataclasses import dataclass
+from enum import Enum, auto
 from typing import Final, Generic, NamedTuple, TypeVar
 
 from paxoskv.errors import ProtocolError
@@ -29,14 +30,24 @@ class Frame(NamedTuple):
         slow_path: None for a frame that asks. Otherwise the frame says that the proposals of such a
             frame are chosen, but for those at these indexes.
         epoch: the number of its epoch. A frame without requests is a notice of that.
-        withheld: the acceptor that never gets it, or None.
     """
 
     sender: bytes
     requests: tuple[Array, ...]
     slow_path: tuple[int, ...] | None = None
     epoch: int = 0
-    withheld: bytes | None = None
+
+
+class Table(Enum):
+    """What the acceptors remember of the winners in the commits that they have got.
+
+    ``UNRELIABLE`` lets any reply lack its winner. That covers members of an earlier release, and
+    members that restart or forget at any moment.
+    """
+
+    EMPTY = auto()
+    FULL = auto()
+    UNRELIABLE = auto()
 
 
 @dataclass(frozen=True)
@@ -57,12 +68,12 @@ class Config:
             phase 1.
         older: the acceptors that get a Prepare in place of an early Accept.
         guesses: whether the look-up of a write may end with the first reply.
-        last: the acceptors after whose guess a write takes the fast path, and never asks them. If
-            it did, that would be the ordinary fast path with a late frame.
         ballots: how many ballots above 0 a client may begin.
         knows: the version that clients remember when they begin, or None.
         keep: how many chosen versions acceptors keep.
+        table: what they remember of the winners of dropped versions.
         commits: whether clients tell what is chosen.
+        retries: whether a client settles a write whose outcome is unknown.
         leaves: whether calls may be cancelled.
         cast: versions that some acceptors have voted for already, as (version, "AB").
         known: versions that some acceptors know to be chosen, in the same form.
@@ -80,11 +91,12 @@ class Config:
     voters: str = ""
     older: str = ""
     guesses: bool = False
-    last: str = ""
     ballots: int = 1
     knows: int | None = None
     keep: int = 16
+    table: Table = Table.EMPTY
     commits: bool = False
+    retries: bool = False
     leaves: bool = False
     cast: Sequence[tuple[int, str]] = ()
     known: Sequence[tuple[int, str]] = ()

@@ -28,6 +28,7 @@ class Explored:
             count as one.
         ended: in how many of them all calls had returned, or could return at once.
         refused: how many different steps of clients heard that an early Accept was refused.
+        named: who a reply has told some call to be the winner of its version: "own" or "rival".
         seconds: how long it took.
         complete: whether all states were seen.
         violation: what is wrong, and how it came about; or None.
@@ -36,6 +37,7 @@ class Explored:
     states: int
     ended: int
     refused: int
+    named: set[str]
     seconds: float
     complete: bool
     violation: str | None
@@ -74,7 +76,8 @@ def explore(
         violation = "\n".join(lines) + "\n"
     took = time.monotonic() - began
     complete = violation is None and not waiting
-    return Explored(len(came_from), ended, system.clients.refused, took, complete, violation)
+    refused, named = system.clients.refused, system.clients.named
+    return Explored(len(came_from), ended, refused, named, took, complete, violation)
 
 
 def _story(system: System, came_from: Mapping[State, State | None], last: State) -> Iterator[str]:
@@ -135,8 +138,6 @@ def _frame(frame: Frame) -> str:
     requests = ", ".join([_text(to_request(each, frame.sender)) for each in frame.requests])
     if frame.epoch:
         requests = f"{requests or 'a notice'} in epoch {frame.epoch}"
-    if frame.withheld:
-        requests += f", but not to {frame.withheld[:1].decode()}"
     if frame.slow_path is None:
         return requests
     return f"chosen, except {list(frame.slow_path)}: {requests}"

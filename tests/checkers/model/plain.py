@@ -68,7 +68,10 @@ def _steps(
     found = system.acceptors.found(acceptors)
     epoch = system.acceptors.epoch(acceptors)
     receives = [
-        tuple([(frame, frozenset([way])) for place, frame, way in replied if place == k])
+        tuple(
+            (frame, frozenset([each[2] for each in replied if each[:2] == (k, frame)]))
+            for frame in open_
+        )
         for k in range(len(acceptors))
     ]
     for at, client in enumerate(clients):

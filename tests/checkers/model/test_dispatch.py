@@ -15,7 +15,7 @@ from paxoskv.member.acceptor.host import Host
 from paxoskv.member.storage.keys import Memory
 from paxoskv.paxos.eras import ballots_of, is_change
 from paxoskv.paxos.keyspace import Key
-from paxoskv.paxos.messages import END, MEMBERS, NO_TOP, Reply
+from paxoskv.paxos.messages import END, MEMBERS, NO_TOP, Instance, Reply
 from paxoskv.paxos.requests import (
     ACCEPT,
     COMMIT,
@@ -143,8 +143,11 @@ def test_both_acceptors_give_the_same_replies_and_reach_the_same_state() -> None
             for name in KEY, MEMBERS:
                 actual = host.acceptor.keys.get(name)
                 assert state_of(actual) == state_of(model.get(name)), (seed, number)
+                for instance in [Instance(name, ver) for ver in range(number // 5 + 2)]:
+                    assert host.winners.of(instance) == model.winners.get(instance), (seed, number)
             seen.update(type(reply).__name__ for reply in expected or [None])
+            seen.update("a winner" for reply in expected or [] if getattr(reply, "winner", None))
     assert seen.keys() == {
         *("Report", "Promise", "Voted", "Refusal", "Chosen", "Compacted", "Noted", "Found"),
-        *("Superseded", "Page", "Inventory", "Fetched", "NoneType"),
+        *("Superseded", "Page", "Inventory", "Fetched", "NoneType", "a winner"),
     }
