@@ -10,16 +10,19 @@ from paxoskv._base.identity import Epoch, Identity, Member
 from paxoskv.member.founding import blank
 from paxoskv.member.founding.volume import DiskVolume
 from paxoskv.member.monitoring._health import Health
+from paxoskv.paxos.winners import Winners
 from paxoskv.wire.messages import Readiness
 
 from .acceptor import run
+from .features import Feature
 
 
 class Break(NamedTuple):
-    """A bug, and words of the problem that the run must report."""
+    """A bug, words of the problem that the run must report, and the feature that it needs."""
 
     plant: Callable[[], None]
     wrong: str
+    feature: Feature = Feature.VOLUMES
 
 
 def _reuse_the_id() -> None:
@@ -58,7 +61,13 @@ def _bypass_the_log() -> None:
     sys.stderr.write("plain text\n")
 
 
+def _name_a_false_winner() -> None:
+    of = Winners.of
+    Winners.of = lambda *args: (winner := of(*args)) and winner._replace(proposer=b"x" * 16)
+
+
 BREAKS = {
+    "it names a false winner": Break(_name_a_false_winner, "nobody proposed", Feature.LATE_WRITES),
     "it hides its progress": Break(_hide_the_progress, "shows a newcomer wrongly"),
     "it bypasses its log": Break(_bypass_the_log, "a malformed line"),
     "it takes the id of its predecessor": Break(_reuse_the_id, "has forgotten its votes"),

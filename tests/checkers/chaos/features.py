@@ -36,6 +36,7 @@ class Feature(StrEnum):
     STANDBYS = "standbys"  # all members are far away, and writers pass a turn on by Await
     CLAIMS = "claims"  # the clients put jobs, and claim them
     GEOGRAPHY = "geography"  # members and clients stand in regions; other delays add to that
+    LATE_WRITES = "late-writes"  # writes time out, and are settled once their version is dropped
 
 
 Features = frozenset[Feature]

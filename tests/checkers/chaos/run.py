@@ -178,6 +178,9 @@ async def run(
     held = holds(read_events(sorted(scratch.glob("*.holds"))))
     steps["direct reads"] = len([*read_events(scratch.glob("*.direct"))])
     steps["early Accepts"] = len([*read_events(scratch.glob("*.early"))])
+    for each in read_events(scratch.glob("*.told")):
+        steps[f"{each['call']} told of a winner"] += 1
+        steps[f"{each['call']} told of their own win"] += each["has_won"]
     awaited = read_events(scratch.glob("*.awaited"))
     steps["awaited"] = len({(each["key"], each["ver"]) for each in awaited})
     jobs = [*read_events(sorted(scratch.glob("*.jobs")))]

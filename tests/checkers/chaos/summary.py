@@ -27,6 +27,9 @@ def summary(result: Result) -> Iterator[str]:
     yield f"{result.steps['direct reads']} reads were completed in the caller's thread"
     yield f"{result.steps['awaited']} versions were learned by Await"
     yield f"{result.steps['early Accepts']} writes sent an early Accept"
+    for calls in "writes", "settles":
+        told, won = (result.steps[f"{calls} told of {of}"] for of in ("a winner", "their own win"))
+        yield f"{told} {calls} were told who has won a dropped version; {won} had won it"
     yield f"{result.steps['jobs succeeded']} of {result.steps['jobs began']} claimed jobs were done"
     if result.http:
         yield "over HTTP: " + ", ".join(f"{n} {step}" for step, n in sorted(result.http.items()))

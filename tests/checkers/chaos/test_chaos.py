@@ -34,6 +34,7 @@ async def test_a_short_run(tmp_path: Path) -> None:
     assert result.history, report
     assert result.steps["added"], report
     assert result.steps["awaited"], report
+    assert result.steps["settles told of a winner"], report
     assert result.steps["jobs succeeded"], report
 
 
@@ -91,6 +92,7 @@ async def test_all_features_together_survive_every_fault(tmp_path: Path) -> None
     assert result.http.keys() >= {"hold", "add", "list", "change"}, report
     assert result.steps["added"] > 1, report  # one is made after the faults
     assert result.steps["awaited"], report
+    assert result.steps["settles told of a winner"], report
     assert result.steps["jobs succeeded"], report
 
 
@@ -115,7 +117,7 @@ async def test_a_broken_member_is_found(
     name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(machines, "COMMAND", [broken_member.__name__, name])
-    features = frozenset({Feature.TRIO, Feature.VOLUMES})
+    features = frozenset({Feature.TRIO, broken_member.BREAKS[name].feature})
     sizes = {"acceptors": 3, "clients": 1, "seconds": 2}
     result = await run(tmp_path, **sizes, seed=2, features=features, say=print, exhaustive=True)
     print(*result.problems, sep="\n")
