@@ -20,9 +20,9 @@ from paxoskv.paxos.messages import Instance, Read, Report
 from paxoskv.paxos.operation import Done
 from paxoskv.paxos.requests import READ
 
-from ._call import Call
-from ._rounds import Rounds
 from .links.cluster import Cluster
+from .rounds.call import Call
+from .rounds.driver import Rounds
 
 REFUSAL_PAUSE: Final = 0.1
 """Seconds before a call raises ``NoSpace``, so that a loop that retries it does not spin. The call

@@ -66,7 +66,7 @@ async def test_flags_reach_every_worker(site: Deployment, options: str) -> None:
     assert "RuntimeWarning" not in site.log
 
 
-WARN_SOON = "from paxoskv.client import local_copy; local_copy.WARNING_AGE = 0.1"
+WARN_SOON = "from paxoskv.client.features import local_copy; local_copy.WARNING_AGE = 0.1"
 HOOK = "import os, uwsgi\ndef hook(): os.write(2, b'the hook ran')"
 ASSIGN = "uwsgi.post_fork_hook = hook"
 DECORATE = "import uwsgidecorators; uwsgidecorators.postfork(hook)"

@@ -206,7 +206,7 @@ def test_a_client_reads_its_own_writes_and_writes_after_what_it_has_read(site, k
 
 def test_a_contended_key_is_read_on_trio_while_it_is_contended(kv, monkeypatch):
     for memory in (600, -600):
-        monkeypatch.setattr("paxoskv.client._turns.CONTENTION_MEMORY", memory)
+        monkeypatch.setattr("paxoskv.client.turns._queueing.CONTENTION_MEMORY", memory)
         kv._portal.soon(kv._inner._whole.mark_contended, "k")
         kv.members()
         assert is_direct(kv) == (memory < 0)

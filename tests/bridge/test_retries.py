@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from paxoskv import VersionTaken, aio, sync
-from paxoskv.client._contention import ReadInTurn
+from paxoskv.client.turns.contention import ReadInTurn
 
 from .apis import both, in_asyncio, result, using
 
@@ -25,7 +25,7 @@ def waits(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     keys: list[str] = []
     real = ReadInTurn.read
     monkeypatch.setattr(ReadInTurn, "read", read)
-    monkeypatch.setattr("paxoskv.client._retries.TURN_TIME", 60)  # any machine is quick enough
+    monkeypatch.setattr("paxoskv.client.turns._retries.TURN_TIME", 60)  # enough for any machine
     return keys
 
 

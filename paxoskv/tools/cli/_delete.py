@@ -10,7 +10,7 @@ import click
 
 from paxoskv._base.gateway_keys import RESERVED, is_reserved
 from paxoskv._base.progress import ProgressTimer
-from paxoskv.client.deletion import Deletion
+from paxoskv.client.features.deletion import Deletion
 from paxoskv.entry import Entry
 from paxoskv.errors import Denied, NoSpace
 from paxoskv.kv import KV

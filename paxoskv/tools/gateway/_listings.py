@@ -39,7 +39,7 @@ import trio
 
 from paxoskv._base.gateway_keys import is_hidden, is_reserved
 from paxoskv._base.tasks import map_concurrently
-from paxoskv.client.room import DeletionRoom, how_to_go_on
+from paxoskv.client.features.room import DeletionRoom, how_to_go_on
 from paxoskv.entry import Entry
 from paxoskv.errors import NoSpace
 from paxoskv.kv import KV

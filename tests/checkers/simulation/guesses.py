@@ -16,12 +16,12 @@ from typing import Any
 import trio
 
 from bench.harness.simulated import replaced
-from paxoskv.client._call import Call
-from paxoskv.client._contention import Write
-from paxoskv.client._distances import Distances
-from paxoskv.client._lag_check import check_lag, must_hold_back
-from paxoskv.client._rounds import Rounds
 from paxoskv.client.client import Client
+from paxoskv.client.rounds._distances import Distances
+from paxoskv.client.rounds._lag_check import check_lag, must_hold_back
+from paxoskv.client.rounds.call import Call
+from paxoskv.client.rounds.driver import Rounds
+from paxoskv.client.turns.contention import Write
 from paxoskv.member.acceptor.answers import Answer, Answers
 from paxoskv.paxos.eras import is_change
 from paxoskv.paxos.messages import NO_TOP, AcceptorId, Instance, Voted

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from paxoskv.client._unanimity import Unanimity
+from paxoskv.client.rounds._unanimity import Unanimity
 from paxoskv.member.acceptor._log_server import LogServer
 from paxoskv.member.storage.changelog import ChangeLog
 from tests.checkers.conftest import Search

@@ -6,10 +6,10 @@ import re
 
 import pytest
 
-from paxoskv.client._call import Call
-from paxoskv.client._rounds import Rounds
 from paxoskv.client.links import pending
 from paxoskv.client.links.link import Link
+from paxoskv.client.rounds.call import Call
+from paxoskv.client.rounds.driver import Rounds
 from paxoskv.member.acceptor import answers
 from paxoskv.member.server._connection import Connection
 from paxoskv.paxos.proposer import Proposer

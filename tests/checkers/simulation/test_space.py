@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from paxoskv import NoSpace
-from paxoskv.client._call import Call
-from paxoskv.client._rounds import Rounds
 from paxoskv.client._space import may_lack_space
+from paxoskv.client.rounds.call import Call
+from paxoskv.client.rounds.driver import Rounds
 from paxoskv.paxos.requests import ACCEPT, KIND
 from tests.checkers.conftest import Search
 

@@ -8,7 +8,7 @@ import pytest
 
 from paxoskv import Unavailable
 from paxoskv.client.client import Client
-from paxoskv.client.deletion import Deletion
+from paxoskv.client.features.deletion import Deletion
 from tests.checkers.conftest import Search
 
 from .run import simulate

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from paxoskv.client.following import ClientPrefixWatch
+from paxoskv.client.features.following import ClientPrefixWatch
 from paxoskv.client.links.link import Link
 from paxoskv.member.jobs import settling
 from tests.checkers.conftest import Search

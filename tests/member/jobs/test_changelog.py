@@ -16,7 +16,7 @@ from trio.testing import MockClock
 from paxoskv import KV, ProtocolError, Unavailable, open_kv
 from paxoskv._base.identity import Address, Identity, new_cluster
 from paxoskv._base.tasks import unwrapped
-from paxoskv.client import _unanimity
+from paxoskv.client.rounds import _unanimity
 from paxoskv.errors import StoreDamaged
 from paxoskv.limits import MAX_KEY_BYTES, MAX_VERSION
 from paxoskv.member.acceptor import _log_server

@@ -1,0 +1,15 @@
+"""Carries calls to the acceptors, and their outcomes back.
+
+Read the modules in this order:
+
+- :mod:`.call`: one call, and the ways in which it can end
+- :mod:`.driver`: batches calls into rounds, and drives them until they end
+- :mod:`._round_trip`: how long a quorum takes, which the timers follow
+- :mod:`._commits`: notifies the acceptors of the outcome (R8)
+- :mod:`._unanimity`: tells the members which versions they all have, and so need not log
+
+The others matter only if the members are at unequal distances:
+
+- :mod:`._distances`: lets a write take one round trip to the nearest quorum
+- :mod:`._lag_check`: holds back a guess or an early Accept while the near member may lag
+"""

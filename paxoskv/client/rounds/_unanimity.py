@@ -1,0 +1,76 @@
+"""Tells the acceptors which versions have the vote of every member, so that they need not log them.
+
+With more than three members, a version can be chosen on the fast path while one member never sees
+the version. So each voter enters the key in its change log, and every member reads every log. With
+five members, that doubles their CPU time for a write. But usually the last member votes too, just
+after the round has ended. Only the client sees all the votes, so it reports them, in batches.
+
+A report is a hint. If it is lost, late or never sent, the versions are logged.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Final
+
+from paxoskv.client.fanout import FanOut
+from paxoskv.client.links.cluster import Cluster
+from paxoskv.client.links.pending import Pending
+from paxoskv.limits import KIB, MAX_BATCH_BYTES, MAX_KEY_BYTES, MAX_ROUND_CALLS
+from paxoskv.paxos.messages import AcceptorId
+from paxoskv.paxos.requests import ACCEPT, KIND
+from paxoskv.paxos.round import Round
+from paxoskv.wire.changelog import encode_entries
+from paxoskv.wire.messages import UNANIMOUS, Since
+
+REPORT_BYTES: Final = 4 * KIB
+"""A report is sent once its entries have this size. A client that writes little sends none."""
+
+_ENTRY_BYTES: Final = MAX_KEY_BYTES + 32  # at most
+assert REPORT_BYTES + MAX_ROUND_CALLS * _ENTRY_BYTES <= MAX_BATCH_BYTES, "or acceptors refuse it"
+
+
+class Unanimity:
+    """Counts the votes that arrive after their rounds, and reports the unanimous versions."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        self._entries = bytearray()  # of the next report
+        self._epoch = 0  # the epoch of the votes in `_entries`
+
+    def track(self, round_: Round, fan_out: FanOut) -> None:
+        """Report the Accepts of a round that has ended, if all members vote for them implicitly."""
+        versions: dict[int, tuple[str, int]] = {}  # by the index of their request
+        for index, request in enumerate(round_.requests):
+            if request[KIND] == ACCEPT and index not in round_.slow_path:
+                _, key, ver, ballot, _, _, _, _ = request
+                if ballot == 0:  # a round may also carry Accepts of the slow path
+                    versions[index] = key, ver
+        epoch = round_.quorums.epoch
+        missing = fan_out.links.keys() - round_.responded.keys()
+
+        def count(acceptor: AcceptorId, response: Pending) -> None:
+            if not response.rejected:
+                missing.remove(acceptor)
+                for index in response.replies:
+                    versions.pop(index, None)
+                if not missing:
+                    self._add(epoch, encode_entries(versions.values()))
+
+        if not missing:
+            self._add(epoch, encode_entries(versions.values()))
+        for acceptor, pending in fan_out.outstanding.items():
+            pending.when_answered(partial(count, acceptor))
+
+    def _add(self, epoch: int, entries: bytes) -> None:
+        if epoch != self._cluster.quorums.epoch:
+            return
+        if epoch != self._epoch:
+            self._epoch, self._entries = epoch, bytearray()
+        self._entries += entries
+        if len(self._entries) >= REPORT_BYTES:
+            frame = self._cluster.frame([(UNANIMOUS, bytes(self._entries))], one_way=True)
+            self._entries.clear()
+            for link in self._cluster.links.values():
+                if link.protocol >= Since.UNANIMOUS and link.takes_one_way:
+                    link.send_once(frame)

@@ -1,0 +1,698 @@
+"""Batches the calls of a client into rounds, and drives them until they end.
+
+All calls that are ready at the same moment share a *round*: one frame to all acceptors. The round
+waits for a quorum in `paxoskv.client.fanout`, and `paxoskv.paxos.round` decides without I/O what
+the responses mean for each call.
+
+A call needs no task, cancel scope or event of its own: the caller's task sleeps until a round wakes
+it. One timer task handles all deadlines: timeouts, backoff, slow acceptors and commit notices.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import OrderedDict
+from collections.abc import Awaitable, Callable
+from functools import partial
+from random import Random
+from typing import Any, Final, TypeVar, TypeVarTuple, cast
+
+import trio
+from outcome import Error, Value, capture
+
+from paxoskv import leases
+from paxoskv._base.naming import about
+from paxoskv._base.tasks import process_ready_io
+from paxoskv.client.backoff import pause_of
+from paxoskv.client.fanout import FanOut
+from paxoskv.client.links.cluster import Cluster
+from paxoskv.client.links.idle import postponed
+from paxoskv.client.links.pending import Pending
+from paxoskv.errors import ProtocolError, Unavailable
+from paxoskv.limits import (
+    LATE,
+    LATE_ROUND_TRIPS,
+    MAX_BACKOFF,
+    MAX_BATCH_BYTES,
+    MAX_OPEN_ROUNDS,
+    MAX_ROUND_CALLS,
+)
+from paxoskv.paxos.appender import Appender
+from paxoskv.paxos.ballots import Ballots
+from paxoskv.paxos.messages import NO_TOP, AcceptorId, Compacted, Superseded, Voted
+from paxoskv.paxos.operation import Backoff, Done, LostBallot, to_known
+from paxoskv.paxos.quorums import Quorums
+from paxoskv.paxos.reader import Finder
+from paxoskv.paxos.requests import ACCEPT, EARLY_ACCEPT, KIND, PREPARE, Array
+from paxoskv.paxos.round import Promised, Round, Steps, operation_of, prepare_if_needed
+from paxoskv.wire.access import allows, refusal_of
+from paxoskv.wire.codec import to_array
+
+from ._commits import LAST_CHANCE, CommitNotices
+from ._distances import Distances
+from ._round_trip import RoundTrip
+from ._unanimity import Unanimity
+from .call import CONFIRMED, UNFINISHED, Call, CallStatus, Route, deadline_after
+
+_ArgsT = TypeVarTuple("_ArgsT")
+_T = TypeVar("_T")
+
+_KEY: Final = 1  # the index of the key in a request
+_PHASES: Final = frozenset({PREPARE, ACCEPT, EARLY_ACCEPT})
+
+
+class _OpenRound(Round):
+    """A round that is waiting for responses. Creating it sends its frame.
+
+    Attributes:
+        fan_out: the frame on its way to the members of the round's epoch.
+        missed: the acceptors whose response is a rejection, and that have certainly never
+            processed the frame.
+        began: when the frame was sent, on trio's clock.
+        due: when the acceptors that have not responded count as slow. Infinite until a quorum has
+            responded, or the round's epoch has ended.
+        overdue: whether calls were still waiting at ``due``. Such a round may wait for long, so a
+            new task runs the next rounds, and this round's task ends with the round.
+        abandoned: whether the round was ended early, because no call waits for its responses.
+        writes: whether the frame has an Accept.
+        needs_sync: whether it has a Prepare or an Accept, whose reply waits for an fsync.
+        only_key: the key of the round's call, if there is just one call and it sends an Accept;
+            otherwise None.
+    """
+
+    __slots__ = (
+        "abandoned",
+        "began",
+        "due",
+        "fan_out",
+        "missed",
+        "needs_sync",
+        "only_key",
+        "overdue",
+        "writes",
+    )
+
+    def __init__(
+        self, calls: list[Call], cluster: Cluster, ballots: Ballots, notices: CommitNotices
+    ) -> None:
+        super().__init__(calls, cluster.me, cluster.quorums, ballots)
+        first, *others = calls
+        self.began = trio.current_time()
+        self.fan_out = self._send(None if others else first.route, cluster, notices)
+        self.missed: list[AcceptorId] = []
+        self.due = math.inf
+        self.overdue = self.abandoned = False
+        kinds = {request[KIND] for request in self.requests}
+        self.writes, self.needs_sync = ACCEPT in kinds, bool(kinds & _PHASES)
+        self.only_key = first.key if self.writes and not others else None
+
+    def _send(self, route: Route | None, cluster: Cluster, notices: CommitNotices) -> FanOut:
+        """Send the frame. Every acceptor needs the notices, so a routed frame carries none."""
+        if route and (notices.is_empty or route.needs_own_frame) and route.suits(cluster):
+            return route.send(cluster.frame(self.requests), cluster)
+        return FanOut(notices.frame_with(self.requests), cluster.links)
+
+
+class Rounds:
+    """Runs the rounds of one client.
+
+    A call is in ``_calls`` for as long as its task is in :meth:`perform`. Until it ends, it is
+    always waiting for one of three things::
+
+        _ready      a round that will carry its ``request``
+        _open       the responses to a round that has carried it
+        _backoffs   the end of a backoff. A late response to its last round may end that early
+
+    A call has ended once its ``request`` is None. The field is cleared exactly when the call's
+    task is woken or cancelled, so no task is woken twice. Queues and rounds may still refer to an
+    ended call, and skip it.
+
+    Args:
+        ballots: generates the ballots of the client.
+        rng: draws backoff times.
+        nursery: where the rounds run.
+        fast: whether writes may use the fast path (ballot 0). If not, every write also has a
+            state machine from its first request on, as in the textbook.
+        by_distance: whether writes may take another way if the members' distances are unequal.
+
+    Attributes:
+        count: how many rounds have begun.
+        direct_count: how many more have begun in other threads, which count them here.
+        attempts: how many ballots the calls have begun.
+        now: while calls wait for a round, a recent time on the clock of :func:`.leases.now`;
+            otherwise None. The calls of a frame so share one reading of that clock.
+        notices: the commit notices that are still to be sent.
+        distances: chooses those other ways.
+        on_contended: called with a key that others wait to write, if no call could report that.
+        refusal: the error that every new call raises, for example after the close; or None.
+        fast_path: whether writes use the fast path: it is allowed, and a fast quorum is responsive.
+        round_trip: an estimate of how many seconds a quorum takes to respond.
+        write_round_trip: the same for a write. A look-up waits for no disk, so many of them lower
+            ``round_trip``. They must not shorten the timers of writes and turns.
+    """
+
+    def __init__(
+        self,
+        cluster: Cluster,
+        ballots: Ballots,
+        rng: Random,
+        nursery: trio.Nursery,
+        *,
+        fast: bool,
+        by_distance: bool = False,
+    ) -> None:
+        self.count = self.direct_count = 0
+        self.attempts = 0
+        self.now: float | None = None
+        self.notices = CommitNotices(cluster, self._set_timer)
+        self.distances = Distances(cluster)
+        self.on_contended: Callable[[str], None] = lambda _: None
+        self.refusal: Exception | None = None
+        self.fast_path = fast
+        self._all_rounds, self._write_rounds = RoundTrip(), RoundTrip()
+        self.round_trip = self.write_round_trip = self._all_rounds.estimate
+        self._fast_allowed = fast
+        self._by_distance = by_distance
+        self._cluster = cluster
+        self._unanimity = Unanimity(cluster)  # reports the versions that all members voted for
+        self._ballots = ballots
+        self._rights = cluster.rights  # the commit notices were checked against these rights
+        self._rng = rng
+        self._nursery = nursery
+        self._calls: dict[Call, None] = {}  # includes all of `_ready` and `_backoffs`
+        # Invariant: while calls are ready, a `_run_rounds` task has been woken, or none is idle.
+        self._ready: OrderedDict[Call, None] = OrderedDict()
+        self._backoffs: dict[Call, float] = {}  # until when, on trio's clock
+        # Each round has its own `_run_rounds` task. At most `MAX_OPEN_ROUNDS` are not overdue.
+        self._open: dict[_OpenRound, None] = {}
+        self._idle = trio.lowlevel.ParkingLot()  # the `_run_rounds` tasks that have no work
+        # The deadline of this scope wakes `_run_timer`. Invariant: the deadline is never later than
+        # `_first_timeout`, `notices.due`, the end of a backoff, or the `due` of an open round. Code
+        # that makes one of those times earlier must see that the deadline follows (`_set_timer`).
+        self._timer = trio.CancelScope()
+        # No call has an earlier deadline than this. The value is not raised when a call ends, so
+        # the timer may fire with nothing to do. `_run_timer` then computes the value again.
+        self._first_timeout = math.inf
+        self._closed = False  # once true, `refusal` is never None again
+        self._waits: dict[trio.CancelScope, None] = {}  # of `until_closed`
+        nursery.start_soon(self._run_timer)
+        for _ in range(MAX_OPEN_ROUNDS):
+            nursery.start_soon(self._run_rounds)
+
+    # --- calls -------------------------------------------------------------------------
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether a call can begin, and no other is in progress. Thread-safe."""
+        return self.refusal is None and not self._calls
+
+    def check_open(self) -> None:
+        """Check that a call can begin.
+
+        Raises:
+            trio.ClosedResourceError: the client is closed.
+            PaxosKVError: there is no cluster to ask, because the wrong acceptors respond.
+        """
+        if self.refusal is not None:
+            raise _copy(self.refusal)
+
+    @trio.lowlevel.enable_ki_protection
+    async def perform(self, call: Call) -> Done[Any] | CallStatus:
+        """Run a call to its end. If this is cancelled, the call sends no further request.
+
+        Returns:
+            The result of its state machine, or an :class:`.CallStatus` if there is none.
+
+        Raises:
+            Unavailable: the call has timed out.
+            PaxosKVError, trio.ClosedResourceError: as :meth:`check_open`, now or later.
+        """
+        if self.refusal is not None:
+            self.check_open()
+        call.task = trio.lowlevel.current_task()
+        self._calls[call] = None
+        if call.deadline < self._first_timeout:
+            self._first_timeout = call.deadline
+            self._timer.deadline = min(self._timer.deadline, call.deadline)
+        self._enqueue(call)
+        try:
+            done: Done[Any] | CallStatus = await trio.lowlevel.wait_task_rescheduled(call.abort)
+        except BaseException:
+            self._clean_up(call)
+            raise
+        else:
+            return done
+        finally:
+            del self._calls[call]
+
+    @trio.lowlevel.enable_ki_protection
+    async def until_closed(self, wait: Callable[[*_ArgsT], Awaitable[_T]], *args: *_ArgsT) -> _T:
+        """Run a call's wait for something other than a round. Closing the client cancels it.
+
+        Raises:
+            trio.ClosedResourceError: the client is closed, now or later.
+        """
+        if not self._closed:
+            with trio.CancelScope() as scope:
+                self._waits[scope] = None
+                try:
+                    return await wait(*args)
+                finally:
+                    del self._waits[scope]
+        raise trio.ClosedResourceError("this client is closed")
+
+    def _clean_up(self, call: Call) -> None:
+        """Remove every trace of a call that was cancelled or has failed."""
+        self._backoffs.pop(call, None)
+        if call in self._ready:
+            del self._ready[call]
+        else:
+            self._abandon_unneeded_rounds()
+
+    def _end(self, call: Call, result: Value[Done[Any] | CallStatus] | Error) -> None:
+        """Wake the task of a call, unless the call has ended already."""
+        if call.request is not None:
+            call.request = None
+            assert call.task is not None
+            trio.lowlevel.reschedule(call.task, result)
+
+    def _enqueue(self, call: Call) -> None:
+        """Queue a call for the next round, which begins once the runnable tasks have run."""
+        if not self._ready:
+            self.now = leases.now()
+            self._idle.unpark()
+        self._ready[call] = None
+
+    def _advance(self, steps: Steps) -> None:
+        """Take the next step of each call: end, back off, or send another request."""
+        for call, step in steps.items():
+            assert isinstance(call, Call)
+            if call.request is None:
+                continue  # it has ended meanwhile
+            if step is None:  # all replies were implicit; this is `_end`, inlined for speed
+                call.request = None
+                assert call.task is not None
+                trio.lowlevel.reschedule(call.task, Value(CONFIRMED))
+                continue
+            if call.paused_after is call.request and isinstance(step, LostBallot):
+                continue  # a further reply has confirmed the loss, and the user's pause goes on
+            self._backoffs.pop(call, None)
+            match step:
+                case Promised(accept):
+                    call.request = accept
+                    self._enqueue(call)
+                case Done():
+                    assert call.operation is not None
+                    if (commit := call.operation.commit) is not None:
+                        self.notices.add(call.key, to_array(commit, self._cluster.me))
+                    elif isinstance(call.operation, Finder | Appender) and call.operation.counted:
+                        self.notices.hold(call.operation.counted)
+                    self._end(call, Value(step))
+                case ProtocolError():
+                    self._end(call, Error(step))
+                case Backoff():
+                    self._back_off(call, step)
+                case _:
+                    call.request = to_array(step, self._cluster.me)
+                    self._enqueue(call)
+
+    def _back_off(self, call: Call, step: Backoff) -> None:
+        """Let a call pause. If the user's function fails to say for how long, end the call."""
+        round_trip = self.write_round_trip if call.writes else self.round_trip
+        if call.backoff is not None and isinstance(step, LostBallot):
+            call.pauses, call.paused_after = call.pauses + 1, call.request
+            pause = capture(pause_of, call.backoff, call.pauses, round_trip)
+            if isinstance(pause, Error):
+                self._end(call, Error(call.backoff_failed(pause.error)))
+                return
+            seconds = pause.unwrap()
+        else:
+            draw = step.low if step.low == step.high else self._rng.uniform(*step)
+            seconds = min(draw * round_trip, MAX_BACKOFF)
+        self._backoffs[call] = trio.current_time() + seconds
+        if not seconds:
+            self._retry(call)
+
+    def _retry(self, call: Call) -> None:
+        """End the backoff of a call, and let it send its next request."""
+        del self._backoffs[call]
+        if call.request is None:
+            return
+        assert call.operation is not None
+        if not call.writes:
+            self._end(call, Value(UNFINISHED))
+            return
+        try:
+            self._advance({call: call.operation.ask()})
+        except ProtocolError as error:
+            self._end(call, Error(error))
+
+    @trio.lowlevel.enable_ki_protection
+    def close(self) -> None:
+        """End all calls, and refuse new ones."""
+        self._closed = True
+        self._refuse(trio.ClosedResourceError("this client is closed"))
+        for scope in self._waits:
+            scope.cancel()
+
+    def _refuse(self, error: Exception) -> None:
+        self.refusal = error
+        for call in self._calls:
+            self._end(call, Error(_copy(error)))
+
+    def too_late(self, what: str, timeout: float, awaited: str) -> Unavailable:
+        """Return the error for a call that has timed out before its first request.
+
+        Args:
+            what: the call.
+            timeout: how long it could take, in seconds.
+            awaited: what it was waiting for.
+        """
+        text = f"not done within {timeout:g} s: it waited for {awaited}"
+        absent = self._cluster.absent(())
+        return Unavailable(about(what, f"{text}; {absent}" if absent else text))
+
+    # --- rounds ------------------------------------------------------------------------
+
+    @trio.lowlevel.enable_ki_protection
+    async def _run_rounds(self) -> None:
+        """Run one round after another. ``MAX_OPEN_ROUNDS`` tasks do this concurrently."""
+        await self._cluster.known()
+        while True:
+            if self._ready and not self._idle:  # otherwise an idle task was woken for them
+                await trio.lowlevel.checkpoint()  # let the calls of other runnable tasks join
+            else:
+                await self._idle.park()
+            calls = self._take_batch()
+            if self._ready:
+                self._idle.unpark()
+            if not calls:
+                self._set_timer()
+                continue
+            self.count += 1
+            round_ = _OpenRound(calls, self._cluster, self._ballots, self.notices)
+            self._open[round_] = None
+            self._set_timer()  # the frame has taken the commit notices along
+            try:
+                await round_.fan_out.until_quorum(partial(self._on_response, round_))
+            finally:
+                del self._open[round_]
+            if round_.is_fast and round_.quorums.fast_quorum < round_.quorums.n:
+                self._unanimity.track(round_, round_.fan_out)
+            if self.notices.is_isolated:
+                await trio.lowlevel.checkpoint()  # the caller may make its next call at once
+                if not self._ready:
+                    self.notices.on_idle()
+            if round_.overdue or not self._ready:  # otherwise the next round sets the timer
+                self._set_timer()
+            if round_.overdue:
+                return  # another task has replaced this one
+
+    def _take_batch(self) -> list[Call]:
+        """Dequeue the calls for the next round, as many as one frame should carry."""
+        quorums, rights = self._cluster.quorums, self._cluster.rights
+        if self._by_distance:
+            self.distances.plan(self._ready, self._calls)
+        calls: list[Call] = []
+        size, now = 0, leases.now()
+        while self._ready and len(calls) < MAX_ROUND_CALLS and size < MAX_BATCH_BYTES:
+            call, _ = self._ready.popitem(last=False)
+            if call.request is None:
+                continue
+            is_alone = call.route is not None and call.route.needs_own_frame
+            if is_alone and calls:
+                self._ready[call] = None
+                self._ready.move_to_end(call, last=False)
+                break
+            was_sent = call.operation is not None
+            try:
+                request = self._update_request(call, quorums)
+            except ProtocolError as error:
+                self._end(call, Error(error))
+                continue
+            if rights is not None and not allows(rights, request):
+                self._end(call, Error(call.denied(rights, was_sent=was_sent)))
+                continue
+            if request[KIND] == ACCEPT:
+                _, _, _, ballot, _, _, value, _ = request
+                size += len(value or b"")
+                self.attempts += ballot == 0  # a higher ballot was counted at its Prepare
+            elif request[KIND] == PREPARE:
+                self.attempts += 1
+            elif request[KIND] == EARLY_ACCEPT:
+                *_, value, _ = request
+                size += len(value or b"")
+            if call.first[KIND] == ACCEPT and call.first[_KEY] in self.notices.held:
+                self.notices.on_write(call.key)
+            call.sent = now
+            calls.append(call)
+            if is_alone:
+                break
+        self.now = now if self._ready else None
+        return calls
+
+    def _update_request(self, call: Call, quorums: Quorums) -> Array:
+        """Return the request that a queued call sends in the current epoch.
+
+        Raises:
+            ProtocolError: no ballot is left.
+        """
+        assert call.request is not None
+        me = self._cluster.me
+        if call.operation is not None:
+            if call.operation.quorums is not quorums:
+                call.operation.enter(quorums)
+                call.request = to_array(call.operation.ask(), me)
+        elif call.begin is not None:
+            call.operation = call.begin(quorums, self._ballots)
+            call.request = to_array(call.operation.ask(), me)
+        elif call.request[KIND] == ACCEPT:
+            fast = self.fast_path and not call.skips_fast_path
+            prepare_if_needed(call, quorums, self._ballots, fast=fast)
+            if not self._fast_allowed:  # textbook Paxos: a proposer takes every step
+                call.operation = operation_of(call, me, quorums, self._ballots)
+        return call.request
+
+    def _on_response(self, round_: _OpenRound, acceptor: AcceptorId, response: Pending) -> bool:
+        """Process the response of an acceptor. Return whether no call needs another one."""
+        if not response.rejected:
+            self._count(round_, acceptor, response)
+        elif response.missed:
+            round_.missed.append(acceptor)
+        if response.frame.refusal is not None:
+            self._withdraw(round_)
+        elif round_.fan_out.links is not self._cluster.links:
+            self._move_to_new_epoch(round_)
+        if not round_.waiting:
+            round_.due = math.inf
+            return True
+        if not round_.fan_out.has_arrived():
+            self._set_timer()
+        return False
+
+    def _count(self, round_: _OpenRound, acceptor: AcceptorId, response: Pending) -> None:
+        """Count the replies of an acceptor. Each call continues once it has its own quorum."""
+        replies = {}
+        for index, reply in response.replies.items():
+            if index < len(round_.requests):  # the requests after these are commit notices
+                call, replies[index] = round_.calls[index], reply
+                assert isinstance(call, Call)
+                call.top = max(call.top, getattr(reply, "top", NO_TOP))
+                if type(reply) is Superseded:
+                    call.newer = to_known(reply.latest, reply.latest_proposal)
+                elif type(reply) is Compacted:
+                    call.newer = to_known(reply.latest, reply.proposal)
+        quorums = round_.quorums
+        had_quorum, had_enough_votes = quorums.reached(round_.responded), round_.has_enough_votes
+        self._advance(round_.on_response(acceptor, replies, response.resent))
+        if round_.writes and round_.has_enough_votes and not had_enough_votes:
+            self.notices.add_frame(round_.only_key, response.frame.number, round_.slow_path)
+        if self.distances.are_unequal:
+            self._go_on_early(round_, response.frame.number)
+        if not had_quorum and quorums.reached(round_.responded):
+            now = trio.current_time()
+            self._measure(now - round_.began, is_write=round_.needs_sync)
+            round_.due = now + self.grace_period(writes=round_.needs_sync)
+        if not self.fast_path:
+            self._leave_fast_path(round_)
+
+    def _go_on_early(self, round_: _OpenRound, number: int) -> None:
+        """Send early Accepts once the near members have promised, and end with their votes."""
+        if round_.early:
+            calls = [cast(Call, round_.calls[index]) for index in round_.early]
+            if voter := self.distances.early_voter(calls, trio.current_time() - round_.began):
+                self._advance(round_.accept_early(voter))
+        elif round_.writes and not (round_.is_fast or round_.has_enough_votes or round_.waiting):
+            # The acceptors keep a frame with Accepts until a notice names it. This commits none.
+            self.notices.add_frame(round_.only_key, number, range(len(round_.requests)))
+            for pending in round_.fan_out.outstanding.values():
+                pending.when_answered(self._note_contention)
+
+    def _note_contention(self, response: Pending) -> None:
+        """Heed a late vote. Only a key's coordinator, which may be far, knows of other writers."""
+        for index, reply in response.replies.items():
+            if type(reply) is Voted and reply.contended:
+                _, key, *_ = response.frame.requests[index]
+                self.on_contended(str(key))
+
+    def _abandon_unneeded_rounds(self) -> None:
+        """End the rounds in which no call waits any more."""
+        for round_ in self._open:
+            if not (round_.abandoned or round_.waiting):
+                round_.abandoned = True
+                round_.fan_out.abandon()
+
+    # --- slow acceptors and new epochs ---------------------------------------------------
+
+    def _measure(self, latency: float, *, is_write: bool) -> None:
+        """Update the estimates with the latency of a quorum."""
+        self.round_trip = self._all_rounds.add(latency)
+        if is_write:
+            self._write_rounds.add(latency)
+        self.write_round_trip = max(self.round_trip, self._write_rounds.estimate)
+
+    def grace_period(self, *, writes: bool = False) -> float:
+        """Return how many seconds after a quorum an acceptor may respond without being slow.
+
+        Args:
+            writes: whether the response may wait for an fsync, its own or that of an earlier frame.
+        """
+        return LATE + LATE_ROUND_TRIPS * (self.write_round_trip if writes else self.round_trip)
+
+    def links_changed(self) -> None:
+        """Adapt to the acceptors that are responsive now, and to the current epoch."""
+        if self._closed:
+            return
+        self.refusal = None
+        refusal = self._cluster.refusal()
+        if refusal is not None:
+            self._refuse(refusal)
+        if (rights := self._cluster.rights) != self._rights:
+            self._rights = self._ballots.rights = rights
+            if rights is not None:
+                self.notices.restrict(rights)
+        links = self._cluster.links
+        if links:
+            responsive = sum([link.responsive for link in links.values()])
+            self.fast_path = self._fast_allowed and responsive >= self._cluster.quorums.fast_quorum
+            for round_ in self._open:
+                round_.fan_out.links_changed()
+                if not self.fast_path:
+                    self._leave_fast_path(round_)
+                if round_.fan_out.links is not links:
+                    self._move_to_new_epoch(round_)
+            self._abandon_unneeded_rounds()
+            self._set_timer()
+
+    def _withdraw(self, round_: _OpenRound) -> None:
+        """End the calls with a malformed request in a refused frame, and restart the others.
+
+        If the rights have shrunk instead, :meth:`_take_batch` denies the calls that need them.
+        """
+        for call, request in zip(round_.calls, round_.requests, strict=True):
+            assert isinstance(call, Call)
+            refusal = refusal_of([request], None)
+            if call.request is request and isinstance(refusal, ProtocolError):
+                if call.first[KIND] == ACCEPT:
+                    round_.part(call)  # only a state machine can say what may be chosen
+                text = about(call.what, str(refusal))
+                error = call.unavailable(text) if call.maybe else ProtocolError(text)
+                self._end(call, Error(error))
+        self._restart(round_)
+
+    def _leave_fast_path(self, round_: _OpenRound) -> None:
+        """Let the calls of a round continue with a classic quorum, without the missing votes."""
+        steps = round_.wait_no_longer()
+        self._advance(steps)
+        for call in steps:
+            if call in self._backoffs:  # it has waited long enough
+                self._retry(call)
+
+    def _move_to_new_epoch(self, round_: _OpenRound) -> None:
+        """Restart the calls of a round whose epoch is over in the current epoch.
+
+        First wait for the responses that are in flight. Only replies of the old epoch can prove to
+        a put that no acceptor has voted for its proposal (rules R7 and R13).
+        """
+        links, outstanding = round_.fan_out.links, round_.fan_out.outstanding
+        if any(links[acceptor].responsive for acceptor in outstanding):
+            wait = LAST_CHANCE + self.grace_period(writes=True)
+            round_.due = min(round_.due, trio.current_time() + wait)
+            return
+        self._restart(round_)
+
+    def _restart(self, round_: _OpenRound) -> None:
+        """Give up a round's frame, and let its calls start again in the current epoch.
+
+        No write repeats its Accept at ballot 0. In a new frame, it would not count as resent, and
+        ``Compacted`` could rule out a proposal that has a vote (rule R7).
+        """
+        links, outstanding = round_.fan_out.links, round_.fan_out.outstanding
+        for acceptor, pending in outstanding.items():
+            links[acceptor].forget(pending.frame)
+        missed = [acceptor for acceptor, pending in outstanding.items() if pending.missed]
+        self._advance(round_.leave(self._cluster.quorums, round_.missed + missed))
+
+    # --- the timer -----------------------------------------------------------------------
+
+    @trio.lowlevel.enable_ki_protection
+    async def _run_timer(self) -> None:
+        """Handle whatever is due: timeouts, backoffs, slow acceptors and commit notices."""
+        while True:
+            with self._timer:
+                await trio.sleep_forever()
+            now = trio.current_time()
+            # Handle the responses that have arrived before any timeout. Each passes through two
+            # tasks: that of its link, and that of its round.
+            await process_ready_io(tasks=2)
+            for call in [call for call in self._calls if call.deadline <= now]:
+                self._time_out(call)
+            for call in [call for call, end in self._backoffs.items() if end <= now]:
+                self._retry(call)
+            for round_ in [each for each in self._open if each.due <= now]:
+                self._mark_slow_acceptors(round_)
+            self._abandon_unneeded_rounds()
+            self.notices.on_timer(now)
+            self._first_timeout = min([call.deadline for call in self._calls], default=math.inf)
+            self._timer = trio.CancelScope()
+            self._set_timer()
+
+    def _set_timer(self) -> None:
+        """Set the timer to the next deadline. Call this after any of them has changed.
+
+        The timer is also postponed if it can be: waking up for a round that is already over would
+        cost a tenth of the CPU time of a call.
+        """
+        moment = min(self._first_timeout, self.notices.due, *self._backoffs.values())
+        for round_ in self._open:
+            moment = min(moment, round_.due)
+        if moment != self._timer.deadline:
+            self._timer.deadline = moment
+
+    def _time_out(self, call: Call) -> None:
+        timeout = call.deadline.timeout
+        later = postponed(call.deadline, timeout, self._cluster.links.values())
+        if later > max(call.deadline, trio.current_time()) and self._cluster.is_connected:
+            call.deadline = deadline_after(later - timeout, timeout)
+            return
+        for round_ in self._open:
+            round_.part(call)  # only a state machine can say who replied, and what may be chosen
+        round_trip = max(
+            self.write_round_trip if call.writes else self.round_trip, self._all_rounds.latest
+        )
+        error = call.timed_out(self._cluster, round_trip, len(self._ready))
+        self._end(call, Error(error))
+
+    def _mark_slow_acceptors(self, round_: _OpenRound) -> None:
+        """Stop relying on the acceptors that have not responded within the grace period."""
+        round_.due = math.inf
+        for acceptor in round_.fan_out.outstanding:
+            round_.fan_out.links[acceptor].mark_slow(self.grace_period)  # see `links_changed`
+        if round_.waiting and not round_.overdue:  # it may wait for long: do not block other rounds
+            round_.overdue = True
+            self._nursery.start_soon(self._run_rounds)
+
+
+def _copy(error: Exception) -> Exception:
+    """Return a copy of an error, because each call that raises it adds its own traceback."""
+    return type(error)(*error.args)

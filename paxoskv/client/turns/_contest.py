@@ -1,0 +1,251 @@
+"""How a ``set`` waits on a contended key.
+
+An ``update`` picks its version when its turn has come (:mod:`._queueing`). A ``set`` names its
+version first, so the writer ahead of it in the queue would usually take that version. What the
+``set`` does about that depends on its caller:
+
+- Usually the ``set`` leaves the queue as soon as it has lost, and holds up nobody. If its caller
+  reads the key to try again, that read takes the turn (:mod:`._retries`).
+- A caller that sets one version after another, without a read that takes the turn, is in a *loop*
+  (:mod:`._set_loop`). Its ``set`` stays in the queue even if it has lost, and reports the loss only
+  in its turn. The client keeps the turn for the caller's next ``set``, which then wins.
+
+By the end of either wait, the acceptors may have dropped the version. So a waiting ``set`` asks the
+key's coordinator who has won.
+
+Two claims in quick succession look like a loop, and each kept turn that is not used delays the
+whole queue. So a loser stays only for as long as the key gets new versions.
+
+A loop that ignores ``VersionTaken.latest`` tries every version that was written during the wait,
+and would find the first ones dropped. So the loser learns their winners too, unless its caller is
+known to skip ahead.
+
+All of this affects only speed: an acceptor reports as chosen only what is chosen (rule R3).
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import AsyncIterator, Iterator, Sequence
+from contextlib import asynccontextmanager, contextmanager, suppress
+from typing import Final
+
+import trio
+
+from paxoskv import leases
+from paxoskv.client._version_cache import VersionCache
+from paxoskv.client.links.cluster import Cluster
+from paxoskv.client.links.link import Link
+from paxoskv.client.links.subscriptions import Subscription
+from paxoskv.client.rounds.call import Call, deadline_after
+from paxoskv.client.rounds.driver import Rounds
+from paxoskv.errors import PaxosKVError, Unavailable
+from paxoskv.limits import DEFAULT_KEEP, MIB
+from paxoskv.paxos.messages import Chosen, Compacted, LatestChosen, Proposal
+from paxoskv.paxos.operation import PROPOSER, VERSION, Done, Known, to_known
+from paxoskv.paxos.requests import READ
+from paxoskv.wire.messages import WATCH
+
+from ._coordinators import Coordinators, is_set_within
+from ._queueing import Turns
+from ._set_loop import SetLoop
+
+MAX_WINNERS_BYTES: Final = 4 * MIB
+"""The memory limit for the versions that a client has learned on behalf of its loops."""
+
+_MAX_READS: Final = DEFAULT_KEEP
+"""The most versions that a waiting ``set`` reads at once."""
+
+_QUIET_SHARE: Final = 0.25
+"""A loser waits for a new version for this share of its loop's age. An old loop will probably go
+on, so it keeps its place through the long turn of a distant writer, and rarely has to ask."""
+
+
+class Contest:
+    """One ``set`` that waits on a contended key.
+
+    Attributes:
+        loop: the loop that the call continues, or None.
+        winner: what is chosen for the version, once that is known.
+        is_dropped: whether the coordinator has dropped the version.
+        seen: the highest version that the coordinator has reported, or the one before ``ver``.
+        wait: cancelled when the call has no more reason to wait for its turn.
+    """
+
+    __slots__ = ("is_dropped", "key", "loop", "seen", "ver", "wait", "winner")
+
+    def __init__(self, key: str, ver: int, loop: SetLoop | None) -> None:
+        self.key = key
+        self.ver = ver
+        self.loop = loop
+        self.winner: Known | None = None
+        self.is_dropped = False
+        self.seen = ver - 1
+        self.wait = trio.CancelScope()
+
+    @property
+    def is_lost(self) -> bool:
+        """Whether the call can no longer write its version."""
+        return self.winner is not None or self.is_dropped
+
+    @property
+    def needs_all_winners(self) -> bool:
+        """Whether the caller may go on to set each of the following versions."""
+        return self.loop is not None and not self.loop.skips and not self.is_dropped
+
+
+class Contests:
+    """Learns the winners for the waiting sets of one client. That rarely takes a round.
+
+    Args:
+        cache: receives the versions that coordinators report.
+        nursery: runs a task for each waiting set.
+    """
+
+    def __init__(
+        self,
+        cluster: Cluster,
+        cache: VersionCache,
+        turns: Turns,
+        coordinators: Coordinators,
+        rounds: Rounds,
+        nursery: trio.Nursery,
+    ) -> None:
+        self._cluster = cluster
+        self._cache = cache
+        self._turns = turns
+        self._coordinators = coordinators
+        self._rounds = rounds
+        self._nursery = nursery
+        self._winners = VersionCache(MAX_WINNERS_BYTES)  # by `_name`
+
+    @asynccontextmanager
+    async def waiting(self, key: str, ver: int, loop: SetLoop | None) -> AsyncIterator[Contest]:
+        """Learn the winner while the block waits, and cancel the block once that wait is useless.
+
+        If the winner is known, a timeout of the block is no error.
+        """
+        self._rounds.check_open()
+        contest, learning = Contest(key, ver, loop), trio.CancelScope()
+        if loop is not None:
+            contest.winner = self._cache.at(key, ver) or self._winners.known(_name(key, ver))
+        self._nursery.start_soon(self._run, contest, learning)
+        try:
+            with contest.wait:
+                yield contest
+        except Unavailable:
+            if contest.winner is None:
+                raise
+        finally:
+            learning.cancel()
+        if contest.needs_all_winners and (link := self._coordinators.of(key)):
+            with trio.move_on_after(self._rounds.grace_period(writes=True)):
+                # The versions just before the turn.
+                await self._rounds.until_closed(self._read_missed, contest, link)
+        contest.winner = contest.winner or self._cache.at(key, ver)
+
+    @trio.lowlevel.enable_ki_protection
+    async def _run(self, contest: Contest, learning: trio.CancelScope) -> None:
+        """Follow the key at its coordinator, or at the next one if that fails."""
+        with learning:
+            while not learning.cancel_called and (link := self._coordinators.of(contest.key)):
+                with self._coordinators.while_responsive(link):
+                    if not contest.is_lost:
+                        await self._learn_winner(contest, link)
+                    if contest.is_lost and contest.loop is not None:
+                        await self._follow_until_quiet(contest, contest.loop, link)
+                    contest.wait.cancel()
+                    return
+
+    async def _learn_winner(self, contest: Contest, link: Link) -> None:
+        """Wait until the version or a later one is chosen, or the coordinator cannot tell.
+
+        A Watch reports only the latest version. If the key is past the wanted one already, a Read
+        after that report might come too late. So both are sent at once.
+        """
+        with self._watch(contest, link) as watch:
+            await self._read(contest, link, [contest.ver])
+            await watch.answered.wait()
+        if not contest.is_lost and contest.seen > contest.ver:
+            await self._read(contest, link, [contest.ver])
+            if not contest.is_lost and contest.loop is not None:
+                await self._read_from_quorum(contest)
+
+    async def _read_from_quorum(self, contest: Contest) -> None:
+        """Learn a winner whose commit a standby has overtaken, so that a loop keeps its place."""
+        deadline = deadline_after(trio.current_time(), math.inf)  # that of the set ends this
+        call = Call("set", (READ, contest.key, contest.ver), None, deadline, writes=False)
+        with suppress(PaxosKVError, trio.ClosedResourceError):  # the set will meet these itself
+            done = await self._rounds.perform(call)
+            if isinstance(done, Done) and isinstance(done.result, Proposal):
+                self._record(contest, to_known(contest.ver, done.result))
+
+    async def _follow_until_quiet(self, contest: Contest, loop: SetLoop, link: Link) -> None:
+        """Return when the key has had no new version for a while."""
+        contest.seen = max(contest.seen, contest.ver)
+        while True:
+            age = trio.current_time() - loop.began
+            quiet = max(2 * self._turns.pace.retry_time, _QUIET_SHARE * age)
+            if contest.needs_all_winners:
+                await self._read_missed(contest, link)
+            else:  # one question after the pause is cheaper than a report of each version
+                await trio.sleep(quiet)
+                quiet = 0.0
+            before = contest.seen
+            with self._watch(contest, link) as watch:
+                await is_set_within(watch.answered, quiet + self._rounds.grace_period(writes=True))
+            if contest.seen == before:
+                return
+
+    @contextmanager
+    def _watch(self, contest: Contest, link: Link) -> Iterator[Subscription]:
+        """Subscribe to the next version that the contest has not seen, for a block."""
+
+        def on_answer(watch: Subscription) -> None:
+            latest = watch.replies.get(0)
+            if isinstance(latest, LatestChosen) and latest.proposal is not None:
+                self._record(contest, to_known(latest.ver, latest.proposal))
+
+        watch = Subscription(self._cluster.frame([(WATCH, contest.key, contest.seen)]), on_answer)
+        link.subscribe(watch)
+        try:
+            yield watch
+        finally:
+            link.unsubscribe(watch, expected=True)
+
+    async def _read_missed(self, contest: Contest, link: Link) -> None:
+        """Read the unknown versions between the contest's and the latest, or the last of them."""
+        key, latest = contest.key, self._cache.known(contest.key)
+        between = range(contest.ver + 1, 0 if latest is None else latest[VERSION])[-_MAX_READS:]
+        if missed := [ver for ver in between if not self._winners.known(_name(key, ver))]:
+            await self._read(contest, link, missed)
+
+    async def _read(self, contest: Contest, link: Link, versions: Sequence[int]) -> None:
+        """Record those of some versions that the coordinator knows to be chosen."""
+        request = link.ask(self._cluster.frame([(READ, contest.key, ver) for ver in versions]))
+        try:
+            await request.answered.wait()
+        finally:
+            link.forget(request.frame)
+        for index, reply in request.replies.items():
+            if isinstance(reply, Chosen):
+                self._record(contest, to_known(versions[index], reply.proposal))
+            elif isinstance(reply, Compacted) and versions[index] == contest.ver:
+                contest.is_dropped = True
+
+    def _record(self, contest: Contest, chosen: Known) -> None:
+        key, ver = contest.key, chosen[VERSION]
+        known = self._cache.known(key)
+        is_news = known is None or known[VERSION] < ver
+        if is_news and chosen[PROPOSER] != self._cluster.me:
+            self._turns.mark_contended(key)
+        self._cache.keep(key, chosen, leases.now())
+        contest.seen = max(contest.seen, ver)
+        if ver == contest.ver:
+            contest.winner = chosen
+        elif contest.needs_all_winners:
+            self._winners.keep(_name(key, ver), chosen, seen=None)
+
+
+def _name(key: str, ver: int) -> str:
+    return f"{ver} {key}"

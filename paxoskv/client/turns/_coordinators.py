@@ -1,0 +1,139 @@
+"""Which acceptor coordinates the writers of a key, and for how long a client waits for it."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator
+from contextlib import contextmanager
+from zlib import crc32
+
+import trio
+
+from paxoskv._base.tasks import process_ready_io
+from paxoskv.client.links.cluster import Cluster
+from paxoskv.client.links.link import Link
+from paxoskv.client.links.pending import Pending
+from paxoskv.client.rounds.driver import Rounds
+from paxoskv.limits import FAR_ROUND_TRIP
+
+
+class Coordinators:
+    """The waits of one client at coordinators: for a turn, or for the winner of a version."""
+
+    def __init__(self, cluster: Cluster, rounds: Rounds) -> None:
+        self._cluster = cluster
+        self._rounds = rounds
+        # Each wait, with its coordinator, and whether that was responsive when the wait began.
+        self._waiting: dict[trio.CancelScope, tuple[Link, bool]] = {}
+
+    def of(self, key: str, preferred: Link | None = None) -> Link | None:
+        """Return the link to the coordinator of a key, or None if no acceptor is responsive.
+
+        The hash of the key selects an acceptor. While that one is down or slow, the next one takes
+        over.
+
+        Args:
+            preferred: where the client has found the key's other writers. That comes first.
+        """
+        if preferred is not None and preferred.responsive and not preferred.closed:
+            return preferred
+        for link in self._in_order(key):
+            if link.responsive:
+                return link
+        return None
+
+    def _in_order(self, key: str) -> list[Link]:
+        links = [link for _, link in sorted(self._cluster.links.items())]
+        first = crc32(key.encode()) % len(links)
+        return links[first:] + links[:first]
+
+    def after(self, key: str, coordinator: Link) -> list[Link]:
+        """Return the responsive acceptors at which clients queue if they skip this coordinator.
+
+        No client skips a whole quorum. A client moves back in this list only after a write, so
+        clients that chase each other still make progress.
+        """
+        quorums = self._cluster.quorums
+        links = self._in_order(key)[: quorums.n - quorums.quorum + 1]
+        later = links[links.index(coordinator) + 1 :] if coordinator in links else []
+        return [link for link in later if link.responsive]
+
+    def is_far(self, coordinator: Link) -> bool:
+        """Return whether a coordinator is distant, or every majority has a distant acceptor.
+
+        An acceptor that has only answered writes may have a slow disk instead. Probes reveal that.
+        """
+        links = self._cluster.links.values()
+        far = [link for link in links if FAR_ROUND_TRIP < link.min_round_trip < math.inf]
+        if coordinator in far or 2 * len(far) < len(links):
+            return coordinator in far
+        for link in far:
+            self._cluster.ask_once(link)
+        return True
+
+    def detour(self, link: Link) -> float:
+        """Return the seconds to allow for an acceptor that is slow because it is distant, or 0.
+
+        Such an acceptor is not this client's coordinator, but it may be that of its rivals.
+        """
+        seconds = 2 * link.min_round_trip
+        is_slow = link.up and not link.responsive
+        return (
+            seconds
+            if is_slow and self._rounds.grace_period(writes=True) < seconds < math.inf
+            else 0.0
+        )
+
+    def timeout(self, link: Link) -> float:
+        """Return after how many seconds the answer to a probe is overdue.
+
+        A client skips a coordinator that is further away than the grace period. If jitter decided
+        that, the client would move back and forth, and take others along. So for a nearer one, the
+        grace period begins only when its answer is due. One that is skipped gets its detour.
+        """
+        grace_period = self._rounds.grace_period(writes=True)
+        due = link.min_round_trip if link.min_round_trip < grace_period else 0.0
+        return max(due, self.detour(link)) + grace_period
+
+    async def expect(self, request: Pending, coordinator: Link, timeout: float) -> None:
+        """Wait for a response. Without one, count the coordinator as slow, and end its waits."""
+        if not await is_set_within(request.answered, timeout):
+            coordinator.mark_slow(self._rounds.grace_period)
+            for scope, (link, _) in self._waiting.items():
+                if link is coordinator and not link.responsive:
+                    scope.cancel()
+
+    async def with_queues(self, turns: dict[Link, Pending]) -> list[Link]:
+        """Return the acceptors that have queued a Turn: they answer a later frame first."""
+        probes = {link: self._cluster.ask_once(link) for link in turns}
+        for probe in probes.values():
+            with trio.move_on_at(probe.sent + self._rounds.grace_period(writes=True)):
+                await probe.answered.wait()
+        answering = [link for link, probe in probes.items() if probe.answered.is_set()]
+        return [link for link in answering if not turns[link].answered.is_set()]
+
+    @contextmanager
+    def while_responsive(self, coordinator: Link) -> Iterator[None]:
+        """Cancel a block when a coordinator is down or becomes slow."""
+        with trio.CancelScope() as scope:
+            self._waiting[scope] = coordinator, coordinator.responsive
+            try:
+                yield
+            finally:
+                del self._waiting[scope]
+
+    def links_changed(self) -> None:
+        """Stop waiting for coordinators that are down or have become slow."""
+        for scope, (coordinator, was_responsive) in self._waiting.items():
+            if not (coordinator.responsive if was_responsive else coordinator.up):
+                scope.cancel()
+                self._rounds.notices.on_coordinator_lost()
+
+
+async def is_set_within(event: trio.Event, seconds: float) -> bool:
+    """Wait for a response, and return whether it has arrived in time."""
+    with trio.move_on_after(seconds):
+        await event.wait()
+        return True
+    await process_ready_io()
+    return event.is_set()

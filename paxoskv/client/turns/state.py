@@ -1,0 +1,251 @@
+"""Where one client stands with the turn of one key, and what it does next. This does no I/O.
+
+:mod:`._queueing` explains the turns, and carries these decisions out. ``_NEXT`` is the table.
+
+Passing a turn on takes almost as long as a write. So a turn has a *time slice* of a few
+milliseconds, in which the client may begin further writes of the key. A kept turn does not wait for
+the end of its slice: it is passed on once the caller's task has had the chance to make its next
+call. `paxoskv.limits` has the lengths of turns and slices.
+
+All times are in seconds, on the clock that ``now`` comes from.
+"""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass, field
+from enum import Enum, auto
+from typing import Final, Generic, NamedTuple, TypeAlias, TypeVar
+
+from paxoskv.limits import (
+    CONTENTION_MEMORY,
+    MAX_TURN_SLICE,
+    MAX_TURN_TIME,
+    SLICE_ROUND_TRIPS,
+    TURN_ROUND_TRIPS,
+    TURN_ROUNDS,
+    TURN_SLICE,
+    TURN_TIME,
+    TURN_TIMEOUT,
+)
+
+_AcceptorT = TypeVar("_AcceptorT")
+
+_USUAL_LOSSES: Final = 1
+"""How many versions a client may lose in its turn to writers that do not queue yet."""
+
+Written: TypeAlias = tuple[int, bytes, int]
+"""A version, its proposer and its serial: what a Commit needs. Values stay in the bounded cache."""
+
+
+class Pace(NamedTuple):
+    """What the decisions need to know about the client's rounds; see :class:`.Rounds`.
+
+    Attributes:
+        rounds: how many have begun.
+    """
+
+    round_trip: float
+    rounds: int = 0
+    fast_path: bool = True
+
+    @property
+    def turn_time(self) -> float:
+        """For how long the client needs a turn."""
+        return min(max(TURN_ROUND_TRIPS * self.round_trip, TURN_TIME), MAX_TURN_TIME)
+
+    @property
+    def retry_time(self) -> float:
+        """How long a caller needs between two sets, if it reads the key in between."""
+        return SLICE_ROUND_TRIPS * self.round_trip + MAX_TURN_SLICE
+
+
+class Patience(NamedTuple):
+    """How a write waits for other writers, above all for its turn.
+
+    The wait normally ends early enough to write without a turn. But a call with at most
+    ``TURN_TIMEOUT`` left may wait until it times out.
+
+    Attributes:
+        seconds: the longest wait; 0: the call does not queue.
+        is_urgent: whether a lease depends on the write. The write then goes to the head of the
+            queue, and waits at most ``TURN_TIMEOUT``, or the length of its own turn if that is
+            longer. The latest urgent request is served first, so only
+            the holder of a lease may be urgent: an urgent waiter would overtake the holder.
+        trusts_cache: whether the first lost version already shows that the key is contended.
+            Otherwise the call assumes that its cache was stale, and tries again without a turn.
+        tries_first: whether the caller expects no other writer at the moment, so that the first
+            attempt needs no turn. No Pass commits such a write: the caller must send its notice.
+        is_for_lease: whether the write is that of a lock, a semaphore or a kept key. Their timing
+            must not depend on the user's backoff function, so they use the built-in backoff.
+        work: how much longer than usual the turn must be, because the caller works in it.
+    """
+
+    seconds: float = math.inf
+    is_urgent: bool = False
+    trusts_cache: bool = False
+    tries_first: bool = False
+    is_for_lease: bool = False
+    work: float = 0.0
+
+    @classmethod
+    def of_set(cls, left: float, pace: Pace) -> Patience:
+        """Return a wait that leaves time to decide the version, however little time is ``left``."""
+        return cls(max(left - max(pace.turn_time, min(left / 2, TURN_TIMEOUT)), 0.0))
+
+    def ends(self, now: float, deadline: float, pace: Pace) -> float:
+        """Return when a call that begins to wait now goes ahead without a turn."""
+        margin = max(pace.turn_time, TURN_TIMEOUT)  # the time to write without one
+        seconds = margin if self.is_urgent else max(deadline - margin - now, TURN_TIMEOUT)
+        return min(now + min(seconds, self.seconds), deadline)
+
+
+PATIENT: Final = Patience()
+
+
+class State(Enum):
+    """Where a client stands with the turn of a key."""
+
+    IDLE = auto()
+    QUEUED = auto()
+    IN_USE = auto()
+    KEPT = auto()
+    TRYING = auto()
+
+
+_NEXT: Final = {
+    State.IDLE: {
+        State.IDLE,  # a call has written without a turn
+        State.QUEUED,  # a call wants to write the key, and sends Turn
+        State.TRYING,  # a call expects no other writer, and makes one attempt without the turn
+    },
+    State.QUEUED: {
+        State.IN_USE,  # the turn is granted, the patience has run out, or no acceptor responds
+        State.IDLE,  # the call is cancelled, or is a `set` that has lost
+    },
+    State.IN_USE: {
+        State.IN_USE,  # the call makes another attempt
+        State.QUEUED,  # it would, but the turn is too old or the client is overtaken
+        State.KEPT,  # the call ends within the slice, or its caller is about to `set`
+        State.IDLE,  # the call ends after the slice, and sends Pass
+    },
+    State.KEPT: {
+        State.IN_USE,  # the next call comes in time
+        State.QUEUED,  # it does, but the turn is too old or the client is overtaken
+        State.KEPT,  # a call has ended that needed no turn
+        State.IDLE,  # no call comes, and the client sends Pass
+    },
+    State.TRYING: {
+        State.IDLE,  # the call ends; or another client has won the version, and it will queue
+    },
+}
+
+
+@dataclass(slots=True)
+class TurnState(Generic[_AcceptorT]):
+    """The turn of one key. The methods return the next state; only :meth:`become` enters it.
+
+    Two invariants hold. "The key's lock" is the one in :class:`.KeyLocks`, within this client.
+
+    - In ``QUEUED``, ``IN_USE`` and ``TRYING``, exactly one call of this client is using the key.
+      That call holds the key's lock, and calls :meth:`.Turns.end` when it releases the lock.
+    - In ``KEPT``, the turn cannot be forgotten. Either a task is waiting to pass it on, or a call
+      holds the key's lock and will call :meth:`.Turns.end`.
+
+    ``IN_USE`` does not prove that a turn was granted: only ``granted_by`` says that.
+
+    Attributes:
+        next_try: the earliest time for an attempt without the turn. A failed attempt wastes a round
+            trip and may disturb the writer that has the turn, so it postpones the next one.
+        granted_by: the acceptors that have granted the turn, and are owed a Pass even if they are
+            slow by then. It is empty if the call has run out of patience. A client that queues
+            again clears the list without a Pass. At an acceptor that it does not ask again, the old
+            turn expires.
+        has_asked_all: whether the client has queued at every acceptor for this turn.
+        began: when the wait for the latest turn ended. The turn and its slice count from then.
+        work: by how much that turn is longer than usual.
+        rounds_before: how many rounds the client had begun at ``began``.
+        has_slice: False if the coordinator may end the turn with its first write.
+        kept_until: in ``KEPT``, when the turn is passed on.
+        written: the latest version written in this turn, which the Pass commits.
+        losses: how many versions others have won during this client's turns. A write resets the
+            count, unless the client is overtaken: then only an undisturbed turn does, or a change
+            of queue.
+    """
+
+    state: State = State.IDLE
+    next_try: float = -math.inf
+    granted_by: list[_AcceptorT] = field(default_factory=list)
+    has_asked_all: bool = False
+    began: float = -math.inf
+    work: float = 0.0
+    rounds_before: int = 0
+    has_slice: bool = True
+    kept_until: float = -math.inf
+    written: Written | None = None
+    losses: int = 0
+
+    def become(self, state: State) -> None:
+        """Change the state. Only ``IN_USE`` and ``KEPT`` carry a turn on."""
+        assert state in _NEXT[self.state], f"a turn cannot go from {self.state} to {state}"
+        self.state = state
+        if state not in (State.IN_USE, State.KEPT):
+            self.granted_by, self.written = [], None
+            self.has_slice, self.has_asked_all = True, False
+
+    @property
+    def is_overtaken(self) -> bool:
+        """Whether other writers ignore this client's turns, because they queue elsewhere."""
+        return self.losses > _USUAL_LOSSES
+
+    def has_time(self, now: float, pace: Pace) -> bool:
+        """Return whether the client has a turn that leaves time for another attempt."""
+        end = self.began + max(pace.turn_time / 2, TURN_TIME) + self.work
+        return self.state in (State.IN_USE, State.KEPT) and now < end
+
+    def can_continue(self, now: float, pace: Pace) -> bool:
+        """Return whether the client can make another attempt without asking for a turn."""
+        return self.has_time(now, pace) and (self.has_asked_all or not self.is_overtaken)
+
+    def on_attempt(self, now: float, patience: Patience, pace: Pace) -> State:
+        """Decide how a call makes its next attempt. ``IDLE``: without a turn, and at once."""
+        if self.state is State.TRYING:  # that attempt has failed
+            self.become(State.IDLE)
+            self.next_try = now + CONTENTION_MEMORY
+        if self.state is State.IDLE and patience.tries_first and now >= self.next_try:
+            return State.TRYING
+        if self.can_continue(now, pace):
+            return State.IN_USE
+        return State.QUEUED if patience.seconds else State.IDLE
+
+    def on_wait_ended(self, now: float, patience: Patience, pace: Pace) -> None:
+        """Begin to count the time of a turn."""
+        self.began, self.work, self.rounds_before = now, patience.work, pace.rounds
+
+    def on_loss(self, versions: int) -> None:
+        """Record that other clients have written so many versions ahead of an attempt."""
+        if self.state is State.IN_USE:
+            self.losses += versions
+
+    def on_end(self, now: float, written: Written | None, hold: float, pace: Pace) -> State:
+        """Decide whether the turn is ``KEPT`` after a call; see :meth:`.Turns.end`."""
+        if self.state is State.TRYING:  # there is no turn, and the caller sends the notice
+            return State.IDLE
+        if written is not None:
+            self.written = written
+            if not self.is_overtaken:
+                self.losses = 0
+        if self.state is State.IN_USE and (hold or now < self._end_of_slice(pace)):
+            self.kept_until = now + hold
+            return State.KEPT
+        # A call may not have used a kept turn. For example, it was a read that finished a write.
+        return State.KEPT if self.state is State.KEPT and written is None else State.IDLE
+
+    def _end_of_slice(self, pace: Pace) -> float:
+        """Return until when further calls may begin in the turn."""
+        if not self.has_slice:
+            return -math.inf
+        if pace.turn_time > TURN_TIME:  # a distant client
+            return self.began + SLICE_ROUND_TRIPS * pace.round_trip
+        is_extended = pace.fast_path and pace.rounds < self.rounds_before + TURN_ROUNDS
+        return self.began + (MAX_TURN_SLICE if is_extended else TURN_SLICE)

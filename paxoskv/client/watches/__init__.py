@@ -1,0 +1,7 @@
+"""Waits for a newer version of a key, or for changes under a prefix.
+
+Read the modules in this order:
+
+- :mod:`.watching`: the watches of one client
+- :mod:`.waits`: what one of them waits for, and its subscriptions at the acceptors
+"""
