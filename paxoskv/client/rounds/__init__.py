@@ -10,6 +10,7 @@ Read the modules in this order:
 
 The others matter only if the members are at unequal distances:
 
-- :mod:`._distances`: lets a write take one round trip to the nearest quorum
+- :mod:`.paths`: which path takes a write to the nearest quorum soonest
+- :mod:`._distances`: measures the links, and sends each write on that path
 - :mod:`._lag_check`: holds back a guess or an early Accept while the near member may lag
 """

@@ -28,6 +28,8 @@ from paxoskv.paxos.round import BatchedCall
 from paxoskv.values import to_entry
 from paxoskv.wire.access import WRITES
 
+from .paths import Path
+
 _USUAL_ROUNDS: Final = 6
 """How many round trips a call may need without a competitor: to connect, look up and propose."""
 
@@ -81,6 +83,7 @@ class CallStatus(Enum):
 # Every call tests for these, and a global is much quicker to look up than a member of an enum.
 CONFIRMED: Final = CallStatus.CONFIRMED
 UNFINISHED: Final = CallStatus.UNFINISHED
+FAST_PATH: Final = Path.FAST
 
 
 class Call(BatchedCall):
@@ -108,7 +111,7 @@ class Call(BatchedCall):
             :mod:`._distances` plans only such calls.
         is_good_guess: for the look-up of such a write, says which guesses the write would follow.
         lag_check: the question that precedes a guess or an early Accept; see :mod:`._lag_check`.
-        skips_fast_path: whether a write begins with phase 1, even if a fast quorum responds.
+        path: how a write begins; see :meth:`take`. Without a fast quorum, it has two phases anyway.
     """
 
     __slots__ = (
@@ -120,11 +123,11 @@ class Call(BatchedCall):
         "lag_check",
         "name",
         "newer",
+        "path",
         "paused_after",
         "pauses",
         "route",
         "sent",
-        "skips_fast_path",
         "task",
         "top",
         "writes",
@@ -155,7 +158,8 @@ class Call(BatchedCall):
         self.backoff = backoff
         self.pauses = 0
         self.paused_after: Array | None = None
-        self.is_uncontended = self.skips_fast_path = False
+        self.is_uncontended = False
+        self.path = FAST_PATH
         self.is_good_guess: Callable[[Proposal | None], bool] | None = None
         self.lag_check: Pending | None = None
 
@@ -183,6 +187,10 @@ class Call(BatchedCall):
     def maybe(self) -> Proposal | None:
         """The call's own proposal, if its state machine cannot rule out that it gets chosen."""
         return self.operation.maybe if isinstance(self.operation, Proposer | Appender) else None
+
+    def take(self, path: Path) -> None:
+        """Choose the path of a write that has sent nothing yet. This replaces an earlier choice."""
+        self.path, self.may_accept_early = path, path is Path.EARLY_ACCEPT
 
     def abort(self, _: object) -> trio.lowlevel.Abort:
         """Send no further request, because the task was cancelled."""

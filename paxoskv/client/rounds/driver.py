@@ -52,7 +52,7 @@ from ._commits import LAST_CHANCE, CommitNotices
 from ._distances import Distances
 from ._round_trip import RoundTrip
 from ._unanimity import Unanimity
-from .call import CONFIRMED, UNFINISHED, Call, CallStatus, Route, deadline_after
+from .call import CONFIRMED, FAST_PATH, UNFINISHED, Call, CallStatus, Route, deadline_after
 
 _ArgsT = TypeVarTuple("_ArgsT")
 _T = TypeVar("_T")
@@ -467,7 +467,7 @@ class Rounds:
             call.operation = call.begin(quorums, self._ballots)
             call.request = to_array(call.operation.ask(), me)
         elif call.request[KIND] == ACCEPT:
-            fast = self.fast_path and not call.skips_fast_path
+            fast = self.fast_path and call.path is FAST_PATH
             prepare_if_needed(call, quorums, self._ballots, fast=fast)
             if not self._fast_allowed:  # textbook Paxos: a proposer takes every step
                 call.operation = operation_of(call, me, quorums, self._ballots)

@@ -21,6 +21,7 @@ from paxoskv.client.rounds._distances import Distances
 from paxoskv.client.rounds._lag_check import check_lag, must_hold_back
 from paxoskv.client.rounds.call import Call
 from paxoskv.client.rounds.driver import Rounds
+from paxoskv.client.rounds.paths import Path
 from paxoskv.client.turns.contention import Write
 from paxoskv.member.acceptor.answers import Answer, Answers
 from paxoskv.paxos.eras import is_change
@@ -59,9 +60,10 @@ def planned_at_random(rng: Random, seconds: float) -> Iterator[None]:
             if call.request is not call.first:
                 continue
             if call.first[KIND] == ACCEPT:
-                call.may_accept_early = rng.random() < 0.9
-                call.skips_fast_path = rng.random() < 0.7
-                if (call.skips_fast_path or call.begin) and (members := [*self._cluster.links]):
+                call.may_accept_early = rng.random() < 0.9  # even if the path turns out to be fast
+                call.path = Path.TWO_PHASES if rng.random() < 0.7 else Path.FAST
+                is_slow = call.path is not Path.FAST or call.begin
+                if is_slow and (members := [*self._cluster.links]):
                     check_lag([call], self._cluster, rng.choice(members), rng.choice(members))
             elif call.is_good_guess is not None and (members := [*self._cluster.links]):
                 is_good = call.is_good_guess if rng.random() < 0.9 else lambda _: False

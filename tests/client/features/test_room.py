@@ -35,7 +35,7 @@ HUGE = space.Footprint(1024 * MIB, compaction=1024 * MIB)
 def nobody_is_slow(monkeypatch):
     """Let clients wait for every member on a busy machine, because a slow one stops no deletion."""
     monkeypatch.setattr("paxoskv.client.rounds.driver.LATE", 10)
-    monkeypatch.setattr("paxoskv.client.rounds._distances.MIN_GAIN", 10)
+    monkeypatch.setattr("paxoskv.client.rounds.paths.MIN_GAIN", 10)
 
 
 @pytest.fixture

@@ -13,7 +13,8 @@ import trio
 
 from paxoskv import Compacted, LockTimeout, Put, Unavailable, VersionTaken, open_kv
 from paxoskv.byhand import open_proposer
-from paxoskv.client.rounds._distances import MAX_EARLY_BYTES, MAX_WRITES
+from paxoskv.client.rounds._distances import MAX_WRITES
+from paxoskv.client.rounds.paths import MAX_EARLY_BYTES
 from paxoskv.limits import DEFAULT_KEEP
 from paxoskv.paxos.messages import (
     FAST,

@@ -266,7 +266,7 @@ async def test_r7_outcomes_are_unknown_no_more_often_than_on_the_fast_path(
         return sum([await unknown_outcomes(round_trips, lost, seed) for seed, lost in faults])
 
     by_distance = await count()
-    monkeypatch.setattr("paxoskv.client.rounds._distances.MIN_GAIN", math.inf)
+    monkeypatch.setattr("paxoskv.client.rounds.paths.MIN_GAIN", math.inf)
     on_the_fast_path = await count()
     assert on_the_fast_path > 0, "the faults are too mild to compare anything"
     assert by_distance <= on_the_fast_path
