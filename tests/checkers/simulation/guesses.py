@@ -16,7 +16,7 @@ from typing import Any
 import trio
 
 from bench.harness.simulated import replaced
-from paxoskv.client.client import Client
+from paxoskv.client.client import Client, Predecessor, Source
 from paxoskv.client.rounds._distances import Distances
 from paxoskv.client.rounds._lag_check import check_lag, must_hold_back
 from paxoskv.client.rounds.call import Call
@@ -86,10 +86,10 @@ def planned_at_random(rng: Random, seconds: float) -> Iterator[None]:
         return await append(self, write, *args, **options)
 
     async def guess_and_pause(*args: Any, **options: Any) -> Any:
-        found, guessed_by = await guess(*args, **options)
-        if guessed_by is not None and not is_over() and rng.random() < 0.3:
+        base = await guess(*args, **options)
+        if base.source is Source.GUESS and not is_over() and rng.random() < 0.3:
             await trio.sleep(rng.expovariate(1 / PAUSE))
-        return found, guessed_by
+        return base
 
     with (
         replaced(Distances, "plan", draw_plan),
@@ -149,22 +149,23 @@ def watching_guesses(observer: Observer, counts: Counter[str]) -> Iterator[None]
     guess, next_value = Client._guess, Client._next_value
 
     async def counted_guess(self: Client, write: Write, *args: Any, **options: Any) -> Any:
-        found, guessed_by = await guess(self, write, *args, **options)
-        if guessed_by is not None:
+        base = await guess(self, write, *args, **options)
+        if base.source is Source.GUESS:
             counts[GUESSED] += 1
-            following = Instance(write.key, (NO_TOP if found is None else found[VERSION]) + 1)
+            following = Instance(write.key, (base.known[VERSION] if base.known else NO_TOP) + 1)
             counts[WRONG] += following in observer.chosen
-        return found, guessed_by
+        return base
 
     def checked(
-        self: Client, write: Write, compute: Any, known: Known | None, *args: Any, **options: Any
+        self: Client, write: Write, compute: Any, base: Predecessor, *args: Any, **options: Any
     ) -> Any:
+        known = base.known
         has_value = known is not None and known[VALUE] is not None
-        if write.name in {"update", "modify"} and not (has_value or options["verified"]):
+        if write.name in {"update", "modify"} and not (has_value or base.source is Source.QUORUM):
             cached = self._version_cache.peek(write.key)
             if known is None or cached is None or cached[VERSION] < known[VERSION]:
                 observer.violated(f"only a guess says that {write.key!r} has no value")
-        return next_value(self, write, compute, known, *args, **options)
+        return next_value(self, write, compute, base, *args, **options)
 
     def logged(self: Answers, *frame: Any) -> Answer:
         log, (*_, requests, _) = self._handlers.vote_log, frame

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter
+from dataclasses import replace
 
 import pytest
 
@@ -87,8 +88,8 @@ def _keeping_the_ballot(right):
 
 def _as_if_from_a_quorum(right):
     async def guess(*args, **options):
-        found, guessed_by = await right(*args, **options)
-        return found, guessed_by if options["needs_value"] else None
+        base = await right(*args, **options)
+        return base if options["needs_value"] else replace(base, source=client.Source.QUORUM)
 
     return guess
 
