@@ -247,6 +247,15 @@ async def test_an_exclusive_set_without_a_fast_path_gets_its_early_accept(autoju
         assert await world.took(world.kv.set("new", 7, 1, exclusive=True)) == 3 + 20 + 3
 
 
+async def test_a_client_notices_that_members_have_moved_away(autojump_clock):
+    async with regions((1, 1, 1)) as world:
+        world.move(FRANKFURT)
+        for member in world.members[1:]:
+            member.cut()
+        times = [await world.took(world.kv.create(f"{number}", 0)) for number in range(6)]
+    assert times[3:] == [1 + 15] * 3
+
+
 async def test_a_read_waits_for_a_quorum(autojump_clock):
     async with regions(FRANKFURT) as world:
         await world.other.put("key", 1)
