@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 import paxoskv
-from paxoskv import Unavailable, aio, sync
+from paxoskv import Unavailable, aio, limits, sync
 from paxoskv.client.namespace import in_namespace
 from paxoskv.paxos.messages import Proposal, ProposalId
 from paxoskv.values import to_entry
@@ -97,3 +97,9 @@ def test_loggers_keep_their_names_when_modules_move() -> None:
     kinds = logging.Logger, logging.LoggerAdapter
     names = {value.name for value in values if isinstance(value, kinds)}
     assert names == {f"paxoskv.{name}" for name in LOGGERS.split()}
+
+
+def test_limits_has_all_names_since_it_became_public_in_0_3_0_and_no_other() -> None:
+    """A name there stays for ever. So an internal constant belongs in the module that uses it."""
+    released = Path(__file__).with_name("released-limits.txt").read_text().split()
+    assert sorted(filter(str.isupper, vars(limits))) == released
