@@ -9,13 +9,13 @@ from typing import Any, Final, Protocol
 
 import trio
 
-from paxoskv._base.naming import about, call_name
+from paxoskv._base.naming import Message, about, call_name
 from paxoskv._base.rights import Rights
 from paxoskv.client.backoff import BackoffFunction
 from paxoskv.client.fanout import FanOut
 from paxoskv.client.links.cluster import Cluster
 from paxoskv.client.links.pending import Frame, Pending
-from paxoskv.errors import Denied, Unavailable
+from paxoskv.errors import Denied, ProtocolError, Unavailable
 from paxoskv.limits import LATE, MAX_ROUND_CALLS
 from paxoskv.paxos.appender import Appender
 from paxoskv.paxos.ballots import Ballots
@@ -23,12 +23,14 @@ from paxoskv.paxos.messages import MEMBERS, NO_TOP, PURGES, Proposal
 from paxoskv.paxos.operation import Known, Operation
 from paxoskv.paxos.proposer import Proposer
 from paxoskv.paxos.quorums import Quorums
-from paxoskv.paxos.requests import ACCEPT, KIND, READ, Array
+from paxoskv.paxos.requests import ACCEPT, EARLY_ACCEPT, KIND, PREPARE, READ, SETTLE, Array
 from paxoskv.paxos.round import BatchedCall
 from paxoskv.values import to_entry
 from paxoskv.wire.access import WRITES
 
 from .paths import Path
+
+_ABOUT_ONE_VERSION: Final = frozenset({READ, SETTLE, PREPARE, ACCEPT, EARLY_ACCEPT})
 
 _USUAL_ROUNDS: Final = 6
 """How many round trips a call may need without a competitor: to connect, look up and propose."""
@@ -236,6 +238,16 @@ class Call(BatchedCall):
         name = self.name.removesuffix(" of")
         denial = rights.denial(name, self.key, write=self.request[KIND] in WRITES)
         return self.unavailable(denial.args[0]) if was_sent and self.maybe else denial
+
+    def broken(self, error: ProtocolError) -> ProtocolError:
+        """Return the error for replies that break a rule, with the key and the version."""
+        match self.request:
+            case (kind, _, ver, *_) if kind in _ABOUT_ONE_VERSION:
+                cause = f"{error}, at version {ver}"
+            case _:  # a look-up names the version itself
+                cause = str(error)
+        # The field is not ``call``, which a scan or a lock would replace, and lose the key.
+        return ProtocolError(Message("{what}: {cause}", what=self.what, cause=cause))
 
     def backoff_failed(self, error: BaseException) -> Exception:
         """Return the error for a call whose backoff function has raised ``error``.

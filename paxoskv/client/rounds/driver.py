@@ -309,7 +309,7 @@ class Rounds:
                         self.notices.hold(call.operation.counted)
                     self._end(call, Value(step))
                 case ProtocolError():
-                    self._end(call, Error(step))
+                    self._end(call, Error(call.broken(step)))
                 case Backoff():
                     self._back_off(call, step)
                 case _:
@@ -345,7 +345,7 @@ class Rounds:
         try:
             self._advance({call: call.operation.ask()})
         except ProtocolError as error:
-            self._end(call, Error(error))
+            self._end(call, Error(call.broken(error)))
 
     @trio.lowlevel.enable_ki_protection
     def close(self) -> None:
@@ -428,7 +428,7 @@ class Rounds:
             try:
                 request = self._update_request(call, quorums)
             except ProtocolError as error:
-                self._end(call, Error(error))
+                self._end(call, Error(call.broken(error)))
                 continue
             if rights is not None and not allows(rights, request):
                 self._end(call, Error(call.denied(rights, was_sent=was_sent)))
