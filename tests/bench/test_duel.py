@@ -19,7 +19,6 @@ import pytest
 import trio
 import trio.testing
 from click.testing import CliRunner
-from click.testing import Result as Done
 
 import paxoskv
 from bench import __main__ as cli
@@ -41,18 +40,10 @@ from paxoskv.limits import DEFAULT_KEEP
 from paxoskv.paxos.messages import Accept, Prepare
 from tests.conftest import needs_rocksdict
 
-ROOT = Path(__file__).parents[2]
-SVG = "{http://www.w3.org/2000/svg}"
+from .duels import ROOT, SVG, duel, texts
+
 HUNDRED = ",".join(map(str, range(1, 101)))
 PLAN = Plan([2], ["backoff"], acceptors=3, seconds=2.0, keys=1, delay_ms=0.0)
-
-
-def duel(arguments: str, *more: str | Path) -> Done:
-    return CliRunner().invoke(cli.main, ["duel", *arguments.split(), *map(str, more)])
-
-
-def texts(svg: str) -> list[str]:
-    return [each.text for each in ET.fromstring(svg).iter(f"{SVG}text")]
 
 
 def result_of(*tallies: Tally) -> Result:

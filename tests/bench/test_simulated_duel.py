@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import csv
-import json
 import os
 import re
 import subprocess
@@ -24,7 +23,7 @@ from bench.duel.proposer import STRATEGIES, Proposer
 from bench.duel.results import Plan
 from paxoskv.member.acceptor.host import Host
 
-from .test_duel import ROOT, SVG, duel, texts
+from .duels import ROOT, SVG, cells, duel, rows, texts
 
 TEN_SEEDS = "--proposers 4 --jitter 5 --round-trips 50 --repetitions 10"
 RACING = (
@@ -36,21 +35,6 @@ RACING = (
 @pytest.fixture(autouse=True)
 def _own_path(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys, "path", [*sys.path])  # a user's strategy adds its directory
-
-
-def rows(options: str, *more: str | Path) -> list[dict]:
-    done = duel(f"--simulate --json --round-trips 20 {options}", *more)
-    assert done.exit_code == 0, done.output
-    return [json.loads(line) for line in done.stdout.splitlines()]
-
-
-def cells(options: str) -> list[dict[str, str]]:
-    done = duel(f"--simulate --round-trips 20 {options}")
-    assert done.exit_code == 0, done.output
-    *lines, _, note = done.stdout.splitlines()
-    assert "CPU and disk cost nothing" in note
-    head, _, *body = ([cell.strip() for cell in line.split("|")[1:-1]] for line in lines)
-    return [dict(zip(head, each, strict=True)) for each in body]
 
 
 @pytest.mark.heavy

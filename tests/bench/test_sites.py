@@ -14,8 +14,7 @@ from bench.duel.results import Plan, Site, medians, summarize
 from bench.duel.sites import Geography
 from bench.duel.sites_file import MAX_BYTES, REGIONS, read
 
-from .test_duel import SVG, duel, texts
-from .test_simulated_duel import cells, rows
+from .duels import SVG, cells, duel, rows, texts
 
 THREE = ",a,b,c\na,,10,70\nb,14,,80\nc,70,80,\n"
 

@@ -7,7 +7,7 @@ import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from functools import partial
 from shutil import copy
 
@@ -16,23 +16,19 @@ import trio
 
 from bench.harness.certificates import certify, install, make_ca
 from paxoskv import Denied, Entry, LeaseLost, ProtocolError, TooLarge, Unavailable, leases, sync
-from paxoskv._base.identity import Address, new_cluster
-from paxoskv._base.tasks import background_nursery
+from paxoskv._base.identity import new_cluster
 from paxoskv._bridge import direct
-from paxoskv._bridge.portal import Portal
 from paxoskv.byhand import open_proposer
 from paxoskv.client.links.link import Link
 from paxoskv.limits import MAX_KEY_BYTES
-from paxoskv.member.acceptor.host import Host
-from paxoskv.member.server.server import Server
-from paxoskv.member.storage.keys import Memory
 from paxoskv.values import Encoded
 from paxoskv.wire.tls import reloading_context
-from tests.checkers.chaos.proxy import Traffic, open_proxy
+from tests.checkers.chaos.proxy import Traffic
 from tests.conftest import needs_openssl
 from tests.rights.clusters import member_certificates
 from tests.support.waiting import until
 
+from .direct_reads import EAGER, is_direct, open_site, rounds, settle, warm_up, without_trio
 from .interrupts import PATIENCE, Interrupts, raised
 from .scripts import run
 
@@ -40,61 +36,6 @@ pytestmark = [
     pytest.mark.skipif(sys.platform != "linux", reason="only Linux has direct reads"),
     pytest.mark.heavy,
 ]
-
-EAGER = {"INTERVAL": 0.02, "MIN_READ_RATE": 0, "FIRST_DELAY": 0.0, "MIN_WAIT": 5, "MAX_WAIT": 10}
-
-
-class Site:
-    """Members behind proxies, in a thread of their own."""
-
-    def __init__(self, portal, n, encrypt):
-        self._portal, self._encrypt = portal, encrypt
-        self.proxies = [self.proxy() for _ in range(n)]
-        self.identities = new_cluster([Address(*each.address) for each in self.proxies])
-        self.servers = [*map(self.serve, self.proxies, self.identities)]
-        self.addresses = [str(each.address) for each in self.identities]
-
-    def run(self, function):
-        return sync._call(self._portal, lambda _: function())
-
-    def call(self, function, *args):
-        async def call():
-            return function(*args)
-
-        return self.run(call)
-
-    def proxy(self):
-        proxy = self.run(open_proxy)
-        self.call(self._portal.inner.start_soon, proxy.run)
-        return proxy
-
-    def serve(self, proxy, identity):
-        """Let the new connections of a proxy lead to an empty acceptor."""
-        listeners = self.run(partial(trio.open_tcp_listeners, 0, host="127.0.0.1"))
-        server = Server(self.call(Host, identity, Memory()), encrypt=self._encrypt)
-        self.run(partial(self._portal.inner.start, server.serve, listeners))
-        proxy.port = listeners[0].socket.getsockname()[1]
-        return server
-
-    def responses(self, traffic, *members):
-        for member in members:
-            self.call(setattr, self.proxies[member].back, "traffic", traffic)
-
-    def connections(self):
-        return [each.statistics().connections for each in self.servers]
-
-    def client(self, timeout=PATIENCE, **options):
-        return sync.open_kv(self.addresses, timeout=timeout, **options)
-
-
-@contextmanager
-def open_site(n=3, encrypt=None):
-    portal = Portal(background_nursery())
-    try:
-        yield Site(portal, n, encrypt)
-    finally:
-        portal.end()
-        portal.join()
 
 
 @pytest.fixture(autouse=True)
@@ -126,35 +67,6 @@ def attempts(monkeypatch):
     made, connect = [], Link.connect_again
     monkeypatch.setattr(Link, "connect_again", lambda *args: made.append(args[0]) or connect(*args))
     return made
-
-
-def rounds(kv):
-    return kv._inner._whole.rounds
-
-
-def is_direct(kv, key="k"):
-    before = rounds(kv).count
-    kv.get(key)
-    return rounds(kv).count == before
-
-
-def warm_up(kv):
-    direct.INTERVAL = EAGER["INTERVAL"]
-    until(lambda: is_direct(kv), 0.002)
-
-
-def settle(kv):
-    """Wait until reads are direct, and let them all be so from then on."""
-    warm_up(kv)
-    direct.INTERVAL = 600
-    until(lambda: is_direct(kv))
-
-
-@contextmanager
-def without_trio(kv):
-    before = rounds(kv).count
-    yield
-    assert rounds(kv).count == before
 
 
 def read_for(kv, seconds):

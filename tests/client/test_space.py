@@ -3,91 +3,30 @@
 from __future__ import annotations
 
 import pickle
-from collections.abc import AsyncIterator
-from contextlib import ExitStack, closing
 from functools import partial
-from pathlib import Path
 
 import pytest
 import trio
 from trio.testing import MockClock
 
-from bench.harness.cluster import free_addresses
 from paxoskv import KV, NoSpace, Unavailable, VersionTaken, open_kv
-from paxoskv._base.identity import Address, new_cluster
+from paxoskv._base.identity import Address
 from paxoskv.client._space import REFUSAL_PAUSE
 from paxoskv.member.acceptor.counters import Reason
-from paxoskv.member.acceptor.host import Host
-from paxoskv.member.jobs.background import Background
-from paxoskv.member.jobs.expiry import expire
-from paxoskv.member.jobs.peers import report_peers
 from paxoskv.member.server.listening import closed_at_the_end, listen
-from paxoskv.member.server.server import Server
-from paxoskv.member.storage.disk import Disk
 from paxoskv.paxos.messages import FAST, NO_TOP, Accept, Instance, Proposal, ProposalId
 from paxoskv.status import cluster_status
 from paxoskv.tools.gateway.server import Gateway
 from paxoskv.values import encode_value
 from tests.client.admin.lettered import at, lettered_cluster
-from tests.support.directories import use_small_journals
 from tests.support.network import STRANGER
 from tests.support.waiting import eventually
 
+from .shortages import Members, kv, members  # noqa: F401 - fixtures
 from .steps import warm
 from .together import together
 
-
-class Members:
-    """Three members with real directories, in this process."""
-
-    def __init__(self, hosts: list[Host]) -> None:
-        self.hosts = hosts
-        self.addresses = [str(host.identity.address) for host in hosts]
-        self.scopes = [trio.CancelScope() for _ in hosts]
-
-    async def run(self, index: int, task_status: trio.TaskStatus[None]) -> None:
-        host = self.hosts[index]
-        listeners = await listen(host.identity.address)
-        with self.scopes[index], closed_at_the_end(listeners):
-            async with trio.open_nursery() as nursery:
-                await nursery.start(Server(host).serve, listeners)
-                nursery.start_soon(Background(host, [expire, report_peers]).run)
-                task_status.started()
-
-    async def make_short(self, kv: KV, count: int = 3) -> None:
-        """Give the first members a reserve that no disk has, and wait until everybody knows."""
-        for index, host in enumerate(self.hosts):
-            host.space.reserve = 2**70 if index < count else 0
-            host.space.measure(host.acceptor.keys)
-        cluster = kv._client.cluster
-        await eventually(lambda: sum(each.is_short for each in cluster.links.values()) == count)
-        await eventually(
-            lambda: all(each.hooks.is_cluster_short() == (count > 1) for each in self.hosts)
-        )
-
-
-@pytest.fixture
-async def members(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Members]:
-    use_small_journals(monkeypatch)
-    with ExitStack() as stack:
-        hosts = []
-        for identity in new_cluster([Address(*each) for each in free_addresses(3)]):
-            (path := tmp_path / identity.acceptor.hex()).mkdir()
-            Disk.create(path, identity)
-            hosts.append(Host(identity, stack.enter_context(closing(Disk(path, identity)))))
-        members = Members(hosts)
-        async with trio.open_nursery() as nursery:
-            for index in range(3):
-                await nursery.start(members.run, index)
-            yield members
-            nursery.cancel_scope.cancel()
-
-
-@pytest.fixture
-async def kv(members: Members) -> AsyncIterator[KV]:
-    async with open_kv(members.addresses, timeout=30) as kv:
-        await kv.put("old", 1)
-        yield kv
+# ruff: noqa: F811 - the arguments are those fixtures
 
 
 async def lock(kv: KV, name: str) -> None:

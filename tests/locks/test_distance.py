@@ -38,7 +38,7 @@ async def distant(*distances: float, jobs: int = 1) -> AsyncIterator[tuple[list[
         for distance in distances:
             kv = await stack.enter_async_context(open_kv([members[0].address], timeout=60))
             for member in members:
-                member.distances[kv._client.cluster.me] = distance
+                member.set_distance(kv, distance)
             opened.append(kv)
         yield members, opened
 

@@ -13,8 +13,7 @@ from paxoskv.locks._jobs import MAX_SPREAD, JobQueue
 from tests.client.steps import addresses
 from tests.support.expiring import expiring
 
-from .test_attempts import fail, fail_elsewhere
-from .test_claim import BrokenJobError, fill, take
+from .jobs import BrokenJobError, fail, fail_elsewhere, fill, take
 
 
 @pytest.mark.heavy
@@ -79,8 +78,8 @@ async def failures_beside_a_healthy_worker(*, before=0, distance=0.0, **options)
         await fill(sick, 1)
         await healthy.get("jobs/")
         for member in members:
-            member.distances[healthy._client.cluster.me] = distance + 0.0005
-            member.distances[sick._client.cluster.me] = distance
+            member.set_distance(healthy, distance + 0.0005)
+            member.set_distance(sick, distance)
         await nursery.start(be_sick)
         with trio.fail_after(30):
             async with healthy.claim("jobs/") as job:

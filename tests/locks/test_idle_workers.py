@@ -11,8 +11,8 @@ from paxoskv.locks._jobs import MAX_SPREAD, JobQueue
 from tests.client.steps import addresses
 from tests.support.expiring import expiring
 
+from .jobs import fill, take
 from .steps import OTHER, clients
-from .test_claim import fill, take
 
 
 @pytest.fixture
@@ -59,7 +59,7 @@ async def test_a_pause_ends_within_a_second_and_at_once_for_a_backlog(
         trio.open_nursery() as nursery,
     ):
         for member in members:
-            member.distances[worker._client.cluster.me] = distance
+            member.set_distance(worker, distance)
         nursery.start_soon(produce)
         async with worker.claim("jobs/"):
             assert trio.current_time() < 10 + seconds

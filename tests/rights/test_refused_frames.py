@@ -119,7 +119,7 @@ async def test_r7_a_write_that_shares_a_refused_frame_is_applied_once(
                 await kv.put("new/n", 0)
                 await trio.sleep(1)
                 for each in members:
-                    each.distances[kv._client.cluster.me] = 0.5
+                    each.set_distance(kv, 0.5)
                 nursery.start_soon(denied)
                 nursery.start_soon(update)
                 await trio.sleep(0.6)
@@ -238,7 +238,7 @@ async def test_a_set_that_may_be_chosen_is_not_denied_while_it_looks_up_the_late
                 await kv.get("new/k")
                 await trio.sleep(1)
                 for each in members:
-                    each.distances[kv._client.cluster.me] = 0.5
+                    each.set_distance(kv, 0.5)
                 nursery.start_soon(set_)
                 await trio.sleep(0.6)
                 assert (await rival.get("old/k", 0)).val == "chosen"

@@ -18,7 +18,7 @@ from paxoskv import Denied, ProtocolError, aio, open_kv, sync
 from paxoskv._base.environment import TLS_VARIABLES
 from paxoskv._base.tasks import background_nursery
 from tests.conftest import needs_openssl
-from tests.member.monitoring.test_metrics import scrape
+from tests.member.monitoring.scraping import scrape
 from tests.support import waiting
 from tests.tools.cli.shell import command
 

@@ -17,6 +17,7 @@ import pytest
 import trio
 from trio.testing import lockstep_stream_pair, memory_stream_pair
 
+from paxoskv import KV
 from paxoskv._base.identity import Address, Identity, new_cluster
 from paxoskv._base.tasks import unwrapped
 from paxoskv.client.links._names import Endpoint, Resolved
@@ -101,6 +102,10 @@ class Member:
     def requests(self) -> list[Any]:
         """What clients have asked it so far, as arrays."""
         return [request for frame in self.frames for request in frame.requests]
+
+    def set_distance(self, kv: KV, seconds: float) -> None:
+        """Let data between it and a client take so many more seconds each way."""
+        self.distances[kv._client.cluster.me] = seconds
 
     def stop(self) -> None:
         """Break all connections, and refuse new ones."""

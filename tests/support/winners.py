@@ -41,7 +41,7 @@ async def overtake(members, kv, write, rival, *, arrives=True):
 
     await trio.sleep(0.1)
     for member in members:
-        member.distances[kv._client.cluster.me] = ONE_WAY
+        member.set_distance(kv, ONE_WAY)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(interfere)
         try:

@@ -12,7 +12,7 @@ from paxoskv.paxos.requests import FETCH_RUNS, RUNS, SURVEY
 from tests.support.waiting import eventually
 
 from .lettered import at, lettered_cluster
-from .test_runs import contents, learn, proposal, sent
+from .runs import contents, learn, proposal, sent
 
 FAR = 0.25
 PAGES = 20

@@ -116,7 +116,7 @@ async def test_its_age_grows_while_it_works_off_a_backlog(
         distant.mirror("") as mirror,
     ):
         for member in members:
-            member.distances[distant._client.cluster.me] = 0.1
+            member.set_distance(distant, 0.1)
         for number in range(30):
             await kv.put(f"burst/{number}", 1)
         await kv.put("last", 1)
@@ -159,7 +159,7 @@ async def test_its_age_stays_low_while_new_keys_keep_coming(autojump_clock: Mock
         distant.mirror("") as mirror,
     ):
         for member in members:
-            member.distances[distant._client.cluster.me] = 0.05
+            member.set_distance(distant, 0.05)
         for number in range(80):
             await kv.put(f"new/{number}", 1)
             await trio.sleep(0.07)

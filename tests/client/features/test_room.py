@@ -20,8 +20,8 @@ from paxoskv.tools.cli._delete import delete_prefix
 from paxoskv.tools.gateway.server import Gateway
 from paxoskv.wire.messages import ASK_ROOM
 from tests.client.admin.lettered import at, lettered_cluster
+from tests.client.shortages import kv, members  # noqa: F401 - fixtures
 from tests.client.steps import warm
-from tests.client.test_space import kv, members  # noqa: F401 - fixtures
 from tests.member.storage.conftest import engine  # noqa: F401 - a fixture
 from tests.support.waiting import eventually
 

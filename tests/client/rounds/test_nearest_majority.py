@@ -49,7 +49,7 @@ class Regions:
 
     def move(self, round_trips, kv=None):
         for member, ms in zip(self.members, round_trips, strict=True):
-            member.distances[(kv or self.kv)._client.cluster.me] = ms / 2000
+            member.set_distance(kv or self.kv, ms / 2000)
 
     async def took(self, call):
         """Return the ms that a call of a client at rest takes, and forget the earlier frames."""

@@ -151,7 +151,7 @@ async def test_r7_a_write_beside_a_member_that_catches_up_has_a_known_outcome(
         await writer.put("count", 0)
         await trio.sleep(0.1)
         stall_catch_up(monkeypatch)
-        world.members[NEAR].distances[writer._client.cluster.me] = 1e6
+        world.members[NEAR].set_distance(writer, 1e6)
         await count_up(writer, "count", DROPPED)
         await trio.sleep(0.5)  # a member that lacked the last commit would send it to the near one
         await world.leave_near_member_alone()

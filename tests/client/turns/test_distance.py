@@ -6,16 +6,15 @@ The clock is a mock, so times count round trips, however busy the machine is.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import AsyncIterator, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
 from functools import partial
-from typing import Any
 
 import pytest
 import trio
 from trio.testing import MockClock
 
-from paxoskv import KV, LockTimeout, Unavailable, open_kv
+from paxoskv import KV, LockTimeout, Unavailable
 from paxoskv.limits import (
     LOCK_ATTEMPT_TIMEOUT,
     MAX_OPEN_ROUNDS,
@@ -30,22 +29,9 @@ from tests.client.together import together
 from tests.support.expiring import expiring
 from tests.support.network import ROUND_TRIP, Member, network
 
+from .distant import clients
+
 NEAR = 0.004  # slow enough to keep the tests quick, and still far below a turn
-
-
-@asynccontextmanager
-async def clients(
-    members: list[Member], distances: Sequence[float], **options: Any
-) -> AsyncIterator[list[KV]]:
-    """Open a client at each one-way distance. Each next member is a little further away."""
-    async with AsyncExitStack() as stack:
-        opened = []
-        for distance in distances:
-            kv = await stack.enter_async_context(open_kv([m.address for m in members], **options))
-            for number, member in enumerate(members):
-                member.distances[kv._client.cluster.me] = distance * (1 + number / 20)
-            opened.append(kv)
-        yield opened
 
 
 async def count(kv: KV) -> None:
@@ -101,7 +87,7 @@ async def test_a_distant_writer_gets_its_turn_beside_a_nearby_one(
 def place(kv: KV, members: list[Member], beside: list[Member], far: float) -> None:
     """Put a client at the site of some members."""
     for member in members:
-        member.distances[kv._client.cluster.me] = NEAR if member in beside else far
+        member.set_distance(kv, NEAR if member in beside else far)
 
 
 @pytest.mark.parametrize(

@@ -16,7 +16,7 @@ from paxoskv.wire.messages import TURN
 from tests.client.steps import coordinator_of
 from tests.support.network import Member, network
 
-from .test_distance import clients
+from .distant import clients
 
 WORLD = (1, 166, 244), (166, 1, 75), (244, 75, 1)
 """Round trips in ms: from Tokyo, Washington and London."""
@@ -40,7 +40,7 @@ async def regions(
         for group, row in zip(groups, round_trips, strict=True):
             for kv in group:
                 for member, millis in zip(ring, row, strict=True):
-                    member.distances[kv._client.cluster.me] = millis / 2000
+                    member.set_distance(kv, millis / 2000)
         yield ring, groups
 
 

@@ -26,7 +26,7 @@ DISTANCE = 0.0005  # with the network's own delay, a round trip takes 2 ms
 async def client(members, seed, distance=DISTANCE):
     async with open_kv(addresses(members), rng=Random(seed)) as kv:
         for member in members:
-            member.distances[kv._client.cluster.me] = distance
+            member.set_distance(kv, distance)
         await warm(kv)
         yield kv
 

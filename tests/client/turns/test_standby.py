@@ -36,7 +36,7 @@ async def writing(members, n, distance=FAR, padding=b"", on_open=lambda number: 
         on_open(number)
         async with open_kv(addresses(members), rng=Random(number)) as kv:
             for member in members:
-                member.distances[kv._client.cluster.me] = distance
+                member.set_distance(kv, distance)
             await warm(kv)
             task_status.started()
             await begin.wait()
@@ -136,7 +136,7 @@ async def test_distant_callers_that_poll_share_the_key_with_its_writers(autojump
     async def poll(rng):
         async with open_kv(addresses(members), rng=rng) as kv:
             for member in members:
-                member.distances[kv._client.cluster.me] = FAR
+                member.set_distance(kv, FAR)
             while True:
                 await trio.sleep(rng.uniform(0.06, 0.11))
                 seen = await kv.get("foo")
@@ -220,7 +220,7 @@ async def test_a_writer_that_is_cancelled_at_any_moment_holds_up_nobody_for_long
     async with network() as members, writing(members, 3) as wins:
         async with open_kv(addresses(members)) as kv:
             for member in members:
-                member.distances[kv._client.cluster.me] = FAR
+                member.set_distance(kv, FAR)
             wins.clear()
             began = trio.current_time()
             for half_trips in range(1, 13):

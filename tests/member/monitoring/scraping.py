@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
+from pathlib import Path
 from typing import NamedTuple
 
 import trio
@@ -11,6 +12,11 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from bench.harness.cluster import Acceptor
 from paxoskv._base.identity import Address, parse_address
+from paxoskv.member.monitoring._health import Health
+from paxoskv.member.monitoring._metrics import Metrics
+from paxoskv.member.monitoring.exposition import Exposition
+from paxoskv.member.server.server import Server
+from paxoskv.wire.tls import Certificates
 
 
 class Page(NamedTuple):
@@ -62,3 +68,8 @@ async def until(address: Address, path: str, condition: Callable[[Page], object]
             await trio.sleep(0.1)
         return page
     raise AssertionError(f"{path} is still {page}")
+
+
+def scrape(server: Server, directory: Path | None = None, tls: Certificates | None = None) -> Page:
+    metrics = Metrics(server, Health(server.host, directory), tls)
+    return Page(200, Exposition(metrics).page().body.decode())

@@ -20,7 +20,7 @@ from paxoskv.member.storage.keys import Memory
 from tests.rights.clusters import tls_member
 from tests.tools.cli.shell import command
 
-from .test_metrics import scrape
+from .scraping import scrape
 
 RIGHT = x509.UniformResourceIdentifier("paxoskv:write:")
 ODD = 'é"} 1\nfake{a="\\'

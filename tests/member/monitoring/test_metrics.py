@@ -16,8 +16,6 @@ from paxoskv import leases, open_kv
 from paxoskv.limits import CATCH_UP_INTERVAL
 from paxoskv.member.jobs._learner import Learner
 from paxoskv.member.jobs.background import Background
-from paxoskv.member.monitoring._health import Health
-from paxoskv.member.monitoring._metrics import Metrics
 from paxoskv.member.monitoring.exposition import Exposition
 from paxoskv.member.server.server import Server
 from paxoskv.member.storage import journal
@@ -30,14 +28,9 @@ from tests.member.jobs.steps import commit
 from tests.member.storage.disks import PAGE
 from tests.support.network import network
 
-from .scraping import Page
+from .scraping import scrape
 
 DOCS = Path(__file__).parents[3] / "docs"
-
-
-def scrape(server: Server, directory: Path | None = None, tls: Certificates | None = None) -> Page:
-    metrics = Metrics(server, Health(server.host, directory), tls)
-    return Page(200, Exposition(metrics).page().body.decode())
 
 
 async def test_requests_and_syncs_are_counted(

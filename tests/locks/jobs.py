@@ -1,0 +1,55 @@
+"""Steps that the tests of job queues take."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from functools import partial
+
+import trio
+
+from paxoskv import LockTimeout, open_kv
+from tests.client.steps import addresses
+from tests.client.together import together
+
+
+class BrokenJobError(Exception):
+    pass
+
+
+async def fill(kv, n, val=None):
+    await together(*[partial(kv.put, f"jobs/{i:05}", val or i) for i in range(n)])
+
+
+async def take(kv, work=0, fails=lambda val: False, **options):
+    """Do one job, and return its value."""
+    with suppress(BrokenJobError):
+        async with kv.claim("jobs/", **options) as job:
+            await trio.sleep(work)
+            if fails(job.entry.val):
+                raise BrokenJobError
+    return job.entry.val
+
+
+async def drain(kv, work=0):
+    done = []
+    with suppress(LockTimeout):
+        while True:
+            done.append(await take(kv, work, wait=0))
+    return done
+
+
+async def left(kv):
+    return [entry.key async for entry in kv.scan()]
+
+
+async def fail(kv, **options):
+    """Fail at a job, and return its attempts."""
+    with suppress(BrokenJobError):
+        async with kv.claim("jobs/", **options) as job:
+            raise BrokenJobError
+    return job.attempts
+
+
+async def fail_elsewhere(members, **options):
+    async with open_kv(addresses(members)) as worker:
+        return await fail(worker, **options)
