@@ -169,7 +169,7 @@ class Rounds:
         self.on_contended: Callable[[str], None] = lambda _: None
         self.refusal: Exception | None = None
         self.fast_path = fast
-        self._all_rounds, self._write_rounds = RoundTrip(), RoundTrip()
+        self._all_rounds, self._write_rounds = RoundTrip(), RoundTrip(is_rare=True)
         self.round_trip = self.write_round_trip = self._all_rounds.estimate
         self._fast_allowed = fast
         self._by_distance = by_distance
@@ -686,8 +686,9 @@ class Rounds:
     def _mark_slow_acceptors(self, round_: _OpenRound) -> None:
         """Stop relying on the acceptors that have not responded within the grace period."""
         round_.due = math.inf
+        grace_period = partial(self.grace_period, writes=True)
         for acceptor in round_.fan_out.outstanding:
-            round_.fan_out.links[acceptor].mark_slow(self.grace_period)  # see `links_changed`
+            round_.fan_out.links[acceptor].mark_slow(grace_period)  # see `links_changed`
         if round_.waiting and not round_.overdue:  # it may wait for long: do not block other rounds
             round_.overdue = True
             self._nursery.start_soon(self._run_rounds)

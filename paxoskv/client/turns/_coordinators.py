@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from zlib import crc32
 
 import trio
@@ -98,7 +99,7 @@ class Coordinators:
     async def expect(self, request: Pending, coordinator: Link, timeout: float) -> None:
         """Wait for a response. Without one, count the coordinator as slow, and end its waits."""
         if not await is_set_within(request.answered, timeout):
-            coordinator.mark_slow(self._rounds.grace_period)
+            coordinator.mark_slow(partial(self._rounds.grace_period, writes=True))
             for scope, (link, _) in self._waiting.items():
                 if link is coordinator and not link.responsive:
                     scope.cancel()
