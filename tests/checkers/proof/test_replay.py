@@ -10,6 +10,7 @@ from paxoskv.paxos.messages import (
     Ballot,
     Chosen,
     Commit,
+    Compacted,
     EarlyAccept,
     Instance,
     Prepare,
@@ -65,6 +66,16 @@ class Run:
     def is_refused(self, reason):
         with pytest.raises(NotInSpecError, match=reason):
             self.check()
+
+
+def test_the_winner_of_a_dropped_version_must_be_chosen():
+    run = Run("ABC")
+    run.write("AB", ONE, TEA)
+    run.record.reply("A", 0, Prepare(KEY, TWO), Compacted(0, TEA, 0, TEA.id))
+    run.check()
+    run.record.reply("B", 0, Prepare(KEY, TWO), Compacted(0, TEA, 0, COFFEE.id))
+    with pytest.raises(NotInSpecError):
+        run.check()
 
 
 def test_a_write_is_a_run_of_the_spec():
