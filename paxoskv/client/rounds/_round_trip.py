@@ -7,30 +7,33 @@ from typing import Final
 _FIRST: Final = 0.001
 """The assumed latency of a quorum before the first measurement, in seconds."""
 
+_MAX_FIRST_AVERAGE: Final = 0.1
+"""A first latency above this is no sign of a slow disk: the round may have waited for an outage."""
+
 
 class RoundTrip:
     """The latency of a quorum in some kind of round. All times are in seconds.
 
     Args:
-        is_rare: whether such rounds may be few. The average then begins at the lower of the first
-            two latencies, because it would take dozens of rounds to get there.
+        is_rare: whether such rounds may be few. The average then begins at the first latency,
+            because it would take dozens of rounds to get there.
 
     Attributes:
         estimate: the moving average, or the lower of the last two latencies if that is higher.
         latest: the last latency; 0 before the first.
     """
 
-    __slots__ = ("_average", "_is_unset", "estimate", "latest")
+    __slots__ = ("_average", "_is_rare", "estimate", "latest")
 
     def __init__(self, *, is_rare: bool = False) -> None:
-        self._is_unset = is_rare
+        self._is_rare = is_rare
         self.estimate = self._average = _FIRST
         self.latest = 0.0
 
     def add(self, latency: float) -> float:
         """Record the latency of a round, and return the new estimate."""
-        if self._is_unset and self.latest:
-            self._average, self._is_unset = max(min(latency, self.latest), _FIRST), False
+        if self._is_rare and not self.latest:
+            self._average = min(max(latency, _FIRST), _MAX_FIRST_AVERAGE)
         self._average += (min(latency, 8 * self._average) - self._average) / 8  # damp outliers
         # The average needs many rounds to rise, but a distant client depends on it from its first
         # calls. So two slow rounds in a row count at once, and so does the very first round.
