@@ -33,7 +33,7 @@ class GroupCommit:
         record: collects the frames for the journal's next record.
         keep: how many versions of a key the acceptor keeps, which each record states.
         checkpointer: rotates the journal when it is full.
-        lifetime: is ended if a write fails.
+        lifetime: is ended if a write fails. Its ``trouble`` logs slow syncs.
         counters: is told the duration of each sync.
         history: is told how far the journal is on disk.
     """
@@ -100,11 +100,13 @@ class GroupCommit:
             number = journal.number
             self._checkpointer.rotate()
             began = trio.current_time()
-            if self._latency < QUICK_FLUSH:  # a quick sync is not worth the hand-over to a thread
-                journal.sync()
-            else:
-                await run_in_thread(journal.sync)
-            took = trio.current_time() - began
+            try:
+                if self._latency < QUICK_FLUSH:  # not worth the hand-over to a thread
+                    journal.sync()
+                else:
+                    await run_in_thread(journal.sync)
+            finally:  # a stall may end in an error
+                self._lifetime.trouble.note_sync(took := trio.current_time() - began)
             self._counters.add_sync(took)
             # A moving average, because one slow sync does not mean that the next one is slow. But
             # one fast sync proves that the disk is fast: slower ones may have waited for a CPU.

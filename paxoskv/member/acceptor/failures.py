@@ -7,6 +7,7 @@ After a failure, the state in memory may be ahead of the disk, and none of it ma
 from __future__ import annotations
 
 import logging
+import math
 from collections.abc import Callable
 from typing import Final, NoReturn, TypeVar, TypeVarTuple
 
@@ -24,6 +25,9 @@ FATAL: Final = StoreDamaged, AssertionError, MemoryError
 """The errors after which an acceptor must stop, because its state cannot be trusted. Any other
 error ends only the connection or the background job in which it is raised."""
 
+SLOW_SYNC: Final = 1.0  # seconds; a sync of the journal that takes this long is logged
+SLOW_SYNC_INTERVAL: Final = 60.0  # seconds after that, in which only far slower ones are
+
 
 class Trouble:
     """The current disk problems. Logs when a problem begins, changes its cause, and ends.
@@ -38,6 +42,14 @@ class Trouble:
         self.scrub_record = scrub_record or ScrubRecord()
         self.not_serving: str | None = None
         self.not_checkpointing: str | None = None
+        self._slow_sync, self._quiet_until = SLOW_SYNC, -math.inf  # of the last line in the log
+
+    def note_sync(self, seconds: float) -> None:
+        """Log a slow sync. The rate is bounded, but a short stall does not hide a long one."""
+        now = trio.current_time()
+        if seconds >= (2 * self._slow_sync if now < self._quiet_until else SLOW_SYNC):
+            logger.warning("its disk is slow: a sync of the journal took %.1f s", seconds)
+            self._slow_sync, self._quiet_until = seconds, now + SLOW_SYNC_INTERVAL
 
     def cannot_serve(self, reason: str) -> None:
         """Record why clients are refused."""
