@@ -5,6 +5,7 @@
   idle acceptor would never reach. So the acceptor requests an early checkpoint.
 - After ``compact`` or ``purge`` has dropped versions, the store is compacted to free their space.
 - A store that only repeats an old error is reopened, once the cause is gone.
+- A store that is known to be damaged is not compacted, until scrubbing has read all of it.
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ from paxoskv.errors import StoreDamaged, StoreError
 from paxoskv.limits import REPAIR_INTERVAL
 from paxoskv.member.storage.keys import Keys
 from paxoskv.member.storage.migration import migrate
+from paxoskv.member.storage.rows import NOT_COMPACTED
 
 from .failures import Lifetime, Trouble
 
@@ -45,7 +47,7 @@ FAILURE_TIME: Final = 5.0
 """For how many seconds a failed reclamation is reported, before a request begins another."""
 
 STUCK_INTERVAL: Final = 2.0
-"""Seconds between two checks whether the store must be reopened."""
+"""Seconds between two checks whether the store must be reopened, or may compact again."""
 
 _POLL: Final = 0.1  # seconds between checks whether a checkpoint or a compaction has ended
 
@@ -83,6 +85,8 @@ class Upkeep:
             Whether the work has ended, and a problem or "". If the work has ended, the problem is
             why it has failed; otherwise, what holds it up.
         """
+        if self._is_damaged():
+            return True, NOT_COMPACTED
         if self.has_garbage and self._trouble is not None:
             self._reclaiming.set()
         return (False, self.problem()) if self._reclaiming.is_set() else (True, self._failure)
@@ -119,7 +123,7 @@ class Upkeep:
                     nursery.start_soon(self._migrate, is_busy)
                     nursery.start_soon(self._checkpoint_deletions)
                     nursery.start_soon(self._reclaim_on_request, on_freed)
-                    nursery.start_soon(self._reopen_if_stuck, lifetime)
+                    nursery.start_soon(self._resume_if_stuck, lifetime)
             except* StoreDamaged as group:
                 damage = next(leaves(group))
                 assert isinstance(damage, StoreDamaged)
@@ -127,13 +131,20 @@ class Upkeep:
             except* StoreError:
                 await trio.sleep(REPAIR_INTERVAL)
 
-    async def _reopen_if_stuck(self, lifetime: Lifetime) -> None:
-        """Reopen the store only if that is needed and may succeed: the service stops meanwhile."""
-        assert self._keys.rows is not None
+    def _is_damaged(self) -> bool:
+        return self._trouble is not None and self._trouble.scrub_record.is_damaged
+
+    async def _resume_if_stuck(self, lifetime: Lifetime) -> None:
+        """Resume compaction, and reopen the store only if it must: the service stops meanwhile."""
+        rows = self._keys.rows
+        assert rows is not None
         while True:
             await trio.sleep(STUCK_INTERVAL)
-            is_needed = bool(lifetime.trouble.not_checkpointing or self._failure)
-            if is_needed and await run_in_thread(self._keys.rows.should_reopen):
+            if not self._is_damaged():
+                rows.resume_compaction()
+            # A compaction reports its failure only to the next write, which may be waiting for it.
+            is_needed = lifetime.trouble.not_checkpointing or self._failure or rows.is_compacting()
+            if is_needed and await run_in_thread(rows.should_reopen):
                 lifetime.fail(StoreError("it reopens its store, because its disk works again"))
 
     async def _migrate(self, is_busy: Callable[[], bool]) -> None:
@@ -152,7 +163,8 @@ class Upkeep:
         while True:
             before = keys.checkpoints
             await trio.sleep(OBSOLETE_INTERVAL)
-            if keys.obsolete >= MAX_OBSOLETE_ROWS and keys.checkpoints == before:
+            is_due = keys.obsolete >= MAX_OBSOLETE_ROWS and keys.checkpoints == before
+            if is_due and not self._is_damaged():  # a damaged store has room for only a few tables
                 keys.request_checkpoint(keys.checkpoints + 1)
 
     async def _reclaim_on_request(self, on_freed: Callable[[], None]) -> None:

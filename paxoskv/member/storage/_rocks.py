@@ -10,6 +10,9 @@ cannot be cancelled, and gives no reason, so stalls are disabled. Instead, a wri
 A compaction that does not fit on the disk takes all free space for a second before it fails, and a
 checkpoint may fail with it. RocksDB then waits until there is enough room.
 
+After a compaction has met a damaged block, RocksDB refuses all writes, and it begins the same
+compaction at each opening. So a store that is known to be damaged is opened without compaction.
+
 On macOS, a checkpoint is made durable with ``F_FULLFSYNC``. RocksDB's compaction appears to use
 only ``fsync``, which leaves data in the drive's cache there, so a power cut may damage the store.
 """
@@ -61,7 +64,7 @@ from paxoskv.limits import (
 from ._rocks_logs import check_logs
 from .binding import with_user_paths
 from .files import disk_shortage, exists, free_bytes, read_error, sync_directory, takes_checkpoint
-from .rows import Footprint, Row, no_store
+from .rows import NOT_COMPACTED, Footprint, Row, no_store
 
 MAX_UNCOMPACTED_TABLES: Final = 20
 """With this many level-0 tables, writers must wait for compaction. A lookup checks each one."""
@@ -103,14 +106,15 @@ class Database:
 
     wants_order = False
 
-    def __init__(self, path: Path, *, is_new: bool = False) -> None:
-        self._path = path
+    def __init__(self, path: Path, *, is_new: bool = False, is_damaged: bool = False) -> None:
+        self._path, self._is_damaged = path, is_damaged
         self._cache = Cache(MAX_CACHE_BYTES)
         # The tables that scrubbing has not reached: (first row name, file), in descending order.
         self._unscrubbed: list[tuple[bytes, str]] | None = None
         options = _options(self._cache)
         options.create_if_missing(is_new)
         options.set_error_if_exists(is_new)
+        options.set_disable_auto_compactions(is_damaged)
         # Without explicit options, the column family keeps some of its previous ones.
         self._rocks = Rdict(str(path), options, {"default": options})
         without_log = WriteOptions()
@@ -135,8 +139,8 @@ class Database:
             sync_directory(path.parent)
 
     @classmethod
-    def open(cls, path: Path) -> Database:
-        """Open a store.
+    def open(cls, path: Path, *, is_damaged: bool = False) -> Database:
+        """Open a store: see :func:`.open_store`.
 
         Raises:
             DirectoryError: the store is missing or in use.
@@ -147,7 +151,7 @@ class Database:
             if not exists(path / "CURRENT"):
                 raise no_store(path)
             check_logs(path)
-            database = cls(path)
+            database = cls(path, is_damaged=is_damaged)
         try:
             database._wait_for_risky_compaction()
         except BaseException:
@@ -206,15 +210,24 @@ class Database:
     def should_reopen(self) -> bool:
         """Return whether RocksDB repeats a past error. Only a full disk is forgotten by itself."""
         try:
-            self._rocks.write(WriteBatch(raw_mode=True))
-        except Exception as error:  # noqa: BLE001 - RocksDB's errors have no class of their own
-            if _FULL not in str(error) and not str(error).startswith(_DAMAGE):
-                return takes_checkpoint(self._path)
+            self.write([])
+        except StoreDamaged:  # a compaction has found it
+            raise
+        except StoreError as error:
+            return _FULL not in str(error) and takes_checkpoint(self._path)
         return False
+
+    def resume_compaction(self) -> None:
+        """Compact in the background again, if the store was opened as damaged."""
+        if self._is_damaged:
+            with suppress(StoreError), _translate_errors(self._path):  # it writes a file
+                self._rocks.set_options({"disable_auto_compactions": "false"})
+                self._is_damaged = False
 
     def is_compacting(self) -> bool:
         """Return whether so many tables await compaction that optional flushes should wait."""
-        return self._number("num-files-at-level0") >= COMPACTION_TRIGGER
+        # In a damaged store they would wait for ever, and so would the catch-up of other members.
+        return not self._is_damaged and self._number("num-files-at-level0") >= COMPACTION_TRIGGER
 
     def backlog(self) -> str | None:
         """Return why further writes should wait for compaction, or None if they need not."""
@@ -223,6 +236,8 @@ class Database:
             return None
         self.write([])  # raises after a fatal compaction error
         waiting = f"{self._path} has {tables} tables that wait for compaction"
+        if self._is_damaged:
+            return f"{waiting}: {NOT_COMPACTED}"
         if shortage := self._compaction_shortage():
             return f"{waiting}, which {shortage}"
         return f"{waiting}: the machine or its disk is too busy"
@@ -247,7 +262,8 @@ class Database:
         )
 
     def _is_compaction_due(self) -> bool:
-        return bool(self._number("compaction-pending") or self._number("num-running-compactions"))
+        due = self._number("compaction-pending") or self._number("num-running-compactions")
+        return bool(due) and not self._is_damaged
 
     def _failures(self) -> int:
         """Return how many compactions and flushes have failed since the store was opened."""

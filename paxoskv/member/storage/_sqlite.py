@@ -158,8 +158,8 @@ class Database:
             raise StoreError(f"{path} cannot be used: {with_user_paths(error)}") from None
 
     @classmethod
-    def open(cls, path: Path) -> Database:
-        """Open a store: see :func:`.open_store`."""
+    def open(cls, path: Path, *, is_damaged: bool = False) -> Database:
+        """Open a store: see :func:`.open_store`. SQLite compacts nothing by itself."""
         return cls(path)
 
     # --- Connections -------------------------------------------------------------------
@@ -446,6 +446,9 @@ class Database:
     def backlog(self) -> str | None:
         """Return None: there is no compaction to wait for."""
         return None
+
+    def resume_compaction(self) -> None:
+        """Do nothing: there is no compaction in the background."""
 
     def is_compacting(self) -> bool:
         """Return False: there is no compaction to wait for."""

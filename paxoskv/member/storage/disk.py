@@ -7,6 +7,7 @@ break its own promises. So the store has an identity row, which must match ``acc
 from __future__ import annotations
 
 import logging
+import os
 import shutil
 from collections.abc import Callable
 from contextlib import closing, suppress
@@ -30,6 +31,7 @@ from .keys import Keys
 from .membership import membership_row
 from .records import COUNT, JOURNAL, MEMBERSHIP, OWNER, PURGING_FORMAT, REGISTER, owner_row
 from .rows import Rows
+from .scrub_record import DAMAGED
 
 logger: Final = logging.getLogger("paxoskv.storage.disk")
 
@@ -163,7 +165,8 @@ class Disk:
             with suppress(OSError):  # which `open_store` explains
                 self._folder = OpenDirectory(path)
                 path = self._folder.bound
-        self._database = open_store(path)
+        is_damaged = os.path.exists(self._directory / DAMAGED)  # noqa: PTH110 - it raises nothing
+        self._database = open_store(path, is_damaged=is_damaged)
         return self._database
 
     def check(self) -> None:

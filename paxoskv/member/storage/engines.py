@@ -98,8 +98,8 @@ def create_store(path: Path, rows: Iterable[Row]) -> None:
     _database(default_engine(), "a new store").create(path, rows)
 
 
-def open_store(path: Path) -> Rows:
-    """Open a store.
+def open_store(path: Path, *, is_damaged: bool = False) -> Rows:
+    """Open a store. If it ``is_damaged``, it does not compact until :meth:`.resume_compaction`.
 
     Raises:
         DirectoryError: the store is missing or in use, or this Python cannot use its engine.
@@ -109,7 +109,7 @@ def open_store(path: Path) -> Rows:
     engine = engine_of(path)
     if engine is None:
         raise no_store(path)
-    return _database(engine, f"{path}", _REPLACE).open(path)
+    return _database(engine, f"{path}", _REPLACE).open(path, is_damaged=is_damaged)
 
 
 def _database(

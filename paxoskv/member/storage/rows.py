@@ -14,6 +14,9 @@ SQLITE_LOG: Final = f"{SQLITE_FILE}-wal"
 SQLITE_FLUSHED: Final = "flushed"
 """The files of an SQLite store. Unlike RocksDB's tables, they are overwritten in place."""
 
+NOT_COMPACTED: Final = "a damaged store is not compacted; see docs/storage.md#damage-or-a-torn-end"
+"""Why a member that has found damage frees no space, and lets tables pile up."""
+
 Row = tuple[bytes, bytes]
 """The name and the content of a row."""
 
@@ -66,6 +69,9 @@ class Rows(Protocol):
 
     def backlog(self) -> str | None:
         """Return why further writes should wait for compaction, or None if they need not."""
+
+    def resume_compaction(self) -> None:
+        """Undo the ``is_damaged`` of :func:`.open_store`. If the disk fails, call it again."""
 
     def is_compacting(self) -> bool:
         """Return whether so many tables await compaction that optional flushes should wait."""

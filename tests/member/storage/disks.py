@@ -250,6 +250,9 @@ class Rows:
     def should_reopen(self) -> bool:
         return False
 
+    def resume_compaction(self) -> None:
+        pass
+
     def is_compacting(self) -> bool:
         return self.backlog() is not None
 

@@ -82,7 +82,7 @@ def tables(directory: Path) -> list[Path]:
 
 
 GONE = "leave it stopped: the others go on without it"
-DAMAGED = "its disk cannot be trusted, so this acceptor must not serve again"
+DAMAGED = "its disk cannot be trusted .see docs/storage.md#damage-or-a-torn-end"
 HARM: dict[str, tuple[Callable[[Path], object], str, str]] = {
     "a record changed": (changed_records, r"journal-\d has record 102, but record 101", DAMAGED),
     "a wiped file": (lambda path: wiped(path, 0), "journal-1 .* ends with record 100,", DAMAGED),
