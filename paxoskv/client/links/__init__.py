@@ -8,6 +8,7 @@ Read the modules in this order:
 - :mod:`._names`, :mod:`._dial`, :mod:`._handshake`: the steps of connecting
 - :mod:`._connection`: one connection: receives the responses, and detects silence
 - :mod:`._sending`: writes frames without blocking, and limits how many are unanswered
+- :mod:`.outages`: logs when a member is lost, and when it answers again
 - :mod:`.idle`: a timeout that spares a transfer that is advancing
 - :mod:`.subscriptions`: the watches at one acceptor, and their flow control
 - :mod:`._discovery`: which cluster the user's addresses mean (R10)

@@ -23,6 +23,8 @@ _HEAD_START: Final = 0.25
 _MAX_HISTORY: Final = 64
 """How many recent connections a dialer records, to rotate through the IP addresses."""
 
+NO_GREETING: Final = "accepted a connection, but did not greet"
+
 
 class Dialer:
     """Opens the connections of one link, and rotates through the IP addresses of a name.
@@ -80,7 +82,7 @@ class Dialer:
             yield
         if waiting.cancelled_caught:
             self._silences = silences + 1
-            raise TimeoutError(f"accepted a connection, but did not greet within {patience} s")
+            raise TimeoutError(f"{NO_GREETING} within {patience} s")
 
     def confirm(self) -> None:
         """Record that the latest connection has led to the right acceptor."""
