@@ -210,6 +210,21 @@ async def counting(site: Site) -> None:
     assert sorted(results) == [*range(1, 10)]
 
 
+async def logging_events(site: Site) -> None:
+    log_event, positions = recipe("log_event"), {}
+
+    async def append(kv: KV, me: str) -> None:
+        position = 0
+        for event in range(3):
+            position = await log_event(kv, "log", f"{me}{event}", event, position)
+            positions[position] = f"{me}{event}"
+
+    await site.run(append)
+    logged = [entry.val[0] async for entry in site.kv.scan("log/")]
+    assert dict(enumerate(logged)) == positions
+    assert len({*logged}) == len(logged) == 3 * len(NAMES)
+
+
 async def requests(site: Site) -> None:
     allowed, limit = [], 5
 
@@ -229,6 +244,7 @@ SCENARIOS: dict[Scenario, list[str]] = {
     meetings: ["meet"],
     jobs: ["do_jobs"],
     counting: ["count"],
+    logging_events: ["log_event"],
     requests: ["allow"],
 }
 
