@@ -57,7 +57,8 @@ class Guarantee(StrEnum):
     older."""
 
     ACKNOWLEDGED = "acknowledged"
-    """Every write that was acknowledged before the backup began, or a later version of its key."""
+    """Every write that was acknowledged before the backup began, or a later version of its key.
+    The uncertain keys are left out, because the members disagree on them."""
 
     SURVIVORS = "survivors"
     """The latest version on any surviving acceptor. Uncertain keys are based only on votes, or
@@ -79,17 +80,19 @@ class Header(NamedTuple):
 
 
 class BackupSummary(NamedTuple):
-    """What a complete backup contains.
+    """What a finished backup contains.
 
     Attributes:
         guarantee: the consistency guarantee of the backup.
         entries: the number of entries. A key may have several, of which the highest version counts.
         uncertain: the number of keys that are listed as uncertain; see :class:`Guarantee`.
+        lacks_keys: whether some keys were unreadable. The guarantee holds only for the others.
     """
 
     guarantee: Guarantee
     entries: int
     uncertain: int
+    lacks_keys: bool = False
 
 
 def now() -> int:
@@ -112,18 +115,21 @@ class BackupWriter:
         replaces: the earlier backup that this one is to replace, if there is one.
 
     Attributes:
-        lacks_keys: the caller sets this if keys were unreadable. The backup then replaces no other.
+        lacks_keys: the caller sets this if keys were unreadable. The file then has a mark that says
+            so, and replaces no other.
+        guarantee: what :meth:`finish` was given.
         path: where :func:`writing` has put the finished file.
     """
 
     def __init__(self, file: IO[bytes], replaces: _Earlier | None = None) -> None:
-        self.lacks_keys, self.path = False, Path()
+        self.path, self.guarantee = Path(), Guarantee.ACKNOWLEDGED
         self._file = file
         self._replaces = replaces
         self._cluster = b""
         self._reset()
 
     def _reset(self) -> None:
+        self.lacks_keys = False
         self._hash = sha256()
         self._items: dict[str, list[object]] = {"entries": [], "uncertain": []}  # not written yet
         self._size = 0  # of these items
@@ -167,8 +173,11 @@ class BackupWriter:
             # A restored cluster without any key was probably restored from the wrong file.
             self._check_same_cluster(self._replaces.header)
         self._flush()
+        if self.lacks_keys:  # earlier releases read an empty list, but never write one
+            self._write_block("uncertain", [])
         self._write_block("end", guarantee.value, self._entries, self._uncertain)
-        return BackupSummary(guarantee, self._entries, self._uncertain)
+        self.guarantee = guarantee
+        return BackupSummary(guarantee, self._entries, self._uncertain, self.lacks_keys)
 
     def _check_same_cluster(self, earlier: Header) -> None:
         """Keep a nightly job from overwriting the last backup of a lost cluster.
@@ -238,7 +247,7 @@ class BackupReader:
 
     def batches(self) -> Iterator[list[BackupEntry]]:
         """Yield all entries, a block at a time."""
-        entries = uncertain = 0
+        entries, uncertain, lacks_keys = 0, 0, False
         while self.summary is None:
             batch: list[BackupEntry] = []
             with self._checking():
@@ -248,10 +257,12 @@ class BackupReader:
                         entries += len(batch)
                     case ["uncertain", list(keys)]:
                         uncertain += len(keys)
+                        lacks_keys |= not keys
                     case ["end", guarantee, *counts] if counts == [entries, uncertain]:
                         if self._file.read(1):
                             raise ValueError("there is data after its end")
-                        self.summary = BackupSummary(Guarantee(guarantee), entries, uncertain)
+                        guarantee = Guarantee(guarantee)
+                        self.summary = BackupSummary(guarantee, entries, uncertain, lacks_keys)
                     case _:
                         raise ValueError("a block is of an unknown kind, or has wrong counts")
             if batch:
@@ -404,7 +415,8 @@ def writing(path: Path) -> Iterator[BackupWriter]:
 
     If the ``with`` block succeeds, the file is durable and atomically replaces ``path``. Otherwise
     ``path`` is unchanged, and no temporary file is left behind. A backup that lacks keys
-    replaces nothing: if ``path`` is taken, it gets another name.
+    replaces nothing, and is named ``path.incomplete-N``. Only that of survivors takes a free
+    ``path``: no nightly job makes it, and scripts look for it there.
 
     Raises:
         BackupError: the file cannot be written, or what is at ``path`` is not a backup.
@@ -420,8 +432,12 @@ def writing(path: Path) -> Iterator[BackupWriter]:
                 os.fsync(descriptor)
             sync_directory(target.parent)  # on macOS, only this flushes the drive's cache
             writer.path, numbers = path, count(1)
-            while writer.lacks_keys and target.exists() and target.stat().st_size:
+            is_reserved = writer.guarantee is not Guarantee.SURVIVORS
+            while writer.lacks_keys and (
+                is_reserved or (target.exists() and target.stat().st_size)
+            ):
                 writer.path = target = Path(f"{os.path.realpath(path)}.incomplete-{next(numbers)}")
+                is_reserved = False
             Path(name).replace(target)
         except BaseException:
             with suppress(OSError):

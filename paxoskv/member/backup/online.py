@@ -78,6 +78,8 @@ class _SourceLostError(Exception):
 async def back_up(client: Client, writer: BackupWriter) -> BackupSummary:
     """Write the latest version of every key, tombstones included, while other clients keep writing.
 
+    A key on which the members disagree is logged and left out, and the summary says ``lacks_keys``.
+
     Raises:
         Unavailable: there is no quorum. Other errors are those of any call, and of the writer.
     """
@@ -102,10 +104,18 @@ async def back_up(client: Client, writer: BackupWriter) -> BackupSummary:
         page, after = await client.page("", after)
         for key, latest in page.items():
             if isinstance(latest, ProtocolError):
-                raise latest
-            writer.add(key, latest[VERSION], latest[VALUE])
+                _leave_out(client, writer, key, latest)
+            else:
+                writer.add(key, latest[VERSION], latest[VALUE])
         progress.advance(len(page))
     return writer.finish(Guarantee.ACKNOWLEDGED)
+
+
+def _leave_out(client: Client, writer: BackupWriter, key: str, reason: object) -> None:
+    client.check_usable()  # if the members refuse the client, the key is not at fault
+    logger.warning("cannot back up %r: %s", key, reason)
+    writer.add_uncertain(key)
+    writer.lacks_keys = True
 
 
 class _SnapshotAttempt:
@@ -138,13 +148,14 @@ class _SnapshotAttempt:
             await self._read_vote_logs_if_due()
         await self._vote_logs.read(self._sources)
         before = math.inf
-        for _ in range(MAX_PASSES):
+        for _ in range(0 if self._writer.lacks_keys else MAX_PASSES):
             if self._has_overflowed or not 0 < len(self._changed) < max(before, _FEW_KEYS):
                 break
             before = len(self._changed)
             await self._copy_changed()
         if self._has_overflowed:
             logger.warning("clients write too many keys for this backup to be a snapshot")
+        if self._has_overflowed or self._writer.lacks_keys:
             return Guarantee.ACKNOWLEDGED
         for key in sorted(self._changed):
             self._writer.add_uncertain(key)
@@ -232,13 +243,11 @@ class _SnapshotAttempt:
         undecided = []
         for key, shown in disputed.items():
             ver = max(found.ver for found in shown.values())
-            chosen = self._quorums.chosen(
-                {
-                    acceptor: found.observation
-                    for acceptor, found in shown.items()
-                    if found.ver == ver and found.observation is not None
-                }
-            )
+            tops = {source: seen for source, (at, seen, _) in shown.items() if at == ver and seen}
+            try:
+                chosen = self._quorums.chosen(tops)
+            except ProtocolError:  # the separate lookup reports it
+                chosen = None
             if chosen is None or len(shown) < len(pages):  # another source may have purged it
                 undecided.append(key)
             else:
@@ -286,6 +295,8 @@ class _SnapshotAttempt:
 
         An ordinary read ignores a vote whose value is not chosen yet. That value could be chosen
         later without a new vote in any source's log, and the snapshot would miss it.
+
+        Returns None if the key has no version, or is left out.
         """
         while True:
             found = {}
@@ -301,7 +312,11 @@ class _SnapshotAttempt:
                 for acceptor, (ver, observation, _) in found.items()
                 if ver == top and observation
             }
-            decision = self._quorums.chosen(observations) or await self._settle(key, top)
+            try:
+                decision = self._quorums.chosen(observations) or await self._settle(key, top)
+            except ProtocolError as error:
+                _leave_out(self._client, self._writer, key, f"at version {top}, {error}")
+                return None
             if isinstance(decision, Proposal):
                 return Latest(top, decision)
             if isinstance(decision, Compacted):

@@ -12,7 +12,7 @@ from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
 from threading import current_thread, main_thread
-from typing import IO
+from typing import IO, Final
 
 import click
 from click.core import ParameterSource
@@ -44,6 +44,8 @@ from ._output import count, discard_output, note, show_result, warn
 from ._params import JSON_OPTION
 from ._process import check_rocksdb
 from ._restoring import describe_guarantee, open_backup, report_restore
+
+_REPAIR: Final = "Repair the keys named above: see docs/troubleshooting.md#a-key-cannot-be-read"
 
 
 def _file_to_write(_: click.Context, __: click.Parameter, name: str) -> Path | None:
@@ -89,7 +91,8 @@ def backup(
 
     Clients may keep writing, and a minority of the members may be down. If FILE exists, it must be
     an earlier backup of this cluster, and is replaced only by a complete one. To restore it, use
-    `paxoskv bootstrap --from`.
+    `paxoskv bootstrap --from`. If the members disagree on a key, all other keys go to
+    FILE.incomplete-N, and the exit code is 6.
 
     FILE may be -, for standard output, unless that is a terminal. Nothing is written there until
     the backup is complete, so TMPDIR needs room for it.
@@ -109,6 +112,8 @@ def backup(
         with temporary_file() as copy:
             with job:
                 summary = save(writer := BackupWriter(copy))
+            if summary.lacks_keys and not directories:  # a pipeline would store it under its name
+                raise BackupError(f"no backup was made; give a file to save the rest. {_REPAIR}")
             _send_to_stdout(copy)
             copy.seek(0)
             _report("standard output", summary, BackupReader(copy, "the temporary file"), note)
@@ -119,7 +124,9 @@ def backup(
                 summary = save(writer)
         with reading(writer.path) as reader:
             _report(click.format_filename(writer.path), summary, reader, click.echo)
-    if writer.lacks_keys:
+    if summary.lacks_keys and not directories:
+        raise BackupError(f"{writer.path} is incomplete, and has replaced no backup. {_REPAIR}")
+    if summary.lacks_keys:
         where = writer.path if file else "standard output"
         raise BackupError(
             "the rescue lacks what no directory can read, and has replaced no backup; the rest "
@@ -147,7 +154,8 @@ def _report(
             keys = count_keys(reader, kind_of)
     except TableError as error:
         show(report)
-        warn(f"the backup is complete, but its keys were not counted: {error}")
+        state = "written" if summary.lacks_keys else "complete"
+        warn(f"the backup is {state}, but its keys were not counted: {error}")
         return
     show(f"{report} {_key_counts(_live(keys), keys[None])}")
     if not keys[KeyKind.DATA]:
@@ -215,8 +223,8 @@ def inspect(file: Path, old: Path | None, as_json: bool) -> None:
     numbers of live and deleted keys. Nothing is restored. BACKUP may be -, for standard input.
     Exits with 6 if the file is truncated or damaged.
 
-    BACKUP supersedes OLD if it is a later backup of the same cluster, with at least half as many
-    live keys. Locks, other keys that expire, and the gateway's tokens do not count.
+    BACKUP supersedes OLD if it is a later and complete backup of the same cluster, with at least
+    half as many live keys. Locks, other keys that expire, and the gateway's tokens do not count.
     """
     if old == Path("-") and not old.exists():
         raise click.UsageError("--supersedes cannot read standard input; give the file of OLD")
@@ -235,6 +243,7 @@ def inspect(file: Path, old: Path | None, as_json: bool) -> None:
         "live": _live(keys),
         "deleted": keys[None],
         "uncertain": summary.uncertain,
+        **({"lacks_keys": True} if summary.lacks_keys else {}),
     }
     text = (
         f"{click.format_filename(file)} is an intact backup of cluster {cluster}, from "
@@ -252,6 +261,8 @@ def _why_still_needed(old: Path, new: BackupReader) -> str | None:
         if reader.header.created >= new.header.created:
             return "it is not older"
         before, after = count_keys(reader, kind_of), count_keys(new, kind_of)
+    if new.verify().lacks_keys:
+        return "the newer backup lacks keys"
     if before[KeyKind.DATA] > 2 * after[KeyKind.DATA]:
         lasting = count(before[KeyKind.DATA], "key")
         return f"it has {lasting} without expiry, and the newer backup has {after[KeyKind.DATA]}"

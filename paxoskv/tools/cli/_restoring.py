@@ -85,6 +85,7 @@ def describe_guarantee(summary: BackupSummary) -> str:
     """Say what a backup is known to contain."""
     acknowledged = "every write that was acknowledged before the backup began, or a later version"
     keys = "1 key" if summary.uncertain == 1 else f"{summary.uncertain} keys"
+    lacks = "It is INCOMPLETE: it lacks keys that could not be read. " if summary.lacks_keys else ""
     match summary.guarantee:
         case Guarantee.SNAPSHOT if not summary.uncertain:
             return f"It is a consistent snapshot, with {acknowledged}."
@@ -93,10 +94,12 @@ def describe_guarantee(summary: BackupSummary) -> str:
                 f"It has {acknowledged}. It is a consistent snapshot except for {keys} that "
                 "clients kept writing, which may be slightly older."
             )
+        case Guarantee.ACKNOWLEDGED if lacks:
+            return f"{lacks}The members disagreed on {keys}. The rest is not a snapshot."
         case Guarantee.ACKNOWLEDGED:
             return f"It has {acknowledged}. It is not a snapshot: keys are from different moments."
         case Guarantee.SURVIVORS:
-            return (
+            return lacks + (
                 "It has the latest version of each key that the surviving directories had. It is "
                 "not a snapshot: acknowledged writes that reached only other members are missing, "
                 f"and writes that were reported as failed may appear ({keys} with votes alone, or "

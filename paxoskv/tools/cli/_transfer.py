@@ -95,6 +95,8 @@ def export(prefix: str, backup: Path | None, client: ClientOptions) -> None:
             with open_backup(backup) as reader, live_entries(reader, prefix) as entries:
                 for entry in entries:
                     exporter.add(entry)
+            if reader.verify().lacks_keys:
+                warn("the backup is incomplete: it lacks keys that could not be read")
     if exporter.reserved:
         note(f"left out {count(exporter.reserved, 'key')} of the gateway, under {RESERVED!r}")
     if not exporter.written:

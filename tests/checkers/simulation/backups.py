@@ -47,6 +47,8 @@ def _check(
     contents: Contents, uncertain: Collection[str], began: int, observer: Observer
 ) -> Iterator[str]:
     """Yield what is wrong with a backup. ``began`` is a number from the counter of all events."""
+    if contents.summary.lacks_keys:
+        yield f"leaves out {sorted(uncertain)}"
     moment = began  # the earliest of which it can be a snapshot
     for key, (ver, value) in contents.latest.items():
         chosen = observer.chosen.get(Instance(key, ver))

@@ -93,7 +93,7 @@ async def test_each_key_comes_from_a_directory_that_can_read_it(tmp_path):
     assert (done.code, OPTION in done.error, file.exists()) == (6, True, False)
     done = rescue(file, a, b)
     assert saved(file) == ALL
-    assert done.code == 0
+    assert (done.code, read(file.read_bytes()).summary.lacks_keys) == (0, False)
     assert done.error.count(f"other than {b} can read the live keys after 'key/") == 2
     assert fingerprint(tmp_path / "old") == before
 
@@ -127,6 +127,7 @@ async def test_an_unreadable_value_gives_way_to_the_highest_readable_one(tmp_pat
     flip(a, value("single")[:32])
     done = rescue(tmp_path / "alone", a)
     assert (done.code, [*saved(tmp_path / "alone")]) == (6, ["key", "z"])
+    assert read((tmp_path / "alone").read_bytes()).summary.lacks_keys
     assert f"'single' is unreadable in {a}; the backup lacks the key" in done.error
     done = rescue(tmp_path / "both", a, b)
     assert (done.code, saved(tmp_path / "both")["key"]) == (0, (1, value("key", 1, 5000)))
