@@ -38,6 +38,10 @@ class Damage:
         """Return whether the record of a key may be among the unreadable ones."""
         return any(after < key < before for each in self.gaps.values() for after, before in each)
 
+    def may_be_newer(self, key: str) -> bool:
+        """Return whether a key may have a later value than what was read."""
+        return key in self.tops or any(a < key < b for a, b in self.unread(dead=False))
+
     def has_lost(self, key: str, ver: int) -> bool:
         """Return whether the value of a key is unreadable, at this version or a later one."""
         return key in self.tops and not self.tops[key][1] and self.tops[key][0] >= ver
@@ -56,7 +60,7 @@ def report_gaps(damages: dict[str, Damage], complete: Sequence[Damage]) -> bool:
     """
     lacks_keys = False
     for dead, keys, risk in (
-        (False, "live keys", "may be older or missing"),
+        (False, "live keys", "may be older or missing, or back after they were deleted"),
         (True, "deleted keys", "may have their values again"),
     ):
         common = [gap for each in damages.values() for gap in each.unread(dead=dead)]

@@ -13,11 +13,14 @@ import errno
 import gc
 import logging
 import os
+import shutil
 from bisect import bisect_left
+from collections import deque
 from collections.abc import Iterator
 from contextlib import closing, suppress
 from pathlib import Path
 from typing import Final
+from zlib import crc32
 
 from paxoskv._base.identity import Identity
 from paxoskv.errors import StoreDamaged, StoreError
@@ -25,10 +28,10 @@ from paxoskv.limits import JOURNAL_FILE_BYTES, MIB
 from paxoskv.member.storage import records
 from paxoskv.member.storage.directory import Directory
 from paxoskv.member.storage.disk import SEED, STORE, TOKEN_BASE, Disk
-from paxoskv.member.storage.engines import engine_of, open_store
+from paxoskv.member.storage.engines import Engine, engine_of, import_error, open_store
 from paxoskv.member.storage.journal import BLOCK, NAMES, Journal
 from paxoskv.member.storage.keys import Keys
-from paxoskv.member.storage.rows import Row, Rows
+from paxoskv.member.storage.rows import SQLITE_FILE, SQLITE_FLUSHED, SQLITE_LOG, Row, Rows
 from paxoskv.paxos.messages import NO_TOP, PURGES
 
 from ._damage import ALL_KEYS, Damage, Gap
@@ -60,7 +63,7 @@ class Salvage(Disk):
     """The storage of a damaged directory, rebuilt in the empty directory ``target``.
 
     Args:
-        damage: records what is unreadable. It is complete once the journal has been replayed.
+        damage: records what is unreadable.
 
     Raises:
         DirectoryError, StoreError, OSError: as :meth:`.Disk.open`, but not because of damage.
@@ -68,49 +71,90 @@ class Salvage(Disk):
 
     def __init__(self, source: Directory, target: Path, damage: Damage) -> None:
         super().__init__(target, source.identity)
-        self._damage = damage
         gc.collect()  # RocksDB keeps a store locked that it has failed to close, until it is freed
         Disk.create(target, source.identity)
-        (copy := target / "damaged").mkdir()
-        for file in filter(Path.is_file, (source.bound / STORE).glob("*")):
-            _copy(file, copy / file.name, file.stat().st_size)
+        copied = [_copy(source.bound / name, target / name, JOURNAL_FILE_BYTES) for name in NAMES]
+        files = [*filter(Path.is_file, (source.bound / STORE).glob("*"))]
         with closing(open_store(target / STORE)) as new:
+            new.write([(records.JOURNAL, bytes(8))])  # if that is lost, all records are replayed
+            copy = _copy_files(files, target / "damaged")
             try:
                 _copy_store(copy, new, source.identity, damage)
             except StoreDamaged as error:
                 reason = error.args[0].replace(f"{copy}", STORE)
-                logger.warning("skipping all of %s: %s", source.path, reason)
+                logger.warning("cannot open the store of %s: %s", source.path, reason)
+                if (copy / SQLITE_FILE).exists():  # alone, it may be an intact earlier state
+                    (copy / SQLITE_LOG).unlink(missing_ok=True)
+                    (copy / SQLITE_FLUSHED).write_bytes(bytes(8) + crc32(bytes(8)).to_bytes(4))
+                    with suppress(StoreDamaged):
+                        _copy_store(copy, new, source.identity, damage)
                 damage.gaps, damage.rows = {False: [ALL_KEYS], True: [ALL_KEYS]}, [*_MEMBER_ROWS]
             else:
                 for lost in filter(None, map(_MEMBER_ROWS.get, damage.rows)):
                     logger.warning("%s cannot tell %s", source.path, lost)
-            (self._seed,) = new.get([SEED])
-        damage.has_journal = SEED not in damage.rows  # no record can be verified without it
-        for name in NAMES if self._seed else ():
-            damage.has_journal &= _copy(source.bound / name, target / name, JOURNAL_FILE_BYTES)
+            seed, record = new.get([SEED, records.JOURNAL])
+            self._seed = seed or _seed_of_journal(target)
+            new.write([(SEED, self._seed)])
+            damage.has_journal = all(copied) and _is_whole(target, seed, record)
+            tables = [file for file in files if file.suffix == ".sst"]
+            has_gaps = damage.tops or damage.unread(dead=False)
+            if tables and has_gaps and not import_error(Engine.ROCKSDB):
+                from paxoskv.member.storage.repair import add_intact_tables  # it needs rocksdict
+
+                shutil.rmtree(copy)  # RocksDB has deleted any tables that its manifest has lost
+                copy = _copy_files(tables, target / "repaired")
+                # The gaps stay, because nothing tells what a repair has dropped.
+                for key, ver in add_intact_tables(copy, new, damage.may_be_newer).items():
+                    damage.tops.setdefault(key, (ver, True))
 
     def open(self) -> tuple[Keys, Journal]:
         """Open the keys, and a journal that skips its damaged records."""
         keys, journal = super().open()
-        if self._seed:
-            journal.close()
-            self._journal = journal = _SalvagedJournal.open(self._directory, self._seed)
-            journal.damage = self._damage
-        return keys, journal
+        journal.close()
+        self._journal = _SalvagedJournal.open(self._directory, self._seed)
+        return keys, self._journal
 
 
 class _SalvagedJournal(Journal):
-    damage: Damage
-
     def replay(self, after: int) -> Iterator[bytes]:
         try:
             yield from super().replay(after)
         except StoreDamaged:
-            self.damage.has_journal = False
             files = self._file, self._other
             found = [self._newer(f, at) for f in files for at in range(0, f.size - BLOCK, BLOCK)]
             for self.number, body in sorted(filter(None, found)):
                 yield body
+
+
+def _is_whole(directory: Path, seed: bytes | None, record: bytes | None) -> bool:
+    """Return whether a journal provably has all records after the one that its store names."""
+    if seed and record:
+        with suppress(StoreDamaged), closing(Journal.open(directory, seed)) as journal:
+            deque(journal.replay(int.from_bytes(record)), maxlen=0)
+            return True
+    return False
+
+
+def _seed_of_journal(directory: Path) -> bytes:
+    """Return a seed that verifies a journal's records, by running the CRC of a mark backwards.
+
+    No client's value can pass for a mark, whose place is fixed. A damaged mark verifies nothing.
+    """
+    marks = [(directory / name).read_bytes()[-BLOCK:][:16] for name in NAMES]
+    mark = next(filter(any, marks), marks[0])
+    state = int.from_bytes(mark[12:]) ^ 0xFFFFFFFF
+    for byte in reversed(bytes(4) + mark[:12]):
+        for _ in range(8):
+            state = state << 1 ^ (0x1DB710641 if state >> 31 else 0)  # CRC-32's polynomial
+        state ^= byte
+    return (state ^ 0xFFFFFFFF).to_bytes(4, "little")
+
+
+def _copy_files(files: list[Path], folder: Path) -> Path:
+    folder.mkdir()
+    for file in files:
+        _copy(file, folder / file.name, file.stat().st_size)
+    return folder
 
 
 def _copy(source: Path, target: Path, size: int) -> bool:
@@ -146,7 +190,6 @@ def _copy_store(path: Path, new: Rows, identity: Identity, damage: Damage) -> No
     try:
         if _get(old, records.OWNER) == records.owner_row(identity, _FORMAT_WITH_BUNDLES):
             raise StoreDamaged("a store of release 0.1.0 must be intact")
-        new.write([(records.JOURNAL, bytes(8))])  # if that is unreadable, all records are replayed
         for name in _MEMBER_ROWS:
             try:
                 new.write([(name, data) for data in old.get([name]) if data is not None])
