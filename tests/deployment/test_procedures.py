@@ -121,7 +121,7 @@ def test_a_damaged_member_is_replaced(stopped: Path, tmp_path: Path) -> None:
         wait_until_ready(machines, *MEMBERS)
         assert call(machines, "admin", "get --raw secret") == "42"
     assert "has replaced its predecessor" in (tmp_path / "kv-2.log").read_text()
-    (kept,) = tmp_path.glob("kv-2/var/lib/paxoskv-old.*/journal-1")
+    (kept,) = tmp_path.glob("kv-2/var/lib/paxoskv/lost+found/old.*/journal-1")
     assert kept.read_text() == "damaged"
 
 
