@@ -99,13 +99,8 @@ class Salvage(Disk):
             tables = [file for file in files if file.suffix == ".sst"]
             has_gaps = damage.tops or damage.unread(dead=False)
             if tables and has_gaps and not import_error(Engine.ROCKSDB):
-                from paxoskv.member.storage.repair import add_intact_tables  # it needs rocksdict
-
                 shutil.rmtree(copy)  # RocksDB has deleted any tables that its manifest has lost
-                copy = _copy_files(tables, target / "repaired")
-                # The gaps stay, because nothing tells what a repair has dropped.
-                for key, ver in add_intact_tables(copy, new, damage.may_be_newer).items():
-                    damage.tops.setdefault(key, (ver, True))
+                _fill_gaps(_copy_files(tables, target / "repaired"), new, damage)
 
     def open(self) -> tuple[Keys, Journal]:
         """Open the keys, and a journal that skips its damaged records."""
@@ -124,6 +119,17 @@ class _SalvagedJournal(Journal):
             found = [self._newer(f, at) for f in files for at in range(0, f.size - BLOCK, BLOCK)]
             for self.number, body in sorted(filter(None, found)):
                 yield body
+
+
+def _fill_gaps(tables: Path, new: Rows, damage: Damage) -> None:
+    """Add what the intact tables have. The gaps stay, because a repair drops data silently."""
+    from paxoskv.member.storage.repair import add_intact_tables  # it needs rocksdict
+
+    try:
+        for key, ver in add_intact_tables(tables, new, damage.may_be_newer):
+            damage.tops.setdefault(key, (ver, True))
+    except StoreError as error:
+        logger.warning("cannot read the intact tables around the damage: %s", error.args[0])
 
 
 def _is_whole(directory: Path, seed: bytes | None, record: bytes | None) -> bool:

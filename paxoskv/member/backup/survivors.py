@@ -50,7 +50,7 @@ from paxoskv.paxos.keyspace import Key
 from paxoskv.paxos.messages import NO_TOP, PURGES, AcceptorId
 from paxoskv.paxos.purging import PURGED, Ranges
 
-from ._damage import Damage, report_gaps
+from ._damage import ALL_KEYS, Damage, report_gaps
 from ._progress import Progress
 from ._salvage import UNREADABLE, Salvage
 from .file import BackupError, BackupSummary, BackupWriter, Guarantee
@@ -330,7 +330,7 @@ def _extract(
 
 
 def _warn_if_behind(host: Host, path: Path, damage: Damage) -> None:
-    if not damage.has_journal:
+    if not damage.has_journal and damage.gaps[False] != [ALL_KEYS]:  # which is reported anyway
         logger.warning(
             "%s cannot read all of its journal: unless another directory has those writes, any "
             "key may be older or missing, or have its value again after a deletion",

@@ -130,6 +130,17 @@ async def test_r9_a_repair_brings_no_key_back_where_the_store_is_readable(tmp_pa
     assert "j/purged" not in saved(tmp_path / "file")
 
 
+@only_rocksdb
+async def test_a_repair_that_fails_costs_no_other_key(tmp_path, monkeypatch):
+    monkeypatch.setattr("paxoskv.member.storage.repair.Rdict", None)
+    a, _, _ = new_directories(tmp_path / "old")
+    add_table(a, *map(single, KEYS))
+    flip(a, value(KEYS[70])[:32])
+    done = rescue(tmp_path / "file", a)
+    assert (done.code, "cannot read the intact tables" in done.error) == (6, True)
+    assert KEYS[0] in saved(tmp_path / "file")
+
+
 @only_sqlite
 async def test_an_sqlite_database_is_read_without_its_other_files(tmp_path):
     a, _, _ = new_directories(tmp_path / "old")
