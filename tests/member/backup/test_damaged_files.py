@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from contextlib import closing
 
 import pytest
@@ -10,7 +11,6 @@ from paxoskv.member.storage import records
 from paxoskv.member.storage.engines import Engine, open_store
 from paxoskv.paxos.acceptor import Register
 from paxoskv.paxos.messages import FAST, Vote
-from paxoskv.paxos.purging import Purge
 from tests.conftest import needs_rocksdict
 
 from .files import read
@@ -86,15 +86,17 @@ async def test_a_damaged_table_hides_no_other(tmp_path, how):
 
 
 @only_rocksdb
-@pytest.mark.parametrize("name", ["CURRENT", "MANIFEST-*"])
-async def test_the_list_of_tables_may_end_early(tmp_path, name):
+@pytest.mark.parametrize("is_readable", [False, True])
+async def test_the_manifest_may_have_lost_tables(tmp_path, is_readable):
     a, _, _ = new_directories(tmp_path / "old")
-    await deliver(a, *map(put, KEYS))
     await deliver(a, put("last"))
-    add_table(a, single("only in a table"))
-    truncate(*a.glob(f"store/{name}"))
-    assert rescue(tmp_path / "file", a).code == 6
-    assert saved(tmp_path / "file").keys() == {*KEYS, "last", "only in a table"}
+    with closing(open_store(a / "store")) as store:
+        manifest = a / "store" / (a / "store/CURRENT").read_text().strip()
+        earlier = manifest.read_bytes()
+        store.write(map(single, KEYS))
+    manifest.write_bytes(earlier if is_readable else bytes(len(earlier)))
+    os.truncate(a / "journal-1", (a / "journal-1").stat().st_size - 1)  # it proves nothing now
+    assert (rescue(tmp_path / "file", a).code, saved(tmp_path / "file")) == (6, ALL | LAST)
 
 
 @only_rocksdb
@@ -121,7 +123,7 @@ async def test_rows_that_no_longer_fit_together_count_one_by_one(tmp_path):
 @only_rocksdb
 async def test_r9_a_repair_brings_no_key_back_where_the_store_is_readable(tmp_path):
     a, _, _ = new_directories(tmp_path / "old")
-    await deliver(a, Purge("j/", "j0", 2, ()))
+    await deliver(a)
     add_table(a, single("j/purged"))
     add_table(a, (records.summary_name("j/purged"), None), *map(single, KEYS))
     flip(a, value(KEYS[70])[:32])
