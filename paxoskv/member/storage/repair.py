@@ -43,7 +43,7 @@ def add_intact_tables(
         if (ver, is_chosen) < (top, top in known):
             continue
         if register and records.load_register(register).observation:
-            floor, known = (ver, [ver]) if is_chosen else (floor, known)
+            known = [ver] if is_chosen and ver not in known else known
             row = records.register_name(records.registers_prefix(key), ver), register
             new.write([row, (live, records.dump_summary(ver, ver, floor, known)), (dead, None)])
         elif name == dead and ver > top:

@@ -3,19 +3,21 @@
 from __future__ import annotations
 
 import os
+import shutil
 from contextlib import closing
 
 import pytest
 
 from paxoskv.member.storage import records
 from paxoskv.member.storage.engines import Engine, open_store
+from paxoskv.member.storage.rows import SQLITE_FLUSHED, SQLITE_LOG
 from paxoskv.paxos.acceptor import Register
 from paxoskv.paxos.messages import FAST, Vote
 from tests.conftest import needs_rocksdict
 
 from .files import read
 from .test_salvage import ALL, KEYS, engine, flip, put, rescue, saved, small_journals, value
-from .test_survivors import deliver, fingerprint, new_directories
+from .test_survivors import chosen, deliver, fingerprint, new_directories
 
 __all__ = ["engine", "small_journals"]
 
@@ -144,12 +146,28 @@ async def test_a_repair_that_fails_costs_no_other_key(tmp_path, monkeypatch):
 
 
 @only_sqlite
-async def test_an_sqlite_database_is_read_without_its_other_files(tmp_path):
+@pytest.mark.parametrize("name", [SQLITE_FLUSHED, SQLITE_LOG])
+async def test_an_sqlite_database_is_read_without_its_other_files(tmp_path, name):
     a, _, _ = new_directories(tmp_path / "old")
     await deliver(a, put("last"))
-    add_table(a, *map(single, KEYS))
-    truncate(a / "store/flushed")
-    assert (rescue(tmp_path / "file", a).code, saved(tmp_path / "file")) == (6, ALL | LAST)
+    with closing(open_store(a / "store")) as store:
+        for key in KEYS:
+            store.write([single(key)])
+        store.flush()
+        killed = shutil.copytree(a, tmp_path / "killed")
+    truncate(killed / "store" / name)
+    assert (rescue(tmp_path / "file", killed).code, saved(tmp_path / "file")) == (6, ALL | LAST)
+
+
+@only_rocksdb
+async def test_a_repair_hides_no_second_history(tmp_path):
+    a, b, _ = new_directories(tmp_path / "old")
+    await deliver(a, chosen("key", 0, "a"), chosen("key", 1, "c"))
+    await deliver(a)
+    await deliver(b, chosen("key", 0, "b"))
+    for journal in a.glob("journal-*"):
+        journal.unlink()
+    assert "the directories disagree on 'key'" in rescue(tmp_path / "file", a, b).error
 
 
 async def test_the_journal_is_read_without_any_store(tmp_path):
