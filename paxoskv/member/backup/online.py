@@ -291,12 +291,10 @@ class _SnapshotAttempt:
     async def _latest(
         self, key: str, replies: Mapping[AcceptorId, Found | Compacted]
     ) -> Latest | None:
-        """Return the latest version of a key, and settle all votes of the sources above it.
+        """Return the latest version of a key, if readable, and settle the sources' votes above it.
 
         An ordinary read ignores a vote whose value is not chosen yet. That value could be chosen
         later without a new vote in any source's log, and the snapshot would miss it.
-
-        Returns None if the key has no version, or is left out.
         """
         while True:
             found = {}
