@@ -1,13 +1,13 @@
 """The proposer of an exclusive set: it must know whether its own proposal was chosen (rule R11).
 
-If the version turns out to be dropped, the acceptors can no longer say what was chosen there. The
+If the version turns out to be dropped, the acceptors may have forgotten who has won it. The
 set then knows that it has lost only if it can rule its proposal out. For a plain proposal at ballot
 0, that takes replies from all acceptors, because one vote is enough for another proposer to adopt
 it. An append is adopted only if rule R4 requires that, so two of three acceptors can rule it out
 (rule R7). The first Accept is therefore marked as an append.
 
 An acceptor that has dropped the version cannot say whether it voted for an earlier copy of a
-request. So its reply to a resent append rules nothing out.
+request. So unless it names the winner, its reply to a resent append rules nothing out.
 
 The mark only adds a reason to refuse. After a refusal the two phases follow, without the mark, so
 an unused version below the latest one can still be written.
