@@ -11,7 +11,7 @@ import pytest
 from tests.tools.cli.documents import ROOT, blocks
 
 from .machines import YOURS, Machines, powered
-from .test_procedures import OBSTACLE, call, printed
+from .procedures import OBSTACLE, call, printed
 
 pytestmark = pytest.mark.skipif(bool(OBSTACLE), reason=f"no namespaces: {OBSTACLE}")
 

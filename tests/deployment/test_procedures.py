@@ -10,12 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.hosts.__main__ import obstacle
-from tests.tools.cli.documents import ROOT, blocks
+from tests.tools.cli.documents import ROOT
 
 from .machines import MEMBERS, YOURS, Machines, powered
+from .procedures import OBSTACLE, call, printed
 
-OBSTACLE = obstacle()
 pytestmark = pytest.mark.skipif(bool(OBSTACLE), reason=f"no namespaces: {OBSTACLE}")
 
 BACKUP = "var/backups/paxoskv/2026-03-01.backup"
@@ -45,16 +44,6 @@ for member in sys.argv[1:]:
         except ProtocolError as error:
             assert ("certificate" if context else "TLS") in str(error), error
 """
-
-
-def printed(page: str, containing: str) -> str:
-    (block,) = (each for each in blocks(page, "(?:ba)?sh") if containing in each)
-    return block
-
-
-def call(machines: Machines, name: str, command: str) -> str:
-    tls = f"--ca tls/ca.pem --cert tls/{name}.pem --key tls/{name}.key"
-    return machines.run(YOURS, f"paxoskv {command} --cluster kv-0:3331 --timeout 60 {tls}").strip()
 
 
 def wait_until_ready(machines: Machines, *members: str) -> None:

@@ -14,10 +14,11 @@ from paxoskv.member.storage.rows import SQLITE_FLUSHED, SQLITE_LOG
 from paxoskv.paxos.acceptor import Register
 from paxoskv.paxos.messages import FAST, Vote
 from tests.conftest import needs_rocksdict
+from tests.member.storage.conftest import engine
 
+from .damage import ALL, KEYS, flip, put, rescue, saved, small_journals, value
 from .files import read
-from .test_salvage import ALL, KEYS, engine, flip, put, rescue, saved, small_journals, value
-from .test_survivors import chosen, deliver, fingerprint, new_directories
+from .survivors import chosen, deliver, fingerprint, new_directories
 
 __all__ = ["engine", "small_journals"]
 

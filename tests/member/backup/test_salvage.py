@@ -5,7 +5,6 @@ from __future__ import annotations
 import errno
 import os
 import shutil
-from hashlib import sha256
 
 import pytest
 
@@ -18,7 +17,7 @@ from paxoskv.member.storage.creation import init_cluster
 from paxoskv.member.storage.directory import hold_directory
 from paxoskv.member.storage.disk import SEED, TOKEN_BASE
 from paxoskv.member.storage.engines import open_store
-from paxoskv.paxos.messages import Ballot, Commit, Instance, Prepare, Proposal, ProposalId
+from paxoskv.paxos.messages import Ballot, Instance, Prepare
 from paxoskv.paxos.purging import Purge
 from paxoskv.wire.codec import to_array
 from paxoskv.wire.frames import requests_payload
@@ -26,31 +25,13 @@ from tests.member.storage.conftest import engine
 from tests.tools.cli.documents import blocks
 from tests.tools.cli.shell import command
 
+from .damage import ALL, KEYS, OPTION, flip, put, rescue, saved, small_journals, value
 from .files import read
-from .test_survivors import ME, attest, deliver, fingerprint, new_directories
+from .survivors import ME, attest, deliver, fingerprint, new_directories
 
-__all__ = ["engine"]
+__all__ = ["engine", "small_journals"]
 
 pytestmark = [pytest.mark.heavy, pytest.mark.usefixtures("engine")]
-
-OPTION = "--skip-damaged"
-
-
-@pytest.fixture(autouse=True)
-def small_journals(monkeypatch):
-    for module in "storage.journal", "backup._salvage":
-        monkeypatch.setattr(f"paxoskv.member.{module}.JOURNAL_FILE_BYTES", 2**19)
-    monkeypatch.setattr("paxoskv.member.storage.journal.MAX_RECORD_BYTES", 2**17)
-
-
-def value(key, ver=0, size=300):
-    return (sha256(f"{key} {ver}".encode()).digest() * size)[:size]
-
-
-def put(key, ver=0, size=300):
-    """Return the commit of a value that occurs nowhere else; with the size 0, of a tombstone."""
-    proposal = Proposal(ProposalId(ME, ver + 1), value(key, ver, size) or None)
-    return Commit(Instance(key, ver), proposal.id, proposal)
 
 
 async def store(path, *requests):
@@ -60,26 +41,6 @@ async def store(path, *requests):
     for journal in path.glob("journal-*"):
         journal.write_bytes(bytes(journal.stat().st_size))
     await deliver(path)
-
-
-def flip(path, needle, pattern="store/*"):
-    """Flip a bit wherever the files have these bytes."""
-    files = [each for each in path.glob(pattern) if needle in each.read_bytes()]
-    assert files
-    for file in files:
-        file.write_bytes(file.read_bytes().replace(needle, bytes([needle[0] ^ 1]) + needle[1:]))
-
-
-def rescue(file, *directories, option=(OPTION,)):
-    return command("backup", str(file), *[f"--from={each}" for each in directories], *option)
-
-
-def saved(file):
-    return read(file.read_bytes()).latest
-
-
-KEYS = [f"key/{number:03}" for number in range(150)]
-ALL = {key: (0, value(key)) for key in KEYS}
 
 
 async def test_each_key_comes_from_a_directory_that_can_read_it(tmp_path):

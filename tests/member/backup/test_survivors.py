@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 import shutil
 from contextlib import closing
-from hashlib import sha256
 
 import pytest
 import trio
@@ -13,7 +12,7 @@ import trio
 from paxoskv._base.identity import Address, Epoch, Member, new_cluster
 from paxoskv.member.acceptor.host import Host
 from paxoskv.member.backup.file import Guarantee
-from paxoskv.member.storage.creation import init_cluster, init_newcomer
+from paxoskv.member.storage.creation import init_newcomer
 from paxoskv.member.storage.directory import REFUSED_MARK, hold_directory
 from paxoskv.paxos.messages import (
     FAST,
@@ -26,14 +25,11 @@ from paxoskv.paxos.messages import (
     ProposalId,
 )
 from paxoskv.paxos.purging import Freeze, Purge
-from paxoskv.wire.codec import to_array
-from paxoskv.wire.frames import requests_payload
 from tests.member.storage.format4 import unpack
 from tests.tools.cli.shell import command
 
 from .files import read
-
-ME = b"m" * 16
+from .survivors import ME, attest, chosen, deliver, fingerprint, new_directories, proposal
 
 
 @pytest.fixture(autouse=True)
@@ -42,37 +38,8 @@ def small_journals(monkeypatch):
     monkeypatch.setattr("paxoskv.member.storage.journal.MAX_RECORD_BYTES", 2**13)
 
 
-def new_directories(base, count=3):
-    return init_cluster(base, [Address("127.0.0.1", port + 1) for port in range(count)])
-
-
-def proposal(letter):
-    return Proposal(ProposalId(ME, ord(letter)), letter.encode())
-
-
 def vote(key, ver, letter, n=0):
     return Accept(Instance(key, ver), Ballot(n, ME) if n else FAST, proposal(letter), append=False)
-
-
-def chosen(key, ver, letter):
-    return Commit(Instance(key, ver), proposal(letter).id, proposal(letter))
-
-
-async def deliver(path, *requests, then=None):
-    """Let an acceptor answer requests and enter an epoch, and stop it as a kill would."""
-    with hold_directory(path) as held, closing(held.disk()) as disk:
-        host = Host(held.identity, disk)
-        host.answer(ME, requests_payload(0, [to_array(each, ME) for each in requests]))
-        if then is not None:
-            host.enter(then)
-        await host.durable()
-
-
-def fingerprint(base):
-    return {
-        path: (path.stat().st_mtime_ns, path.is_file() and sha256(path.read_bytes()).digest())
-        for path in base.rglob("*")
-    }
 
 
 def back_up(file, *directories):
@@ -126,16 +93,6 @@ async def test_r10_keys_with_two_histories_are_named(tmp_path, evidence):
     assert re.findall("disagree on '(.*)'", done.error) == sorted(expected)
     assert f"the backup has version 1 from {copy}; compare version 0 in {a}" in done.error
     assert read((tmp_path / "file").read_bytes()).summary.uncertain == len(expected)
-
-
-async def attest(path, to):
-    """Start an acceptor, and let another keep its attestation."""
-    with hold_directory(path) as held, closing(held.disk()) as disk:
-        attestation = Host(held.identity, disk).witness.history.attest()
-    with hold_directory(to) as other, closing(other.disk()) as disk:
-        host = Host(other.identity, disk)
-        await host.keep_attestation(held.identity.acceptor, attestation)
-        await host.durable()
 
 
 async def test_a_removed_member_is_named_and_its_void_votes_do_not_count(tmp_path):

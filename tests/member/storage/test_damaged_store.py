@@ -25,7 +25,7 @@ from paxoskv.wire.messages import Reclaim, Reclaimed
 from tests.conftest import needs_rocksdict
 from tests.member.acceptor.serving import ME
 
-from .test_scrubbing import BAD, GOOD, directory, overwrite, scrub_for, started
+from .scrubbed import BAD, GOOD, directory, overwrite, scrub_for, started
 
 __all__ = ["directory"]
 

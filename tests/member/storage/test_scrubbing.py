@@ -3,10 +3,7 @@
 from __future__ import annotations
 
 import errno
-from collections.abc import Iterator
-from contextlib import closing, contextmanager
 from pathlib import Path
-from random import Random
 from unittest.mock import Mock
 
 import pytest
@@ -14,55 +11,16 @@ import trio
 
 from bench.harness.cluster import acceptor_processes
 from paxoskv import open_kv
-from paxoskv._base.tasks import unwrapped
 from paxoskv.errors import StoreDamaged
-from paxoskv.member.acceptor.host import Host
-from paxoskv.member.jobs.scrubbing import SCRUB_INTERVAL, SCRUB_PAGE_INTERVAL, scrub
+from paxoskv.member.jobs.scrubbing import SCRUB_INTERVAL, SCRUB_PAGE_INTERVAL
 from paxoskv.member.monitoring import Health
-from paxoskv.member.storage.disk import STORE, Disk
-from paxoskv.member.storage.engines import open_store
 from paxoskv.member.storage.scrub_record import DAMAGED, SCRUBBED, ScrubRecord
-from paxoskv.paxos.messages import Commit, Instance, Proposal, ProposalId
 from paxoskv.status import cluster_status
-from tests.member.acceptor.serving import IDENTITY, ME, SlowDisk
 from tests.member.monitoring.scraping import endpoint, get, until
-from tests.support.directories import use_small_journals
 
-GOOD, BAD = b"a needle", b"a noodle"
+from .scrubbed import BAD, GOOD, directory, overwrite, scrub_for, started
 
-
-def overwrite(directory: Path, old: bytes, new: bytes) -> None:
-    for file in (directory / STORE).iterdir():
-        if old in (data := file.read_bytes()):
-            file.write_bytes(data.replace(old, new))
-
-
-@contextmanager
-def started(directory: Path) -> Iterator[Host]:
-    with SlowDisk().used(), closing(Disk(directory, IDENTITY)) as disk:
-        yield Host(IDENTITY, disk, scrub_record=ScrubRecord(directory))
-
-
-async def scrub_for(host: Host, seconds: float) -> None:
-    with trio.move_on_after(seconds), unwrapped():
-        await scrub(host, None, Random(1))
-
-
-@pytest.fixture
-async def directory(tmp_path, engine, monkeypatch) -> Path:
-    """A data directory whose pass takes several steps, with ``GOOD`` in its last key."""
-    use_small_journals(monkeypatch)
-    Disk.create(tmp_path, IDENTITY)
-    with started(tmp_path) as host:
-        for number in range(14):
-            value = bytes(50_000) + (GOOD if number == 13 else b"") + bytes(2000)
-            proposal = Proposal(ProposalId(ME, number + 1), value)
-            await host.learn([Commit(Instance(f"key {number:02}", 0), proposal.id, proposal)])
-        host.stop()
-    # In a file of its own, the last key would share its block with rows that a start reads.
-    with closing(open_store(tmp_path / STORE)) as rows:
-        assert rows.compact(b"") is None
-    return tmp_path
+__all__ = ["directory"]
 
 
 async def test_damage_is_remembered_until_a_whole_pass_succeeds(directory, caplog):
