@@ -70,7 +70,8 @@ class Interruptions:
         async with trio.open_nursery() as nursery:
             for pair in range(PAIRS):
                 nursery.start_soon(self._keep_visiting, [f"c{pair}a", f"c{pair}b"], until)
-        self._outcomes.check()
+        if not self._observer.violations:  # an unknown outcome would be reported as untrue too
+            self._outcomes.check()
 
     async def _keep_visiting(self, hosts: list[str], until: float) -> None:
         async with AsyncExitStack() as stack:

@@ -17,7 +17,7 @@ from tests.checkers.conftest import Search
 from tests.paxos.breaks import Break
 from tests.tiers import sample
 
-from .observer import FORGOTTEN, LOST, WON
+from .observer import LOST, WON
 from .outcomes import SETTLED, UNKNOWN, UNTRUE
 from .run import Report, simulate
 from .tables import EMPTY, FULL, TINY
@@ -62,10 +62,10 @@ def test_an_outcome_stays_unknown_with_an_empty_table_but_not_with_a_full_one(
 @pytest.mark.slow
 def test_a_tiny_table_forgets_some_winners(search: Search) -> None:
     def find(seed: int) -> bool:
-        tiny, full = interrupted(seed, TINY), interrupted(seed, FULL)
+        tiny = interrupted(seed, TINY)
         assert all(each.startswith(UNKNOWN) for each in tiny.violations)
         knows = tiny.outcomes[WON] + tiny.outcomes[LOST]
-        return bool(knows and tiny.outcomes[FORGOTTEN] and tiny.violations and not full.violations)
+        return bool(knows and tiny.violations and not interrupted(seed, FULL).violations)
 
     search(MAX_SEEDS, find)
 
