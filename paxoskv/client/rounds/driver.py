@@ -446,8 +446,7 @@ class Rounds:
                 self.notices.on_write(call.key)
             call.sent = now
             calls.append(call)
-            if is_alone:
-                break
+            size += is_alone * MAX_BATCH_BYTES  # nothing else fits then
         self.now = now if self._ready else None
         return calls
 
