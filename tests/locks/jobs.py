@@ -8,6 +8,7 @@ from functools import partial
 import trio
 
 from paxoskv import LockTimeout, open_kv
+from tests.checkers.chaos.claims import placeholder
 from tests.client.steps import addresses
 from tests.client.together import together
 
@@ -18,6 +19,16 @@ class BrokenJobError(Exception):
 
 async def fill(kv, n, val=None):
     await together(*[partial(kv.put, f"jobs/{i:05}", val or i) for i in range(n)])
+
+
+async def delay(kv, keys):
+    """Put jobs that are in a long retry delay. Each has its key as its value."""
+
+    async def put(key):
+        await kv.put(f"{key}#lock", placeholder(), ttl=600)
+        await kv.put(key, key)
+
+    await together(*[partial(put, key) for key in keys])
 
 
 async def take(kv, work=0, fails=lambda val: False, **options):

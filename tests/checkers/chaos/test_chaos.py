@@ -36,6 +36,7 @@ async def test_a_short_run(tmp_path: Path) -> None:
     assert result.steps["awaited"], report
     assert result.steps["settles told of a winner"], report
     assert result.steps["jobs succeeded"], report
+    assert result.steps["jobs skipped"], report
 
 
 @needs_openssl
@@ -94,6 +95,7 @@ async def test_all_features_together_survive_every_fault(tmp_path: Path) -> None
     assert result.steps["awaited"], report
     assert result.steps["settles told of a winner"], report
     assert result.steps["jobs succeeded"], report
+    assert result.steps["jobs skipped"], report
 
 
 @pytest.mark.slow
