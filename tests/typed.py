@@ -4,6 +4,7 @@ In strict mode, an ``ignore`` that is not needed is an error.
 """
 
 from collections.abc import Callable, Mapping
+from datetime import timedelta
 from typing import Any, assert_type
 
 import paxoskv
@@ -59,6 +60,9 @@ async def claim(kv: paxoskv.KV, threads: paxoskv.sync.KV, tasks: paxoskv.aio.KV)
         assert_type(first.entry, paxoskv.Entry)
         assert_type(await second.wait_lost(), bool)
     kv.claim("jobs/")(len)  # type: ignore[operator]
+    kv.claim("jobs/", retry_delay=timedelta(minutes=1))
+    tasks.claim("jobs/", retry_delay=lambda n: timedelta(minutes=n))
+    threads.claim("jobs/", retry_delay=lambda n: timedelta(minutes=n) if n > 1 else 0.5)
     with threads.claim("jobs/", wait=0) as third:
         return third
 
