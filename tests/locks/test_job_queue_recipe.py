@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 import trio
@@ -13,6 +14,8 @@ from paxoskv import KV, NoSpace
 from paxoskv.limits import MAX_KEY_BYTES
 from tests.support.expiring import expiring
 from tests.support.recipes import recipe
+
+from .jobs import delay
 
 
 async def drain(kv: KV, prefix: str = "jobs/", seconds: float = 1) -> list[Any]:
@@ -145,3 +148,15 @@ async def test_a_shortage_of_disk_space_ends_the_worker(autojump_clock: MockCloc
         with pytest.raises(NoSpace, match="claim 'jobs/'"):
             await drain(kv)
         assert await kv.get(job.key) == job
+
+
+@pytest.mark.heavy
+async def test_an_idle_worker_lists_many_delayed_jobs_seldom(autojump_clock: MockClock) -> None:
+    async with expiring() as (_, kv):
+        await delay(kv, [f"jobs/{number}" for number in range(30)])
+        with (
+            patch.object(KV, "claim", autospec=True, side_effect=KV.claim) as claim,
+            trio.move_on_after(3),
+        ):
+            await drain(kv)
+    assert claim.call_count == 2
