@@ -12,8 +12,8 @@ from typing import Final
 import trio
 
 from paxoskv._base.tasks import map_concurrently
-from paxoskv.client.features.following import _is_full
 from paxoskv.client.namespace import ClientView
+from paxoskv.client.watches.waits import is_full
 from paxoskv.paxos.messages import AcceptorId
 from paxoskv.paxos.operation import VALUE, VERSION
 from paxoskv.wire.messages import Changes
@@ -63,7 +63,7 @@ class Bookmark:
         with trio.move_on_at(min(deadline, now + _FEED_WAIT + 4 * client.rounds.write_round_trip)):
             while not client.cluster.quorums.reached(current):
                 changes = await self.follow(client)
-                current.update(member for member in changes if not _is_full(changes[member]))
+                current.update(member for member in changes if not is_full(changes[member]))
             self._checked = now
             return True
         return False

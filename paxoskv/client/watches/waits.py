@@ -16,7 +16,7 @@ from paxoskv.client.links.cluster import Cluster
 from paxoskv.client.links.link import Link
 from paxoskv.client.links.subscriptions import Subscription
 from paxoskv.errors import PaxosKVError
-from paxoskv.limits import MAX_VERSION
+from paxoskv.limits import MAX_PAGE_BYTES, MAX_PAGE_KEYS, MAX_VERSION
 from paxoskv.paxos.messages import AcceptorId, LatestChosen
 from paxoskv.paxos.operation import VERSION, Known, to_known
 from paxoskv.paxos.requests import Array
@@ -26,6 +26,13 @@ from paxoskv.wire.messages import FOLLOW, WATCH, AnyReply, Changes
 def probe_key(prefix: str) -> str:
     """Return a key that a watcher of a prefix may read, to see whether a quorum responds."""
     return prefix or "?"
+
+
+def is_full(changes: Changes) -> bool:
+    """Return whether a page of a feed has reached a limit, so that more changes may be waiting."""
+    items = changes.items or ()
+    size = sum(len(proposal.value or b"") for _, _, proposal in items)
+    return len(items) >= MAX_PAGE_KEYS or size >= MAX_PAGE_BYTES
 
 
 class ClientWait:
