@@ -108,7 +108,7 @@ async def test_it_outlasts_an_outage_and_tells_its_age(
 async def test_its_age_grows_while_it_works_off_a_backlog(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, limit: str
 ) -> None:
-    for module in ("member.acceptor.watches", "client.following"):
+    for module in ("member.acceptor.watches", "client.features.following", "client.watches.waits"):
         monkeypatch.setattr(f"paxoskv.{module}.{limit}", 2, raising=False)
     async with (
         expiring() as (members, kv),
