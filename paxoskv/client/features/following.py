@@ -34,12 +34,12 @@ from paxoskv._base.naming import naming
 from paxoskv._base.tasks import map_concurrently
 from paxoskv.client.namespace import ClientView
 from paxoskv.client.watches.waits import FeedWait as FeedWait
+from paxoskv.client.watches.waits import is_full
 from paxoskv.client.watches.waits import probe_key as probe_key
 from paxoskv.errors import PaxosKVError, ProtocolError
-from paxoskv.limits import MAX_PAGE_BYTES, MAX_PAGE_KEYS
+from paxoskv.limits import MAX_PAGE_KEYS
 from paxoskv.paxos.messages import NO_TOP, AcceptorId
 from paxoskv.paxos.operation import VALUE, VERSION, Known, to_known
-from paxoskv.wire.messages import Changes
 
 _FEED_WAIT: Final = 0.005  # seconds to wait for changes between two pages of the scan
 
@@ -183,7 +183,7 @@ class ClientPrefixWatch:
             self._asked = leases.now()
         with naming(self._what):
             changes = await self._client.watching.changes(self._feeds)
-        if any(map(_is_full, changes.values())):
+        if any(map(is_full, changes.values())):
             self._behind_until = math.inf
         for acceptor, (_, _, items) in changes.items():
             if items is None:
@@ -257,10 +257,3 @@ class ClientPrefixWatch:
             if latest is not None:
                 self._add_pending(key, to_known(*latest))
         del self._to_look_up[key]
-
-
-def _is_full(changes: Changes) -> bool:
-    """Return whether a page of a feed has reached a limit, so that more changes may be waiting."""
-    items = changes.items or ()
-    size = sum(len(proposal.value or b"") for _, _, proposal in items)
-    return len(items) >= MAX_PAGE_KEYS or size >= MAX_PAGE_BYTES
