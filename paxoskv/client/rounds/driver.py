@@ -345,7 +345,7 @@ class Rounds:
         try:
             self._advance({call: call.operation.ask()})
         except ProtocolError as error:
-            self._end(call, Error(call.broken(error)))
+            self._end(call, Error(error))
 
     @trio.lowlevel.enable_ki_protection
     def close(self) -> None:
@@ -428,7 +428,7 @@ class Rounds:
             try:
                 request = self._update_request(call, quorums)
             except ProtocolError as error:
-                self._end(call, Error(call.broken(error)))
+                self._end(call, Error(error))
                 continue
             if rights is not None and not allows(rights, request):
                 self._end(call, Error(call.denied(rights, was_sent=was_sent)))
