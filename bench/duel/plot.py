@@ -14,7 +14,7 @@ from bench.report import Column
 
 from .results import Result, SiteResult, by_site
 from .svg import FONT_SIZE, GREY, GRID, INK, Picture, text_width
-from .table import COLUMNS, SITE, meaning, setting, varying
+from .table import COLUMNS, SITE, STARVED, meaning, setting, varying
 
 
 class _Panel(NamedTuple):
@@ -81,7 +81,8 @@ _PANEL_WIDTH, _PANEL_HEIGHT = 350, 200
 _LEFT, _TOP = 70, 90
 _COLUMN, _ROW = 430, 295
 _LEGEND_INDENT, _LEGEND_SIZE = 46, 14
-_SLANTED_WIDTH: Final = 100
+_SLANTED_WIDTH, _MIN_FONT_SIZE = 100, 9
+_STARVED_HEIGHT: Final = 30  # of the band above the scale
 _BOLD: Final = 1.1  # how much wider bold text is
 
 
@@ -95,14 +96,17 @@ def plot(results: Sequence[Result]) -> str:
     axes = [*[SITE] * bool(results[0].sites), *varying(results), *[_PROPOSERS] * has_counts]
     axis, *others = axes or [_PROPOSERS]
     curves = _curves([each for result in results for each in by_site(result)], others)
+    labels = _site_labels(curves) if axis is SITE else {}
+    notes = [f"site {label}: {name}" for name, label in labels.items() if label != name]
     widest = _LEGEND_INDENT + max(text_width(each.label, _LEGEND_SIZE) for each in curves)
     columns = 2 if _LEFT + _COLUMN + widest <= _WIDTH else 1
+    widest = max([widest, *(text_width(each, _LEGEND_SIZE) for each in notes)])
     panels = _panels(results[0])
     legend = _TOP + math.ceil(len(panels) / 2) * _ROW - 20
     who = "Duelling" if has_counts or axis is _PROPOSERS else f"{results[0].proposers} duelling"
     title = f"{who} proposers: {setting(results)}"
-    height = legend + 24 * math.ceil(len(curves) / columns) + 6
-    picture = Picture(title, max(_WIDTH, _LEFT + widest), height)
+    below = legend + 24 * math.ceil(len(curves) / columns)
+    picture = Picture(title, max(_WIDTH, _LEFT + widest), below + 24 * len(notes) + 6)
     size = min(18, int(_WIDTH / _BOLD / text_width(title, 1)))
     picture.text(_WIDTH / 2, 26, title, "middle", font_size=size, font_weight="bold")
     for index, panel in enumerate(panels):
@@ -113,7 +117,17 @@ def plot(results: Sequence[Result]) -> str:
         _curve(picture, curve.style, (x, y), (x + 36, y))
         _marker(picture, curve.style, x + 18, y)
         picture.text(x + _LEGEND_INDENT, y, curve.label, font_size=_LEGEND_SIZE)
+    for index, note in enumerate(notes):
+        picture.text(_LEFT, below + 24 * index, note, font_size=_LEGEND_SIZE)
     return str(picture)
+
+
+def _site_labels(curves: Sequence[_Curve]) -> dict[str, str]:
+    """Return what the axis calls each site: its name, or a number if a name is too long to read."""
+    names = dict.fromkeys(getattr(each, SITE.field) for curve in curves for each in curve.results)
+    room = _PANEL_WIDTH / len(names)
+    fit = max(map(text_width, names)) <= max(room, _SLANTED_WIDTH * FONT_SIZE / _MIN_FONT_SIZE)
+    return {name: name if fit else str(number) for number, name in enumerate(names, 1)}
 
 
 def _panels(first: Result) -> list[_Panel]:
@@ -160,6 +174,9 @@ def _panel(
     values += [value for each in results for value in _runs(each, panel)]
     ticks = _ticks(values or [0.0], panel.log_from)
     bottom, step = top + _PANEL_HEIGHT, _PANEL_WIDTH / len(places)
+    has_starved = any(map(_is_starved, results))
+    height = _PANEL_HEIGHT - _STARVED_HEIGHT * has_starved
+    spacing = min(step / 2 / len(curves), 12) if axis is SITE else 0  # so that no marker is hidden
 
     def x(place: float) -> float:
         return left + step * (places.index(place) + 0.5)
@@ -167,14 +184,17 @@ def _panel(
     def y(value: float) -> float:
         low, high = ticks[0], ticks[-1]
         share = math.log(max(value / low, 1), high / low) if low else value / high
-        return bottom - _PANEL_HEIGHT * share
+        return bottom - height * share
 
     picture.text(left, top - 22, panel.title, font_size=15, font_weight="bold")
     for tick in ticks:
         picture.line((left, y(tick)), (left + _PANEL_WIDTH, y(tick)), stroke=GRID)
         picture.text(left - 8, y(tick), f"{tick:,g}", "end")
+    if has_starved:
+        picture.text(left - 8, top, STARVED, "end")
     if axis is SITE:
-        _names(picture, {place: x(place) for place in places}, step, bottom + 18)
+        labels = _site_labels(curves)
+        _names(picture, {labels[place]: x(place) for place in places}, step, bottom + 18)
     else:
         for place in places:
             picture.text(x(place), bottom + 18, f"{place:g}", "middle")
@@ -186,17 +206,21 @@ def _panel(
         picture.line(*line, stroke=INK, stroke_width=1.2, stroke_dasharray="5 3")
         if down == min(limits):
             picture.text(line[-1][0] + 16, line[-1][1] + 12, "limit", "end")
-    for _, style, own in curves:
-        points = []
+    for index, (_, style, own) in enumerate(curves):
+        points: list[tuple[float, float]] = []
+        starved = []
         for each in own:
-            if (value := getattr(each, panel.field)) is not None:
-                at, runs = x(getattr(each, axis.field)), _runs(each, panel)
+            at = x(getattr(each, axis.field)) + spacing * (index - (len(curves) - 1) / 2)
+            if _is_starved(each):
+                starved.append((at, top))
+            elif (value := getattr(each, panel.field)) is not None:
+                runs = _runs(each, panel)
                 points.append((at, y(value)))
                 if min(runs) < max(runs):
                     picture.line((at, y(min(runs))), (at, y(max(runs))), stroke=style.colour)
         if len(points) > 1:
             _curve(picture, style, *sorted(points))
-        for point in sorted(points):
+        for point in sorted([*points, *starved]):
             _marker(picture, style, *point)
 
 
@@ -211,8 +235,14 @@ def _names(picture: Picture, places: dict[str, float], room: float, y: float) ->
             picture.text(x, y, name, "end", font_size=size, transform=f"rotate(-25 {x:.1f} {y})")
 
 
+def _is_starved(result: Result) -> bool:
+    return isinstance(result, SiteResult) and result.is_starved
+
+
 def _runs(result: Result, panel: _Panel) -> list[float]:
     """Return a panel's figure in each repetition that has it."""
+    if _is_starved(result):
+        return []
     values = (getattr(run, panel.field) for run in result.runs or [result])
     return [value for value in values if value is not None]
 

@@ -18,6 +18,7 @@ MAX_BYTES: Final = 1 << 20
 
 _NUMBER: Final = re.compile(r"(\d*[.,]?\d+(?:e[+-]?\d\d?)?) ?(?:ms)?", re.IGNORECASE)
 _THOUSANDS: Final = re.compile(r"[1-9]([.,])\d{3}")
+_GAPS: Final = frozenset({"", "-", "\N{EN DASH}", "\N{EM DASH}", "n/a"})
 
 
 class SitesError(Exception):
@@ -42,7 +43,9 @@ class _Cell(NamedTuple):
 def read(path: Path) -> dict[str, dict[str, float]]:
     """Return the round trips in ms, by the site of the row and that of the column.
 
-    An empty diagonal is 0. A row with nothing beyond its first column is a title or a note.
+    One direction stands for both, and a pair without a figure is left out. So is a 0 that only one
+    direction has: tables are often padded with zeros. An empty diagonal is 0. A row with nothing
+    beyond its first column is a title or a note.
 
     Raises:
         SitesError, OSError: the file cannot be read, or is ambiguous.
@@ -50,19 +53,20 @@ def read(path: Path) -> dict[str, dict[str, float]]:
     head, *body = _rows(path)
     columns = _by_name(head[1:])
     rows = _by_name([row[0] for row in body])
-    for cells, others, kind in (rows, columns, "column"), (columns, rows, "row"):
-        for name, cell in cells.items():
-            if name not in others:
-                cell.refuse(f"names the site {name!r}, which has no {kind}")
-    numbers = [cell.text for row in body for cell in row[1:] if not _THOUSANDS.match(cell.text)]
-    marks = {mark for mark in ".," if any(mark in each for each in numbers)}
-    return {
-        first.text: {
-            to: _milliseconds(cell, marks, is_diagonal=to == first.text)
-            for to, cell in zip(columns, cells, strict=True)
-        }
+    marks = _decimal_marks([cell.text for row in body for cell in row[1:]])
+    given = {
+        (first.text, to): _milliseconds(cell, marks)
         for first, *cells in body
+        for to, cell in zip(columns, cells, strict=True)
+        if cell.text.casefold() not in _GAPS
     }
+    sites = rows if rows.keys() >= columns.keys() else columns | rows
+    table = {site: {site: 0.0} for site in sites}
+    for (one, other), figure in given.items():
+        if figure or given.get((other, one)) == 0:
+            table[one][other] = figure
+            table[other].setdefault(one, figure)
+    return table
 
 
 def normalized(text: str) -> str:
@@ -122,9 +126,16 @@ def _by_name(cells: list[_Cell]) -> dict[str, _Cell]:
     return found
 
 
-def _milliseconds(cell: _Cell, decimal_marks: set[str], *, is_diagonal: bool) -> float:
-    if is_diagonal and cell.text in {"", "-", "\N{EN DASH}", "\N{EM DASH}"}:
-        return 0.0
+def _decimal_marks(texts: list[str]) -> set[str]:
+    """Return the marks that cannot separate thousands in a table with these cells."""
+    numbers = [found[1] for text in texts if (found := _NUMBER.fullmatch(text))]
+    clear = [each for each in numbers if not _THOUSANDS.match(each)]
+    marks = {mark for mark in ".," if any(mark in each for each in clear)}
+    # ping prints three decimals. As thousands, all of its figures would be too long for a duel.
+    return marks if any(each.strip("0") for each in clear) else marks | {"."}
+
+
+def _milliseconds(cell: _Cell, decimal_marks: set[str]) -> float:
     if not (number := _NUMBER.fullmatch(cell.text)):
         cell.refuse(f"needs a round trip in ms, such as 26 or 26.5, not {cell.text!r}")
     if (mark := _THOUSANDS.fullmatch(number[1])) and mark[1] not in decimal_marks:

@@ -127,16 +127,79 @@ def test_a_table_is_read_as_a_spreadsheet_saves_it(text: str, encoding: str) -> 
 
 
 @pytest.mark.parametrize(
+    "text",
+    [
+        ",a,b,c\na,,2.5,6\nb,,,5",
+        ",a,b,c\na\nb,2.5\nc,6,5",
+        ",a,b,c\na,0,2.5,6\nb,0,0,5\nc,0,0,0",
+        ",a,b,c\na,0,0,0\nb,2.5,0,0\nc,6,5,0",
+        ",a,b,c\na,0,2.500,6.000\nb,2.500,0,5.000\nc,6.000,5.000,0",
+        "Source,a,b,c,d,e\na,,2.5,6,N/A,0\nb,2.5,,5,,0\nc,6,-,,9,0\nf,7,8,9,,0",
+    ],
+)
+def test_a_table_is_read_as_it_was_published(text: str) -> None:
+    Path("t.csv").write_text(text)
+    geography = Geography(read(Path("t.csv")), ("a", "b", "c"), ("a",))
+    assert [*geography.table][:3] == ["a", "b", "c"]
+    assert [geography.round_trip_ms(*pair) for pair in ("ab", "ca", "bc", "cc")] == [2.5, 6, 5, 0]
+    (row,) = rows("--sites t.csv --members a,b,c --proposers 1 --strategy set --round-trips 1")
+    assert row["sites"][0]["limit_ms"] == 2.5
+
+
+def test_zeros_in_both_directions_are_a_round_trip() -> None:
+    Path("t.csv").write_text(",a,b\na,,0\nb,0,")
+    assert read(Path("t.csv"))["a"] == {"a": 0, "b": 0}
+
+
+@pytest.mark.heavy
+@pytest.mark.parametrize("repetitions", [1, 2])
+def test_a_site_that_never_wins_is_starved_and_the_rates_are_shown(repetitions: int) -> None:
+    Path("t.csv").write_text(",a,b,far\na,,20,200\nb,,,200")
+    options = "--sites t.csv --clients a,far --proposers 2 --strategy backoff --round-trips 18"
+    options += f" --repetitions {repetitions}"
+    near, far = cells(options)
+    assert (far["median ms"], far["p99 ms"], far["wins"]) == ("starved", "starved", "0")
+    assert near["median ms"] == "40.0"
+    (row,) = rows(f"{options} --plot out.svg")
+    assert row["sites"][1]["median_ms"] > 3_000
+    for line in near, far:
+        assert float(line["rounds/s"]) == pytest.approx(row["rounds_per_second"], abs=0.5)
+        assert float(line["decisions/s"]) == pytest.approx(row["decisions_per_second"], abs=0.1)
+        assert line["timeouts"] == str(row["timeouts"])
+    drawn = [*texts(Path("out.svg").read_text())]
+    assert drawn.count("starved") == 2
+    assert "10,000" not in drawn
+
+
+def test_a_site_without_operations_is_not_starved() -> None:
+    lines = cells("--sites three.csv --proposers 3 --strategy set --round-trips 2 --rate 0.1")
+    assert {(each["wins"], each["median ms"]) for each in lines} == {("0", "-")}
+
+
+@pytest.mark.parametrize("length", [10, 16, 20, 200])
+def test_long_names_stay_legible(length: int) -> None:
+    a, b, c = (letter * length for letter in "abc")
+    Path("t.csv").write_text(f",{a},{b},{c}\n{a},,20,60\n{b},,,50")
+    options = "--sites t.csv --proposers 3 --conflicts 0 --strategy set --round-trips 1"
+    duel(f"--simulate {options} --plot out.svg")
+    svg = Path("out.svg").read_text()
+    assert min(float(each.get("font-size", 13)) for each in ET.fromstring(svg).iter()) >= 9
+    assert all(any(name in text for text in texts(svg)) for name in (a, b, c))
+
+
+@pytest.mark.parametrize(
     ("text", "message"),
     [
-        (",a,b\na,0,\nb,1,", "cell C2 (row 2, column 3) needs a round trip"),
+        (",a,b\na,0,?\nb,1,", "cell C2 (row 2, column 3) needs a round trip"),
+        (",a,b,c\na,,1,2\nb,1,,\nc,2,,", "no round trip between 'b' and 'c'"),
+        (",a,b,c\na,0,1,2\nb,0,0,\nc,0,0,0", "no round trip between 'b' and 'c'"),
+        (";a;b;c\na;;900;1.200\nb;;;80", "cell D2 (row 2, column 4) has '1.200', which may mean"),
         (",a,b\n\na,,1\nb,-1,", "cell B4"),
         (",a,b\na,,nan\nb,1,", "cell C2"),
         (",a,b\na,0,12,5\nb,12,5,0", "cell D2"),
         (";a;b\na;;1,200\nb;1,200;", "cell C2 (row 2, column 3) has '1,200', which may mean"),
         (",a,a\na,,1\nb,1,", "cell C1 (row 1, column 3) names the site 'a' again"),
-        (",a,b\na,,1\nB,1,", "cell A3 (row 3, column 1) names the site 'B', which has no column"),
-        (",a,b\na,,1", "cell C1 (row 1, column 3) names the site 'b', which has no row"),
+        (",a,b\na,,1\nB,1,", "no round trip between 'b' and 'B'"),
         (",a,b\na,,1\n,1,", "cell A3 (row 3, column 1) needs the name"),
         (",a\x1b\na\x1b,1", "cell B1"),
         (",a,b\na,,401\nb,401,", "between 'a' and 'b' is 401 ms"),
