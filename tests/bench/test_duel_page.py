@@ -7,7 +7,6 @@ from pathlib import Path
 import pytest
 
 from docs.experiments import DOCS, OUTPUT, PAGE, PICTURE, excerpt, run
-from tests.tiers import sample
 
 TEXT = PAGE.read_text(encoding="utf-8")
 OUTPUTS = OUTPUT.findall(TEXT)
@@ -19,7 +18,7 @@ def test_every_output_is_checked() -> None:
 
 
 @pytest.mark.processes
-@pytest.mark.parametrize("number", sample(range(len(OUTPUTS)), quick=[0]))
+@pytest.mark.parametrize("number", range(len(OUTPUTS)))
 def test_an_output_is_current(number: int) -> None:
     command, output = OUTPUTS[number]
     assert excerpt(run(command), output) == output, ADVICE
