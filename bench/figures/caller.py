@@ -70,7 +70,8 @@ async def _etcd(addresses: Sequence[str], keys: Sequence[str]) -> None:
             assert succeeded
 
         async def modify(key: bytes) -> None:
-            old = await client.get(key)
+            # The Txn verifies this read, so the local member may answer it, as in `update`.
+            old = await client.get(key, serializable=True)
             await put_if(txn.mod(key) == old.mod_revision, txn.put(key, old.value.upper()))
 
         async def lock(key: bytes) -> None:  # as Go's Mutex does, in a session that is open

@@ -35,7 +35,7 @@ GEOGRAPHIES: Final = {
 
 
 async def measure(size: Size) -> list[Record]:
-    """Measure each geography. Its clients call at the same time, and the systems take turns."""
+    """Measure each geography. The systems and their clients take turns, since they share CPUs."""
     records: list[Record] = []
     for name, sites in GEOGRAPHIES.items():
         plan = Plan([len(sites.clients)], (), len(sites.members), 0, 1, 0, geography=sites)
@@ -61,7 +61,7 @@ async def _run(
     ]
     await ask_all(arena.proposers, [*map(json.dumps, jobs)], REPLY_TIMEOUT)
     await arena.begin()
-    replies = await ask_all(arena.proposers, ["go"] * len(sites), REPLY_TIMEOUT)
+    replies = [(await ask_all([each], ["go"], REPLY_TIMEOUT))[0] for each in arena.proposers]
     common = {"system": system, "late_ms": arena.regions.late_ms}
     await arena.check()
     return [

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
 import sys
 import time
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 from functools import partial
+from unittest import mock
 
 import pytest
 import trio
@@ -13,6 +15,7 @@ import trio
 from bench.duel.measure import ask_all, best_leader, measure_runs, open_arena
 from bench.duel.results import Plan
 from bench.duel.sites import Geography
+from bench.figures import caller
 from bench.figures import regions as table
 from bench.figures.caller import CALLS
 from bench.figures.measurements import SMOKE
@@ -173,3 +176,17 @@ async def test_no_call_of_the_table_beats_the_nearest_majority(monkeypatch) -> N
     for each in records:
         assert min(map(each.get, CALLS)) > table.GEOGRAPHIES["Europe"].limit_ms(each["site"])
         assert each["late_ms"] > 0
+
+
+def test_etcd_reads_locally_only_where_its_transaction_verifies_the_read(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    client = mock.AsyncMock(transactions=mock.MagicMock())
+    client.get.return_value = mock.Mock(value=b"v", mod_revision=2)
+    client.transaction.return_value = True, []
+    peer = mock.Mock(connect=lambda _: nullcontext(client))
+    monkeypatch.setitem(sys.modules, "bench.peers.aetcd_load", peer)
+    monkeypatch.setattr(caller, "wait_for_go", lambda: None)
+    asyncio.run(caller._etcd(["unused"], ["key"] * (caller.WARM_UP + 1)))
+    reads = {(*call.args, call.kwargs.get("serializable")) for call in client.get.call_args_list}
+    assert reads == {(b"key/read", None), (b"key/modify", True)}
