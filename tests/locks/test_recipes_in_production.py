@@ -210,6 +210,21 @@ async def counting(site: Site) -> None:
     assert sorted(results) == [*range(1, 10)]
 
 
+async def counting_by_region(site: Site) -> None:
+    returned = 0
+
+    async def count(kv: KV, me: str) -> None:
+        nonlocal returned
+        for _ in range(3):
+            await kv.add(f"visits/{me}")
+            returned += 1
+            before = returned
+            assert before <= await recipe("total")(kv, "visits") < returned + len(NAMES)
+
+    await site.run(count)
+    assert await recipe("total")(site.kv, "visits") == 3 * len(NAMES)
+
+
 async def logging_events(site: Site) -> None:
     log_event, positions = recipe("log_event"), {}
 
@@ -244,6 +259,7 @@ SCENARIOS: dict[Scenario, list[str]] = {
     meetings: ["meet"],
     jobs: ["do_jobs"],
     counting: ["count"],
+    counting_by_region: ["total"],
     logging_events: ["log_event"],
     requests: ["allow"],
 }
