@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 from bench.report import Column
 
-from .results import Result, SiteResult, by_site
+from .results import Result, SiteResult, by_site, is_starved
 from .svg import FONT_SIZE, GREY, GRID, INK, Picture, text_width
 from .table import COLUMNS, SITE, STARVED, meaning, setting, varying
 
@@ -70,6 +70,7 @@ _STYLES: Final = {
     "get-set": _Style("#0d9fb0", 6),
     "get-set-exclusive": _Style("#0d9fb0", 5, 0.5, "7 4"),
     "etcd": _Style(GREY, 4, 0.125),
+    "etcd-backoff": _Style(GREY, 5, 0.5, "7 4"),
 }
 
 _CUSTOM_COLOURS: Final = "#db2777", "#4338ca", "#65a30d", "#ea580c", "#78350f"
@@ -174,7 +175,7 @@ def _panel(
     values += [value for each in results for value in _runs(each, panel)]
     ticks = _ticks(values or [0.0], panel.log_from)
     bottom, step = top + _PANEL_HEIGHT, _PANEL_WIDTH / len(places)
-    has_starved = any(map(_is_starved, results))
+    has_starved = any(map(is_starved, results))
     height = _PANEL_HEIGHT - _STARVED_HEIGHT * has_starved
     spacing = min(step / 2 / len(curves), 12) if axis is SITE else 0  # so that no marker is hidden
 
@@ -211,7 +212,7 @@ def _panel(
         starved = []
         for each in own:
             at = x(getattr(each, axis.field)) + spacing * (index - (len(curves) - 1) / 2)
-            if _is_starved(each):
+            if is_starved(each):
                 starved.append((at, top))
             elif (value := getattr(each, panel.field)) is not None:
                 runs = _runs(each, panel)
@@ -235,13 +236,9 @@ def _names(picture: Picture, places: dict[str, float], room: float, y: float) ->
             picture.text(x, y, name, "end", font_size=size, transform=f"rotate(-25 {x:.1f} {y})")
 
 
-def _is_starved(result: Result) -> bool:
-    return isinstance(result, SiteResult) and result.is_starved
-
-
 def _runs(result: Result, panel: _Panel) -> list[float]:
     """Return a panel's figure in each repetition that has it."""
-    if _is_starved(result):
+    if is_starved(result):
         return []
     values = (getattr(run, panel.field) for run in result.runs or [result])
     return [value for value in values if value is not None]

@@ -46,7 +46,7 @@ TIMEOUT_FACTOR: Final = 4
     "bench/results/smoke/figures.",
 )
 def figures(only: tuple[str, ...], docs: bool, saved: bool, smoke: bool) -> None:
-    """Measure all published tables beside etcd, three times, in about 25 minutes.
+    """Measure all published tables beside etcd, three times, in about 30 minutes.
 
     Each table is saved in bench/results/figures as soon as it is complete. If one fails, the others
     are still measured.

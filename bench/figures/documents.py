@@ -88,7 +88,7 @@ def updated_regions(directory: Path) -> dict[str, str]:
     machine, records = load(directory, REGIONS)
     return {
         PAGE: _filled(PAGE, {REGIONS: f"{table(REGIONS, records)}\n\n{_measured_on(machine)}"}),
-        README: _filled(README, {REGIONS: regions.text(records, with_range=False)}),
+        README: _filled(README, {REGIONS: regions.summary(records)}),
     }
 
 
@@ -111,12 +111,12 @@ def updated(directory: Path) -> dict[str, str]:
         f"Three members and their clients share one machine with {machine['cores']} cores. These "
         f"are medians of {FULL.repetitions} runs; [the figures]({PAGE}) have their ranges."
     )
-    duel = paragraph(f"{FULL.processes} processes compete for one key. {setting}")
+    duel = paragraph(f"{FULL.processes} processes compete for one key, on the same machine.")
     speed = paragraph(f"Values have 100 bytes, and every write is synced to disk. {setting}")
     summaries = {
         "duel": f"{duel}\n\n{duel_summary(records['duel'])}",
         "figures": f"{speed}\n\n{speed_summary(records)}",
-        REGIONS: regions.text(records[REGIONS], with_range=False),
+        REGIONS: regions.summary(records[REGIONS]),
     }
     return {
         PAGE: _filled(PAGE, {"machine": _measured_on(machine), **tables}),

@@ -1,13 +1,14 @@
-"""A client process of etcd in Python: one caller, through aetcd on asyncio."""
+"""A client process of etcd in Python, with one caller.
+
+It calls aetcd's gRPC stubs on a blocking channel, which takes less CPU time than asyncio does.
+"""
 
 from __future__ import annotations
 
-import asyncio
 import sys
 import time
 from array import array
 from collections.abc import Sequence
-from functools import partial
 from importlib import import_module
 from itertools import count
 from pathlib import Path
@@ -32,15 +33,16 @@ def connect(url: str) -> Any:
     return aetcd.Client(address.hostname, address.port)
 
 
-def _use_tls(directory: str) -> None:
-    """Make all clients of this process use mutual TLS. aetcd has no option for it, but gRPC has."""
-    files = (Path(directory, name).read_bytes() for name in (CA, KEY, CERT))
-    credentials = grpc.ssl_channel_credentials(*files)
-    rpc: Any = import_module("aetcd.rpc")
-    rpc.insecure_channel = partial(grpc.aio.secure_channel, credentials=credentials)
+def _channel(url: str, certificates: str) -> Any:
+    """Return a blocking channel to one member, with mutual TLS if there are certificates."""
+    target = urlsplit(url).netloc
+    if not certificates:
+        return grpc.insecure_channel(target)
+    files = (Path(certificates, name).read_bytes() for name in (CA, KEY, CERT))
+    return grpc.secure_channel(target, grpc.ssl_channel_credentials(*files))
 
 
-async def work(load: Load, addresses: Sequence[str]) -> tuple[array[float], int]:
+def work(load: Load, addresses: Sequence[str]) -> tuple[array[float], int]:
     """Make the calls. Return the samples of those that completed, and how many failed."""
     assert load.callers == 1
     assert load.operation in ("put", "get", "overwrite")
@@ -48,22 +50,22 @@ async def work(load: Load, addresses: Sequence[str]) -> tuple[array[float], int]
     own, value = load.name.encode(), b"v" * load.size
     samples = array("d")
     errors = 0
-    if load.certificates:
-        _use_tls(load.certificates)
-    async with connect(url) as client:
-        await client.put(own, value)
-        await asyncio.to_thread(wait_for_go)
+    rpc: Any = import_module("aetcd.rpc")
+    with _channel(url, load.certificates) as channel:
+        kv = rpc.KVStub(channel)
+        kv.Put(rpc.PutRequest(key=own, value=value))
+        wait_for_go()
         end = time.time() + load.seconds
         numbers = count()
         while (began := time.time()) < end:
             try:
                 if load.operation == "put":
-                    await client.put(b"%b-%d" % (own, next(numbers)), value)
+                    kv.Put(rpc.PutRequest(key=b"%b-%d" % (own, next(numbers)), value=value))
                 elif load.operation == "overwrite":
-                    await client.put(SHARED_KEY.encode(), value)
-                elif await client.get(own) is None:
+                    kv.Put(rpc.PutRequest(key=SHARED_KEY.encode(), value=value))
+                elif not kv.Range(rpc.RangeRequest(key=own)).kvs:
                     raise RuntimeError(f"{load.name!r} was written, but has no value")
-            except aetcd.ClientError:
+            except grpc.RpcError:
                 errors += 1
             else:
                 completed = time.time()
@@ -72,4 +74,4 @@ async def work(load: Load, addresses: Sequence[str]) -> tuple[array[float], int]
 
 
 if __name__ == "__main__":
-    write_samples(*asyncio.run(work(*parse(sys.argv[1:]))))
+    write_samples(*work(*parse(sys.argv[1:])))

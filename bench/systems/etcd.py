@@ -204,6 +204,7 @@ class Etcd:
         delay: float = 0.0,
         certificates: Path | None = None,
         regions: Regions | None = None,
+        snapshot_count: int | None = None,
     ) -> AsyncIterator[EtcdCluster]:
         """Start the members, and wait until they have a leader.
 
@@ -212,12 +213,13 @@ class Etcd:
             delay: the one-way delay on every link, in seconds: to clients, and between members.
             certificates: the directory with the files for mutual TLS on every link; None: no TLS.
             regions: if not None, it gives each link its delay.
+            snapshot_count: log entries between snapshots, unless ``ETCD_SNAPSHOT_COUNT`` is set.
         """
         listening = free_addresses(2 * members)
         advertised = free_addresses(2 * members) if delay or regions else listening
         routes = dict(zip(advertised, listening, strict=True))
         scheme = "https" if certificates else "http"
-        tls = [
+        options = [
             option
             for side in ("--", "--peer-")
             for option in _tls_options(
@@ -225,7 +227,9 @@ class Etcd:
             )
         ]
         if certificates:
-            tls += "--client-cert-auth", "--peer-client-cert-auth"
+            options += "--client-cert-auth", "--peer-client-cert-auth"
+        if snapshot_count and "ETCD_SNAPSHOT_COUNT" not in os.environ:  # etcd refuses both
+            options.append(f"--snapshot-count={snapshot_count}")
         own, public = ([f"{scheme}://{each}" for each in side] for side in (listening, advertised))
         cluster = ",".join(f"m{number}={url}" for number, url in enumerate(public[members:]))
         async with (
@@ -246,7 +250,7 @@ class Etcd:
                     f"--initial-cluster-token={scratch.name}",
                     "--quota-backend-bytes=8000000000",
                     "--log-level=error",
-                    *tls,
+                    *options,
                 ]
                 processes.append(await start_process(command, log))
             running = EtcdCluster(processes, own[:members], public[:members], certificates, log)

@@ -461,6 +461,9 @@ def test_ctrl_c_keeps_the_results_so_far_and_leaves_nothing_else(tmp_path: Path)
         ("--against slow", "'slow' is not one of"),
         ("--against etcd", "cannot mix etcd"),
         ("--simulate --strategy etcd", "cannot run etcd"),
+        ("--simulate --strategy etcd-backoff", "cannot run etcd"),
+        ("--against etcd-backoff", "cannot mix etcd"),
+        ("--strategy etcd,etcd-backoff --trace a.svg", "cannot draw etcd"),
         ("--simulate --seconds 1", "lasts --round-trips"),
         ("--simulate --delay 0 --far 1", "--far needs a --delay"),
         *((f"--{each} 1", "needs --simulate") for each in ("jitter", "round-trips")),
@@ -506,6 +509,16 @@ def test_the_links_between_the_members_of_etcd_are_delayed_too() -> None:
     line = json.loads(done.stdout)
     assert line["rounds"] > line["decisions"] > 0
     assert line["rounds_per_second"] <= 2 / 0.08, "to a member, on to another one, and back"
+
+
+@pytest.mark.slow
+def test_backoff_saves_transactions_of_etcd() -> None:
+    if missing := Etcd().missing():
+        pytest.skip(missing)
+    done = duel("--proposers 12 --strategy etcd,etcd-backoff --delay 5 --seconds 2 --json")
+    assert done.exit_code == 0, done.output
+    racing, pausing = (json.loads(each)["rounds_per_decision"] for each in done.stdout.splitlines())
+    assert pausing < racing * 2 / 3
 
 
 @pytest.mark.parametrize(

@@ -141,13 +141,28 @@ def test_every_row_has_three_runs_of_each_system(root: Path) -> None:
                 assert sum(row.line.selects(each, system) for each in records) == 3, row
 
 
+@pytest.mark.parametrize("name", ["one-process", "lock"])
+@pytest.mark.parametrize("at_leader", [10, 40])
+def test_etcd_gets_the_better_of_its_leader_and_all_members(root, name, at_leader) -> None:
+    assert bench("figures", "--only", name).exit_code == 0
+    records = documents.load(root / "figures", name).records
+    for each in records:
+        value = at_leader if each.get("client") == "leader" else 20
+        each.update(rate=value, median=value, p99=value)
+    of_an_earlier_release = [each for each in records if each.get("client") != "leader"]
+    for row in TABLES[name].rows:
+        best = f"{max(at_leader, 20)}/s", f"{min(at_leader, 20)} ms"
+        assert row.cells(records, with_range=True)[1] in best
+        assert row.cells(of_an_earlier_release, with_range=True)[1] in ("20/s", "20 ms")
+
+
 def test_the_readme_repeats_rows_of_the_page(root: Path) -> None:
     assert bench("figures", "--docs").exit_code == 0
     front, page = texts(root)
     medians = re.sub(r" \(\S+ to \S+\)", "", page)
     published = [row for name in TABLES for row in rows(medians, name)]
     speed, duel = rows(front, "figures"), rows(front, "duel")
-    assert (len(speed), len(duel)) == (7, 6)
+    assert (len(speed), len(duel)) == (7, 7)
     assert all(row[1:] in [each[1:] for each in published] for row in speed)
     assert all(row in [each[:4] + each[5:] for each in published] for row in duel)
     assert "| `get-set` | 0.04 | 0.04 | +0 % |" in page
@@ -192,10 +207,13 @@ def test_the_regions_are_published_without_the_other_tables(root: Path) -> None:
     assert outside([front, page]) == outside(before)
     assert not (root / PLOT).exists()
     cells = ["31 / **15**", "**10** / 20", "21 / 30", "100 / 100"]
-    assert [each[2:] for each in rows(front, REGIONS)] == 6 * [cells]
-    leaders = [each[1] for each in rows(front, REGIONS) if "leader" in each[1]]
-    assert leaders == ["London (etcd's leader)", "Washington (etcd's leader)"]
-    assert rows(page, REGIONS)[0][2] == "31 (30 to 32) / **15**"
+    sites = "Dallas", "Washington (etcd's leader)", "London"
+    assert rows(front, REGIONS) == [[site, *cells] for site in sites]
+    assert len(rows(page, REGIONS)) == 12
+    assert [each[:5] for each in rows(page, REGIONS)[2:4]] == [
+        ["Europe", "London (etcd's leader)", "paxoskv", "31 (30 to 32)", "**10**"],
+        ["", "", "etcd", "**15**", "20"],
+    ]
     assert page.count("Measured on") == 2
 
 

@@ -167,6 +167,21 @@ async def test_etcd_is_called_at_the_nearest_member_and_must_keep_its_leader() -
 
 
 @pytest.mark.slow
+async def test_without_sites_etcd_is_called_at_its_leader(capsys) -> None:
+    if missing := Etcd().missing():
+        pytest.skip(missing)
+    async with open_arena(Plan([1], [], 3, 0, 1, 0), etcd=True) as arena:
+        (cluster,) = arena.check_leader.args
+        leader = await cluster.leader()
+        assert arena.addresses == [cluster.client_urls[leader]]
+        await arena.check()
+        assert "warning" not in capsys.readouterr().err
+        await cluster.kill(leader)
+        await arena.check_leader()
+        assert "leader has changed" in capsys.readouterr().err
+
+
+@pytest.mark.slow
 async def test_no_call_of_the_table_beats_the_nearest_majority(monkeypatch) -> None:
     if missing := aetcd_missing() or Etcd().missing():
         pytest.skip(missing)

@@ -26,6 +26,7 @@ const (
 
 type job struct {
 	Addresses []string
+	Strategy  string
 	Key       string
 	Proposer  int64
 	Seconds   float64
@@ -111,6 +112,7 @@ func keepProposing(client *clientv3.Client, j job, began time.Time) tally {
 		waiting = append(waiting, began)
 	}
 	conflicts, next, key := rand.New(rand.NewSource(j.Seed)), map[string]int64{}, ""
+	losses, pauses := 0, rand.New(rand.NewSource(j.Seed+1))
 	for ; len(waiting) > 0; wait(j.Pause) {
 		if key == "" { // the next operation begins
 			if j.Arrivals != nil {
@@ -152,8 +154,13 @@ func keepProposing(client *clientv3.Client, j job, began time.Time) tally {
 			t.Private++
 		}
 		if !won {
+			// After a pause, the known version is stale. So the first loss only serves as a read.
+			if losses++; j.Strategy == "etcd-backoff" && losses%2 == 0 {
+				wait(pauses.Float64() * longestBackoff(losses/2, now.Sub(called)))
+			}
 			continue
 		}
+		losses = 0
 		if now.After(began) {
 			t.Latencies = append(t.Latencies, now.Sub(waiting[0]).Seconds())
 		}
@@ -167,6 +174,11 @@ func keepProposing(client *clientv3.Client, j job, began time.Time) tally {
 		t.OpenWaits = append(t.OpenWaits, end.Sub(arrival).Seconds())
 	}
 	return t
+}
+
+// longestBackoff returns the bound of the nth pause in seconds, by the rule of paxoskv's backoff.
+func longestBackoff(n int, roundTrip time.Duration) float64 {
+	return math.Min(math.Min(math.Exp2(float64(n)), 32)*roundTrip.Seconds(), 1)
 }
 
 func ownKey(j job) string {
