@@ -1,7 +1,7 @@
-"""Run the simulated duels of ``docs/duel.md``, and renew their outputs and pictures.
+"""Run the simulated duels of the manual, and renew their outputs and pictures.
 
-Run ``python -m docs.experiments`` after a change to the client, and then read the page: its answers
-are written by hand. A test fails if an output is outdated.
+Run ``python -m docs.experiments`` after a change to the client, and then read the pages: their
+answers are written by hand. A test fails if an output is outdated.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from typing import Final
 
 DOCS: Final = Path(__file__).resolve().parent
 PAGE: Final = DOCS / "duel.md"
+PAGES: Final = PAGE, DOCS / "regions.md"
 
 OUTPUT: Final = re.compile(
     r"```sh\n(?P<command>[^`]*)```\n\n<!-- output -->\n\n(?P<output>.*?)\n<!-- end of output -->",
@@ -63,10 +64,11 @@ def main() -> None:
         table = excerpt(run(found["command"]), found["output"])
         return f"{before}{table}\n<!-- end of output -->"
 
-    page = OUTPUT.sub(renewed, PAGE.read_text(encoding="utf-8"))
-    PAGE.write_text(page, encoding="utf-8")
-    for found in PICTURE.finditer(page):
-        run(found["command"], DOCS / found["file"])
+    for path in PAGES:
+        page = OUTPUT.sub(renewed, path.read_text(encoding="utf-8"))
+        path.write_text(page, encoding="utf-8")
+        for found in PICTURE.finditer(page):
+            run(found["command"], DOCS / found["file"])
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""The simulated duels of the manual print and draw what the page shows."""
+"""The simulated duels of the manual print and draw what the pages show."""
 
 from __future__ import annotations
 
@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from docs.experiments import DOCS, OUTPUT, PAGE, PICTURE, excerpt, run
+from docs.experiments import DOCS, OUTPUT, PAGES, PICTURE, excerpt, run
 
-TEXT = PAGE.read_text(encoding="utf-8")
+TEXT = "".join(page.read_text(encoding="utf-8") for page in PAGES)
 OUTPUTS = OUTPUT.findall(TEXT)
 ADVICE = "run `python -m docs.experiments`, and check the page's answers"
 
