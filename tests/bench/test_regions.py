@@ -122,7 +122,8 @@ def test_the_leader_of_etcd_is_the_best_placed(members, clients, down, leader) -
     [
         pytest.param("backoff", "abc", 0, [80, 240], marks=pytest.mark.processes),
         pytest.param("etcd", "abc", 0, [40, 200], marks=pytest.mark.slow),
-        pytest.param("etcd", "bbacc", 1, [160, 240], marks=pytest.mark.slow),
+        # The leader is at b, which is 40 ms from its majority, 40 from a, and 120 from c.
+        pytest.param("etcd", "bbacc", 1, [80, 160], marks=pytest.mark.slow),
     ],
 )
 async def test_no_site_of_a_real_duel_is_quicker_than_its_distances(

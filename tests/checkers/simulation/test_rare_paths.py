@@ -38,7 +38,7 @@ def test_a_seed(work: str) -> None:
 
 
 def _as_if_sent_once(right):
-    return lambda self, acceptor, reply, again: right(self, acceptor, reply, False)
+    return lambda self, acceptor, reply, again=False: right(self, acceptor, reply, False)
 
 
 def _as_if_never_sent(right):
@@ -67,7 +67,7 @@ BUGS = {
     # No reply has the type None, so any may be deferred.
     "r7 a vote is deferred": (Break(answers, "Voted", lambda _: None), "parts", "denies its vote"),
     "r7 Compacted rules out a resent Accept": (
-        Break(Proposer, "_on_compacted", _as_if_sent_once),
+        Break(Proposer, "receive", _as_if_sent_once),
         "races",
         "",
     ),
