@@ -52,6 +52,11 @@ class SetLoop:
         self._ver, self._is_behind, self.delay = ver, latest > ver, 0.0
         self._ended, self._until = now, now + max(retry_time, TURN_TIME)
 
+    @property
+    def work(self) -> float:
+        """How long the caller may pause before its next set. Its turn must be that much longer."""
+        return min(_PAUSE_MARGIN * self._pause, TURN_TIME)
+
     def hold(self, retry_time: float) -> float:
         """Return for how long a turn is kept after a loss, for the caller's next set."""
-        return retry_time + min(_PAUSE_MARGIN * self._pause, TURN_TIME)
+        return retry_time + self.work

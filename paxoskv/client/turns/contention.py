@@ -258,7 +258,8 @@ class SetWrite(Write):
             async with shared.contests.waiting(key, ver, loop) as contest:
                 await self.lock()
                 left = self.deadline - trio.current_time()
-                await self.take_turn(Patience.of_set(left, shared.turns.pace))
+                work = 0.0 if loop is None else loop.work
+                await self.take_turn(Patience.of_set(left, shared.turns.pace, work))
             winner = contest.winner
         if winner is not None:
             await trio.lowlevel.checkpoint()  # or a loop of such calls would block other tasks

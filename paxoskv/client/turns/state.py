@@ -89,9 +89,9 @@ class Patience(NamedTuple):
     work: float = 0.0
 
     @classmethod
-    def of_set(cls, left: float, pace: Pace) -> Patience:
+    def of_set(cls, left: float, pace: Pace, work: float) -> Patience:
         """Return a wait that leaves time to decide the version, however little time is ``left``."""
-        return cls(max(left - max(pace.turn_time, min(left / 2, TURN_TIMEOUT)), 0.0))
+        return cls(max(left - max(pace.turn_time, min(left / 2, TURN_TIMEOUT)), 0.0), work=work)
 
     def ends(self, now: float, deadline: float, pace: Pace) -> float:
         """Return when a call that begins to wait now goes ahead without a turn."""

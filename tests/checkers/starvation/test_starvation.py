@@ -34,6 +34,15 @@ for name, loop in LOOPS.items():
 MIXES["a task for each attempt, and slow reads"] = Mix(
     (Writer("get-set", (0.024, 0.056, NEAR), calls="attempts"), Writer("put", HERE))
 )
+# It gets the turn while a distant write is undecided, so its read lasts longer than a plain turn.
+MIXES["a task for each attempt, behind distant writers"] = Mix(
+    (
+        Writer("get-set", (0.0555, 0.004, 0.0005), calls="attempts"),
+        Writer("get-set", (0.016, 0.045, 0.0455), calls="attempts"),
+        Writer("get-set", (0.0005, 0.057, 0.0555), work=0.003),
+        Writer("sleeper", (0.0005, 0.057, 0.0555), sleep=0.086),
+    )
+)
 for far in range(3):  # one of them is the coordinator, and one writer queues at another
     quick = Writer("update", tuple(0.006 if each == far else NEAR for each in range(3)))
     slow = Writer("get-set", tuple(0.04 if each == far else 0.004 for each in range(3)))

@@ -328,7 +328,8 @@ async def test_a_set_that_was_too_late_keeps_its_turn_for_a_read_and_the_next_se
             await kv.set("foo", 1, "too late")
         await trio.sleep(2 * ROUND_TRIP)  # as in a thread, which takes a while to wake
         await kv.set("foo", (await kv.latest("foo")).ver + 1, "in time")
-        assert coordinator.requests.count([TURN, "foo"]) == 2, "the stranger's, and one more"
+        turns = [each for each in coordinator.requests if each[:2] == [TURN, "foo"]]
+        assert len(turns) == 2, "the stranger's, and one more"
 
 
 async def test_a_call_that_is_cancelled_in_its_turn_passes_it_on(autojump_clock: MockClock) -> None:
