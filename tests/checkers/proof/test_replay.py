@@ -303,6 +303,10 @@ def test_random_schedules_are_runs_of_the_spec():
     assert {"propose_fast", "propose", "vote", "early", "hand_over"} <= {*sum(steps[1:], steps[0])}
 
 
+def test_a_schedule_whose_rivals_prepare_one_number_in_two_epochs_is_a_run_of_the_spec():
+    assert check_against_spec(597165800)["hand_over_nothing"]
+
+
 @pytest.mark.cpu(5)
 def test_every_simulation_is_checked():
     report = simulate(1, 2.0, [], brief=True)
