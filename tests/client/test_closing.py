@@ -16,7 +16,7 @@ from paxoskv import KV, Compacted, VersionTaken, open_kv
 from paxoskv.limits import MAX_TURN_TIME
 from paxoskv.paxos.messages import FAST, Accept, Ballot, Instance, Prepare, Proposal, ProposalId
 from paxoskv.paxos.requests import READ
-from paxoskv.wire.messages import Pass, Turn
+from paxoskv.wire.messages import Turn
 from tests.support.network import ROUND_TRIP, STRANGER, Member, network
 from tests.support.waiting import eventually
 from tests.tiers import sample
@@ -176,33 +176,36 @@ async def test_a_write_that_waits_for_its_turn(autojump_clock, name, stands_by):
 
 
 async def test_a_set_of_a_loop_that_has_lost_and_waits_for_its_turn(autojump_clock):
+    async def skip_ahead(kv):
+        ver = 2
+        while True:
+            with pytest.raises(VersionTaken) as caught:
+                await kv.set("foo", ver, 1)
+            ver = caught.value.latest.ver + 1
+
     async with closed_at_the_end() as scene:
-        ver = await scene.lose()
+        await scene.lose()
         await scene.take_turn()
-        scene.start(scene.kv.set, "foo", ver + 1, 1)
+        scene.start(skip_ahead, scene.kv)
         for _ in range(10):
             await scene.rival.put("foo", 0)
 
 
-async def test_a_set_of_a_loop_that_reads_the_versions_before_its_turn(autojump_clock):
+async def test_a_set_of_a_loop_that_reads_the_versions_that_it_has_missed(autojump_clock):
     async with closed_at_the_end() as scene:
         coordinator = coordinator_of(scene.members, "foo")
         for member in scene.members:
             member.delay = 0.02
         await warm(scene.kv)
-        ver = await scene.lose()
+        await scene.kv.get("foo")
+        for ver in 1, 2, 4:
+            await scene.rival.set("foo", ver, 0)
+        await scene.rival.get("bar")  # this frame commits the last
         await scene.take_turn()
-        scene.start(scene.kv.set, "foo", ver + 1, 1)
-        await trio.sleep(0.05)
-        await scene.rival.set("foo", ver + 1, 0)
-        await scene.rival.get("bar")  # this frame commits it
-        skipped = Proposal(ProposalId(STRANGER, 1), b"\x01")
-        await coordinator.ask(Accept(Instance("foo", ver + 2), FAST, skipped))
-        await scene.rival.set("foo", ver + 3, 0)
-        await scene.rival.get("bar")
-        await coordinator.ask(Pass("foo"))
-        coordinator.frames.clear()
-        await eventually(lambda: [READ, "foo", ver + 2] in coordinator.requests)
+        with pytest.raises(VersionTaken):
+            await scene.kv.set("foo", 1, 1)
+        scene.start(scene.kv.set, "foo", 2, 1)
+        await eventually(lambda: [READ, "foo", 3] in coordinator.requests)
         coordinator.freeze()
 
 

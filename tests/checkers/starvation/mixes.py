@@ -20,6 +20,16 @@ READS_FIRST = "get-set", "sleeper", "poller"
 KINDS = *APPENDS, "latest", *READS_FIRST
 """``latest`` is a compare-and-set loop that continues from the error, and never reads."""
 
+BYSTANDERS = "blind-sleeper", "reading-sleeper", "worker", "one-shot"
+"""Programs that need not win, but must not hold the others up. The sleepers pause after every
+attempt; the second reads the key first, and again after a loss. A worker takes ``LONG_WORK`` from
+its ``get`` to its ``set``. The last kind opens a client for each ``put``, and closes it at once."""
+
+LONG_WORK = 0.3
+
+SHORT_TIMEOUTS = 4, 6
+"""The range of short timeouts, in the longest round trips of their mix."""
+
 CALLS = "direct", "tasks", "attempts", "scoped"
 """In the writer's own task; each call in a new task; each attempt; each call in a cancel scope."""
 
@@ -27,6 +37,9 @@ NEAR, FARTHEST = 0.0003, 0.075
 
 SLOW_FSYNCS = 0.001, 0.03
 """The range of the seconds that an fsync takes on a network disk, on average."""
+
+_LOCAL_ROUND_TRIP = 0.001
+"""What the simulation's own network and disks add to the distances."""
 
 SLOWER_WITH_A_MEMBER_DOWN = 4
 """Writes then take both phases, reads may have to finish them, and nobody can stand by."""
@@ -43,6 +56,7 @@ class Writer:
         period: after a win, on average.
         calls: one of ``CALLS``.
         reads: how often it reads the key for each ``set``, if it reads first.
+        timeout: of each call, in round trips; None: so long that no call may time out.
     """
 
     kind: str
@@ -52,6 +66,7 @@ class Writer:
     period: float = 0.0
     calls: str = "direct"
     reads: int = 1
+    timeout: float | None = None
 
     @property
     def can_win(self) -> bool:
@@ -60,6 +75,8 @@ class Writer:
         If its ``get`` cannot take the turn, it depends on the turn that its lost ``set`` has kept.
         That lasts for ``TURN_TIME``, or for one read. The factor allows for random variation.
         """
+        if self.kind in BYSTANDERS:
+            return False
         if self.kind not in READS_FIRST or (self.reads == 1 and self.calls != "attempts"):
             return True
         pause = self.sleep + self.reads * 2 * max(self.distances) + self.work
@@ -70,6 +87,7 @@ class Writer:
         times = {"work": self.work, "sleep": self.sleep, "period": self.period}
         extras = [f"{name} {1000 * seconds:.0f} ms" for name, seconds in times.items() if seconds]
         extras += [f"{self.reads} reads"] if self.reads > 1 else []
+        extras += [f"a timeout of {self.timeout:.1f} round trips"] if self.timeout else []
         return ", ".join([f"{self.kind} at {where} ms", *extras, self.calls])
 
 
@@ -96,18 +114,33 @@ class Mix:
         return len(self.writers[0].distances)
 
     @property
+    def round_trip(self) -> float:
+        """The longest time that a member takes to answer a writer's Accept, in seconds."""
+        farthest = max(max(each.distances) for each in self.writers)
+        return 2 * farthest + max(self.fsyncs.values(), default=0.0) + _LOCAL_ROUND_TRIP
+
+    @property
     def lap(self) -> float:
-        """The seconds that it takes to serve each writer once. A near one may use a whole slice."""
+        """The seconds that it takes to serve each writer once. A near one may use a whole slice.
+
+        The work of a bystander does not count, because nobody should wait for it.
+        """
         fsync = max(self.fsyncs.values(), default=0.0)  # a part of the round trip of each write
         lap = sum(
-            max(2 * each.reads * max(each.distances) + fsync + each.work, MAX_TURN_SLICE)
+            max(
+                2 * each.reads * max(each.distances) + fsync + each.can_win * each.work,
+                MAX_TURN_SLICE,
+            )
             for each in self.writers
         )
         return lap if self.down is None else SLOWER_WITH_A_MEMBER_DOWN * lap
 
 
 def draw(seed: int) -> Mix:
-    """Return the mix of a seed. Every third is spread over regions; every fourth has slow disks."""
+    """Return the mix of a seed. Every third is spread over regions; every fourth has slow disks.
+
+    Every fifth has short timeouts, and two of seven have bystanders.
+    """
     rng = Random(f"{seed} mix")
     kinds = rng.sample(KINDS, rng.randint(2, 5))  # few kinds, so that some mixes have no busy one
     is_calm = rng.random() < 0.3
@@ -123,7 +156,25 @@ def draw(seed: int) -> Mix:
     down = rng.randrange(len(writers[0].distances)) if rng.random() < 0.2 else None
     spread = rng.choice([0.02, 0.1, 0.3])
     mix = Mix(tuple(_varied(rng, each) for each in writers), spread, down, regions)
-    return _with_slow_disks(rng, mix) if seed % 4 == 1 else mix
+    if seed % 4 == 1:
+        mix = _with_slow_disks(rng, mix)
+    if seed % 5 == 3:
+        hasty = [replace(each, timeout=rng.uniform(*SHORT_TIMEOUTS)) for each in mix.writers]
+        mix = replace(mix, writers=tuple(hasty))
+    if seed % 7 in (3, 6):
+        places = [rng.choice(mix.writers).distances for _ in range(rng.randint(1, 4))]
+        others = [bystander(rng.choice(BYSTANDERS), each) for each in places]
+        mix = replace(mix, writers=(*mix.writers, *others))
+    return mix
+
+
+def bystander(kind: str, distances: tuple[float, ...]) -> Writer:
+    """Return one of the ``BYSTANDERS``."""
+    if kind == "worker":
+        return Writer(kind, distances, work=LONG_WORK)
+    pause = 0.1 if kind == "one-shot" else 0.5
+    work = 0.03 if kind == "reading-sleeper" else 0.0
+    return Writer(kind, distances, work=work, sleep=pause, period=pause)
 
 
 def _with_slow_disks(rng: Random, mix: Mix) -> Mix:

@@ -12,49 +12,20 @@ from tests.checkers.conftest import Search
 from tests.tiers import sample
 
 from .bugs import BUGS
-from .mixes import APPENDS, CALLS, KINDS, NEAR, READS_FIRST, Mix, Writer, draw
+from .mixes import APPENDS, BYSTANDERS, CALLS, KINDS, READS_FIRST, Mix, Writer, draw
+from .named import HERE, MIXES
 from .run import Report, check
 
 LAPS_OF_APPENDS = 8
 """They need no second attempt, once they know of the other writers."""
-
-HERE, FAR = (NEAR,) * 3, (0.075,) * 3
-
-MIXES = {
-    "a near poller": Mix((Writer("update", FAR), Writer("poller", HERE, period=0.1))),
-    "a sleeper": Mix((Writer("sleeper", FAR, sleep=0.2), *[Writer("put", (0.02,) * 3)] * 2)),
-}
-LOOPS = {
-    "a task for each attempt": Writer("get-set", (0.015,) * 3, calls="attempts"),
-    "two reads": Writer("get-set", (0.01,) * 3, reads=2),
-    "three reads, each in a task": Writer("get-set", (0.007,) * 3, calls="tasks", reads=3),
-}
-for name, loop in LOOPS.items():
-    MIXES[name] = Mix((loop, Writer("update", (0.003,) * 3), Writer("put", (0.01,) * 3)))
-MIXES["a task for each attempt, and slow reads"] = Mix(
-    (Writer("get-set", (0.024, 0.056, NEAR), calls="attempts"), Writer("put", HERE))
-)
-# It gets the turn while a distant write is undecided, so its read lasts longer than a plain turn.
-MIXES["a task for each attempt, behind distant writers"] = Mix(
-    (
-        Writer("get-set", (0.0555, 0.004, 0.0005), calls="attempts"),
-        Writer("get-set", (0.016, 0.045, 0.0455), calls="attempts"),
-        Writer("get-set", (0.0005, 0.057, 0.0555), work=0.003),
-        Writer("sleeper", (0.0005, 0.057, 0.0555), sleep=0.086),
-    )
-)
-for far in range(3):  # one of them is the coordinator, and one writer queues at another
-    quick = Writer("update", tuple(0.006 if each == far else NEAR for each in range(3)))
-    slow = Writer("get-set", tuple(0.04 if each == far else 0.004 for each in range(3)))
-    MIXES[f"a quick writer is far from member {far}"] = Mix((Writer("put", (0.01,) * 3), quick))
-    MIXES[f"a slow writer is far from member {far}"] = Mix((Writer("put", (0.002,) * 3), slow))
 
 
 def assert_fair(report: Report) -> None:
     for result in report.results:
         assert not result.starves, str(result)
         assert result.operations, str(result)
-        assert result.writer.kind not in APPENDS or result.longest <= LAPS_OF_APPENDS, str(result)
+        if result.writer.kind in APPENDS and not result.writer.timeout:
+            assert result.longest <= LAPS_OF_APPENDS, str(result)
 
 
 @pytest.mark.heavy
@@ -80,22 +51,17 @@ def test_a_write_waits_for_a_slow_disk() -> None:
 
 @pytest.mark.heavy
 @pytest.mark.parametrize("name", MIXES)
-def test_nobody_starves_in_a_mix_that_has_defeated_a_rule(name: str) -> None:
-    assert_fair(check(MIXES[name], 0))
-
-
-@pytest.mark.heavy
-def test_a_poller_between_two_queues_does_not_starve() -> None:
-    """With this seed, the hash selects member 2, which the poller and the quick writer skip."""
-    poller = Writer("poller", (0.0005, 0.008, 0.0565), period=0.5)
-    quick, distant = Writer("put", (0.008, 0.0005, 0.05)), Writer("put", (0.0565, 0.05, 0.0005))
-    assert_fair(check(Mix((poller, quick, distant, distant), spread=0.1), 11))
+def test_nobody_starves_in_a_mix_that_has_defeated_a_rule(name: str, pytestconfig) -> None:
+    """``python -m tests.checkers.starvation --named`` runs each with many seeds."""
+    assert_fair(check(MIXES[name], pytestconfig.getoption("seed") or 0))
 
 
 def test_the_mixes_have_every_kind_of_writer_call_and_cluster() -> None:
     mixes = [*map(draw, range(100))]
-    writers = [each for mix in mixes for each in mix.writers]
-    assert {len(mix.writers) for mix in mixes} == {*range(2, 13)}
+    writers = [each for mix in mixes for each in mix.writers if each.can_win]
+    assert {len(mix.writers) for mix in mixes} >= {*range(2, 13)}
+    assert {each.kind for mix in mixes for each in mix.writers} == {*KINDS, *BYSTANDERS}
+    assert {each.kind for each in writers if each.timeout} == {*KINDS}
     assert {mix.down for mix in mixes} >= {None, 0, 1, 2}
     assert len({(each.kind, each.calls) for each in writers}) == len(CALLS) * len(KINDS)
     assert len({(each.reads, each.calls) for each in writers}) == len(CALLS) * 3
@@ -130,7 +96,7 @@ def test_a_seed_repeats_exactly_in_another_process() -> None:
     assert check(draw(23), 23).digest in shown
 
 
-VICTIMS = dict.fromkeys(BUGS, READS_FIRST) | {"0.8.0": APPENDS}
+VICTIMS = dict.fromkeys(BUGS, READS_FIRST) | {"0.8.0": APPENDS, "0.11.0": KINDS}
 
 
 def victims(bug: str, mix: Mix, seed: int) -> list[str]:
@@ -144,7 +110,6 @@ def victims(bug: str, mix: Mix, seed: int) -> list[str]:
     [
         ("0.7.0", "a sleeper"),
         ("0.8.0", "a near poller"),
-        ("0.9.0", "a task for each attempt"),
         ("0.9.0", "two reads"),
     ],
 )
@@ -155,5 +120,5 @@ def test_an_earlier_rule_starves_its_known_victim(bug: str, name: str) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("bug", BUGS)
 def test_random_mixes_find_an_earlier_rule(bug: str, search: Search) -> None:
-    seeds = range(2, 300, 3) if bug == "0.9.0-regions" else range(30)
+    seeds = {"0.9.0-regions": range(2, 300, 3), "0.11.0": range(3, 300, 5)}.get(bug, range(30))
     search(len(seeds), lambda index: victims(bug, draw(seeds[index]), seeds[index]))
