@@ -1,1 +1,1 @@
-"""The client and member processes of the systems other than paxoskv."""
+"""The client processes of etcd."""

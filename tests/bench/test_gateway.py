@@ -9,9 +9,9 @@ import pytest
 from click.testing import CliRunner
 
 from bench.__main__ import main
-from bench.gateway import command
-from bench.gateway.measure import CONSUL, GATEWAY, Plan, Samples
-from bench.gateway.table import table
+from bench.extra.gateway import command
+from bench.extra.gateway.measure import CONSUL, GATEWAY, Plan, Samples
+from bench.extra.gateway.table import table
 
 FIGURES = [f"{method} {each}" for method in ("PUT", "GET") for each in ("rate", "cpu", "first")]
 FIGURES += ["wake", "idle", "idle first", "idle without"]

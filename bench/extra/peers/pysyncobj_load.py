@@ -15,8 +15,8 @@ from collections.abc import Sequence
 from itertools import count
 from typing import Any
 
+from bench.extra.peers.pysyncobj_dict import Dict
 from bench.harness.load import Load, parse, wait_for_go, write_samples
-from bench.peers.pysyncobj_dict import Dict
 
 CALL_TIMEOUT = 5.0
 """Seconds until a call times out and is retried."""

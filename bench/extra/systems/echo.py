@@ -13,8 +13,7 @@ from contextlib import asynccontextmanager
 import trio
 
 from bench.harness.load import Load, Operation
-
-from . import Processes, processes_in_scratch, start_process
+from bench.systems import Processes, processes_in_scratch, start_process
 
 START_TIMEOUT = 30.0
 """Seconds until a member must listen."""
@@ -30,7 +29,7 @@ class EchoCluster(Processes):
     def client(self, load: Load) -> list[str]:
         """Return the command of the client over plain sockets."""
         addresses = ",".join(self._addresses)
-        return [sys.executable, "-m", "bench.peers.echo_load", f"--addresses={addresses}"]
+        return [sys.executable, "-m", "bench.extra.peers.echo_load", f"--addresses={addresses}"]
 
 
 class Echo:
@@ -52,7 +51,7 @@ class Echo:
             for number in range(3):
                 directory = scratch / str(number)
                 directory.mkdir()
-                command = [sys.executable, "-m", "bench.peers.echo_member", str(directory)]
+                command = [sys.executable, "-m", "bench.extra.peers.echo_member", str(directory)]
                 processes.append(await start_process(command, scratch / "log"))
                 with trio.fail_after(START_TIMEOUT):
                     while not (directory / "port").exists():  # noqa: ASYNC110

@@ -23,11 +23,12 @@ from bench.harness.cluster import (
     start_acceptor,
 )
 from bench.harness.usage import cpu_time
+from bench.workloads.keys import TIMEOUT, for_each
 from paxoskv import KV, open_kv
 from paxoskv._base.tasks import map_concurrently
 from paxoskv.status import cluster_status
 
-from .growth import TIMEOUT, VALUE, for_each
+from .workloads.growth import VALUE
 
 PREFIX: Final = "jobs/"
 QUEUE: Final = f"{PREFIX}queued/"

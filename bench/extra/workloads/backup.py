@@ -17,9 +17,10 @@ import trio
 from bench.harness.cluster import PAXOSKV, Acceptor, free_addresses, start_acceptor
 from bench.harness.progress import shown
 from bench.harness.usage import cpu_time, memory
+from bench.workloads.keys import TIMEOUT, key
 from paxoskv import open_kv
 
-from .growth import TIMEOUT, VALUE, key
+from .growth import VALUE
 
 MIB = 2**20
 

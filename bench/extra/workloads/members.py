@@ -21,9 +21,10 @@ from bench.harness.cluster import (
     start_acceptor,
 )
 from bench.harness.progress import shown
+from bench.workloads.keys import TIMEOUT, key
 from paxoskv import KV, open_kv
 
-from .growth import TIMEOUT, VALUE, key
+from .growth import VALUE
 
 CALLERS: Final = 16
 """How many callers write meanwhile, as fast as they can."""

@@ -24,7 +24,8 @@ from bench.harness.certificates import CA, CERT, KEY, Files, create
 from bench.harness.cluster import Acceptor, measured_acceptors
 from bench.harness.progress import say
 from bench.harness.running import run_measurement
-from bench.harness.storm_worker import Plan
+
+from .storm_worker import Plan
 
 CLIENTS_PER_PROCESS: Final = 125
 

@@ -22,9 +22,10 @@ import trio
 
 from bench.harness.load import Load, Target, run
 from bench.harness.progress import shown
+from bench.workloads.keys import TIMEOUT, for_each
 from paxoskv import open_kv
 
-from .growth import TIMEOUT, VALUE, for_each
+from .growth import VALUE
 
 LIVE: Final = 10
 """How many jobs are open."""

@@ -11,17 +11,16 @@ from typing import Final
 
 import click
 
+from bench.duel.command import MAX_PROPOSERS, MAX_SECONDS, explained, number
+from bench.duel.measure import measure
+from bench.duel.proposer import ADD
+from bench.duel.results import ETCD, Plan, Result, other_cpu_percent
 from bench.harness.progress import say
 from bench.harness.running import run_until_signal
 from bench.report import Column, head, pages, row, with_range
 from bench.report.machine import describe
 from bench.report.provenance import MIN_RUNS, command_line
 from bench.systems.etcd import Etcd
-
-from .command import MAX_PROPOSERS, MAX_SECONDS, explained, number
-from .measure import measure
-from .proposer import ADD
-from .results import ETCD, Plan, Result, other_cpu_percent
 
 CALLERS: Final = 1, 64
 """How many callers each process has."""

@@ -14,15 +14,17 @@ from pathlib import Path
 from typing import Final
 
 import paxoskv
+from bench.report import Record, pages
+from bench.report.provenance import MIN_RUNS, PROGRAM
+from bench.report.summary import heading
+from bench.systems import System
+from bench.workloads import Part
+from bench.workloads.interleaved import Interleaved, supports
+from bench.workloads.outage import Outage
 
-from . import report
-from .report import Record, pages
-from .report.provenance import MIN_RUNS, PROGRAM, measurements
+from .report.results import RESULT_NAME, load, measurements
 from .report.sections import HEADLINES
-from .report.summary import heading
-from .systems import System
-from .workloads import WORKLOADS, Outage, Part, Scale, Stalls
-from .workloads.interleaved import Interleaved, supports
+from .workloads import WORKLOADS, Scale, Stalls
 
 SCALE: Final = Scale(peers=("etcd",), repetitions=3, stall_seconds=20.0)
 
@@ -72,10 +74,10 @@ def publish(results: Path) -> None:
     machines = []
     for path in sorted(results.glob("*.json")):
         found = measurements(path)
-        machine, records = report.load(path)
+        machine, records = load(path)
         is_complete = {each.workload for each in found if each.complete} == {*NAMES}
         if is_complete and machine["paxoskv"] == paxoskv.__version__:
-            runs[datetime.strptime(path.stem, report.RESULT_NAME)] = records
+            runs[datetime.strptime(path.stem, RESULT_NAME)] = records
             machines.append(machine)
     if len(runs) < MIN_RUNS or max(runs) - min(runs) < MIN_SPREAD:
         raise ValueError(

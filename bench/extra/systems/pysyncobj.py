@@ -17,8 +17,7 @@ import trio
 
 from bench.harness.cluster import free_addresses
 from bench.harness.load import Load, Operation
-
-from . import Processes, processes_in_scratch, start_process
+from bench.systems import Processes, processes_in_scratch, start_process
 
 START_TIMEOUT = 60.0
 """Seconds until all members must know a leader."""
@@ -37,7 +36,12 @@ class PySyncObjCluster(Processes):
     def client(self, load: Load) -> list[str]:
         """Return the command of a non-voting node, whose commands go to the leader."""
         addresses = ",".join(self._addresses)
-        return [sys.executable, "-m", "bench.peers.pysyncobj_load", f"--addresses={addresses}"]
+        return [
+            sys.executable,
+            "-m",
+            "bench.extra.peers.pysyncobj_load",
+            f"--addresses={addresses}",
+        ]
 
     async def leader(self) -> int:
         """Return the number of the leader, as the first member knows it."""
@@ -65,7 +69,7 @@ class PySyncObj:
             for number, directory in enumerate(directories):
                 directory.mkdir()
                 partners = addresses[:number] + addresses[number + 1 :]
-                command = [sys.executable, "-m", "bench.peers.pysyncobj_member"]
+                command = [sys.executable, "-m", "bench.extra.peers.pysyncobj_member"]
                 command += [str(directory), addresses[number], *partners]
                 processes.append(await start_process(command, scratch / "log"))
             with trio.fail_after(START_TIMEOUT):

@@ -17,7 +17,7 @@ from __future__ import annotations
 import math
 import os
 import sys
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
 from contextlib import AsyncExitStack, aclosing, asynccontextmanager, suppress
 from functools import partial
 from itertools import pairwise
@@ -31,14 +31,13 @@ import trio
 from bench.harness.cluster import Acceptor, measured_acceptors
 from bench.harness.progress import shown
 from bench.harness.usage import disk, memory, usage
+from bench.workloads.keys import TIMEOUT, for_each, key
 from paxoskv import KV, open_kv
 from paxoskv.status import cluster_status
 
 VALUE: Final = b"v" * 100
 """What each key holds."""
 
-CALLERS: Final = 256
-"""How many callers write and read."""
 
 READ: Final = 100_000
 """The most keys that are read one by one."""
@@ -46,19 +45,12 @@ READ: Final = 100_000
 MISSED: Final = 0.1
 """The share of the keys that are written while an acceptor is dead."""
 
-TIMEOUT: Final = 600.0
-"""The timeout of a call, in seconds: a stall should show in the figures, not end the run."""
 
 STEPS: Final = 10
 """In how many steps each cluster writes, reads and scans."""
 
 _Parts: TypeAlias = AsyncGenerator[None, None]
 """Work that yields after each of its parts."""
-
-
-def key(number: int) -> str:
-    """Return the name of a key. Names of successive numbers are far apart in order."""
-    return f"{number * 2_654_435_761 % 2**32:08x}"  # an odd factor: all names differ
 
 
 async def measure_growth(sizes: Sequence[int], emit: Callable[[dict[str, Any]], None]) -> None:
@@ -232,22 +224,6 @@ async def get(kv: KV, number: int) -> None:
     """Read the key with a number, and raise :exc:`RuntimeError` if it has no value."""
     if await kv.get(key(number)) is None:
         raise RuntimeError(f"{key(number)!r} was written, and is not there")
-
-
-async def for_each(
-    numbers: Iterator[int], call: Callable[[int], Awaitable[None]], callers: int = CALLERS
-) -> float:
-    """Make a call for each number, by many callers. Return how many seconds that takes."""
-
-    async def caller() -> None:
-        for number in numbers:
-            await call(number)
-
-    began = trio.current_time()
-    async with trio.open_nursery() as nursery:
-        for _ in range(callers):
-            nursery.start_soon(caller)
-    return trio.current_time() - began
 
 
 async def until_caught_up(acceptors: Sequence[Acceptor], keys: int) -> None:

@@ -11,37 +11,28 @@ Only public behaviour is observed: the CPU time of the members, their status, an
 from __future__ import annotations
 
 import math
-from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import closing
 from statistics import median
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 import trio
 
 from bench.harness.cluster import Acceptor
 from bench.harness.load import Load, run
-from bench.harness.progress import shown
 from bench.harness.usage import cpu_time
 from bench.systems.paxoskv import PaxosKVCluster
+from bench.workloads.idle import Sample, until_idle
+from bench.workloads.keys import key
 from paxoskv._base.tasks import map_concurrently
 from paxoskv.member.storage.directory import hold_directory
 from paxoskv.wire.messages import Cursor
 
-from .growth import key, until_caught_up, write
+from .growth import until_caught_up, write
 
 ORDERS: Final[dict[str, Callable[[int], str]]] = {"ascending": "{:08x}".format, "scattered": key}
 """The key with each number, for each order of filling."""
 
-IDLE_CORES: Final = 0.15
-IDLE_SECONDS: Final = 2.0
-"""A cluster is idle once all members together use less than so many cores for so many seconds."""
-
-SAMPLES: Final = 20
-"""How often the CPU time is read in ``IDLE_SECONDS``."""
-
-MAX_BUSY: Final = 300.0
-"""Seconds after which a cluster that is still busy is no longer waited for."""
 
 MISSED: Final = 10_000
 """How many writes a member misses, unless the cluster has fewer keys."""
@@ -50,34 +41,6 @@ CALLERS: Final = 64
 """How many callers write new keys before and after a restart."""
 
 _UNKNOWN: Final = Cursor(0, 2**48, None)
-
-
-class Sample(NamedTuple):
-    """A moment on trio's clock, and the CPU seconds that the members had used by then."""
-
-    time: float
-    cpu: float
-
-
-async def until_idle(cpu: Callable[[], float]) -> Sample:
-    """Wait until a cluster is idle, or for ``MAX_BUSY``. Return the moment when it became idle.
-
-    Args:
-        cpu: returns the CPU seconds that the members have used so far.
-    """
-    began = trio.current_time()
-    window = deque([Sample(began, cpu())], maxlen=SAMPLES + 1)
-    async with shown(
-        lambda: f"the members are still busy after {trio.current_time() - began:.0f} s"
-    ):
-        while trio.current_time() < began + MAX_BUSY:
-            await trio.sleep(IDLE_SECONDS / SAMPLES)
-            first, last = window[0], Sample(trio.current_time(), cpu())
-            window.append(last)
-            seconds = last.time - first.time
-            if seconds >= IDLE_SECONDS and last.cpu - first.cpu < IDLE_CORES * seconds:
-                return first
-    return window[-1]
 
 
 def _cpu(acceptors: Sequence[Acceptor]) -> float:

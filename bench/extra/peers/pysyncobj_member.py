@@ -6,7 +6,7 @@ import sys
 import time
 from pathlib import Path
 
-from bench.peers.pysyncobj_dict import Dict
+from bench.extra.peers.pysyncobj_dict import Dict
 
 
 def main(directory: str, address: str, *partners: str) -> None:

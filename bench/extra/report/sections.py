@@ -7,7 +7,7 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, Final
 
-from .summary import CPU_TIME, FAIRNESS, GAP, MEDIAN, THROUGHPUT, Line, Metric, latency
+from bench.report.summary import CPU_TIME, FAIRNESS, GAP, MEDIAN, THROUGHPUT, Line, Metric, latency
 
 LATENCY: Final = "latency, median"
 """The title of a table of ``MEDIAN``."""

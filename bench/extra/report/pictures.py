@@ -13,8 +13,9 @@ from statistics import median
 from typing import TYPE_CHECKING, Any, Final
 
 from bench.harness.progress import say
+from bench.report import Record
 
-from . import Record, by_workload
+from .results import by_workload
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes

@@ -11,16 +11,14 @@ import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from importlib.util import find_spec
-from pathlib import Path
 
 import trio
 
 from bench.harness.cluster import Address, free_addresses
 from bench.harness.load import Load, Operation
+from bench.report.machine import ZOOKEEPER_JAR
+from bench.systems import Processes, processes_in_scratch, start_process
 
-from . import Processes, processes_in_scratch, start_process
-
-JAR = Path("/usr/share/java/zookeeper.jar")
 MAIN = "org.apache.zookeeper.server.quorum.QuorumPeerMain"
 
 SETTINGS = ("tickTime=2000", "initLimit=10", "syncLimit=5", "admin.enableServer=false")
@@ -40,7 +38,7 @@ class ZooKeeperCluster(Processes):
     def client(self, load: Load) -> list[str]:
         """Return the command of the client with kazoo."""
         addresses = ",".join(map(str, self._addresses))
-        return [sys.executable, "-m", "bench.peers.kazoo_load", f"--addresses={addresses}"]
+        return [sys.executable, "-m", "bench.extra.peers.kazoo_load", f"--addresses={addresses}"]
 
 
 class ZooKeeper:
@@ -52,7 +50,7 @@ class ZooKeeper:
 
     def missing(self) -> str:
         """Return how to get it, if it is not there."""
-        if not (shutil.which("java") and JAR.exists()):
+        if not (shutil.which("java") and ZOOKEEPER_JAR.exists()):
             return "ZooKeeper is skipped: apt-get install zookeeper"
         return "" if find_spec("kazoo") else "ZooKeeper is skipped: pip install kazoo"
 
@@ -72,7 +70,7 @@ class ZooKeeper:
                 (directory / "myid").write_text(str(number))
                 settings = directory / "zoo.cfg"
                 settings.write_text("\n".join([*SETTINGS, f"dataDir={directory}", *members]))
-                command = ["java", "-cp", str(JAR), MAIN, str(settings)]
+                command = ["java", "-cp", str(ZOOKEEPER_JAR), MAIN, str(settings)]
                 processes.append(await start_process(command, scratch / "log"))
             with trio.fail_after(START_TIMEOUT):
                 for address in clients:

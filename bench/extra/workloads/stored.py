@@ -19,10 +19,11 @@ import trio
 from bench.harness.progress import shown
 from bench.harness.usage import cpu_time, usage
 from bench.systems.paxoskv import PaxosKVCluster
+from bench.workloads.idle import until_idle
+from bench.workloads.keys import TIMEOUT, for_each, key
 from paxoskv import KV, open_kv
 
-from .growth import TIMEOUT, VALUE, for_each, get, key
-from .restart import until_idle
+from .growth import VALUE, get
 
 MOST_KEYS: Final = 100_000
 """How many keys are stored, unless the run asks for fewer."""

@@ -1,4 +1,4 @@
-"""A process with some of the clients of :mod:`bench.workloads.storm`.
+"""A process with some of the clients of :mod:`.storm`.
 
 It prints a line at the end of each phase, and reads a line before it begins the next.
 """
@@ -15,10 +15,9 @@ from typing import Final, NamedTuple
 
 import trio
 
+from bench.harness.certificates import client_context
 from paxoskv import KV, LeaseLost, Unavailable, open_kv
 from paxoskv.tools.cli._process import raise_open_file_limit
-
-from .certificates import client_context
 
 _VALUE: Final = bytes(100)
 _TIMEOUT: Final = 30.0  # seconds; opening all clients keeps a small machine busy

@@ -1,0 +1,1 @@
+"""The client and member processes of the further systems."""

@@ -1,0 +1,1 @@
+"""The results of the workloads: as files, tables, comparisons and pictures."""
