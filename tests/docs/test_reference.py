@@ -49,6 +49,11 @@ def test_every_variable_in_the_source_is_listed() -> None:
     assert used - {*listed} == set()
 
 
+def test_the_api_reference_shows_the_same_limits_as_the_manual() -> None:
+    shown = re.findall(r"autodata:: (\w+)", read("api/limits.rst").partition(":no-members:")[2])
+    assert shown == re.findall(r"\| `(\w+)` \|", read("limits.md"))
+
+
 def test_every_exit_code_is_listed() -> None:
     codes = {str(code) for name, code in vars(_exits).items() if name.startswith("EXIT_")}
     listed = re.findall(r"^\| (\d+) \|", read("commands.md"), re.MULTILINE)

@@ -15,9 +15,9 @@ from typing import Any, Final, NamedTuple, TextIO
 import click
 
 from paxoskv._base.identity import Epoch
-from paxoskv._base.jsonvalues import jsonable
 from paxoskv.entry import Entry
 from paxoskv.status import ClusterReport, MemberReport
+from paxoskv.tools.jsonvalues import jsonable
 from paxoskv.wire.messages import Trusted
 
 from ._log import ServerLog

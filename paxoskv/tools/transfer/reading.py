@@ -13,12 +13,12 @@ from typing import IO, Any, Final
 
 from paxoskv._base import gateway_keys
 from paxoskv._base.arguments import check_key, check_ttl
-from paxoskv._base.jsonvalues import from_base64, from_jsonable
 from paxoskv._base.progress import ProgressTimer
 from paxoskv.errors import PaxosKVError, TooLarge
 from paxoskv.leases import leased
 from paxoskv.member.backup.file import BackupEntry
 from paxoskv.member.backup.table import Table
+from paxoskv.tools.jsonvalues import from_base64, from_jsonable
 from paxoskv.values import encode_value
 
 from ._json_stream import JsonObject, LineError, read_objects

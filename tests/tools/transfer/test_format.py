@@ -14,9 +14,9 @@ from hypothesis import strategies as st
 
 from paxoskv import Entry
 from paxoskv._base.gateway_keys import with_flags
-from paxoskv._base.jsonvalues import TYPE_TAGS
 from paxoskv.limits import MAX_VALUE_BYTES, MAX_VALUE_DEPTH
 from paxoskv.member.backup.table import open_table
+from paxoskv.tools.jsonvalues import TYPE_TAGS
 from paxoskv.tools.transfer import _json_stream
 from paxoskv.tools.transfer.exporting import exporting
 from paxoskv.tools.transfer.reading import InputError, read_input
