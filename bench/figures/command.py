@@ -45,7 +45,13 @@ TIMEOUT_FACTOR: Final = 4
     help="Run at a tiny size, to check that it works. Results and documents then go to "
     "bench/results/smoke/figures.",
 )
-def figures(only: tuple[str, ...], docs: bool, saved: bool, smoke: bool) -> None:
+@click.option(
+    "--attempts",
+    type=click.IntRange(min=1),
+    default=1,
+    help="Measure a table up to this many times, until no other load has disturbed it.",
+)
+def figures(only: tuple[str, ...], docs: bool, saved: bool, smoke: bool, attempts: int) -> None:
     """Measure all published tables beside etcd, three times, in about 30 minutes.
 
     Each table is saved in bench/results/figures as soon as it is complete. If one fails, the others
@@ -58,7 +64,7 @@ def figures(only: tuple[str, ...], docs: bool, saved: bool, smoke: bool) -> None
     if saved:
         for name in names:
             _show(name, documents.load(directory, name).records)
-    elif failed := _measure_all(names, SMOKE if smoke else FULL, directory):
+    elif failed := _measure_all(names, SMOKE if smoke else FULL, directory, attempts):
         options = "".join(f" --only {name}" for name in failed)
         options += " --docs" * docs + " --smoke" * smoke
         raise click.ClickException(f"repeat what has failed: {documents.COMMAND}{options}")
@@ -74,7 +80,7 @@ def figures(only: tuple[str, ...], docs: bool, saved: bool, smoke: bool) -> None
             say(f"wrote {path}")
 
 
-def _measure_all(names: Sequence[str], size: Size, directory: Path) -> list[str]:
+def _measure_all(names: Sequence[str], size: Size, directory: Path, attempts: int) -> list[str]:
     """Measure, save and show tables. Return the names of those that have failed."""
     if missing := aetcd_missing() or Etcd().missing():
         raise click.ClickException(missing.replace("is skipped", "is needed"))
@@ -87,6 +93,10 @@ def _measure_all(names: Sequence[str], size: Size, directory: Path) -> list[str]
         say(f"table {index + 1} of {len(names)}: {name}{left if size == FULL else ''}")
         try:
             records = run_until_signal(partial(_measure, TABLES[name], size))
+            for _ in range(attempts - 1):
+                if documents.is_disturbed(records):
+                    say(f"{name} was disturbed by other load, and is measured again")
+                    records = run_until_signal(partial(_measure, TABLES[name], size))
             documents.save(directory, name, documents.Saved(machine, records))
             _show(name, records)
         except Exception:  # noqa: BLE001 - the other tables do not depend on this one
