@@ -36,6 +36,9 @@ def test_burns(): burn()
 @pytest.mark.processes
 def test_marked(): burn()
 
+@pytest.mark.search
+def test_searches(): burn()
+
 @pytest.mark.cpu(1)
 def test_with_its_own_aim(): burn()
 
@@ -67,5 +70,5 @@ def test_only_an_unmarked_test_that_uses_too_much_cpu_time_fails(tmp_path: Path)
     command += [str(tmp_path)]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     assert re.findall(r"^(?:ERROR|FAILED) \S*::(\w+)", done.stdout, re.MULTILINE) == ["test_burns"]
-    assert "5 passed" in done.stdout
+    assert "6 passed" in done.stdout
     assert "Make it cheaper, or mark it" in done.stdout
