@@ -72,13 +72,14 @@ def test_a_seed_gives_the_same_bytes_in_any_process(tmp_path: Path) -> None:
 
 @pytest.mark.heavy
 def test_repetitions_use_consecutive_seeds_and_show_their_spread() -> None:
-    options = "--proposers 2 --strategy backoff --jitter 9"
-    (row,) = rows(f"{options} --seed 6 --repetitions 3")
-    assert [run["seed"] for run in row["runs"]] == [6, 7, 8]
+    # The number of random arrivals makes the runs differ, whatever the seeds and the backoffs are.
+    options = "--proposers 2 --strategy backoff --jitter 9 --rate 10 --round-trips 150"
+    (row,) = rows(f"{options} --seed 6 --repetitions 5")
+    assert [run["seed"] for run in row["runs"]] == [6, 7, 8, 9, 10]
     assert row["runs"][1] == rows(f"{options} --seed 7")[0]["runs"][0]
     assert sum(row["wins"]) == row["decisions"]
-    low, _, high = sorted(run["decisions_per_second"] for run in row["runs"])
-    (line,) = cells(f"{options} --seed 6 --repetitions 3")
+    low, *_, high = sorted(run["decisions_per_second"] for run in row["runs"])
+    (line,) = cells(f"{options} --seed 6 --repetitions 5")
     assert low < high
     assert line["decisions/s, all runs"] == f"{low:.1f} to {high:.1f}"
 

@@ -1,4 +1,4 @@
-"""The search for a seed that shows a planted bug."""
+"""The search for a seed that shows a planted bug, or that reaches a rare case."""
 
 from __future__ import annotations
 
@@ -8,6 +8,16 @@ from hashlib import sha256
 import pytest
 
 Search = Callable[[int, Callable[[int], object]], int]
+
+
+def pytest_itemcollected(item: pytest.Item) -> None:
+    """Mark each test that searches, before tiers are assigned and ``-m`` selects.
+
+    A search is slow, however little it costs today: any change may move its seed far away.
+    """
+    if "search" in getattr(item, "fixturenames", ()):
+        item.add_marker("search")
+        item.add_marker("slow")
 
 
 @pytest.fixture

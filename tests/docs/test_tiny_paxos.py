@@ -199,15 +199,22 @@ def test_clients_agree_though_messages_are_late_or_lost() -> None:
         pytest.fail(disagreement, pytrace=False)
 
 
-@pytest.mark.heavy
+@pytest.mark.parametrize("rule", BROKEN_RULES)
+def test_a_broken_rule_fits_the_program_and_the_page(rule: str) -> None:
+    right, wrong = BROKEN_RULES[rule]
+    assert SOURCE.count(right) == 1
+    if rule in RULES_OF_THE_PAGE:
+        assert f"`{right}` with `{wrong}`" in PAGE
+
+
+@pytest.mark.slow
+@pytest.mark.search
 @pytest.mark.parametrize("rule", BROKEN_RULES)
 def test_a_broken_rule_is_caught(rule: str) -> None:
     right, wrong = BROKEN_RULES[rule]
-    assert SOURCE.count(right) == 1
     disagreement = first_disagreement(SOURCE.replace(right, wrong))
     assert disagreement is not None
     if rule in RULES_OF_THE_PAGE:
-        assert f"`{right}` with `{wrong}`" in PAGE
         assert re.fullmatch(r"run \d+: both '(.)' and '(?!\1).' were chosen", disagreement)
 
 

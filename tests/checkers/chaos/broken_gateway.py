@@ -9,7 +9,7 @@ import sys
 from collections.abc import Callable
 from dataclasses import replace
 from hashlib import blake2b
-from typing import Any, NamedTuple
+from typing import Any
 
 import trio
 
@@ -21,6 +21,9 @@ from paxoskv.tools.gateway._listings import Listings
 from paxoskv.tools.gateway._queries import digest_index
 from paxoskv.tools.gateway._sessions import Sessions
 from paxoskv.tools.gateway.limits import HIGH_INDEX
+from tests.support.breaks import applied, replacement
+
+TWO_HOLDERS, MISSED, TORN = "two holders", "a missed change", "a torn listing"
 
 _put, _create = KeyOperations.put, Sessions.create
 
@@ -35,11 +38,11 @@ async def _compare_and_then_put(
     return await _put(self, key, value, flags, None) if is_current else None
 
 
-async def _swap_whatever_is_there(self: KeyOperations, key: str, _seen: Any, new: Any) -> Any:
+async def _swap_blindly(self: KeyOperations, key: str, _seen: Any, new: Any) -> Any:
     return await self._write(key, lambda _: new)
 
 
-async def _create_with_half_the_life(self: Sessions, settings: Any) -> str:
+async def _halve_the_life(self: Sessions, settings: Any) -> str:
     return await _create(self, replace(settings, life=settings.life / 2))
 
 
@@ -61,30 +64,27 @@ def _high_digest_index(content: bytes) -> Callable[[int], int]:
     return lambda known: digest_index(content)(known % HIGH_INDEX) + HIGH_INDEX
 
 
-class Break(NamedTuple):
-    """What to replace by what, and the words of the problem that follows."""
-
-    owner: Any
-    attribute: str
-    broken: Any
-    wrong: str
-
-
 BREAKS = {
-    "cas is not atomic": Break(KeyOperations, "put", _compare_and_then_put, "a lost cas"),
-    "acquire is not atomic": Break(KeyOperations, "_swap", _swap_whatever_is_there, "two holders"),
-    "an unknown outcome is a failure": Break(_writes, "_has_taken_effect", _never, "was refused"),
-    "a session lives for one TTL": Break(Sessions, "create", _create_with_half_the_life, "holders"),
-    "there is no lock-delay": Break(Sessions, "is_delaying", _never, "two holders"),
-    "queries ignore sessions": Break(Store, "ends_of", lambda *_: [], "a missed change"),
-    "an index is a digest": Break(_kv_endpoints, "digest_index", _digest_alone, "a missed change"),
-    "one scan is enough": Break(Listings, "_read", _scan_once, "a torn listing"),
-    "a busy listing need not agree": Break(_listings, "_locks", lambda _: {}, "a torn listing"),
-    "a listing's index is high": Break(
-        _kv_endpoints, "digest_index", _high_digest_index, "a low ModifyIndex"
+    "cas is not atomic": (replacement(KeyOperations, "put", _compare_and_then_put), "a lost cas"),
+    "acquire is not atomic": (replacement(KeyOperations, "_swap", _swap_blindly), TWO_HOLDERS),
+    "an unknown outcome is a failure": (
+        replacement(_writes, "_has_taken_effect", _never),
+        "was refused",
+    ),
+    "a session lives for one TTL": (replacement(Sessions, "create", _halve_the_life), "holders"),
+    "there is no lock-delay": (replacement(Sessions, "is_delaying", _never), TWO_HOLDERS),
+    "queries ignore sessions": (replacement(Store, "ends_of", lambda *_: []), MISSED),
+    "an index is a digest": (replacement(_kv_endpoints, "digest_index", _digest_alone), MISSED),
+    "one scan is enough": (replacement(Listings, "_read", _scan_once), TORN),
+    "a busy listing need not agree": (replacement(_listings, "_locks", lambda _: {}), TORN),
+    "a listing's index is high": (
+        replacement(_kv_endpoints, "digest_index", _high_digest_index),
+        "a low ModifyIndex",
     ),
 }
+"""Each break, and words of the problem that follows."""
 
 if __name__ == "__main__":
-    setattr(*BREAKS[sys.argv.pop(1)][:3])
-    main()
+    patch, _ = BREAKS[sys.argv.pop(1)]
+    with applied(patch):
+        main()

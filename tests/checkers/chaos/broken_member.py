@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from paxoskv._base.identity import Epoch, Identity, Member
@@ -12,36 +11,38 @@ from paxoskv.member.founding.volume import DiskVolume
 from paxoskv.member.monitoring._health import Health
 from paxoskv.paxos.winners import Winners
 from paxoskv.wire.messages import Readiness
+from tests.support.breaks import Break, applied, replacement
 
-from .acceptor import run
+from . import acceptor
 from .features import Feature
 
 
-class Break(NamedTuple):
-    """A bug, words of the problem that the run must report, and the feature that it needs."""
+class Bug(NamedTuple):
+    """A patch, words of the problem that the run must report, and the feature that it needs."""
 
-    plant: Callable[[], None]
+    patch: Break
     wrong: str
     feature: Feature = Feature.VOLUMES
 
 
-def _reuse_the_id() -> None:
-    join = DiskVolume.join
+def reusing_the_id(join: Any) -> object:
+    """Make a ``join`` that gives a newcomer the id of the member that had its address."""
 
-    def broken(self: DiskVolume, identity: Identity, epoch: Epoch) -> None:
+    def broken(self: Any, identity: Identity, epoch: Epoch) -> None:
         ids = {address: id_ for id_, address in epoch.members}
-        me = Member(ids[identity.address], identity.address)
+        me = Member(ids.get(identity.address, identity.acceptor), identity.address)
         join(self, identity._replace(acceptor=me.id, members=(me,)), epoch)
 
-    DiskVolume.join = broken
+    return broken
 
 
-def _join_without_a_quorum() -> None:
-    async def broken(client: Any) -> Epoch:
-        await client.cluster.known()
-        return client.cluster.epoch
+async def _any_epoch(client: Any) -> Epoch:
+    await client.cluster.known()
+    return client.cluster.epoch
 
-    async def join_any(self: blank.BlankServer) -> None:
+
+def _joining_any(join: Any) -> object:
+    async def broken(self: blank.BlankServer) -> None:
         for address, remote in zip(self._listed, self._remotes, strict=True):
             if not isinstance(await self._greeting(remote), str):
                 # A client believes its only seed.
@@ -49,31 +50,41 @@ def _join_without_a_quorum() -> None:
                 break
         await join(self)
 
-    join = blank.BlankServer._join
-    blank.BlankServer._join, blank.current_epoch = join_any, broken
+    return broken
 
 
-def _hide_the_progress() -> None:
-    Health.readiness = lambda self: Readiness(self.problem() or "")
+def _after_plain_text(right: Any) -> object:
+    def broken() -> None:
+        sys.stderr.write("plain text\n")
+        right()
+
+    return broken
 
 
-def _bypass_the_log() -> None:
-    sys.stderr.write("plain text\n")
+def _false_winner(of: Any) -> object:
+    return lambda *args: (winner := of(*args)) and winner._replace(proposer=b"x" * 16)
 
 
-def _name_a_false_winner() -> None:
-    of = Winners.of
-    Winners.of = lambda *args: (winner := of(*args)) and winner._replace(proposer=b"x" * 16)
+_ANY_EPOCH = replacement(blank, "current_epoch", _any_epoch)
 
-
-BREAKS = {
-    "it names a false winner": Break(_name_a_false_winner, "nobody proposed", Feature.LATE_WRITES),
-    "it hides its progress": Break(_hide_the_progress, "shows a newcomer wrongly"),
-    "it bypasses its log": Break(_bypass_the_log, "a malformed line"),
-    "it takes the id of its predecessor": Break(_reuse_the_id, "has forgotten its votes"),
-    "it joins without a quorum": Break(_join_without_a_quorum, "after the loss of a majority"),
+BUGS = {
+    "it names a false winner": Bug(
+        Break(Winners, "of", _false_winner), "nobody proposed", Feature.LATE_WRITES
+    ),
+    "it hides its progress": Bug(
+        replacement(Health, "readiness", lambda self: Readiness(self.problem() or "")),
+        "shows a newcomer wrongly",
+    ),
+    "it bypasses its log": Bug(Break(acceptor, "run", _after_plain_text), "a malformed line"),
+    "it takes the id of its predecessor": Bug(
+        Break(DiskVolume, "join", reusing_the_id), "has forgotten its votes"
+    ),
+    "it joins without a quorum": Bug(
+        Break(blank.BlankServer, "_join", _joining_any, needs=_ANY_EPOCH),
+        "after the loss of a majority",
+    ),
 }
 
 if __name__ == "__main__":
-    BREAKS[sys.argv.pop(1)].plant()
-    run()
+    with applied(BUGS[sys.argv.pop(1)].patch):
+        acceptor.run()

@@ -110,20 +110,21 @@ async def test_a_broken_gateway_is_found(
         tmp_path, acceptors=3, clients=1, seconds=15, seed=1, features=features, say=print
     )
     print(*result.problems, sep="\n")
-    assert any(broken_gateway.BREAKS[name].wrong in each for each in result.problems)
+    _, wrong = broken_gateway.BREAKS[name]
+    assert any(wrong in each for each in result.problems)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", broken_member.BREAKS)
+@pytest.mark.parametrize("name", broken_member.BUGS)
 async def test_a_broken_member_is_found(
     name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(machines, "COMMAND", [broken_member.__name__, name])
-    features = frozenset({Feature.TRIO, broken_member.BREAKS[name].feature})
+    features = frozenset({Feature.TRIO, broken_member.BUGS[name].feature})
     sizes = {"acceptors": 3, "clients": 1, "seconds": 2}
     result = await run(tmp_path, **sizes, seed=2, features=features, say=print, exhaustive=True)
     print(*result.problems, sep="\n")
-    assert any(broken_member.BREAKS[name].wrong in each for each in result.problems)
+    assert any(broken_member.BUGS[name].wrong in each for each in result.problems)
 
 
 def test_seeds_draw_each_feature_on_and_off() -> None:

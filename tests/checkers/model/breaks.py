@@ -9,8 +9,8 @@ from paxoskv.paxos.appender import Appender
 from paxoskv.paxos.messages import Accept, AcceptorId, Compacted, Reply, Voted
 from paxoskv.paxos.proposer import Proposer
 from paxoskv.wire.codec import to_request
-from tests.paxos.breaks import Break, replaces
 from tests.paxos.frames import Member
+from tests.support.breaks import Break, replaces
 
 BREAKS: Final[dict[str, Break]] = {}
 """The bugs, by names that begin with the rule."""

@@ -6,7 +6,8 @@ from typing import Final
 
 import pytest
 
-from tests.locks.breaks import BREAKS, SIMULATED
+from tests.checkers.simulation.bugs.table import BUGS
+from tests.locks.breaks import BREAKS
 from tests.tiers import sample
 
 from .locks import SCENES, explore_locks
@@ -54,7 +55,8 @@ def test_every_history_with_one_fault_keeps_the_rules(name: str) -> None:
 
 
 def test_every_break_is_tried() -> None:
-    assert FOUND.keys() | SIMULATED.keys() == BREAKS.keys()
+    simulated = {name for name in BREAKS if name.replace(" ", "_") in BUGS}
+    assert FOUND.keys() | simulated == BREAKS.keys()
 
 
 @pytest.mark.slow

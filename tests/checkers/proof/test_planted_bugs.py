@@ -14,13 +14,13 @@ import pytest
 
 from paxoskv.errors import ProtocolError
 from paxoskv.paxos import ballots
-from tests.checkers.simulation import breaks as simulated
+from tests.checkers.simulation.bugs.table import BUGS, Bug, Runs, find
 from tests.checkers.simulation.observer import NOT_IN_SPEC, Observer
-from tests.checkers.simulation.run import simulate
 from tests.paxos import breaks as pure
 from tests.paxos import schedules
 from tests.paxos.rules import Violation
-from tests.tiers import sample
+from tests.support import purge_bugs
+from tests.support.breaks import replacement
 
 from .replay import NotInSpecError
 
@@ -64,8 +64,6 @@ IN_SCHEDULES = [
     "r13 5 votes at ballot 0 count among both lists",
 ]
 
-QUICK = "r4 nothing obliges", "r4 any acceptor votes early"
-
 IN_SIMULATIONS = [
     "r1_the_reply_comes_before_the_disk",
     "r1_a_failed_write_counts",
@@ -101,7 +99,7 @@ def ignore(*_: object) -> None:
     """Take the place of another check."""
 
 
-@pytest.mark.parametrize("name", sample(IN_SCHEDULES, QUICK))
+@pytest.mark.parametrize("name", IN_SCHEDULES)
 def test_a_bug_in_the_algorithm_is_found(name, monkeypatch, search):
     def is_found(seed):
         try:
@@ -122,16 +120,19 @@ def test_a_bug_in_the_algorithm_is_found(name, monkeypatch, search):
     assert not is_found(seed), "the alarm is not due to the bug"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", IN_SIMULATIONS)
-def test_a_bug_in_the_servers_or_clients_is_found(name, monkeypatch, search):
-    def is_found(seed):
-        work = "calls+changes" if name.startswith("r13") else "calls"
-        violations = simulate(seed, 3.0, faults, work, brief=True).violations
-        return any(each.startswith(NOT_IN_SPEC) for each in violations)
+def test_a_bug_in_the_servers_or_clients_is_found(name, search):
+    patch, runs, _ = BUGS[name]
+    no_observer = replacement(Observer, "violated", ignore)  # it would end the run before the spec
+    runs = runs.but(seconds=3.0, seeds=MAX_SIMULATIONS, setup=[no_observer])
+    find(Bug(patch, runs, f"^{NOT_IN_SPEC}"), search)
 
-    monkeypatch.setattr(Observer, "violated", ignore)  # it would end the run before the spec can
-    patch, faults = simulated.BREAKS[name]
-    with patch():
-        seed = search(MAX_SIMULATIONS, is_found)
-    assert not is_found(seed), "the alarm is not due to the bug"
+
+def test_the_use_of_a_purged_version_is_found(search):
+    runs = Runs("calls+purges", 3.0, (), setup=[replacement(Observer, "violated", ignore)])
+    find(Bug(purge_bugs.BUGS["version"], runs, f"^{NOT_IN_SPEC}"), search)
+
+
+def test_the_listed_bugs_exist():
+    assert {*IN_SCHEDULES} <= pure.BREAKS.keys()
+    assert {*IN_SIMULATIONS} <= BUGS.keys()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from random import Random
 
 import pytest
@@ -9,17 +10,24 @@ import trio
 
 from bench.harness.simulated import Clock
 from paxoskv._base.identity import Address
+from tests.checkers.conftest import Search
+from tests.support.breaks import applied, replacement
 
+from . import run
 from .network import Network, Pipe, Weather
 from .regions import THIN, Regions
 from .run import simulate
 from .trace import Trace
 
+WORKS = "calls+races", "volumes"
 
-@pytest.mark.parametrize("work", ["calls+races", "volumes"])
-def test_members_and_clients_are_as_far_apart_as_their_regions(
-    work: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
+
+def checked_paths(seed: int, work: str) -> set[str]:
+    """Check the delays of a run, and return between which kinds of hosts it has sent something."""
+
+    def steady(*args: float, **options: float) -> Weather:
+        return replace(Weather(*args, **options), spikes=0.0, crumbs=0.0)
+
     def timed(pipe: Pipe, data: bytes) -> None:
         network, is_idle = pipe._network, not pipe._under_way
         send(pipe, data)
@@ -31,11 +39,20 @@ def test_members_and_clients_are_as_far_apart_as_their_regions(
             (right if is_right else wrong).append("".join(host[:1] for host in pipe.path))
 
     right, wrong, send = [], [], Pipe.send
-    monkeypatch.setattr(Pipe, "send", timed)
-    assert not simulate(1, 1.5, [], work, brief=True, geography=True).violations
-    assert "aa" in right
-    assert len({*right}) > 1
-    assert len(wrong) < len(right) / 5  # the weather has spikes
+    with applied(replacement(Pipe, "send", timed), replacement(run, "Weather", steady)):
+        assert not simulate(seed, 1.5, [], work, brief=True, geography=True).violations
+    assert not wrong
+    return {*right}
+
+
+@pytest.mark.parametrize("work", WORKS)
+def test_hosts_are_as_far_apart_as_their_regions(work: str) -> None:
+    assert checked_paths(0, work)
+
+
+@pytest.mark.parametrize("work", WORKS)
+def test_members_are_that_far_from_each_other_too(work: str, search: Search) -> None:
+    search(20, lambda seed: checked_paths(seed, work) > {"aa"})
 
 
 @pytest.mark.parametrize("is_thin", [False, True])

@@ -8,10 +8,8 @@ from __future__ import annotations
 import os
 import threading
 from collections import Counter
-from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AbstractContextManager, suppress
-from unittest.mock import patch
+from contextlib import suppress
 
 import pytest
 import trio
@@ -23,6 +21,7 @@ from paxoskv.member.acceptor.host import Host
 from paxoskv.member.storage.checkpoint import Checkpoint
 from paxoskv.member.storage.keys import Keys
 from tests.member.storage import disks
+from tests.support.breaks import applied, replacement
 from tests.tiers import sizes
 
 from .histories import History, Wrong
@@ -97,29 +96,26 @@ def _leave_out_the_first(self: Checkpoint, keys: Keys, record: int) -> None:
 answer, take, begin = Answers.answer, RecordBuffer.take, Checkpoint.__init__
 sync, durable = disks.File.sync, Host.durable
 
-BREAKS: dict[str, Callable[[], AbstractContextManager[object]]] = {
-    "a reply is sent before the fsync": lambda: patch.object(
-        Host, "durable", _skip_the_sync_for_clients
-    ),
-    "a failed sync goes unnoticed": lambda: patch.object(disks.File, "sync", _sync_and_hope),
-    "a frame with a bad request is not recorded": lambda: patch.object(
+BREAKS = {
+    "a reply is sent before the fsync": replacement(Host, "durable", _skip_the_sync_for_clients),
+    "a failed sync goes unnoticed": replacement(disks.File, "sync", _sync_and_hope),
+    "a frame with a bad request is not recorded": replacement(
         Answers, "answer", _lose_the_rest_of_a_bad_frame
     ),
-    "a record does not say how many versions were kept": lambda: patch.object(
+    "a record does not say how many versions were kept": replacement(
         RecordBuffer, "take", _forget_how_many_were_kept
     ),
-    "what is chosen is not journaled after a rotation": lambda: patch.object(
+    "what is chosen is not journaled after a rotation": replacement(
         RecordBuffer, "on_rotation", lambda self: setattr(self, "requests_since_rotation", 0)
     ),
-    "a changed key is not saved": lambda: patch.object(
-        Checkpoint, "__init__", _leave_out_the_first
-    ),
-    "keys are not flushed": lambda: patch.object(disks.Rows, "flush", lambda self: None),
+    "a changed key is not saved": replacement(Checkpoint, "__init__", _leave_out_the_first),
+    "keys are not flushed": replacement(disks.Rows, "flush", lambda self: None),
 }
 
 
 @pytest.mark.slow
+@pytest.mark.search
 @pytest.mark.parametrize("name", BREAKS)
 def test_a_broken_rule_is_found(name: str) -> None:
-    with BREAKS[name](), pytest.raises((Wrong, StoreDamaged)):
+    with applied(BREAKS[name]), pytest.raises((Wrong, StoreDamaged)):
         run(100 + HISTORIES)

@@ -8,11 +8,9 @@ from __future__ import annotations
 import errno
 import os
 import stat
-from collections.abc import Callable
-from contextlib import AbstractContextManager, suppress
+from contextlib import suppress
 from pathlib import Path
 from random import Random
-from unittest.mock import patch
 
 import pytest
 
@@ -21,6 +19,7 @@ from paxoskv.limits import JOURNAL_FILE_BYTES
 from paxoskv.member.storage import journal as module
 from paxoskv.member.storage.files import File
 from paxoskv.member.storage.journal import NAMES, Journal
+from tests.support.breaks import applied, replacement
 
 from . import disks
 from .disks import PAGE, Disk
@@ -152,30 +151,28 @@ def _newer_or_unreadable(self: Journal, file: File, start: int) -> tuple[int, by
 
 turn, newer = Journal.rotate, Journal._newer
 
-BREAKS: dict[str, Callable[[], AbstractContextManager[object]]] = {
-    "records are not synced": lambda: patch.object(disks.File, "sync", lambda self: None),
-    "records share a page": lambda: patch.object(module, "BLOCK", disks.SECTOR),
-    "checksums do not matter": lambda: patch.object(Journal, "_checksum", lambda *_: 0),
-    "the journal ends at the first gap": lambda: patch.object(
-        Journal, "_check_end", lambda self: None
-    ),
-    "what cannot be read is the end": lambda: patch.object(Journal, "_newer", _newer_or_unreadable),
-    "what is replayed may be in memory only": lambda: patch.object(
-        module, "_sync", lambda file: None
-    ),
-    "a failed journal goes on": lambda: patch.object(Journal, "_check", lambda self: None),
-    "the file that is still needed is written over": lambda: patch.object(
+BREAKS = {
+    "records are not synced": replacement(disks.File, "sync", lambda self: None),
+    "records share a page": replacement(module, "BLOCK", disks.SECTOR),
+    "checksums do not matter": replacement(Journal, "_checksum", lambda *_: 0),
+    "the journal ends at the first gap": replacement(Journal, "_check_end", lambda self: None),
+    "what cannot be read is the end": replacement(Journal, "_newer", _newer_or_unreadable),
+    "what is replayed may be in memory only": replacement(module, "_sync", lambda file: None),
+    "a failed journal goes on": replacement(Journal, "_check", lambda self: None),
+    "the file that is still needed is written over": replacement(
         Journal, "rotate", _turn_to_the_same_file
     ),
-    "a file is filled to its end": lambda: patch.object(
+    "a file is filled to its end": replacement(
         Journal, "full", property(lambda self: self._end >= self._file.size)
     ),
 }
 
 
+@pytest.mark.slow
+@pytest.mark.search
 @pytest.mark.parametrize("name", BREAKS)
 def test_a_broken_journal_is_noticed(name: str) -> None:
-    with BREAKS[name](), pytest.raises((AssertionError, pytest.fail.Exception)):
+    with applied(BREAKS[name]), pytest.raises((AssertionError, pytest.fail.Exception)):
         test_r1_the_journal_keeps_all_that_was_acknowledged()
 
 

@@ -65,6 +65,7 @@ def test_no_random_schedule_chooses_two_values(seeds: int) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.search
 @pytest.mark.parametrize("broken", [each for each in Broken if each])
 def test_random_schedules_do_find_each_broken_rule(broken: Broken) -> None:
     assert any(len(random_run(seed, broken)[0].chosen) == 2 for seed in range(10_000))
