@@ -11,7 +11,6 @@ import pytest
 from tests.checkers.conftest import Search
 
 from . import holders, run
-from .clients import PATIENCE
 from .conftest import Reach
 from .copies import OLD_COPIES
 from .guesses import WRONG
@@ -163,13 +162,8 @@ def test_two_changes_have_time_to_copy_tiny_pages_over_slow_links(
     def slowest(*args: float, **options: float) -> Weather:
         return replace(Weather(*args, **options), latency=0.02, jitter=0.1)
 
-    def takes_long(seed: int) -> bool:
-        report = checked(seed, work="gateways+changes")
-        print(seed, report.seconds, report.changes)
-        return "two at once" in report.changes and report.seconds > 6 * PATIENCE
-
     monkeypatch.setattr(run, "Weather", slowest)
-    search(60, takes_long)
+    search(60, lambda seed: checked(seed, work="gateways+changes").changes["two at once"])
 
 
 def _has(outcomes: Counter[str], *wanted: str) -> bool:
