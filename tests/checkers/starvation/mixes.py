@@ -160,19 +160,25 @@ def draw(seed: int) -> Mix:
         mix = _with_slow_disks(rng, mix)
     if seed % 5 == 3:
         hasty = [replace(each, timeout=rng.uniform(*SHORT_TIMEOUTS)) for each in mix.writers]
-        mix = replace(mix, writers=tuple(hasty))
+        # No place is kept for a sleeper, so its timeout must cover the queue.
+        writers = [replace(each, timeout=None) if each.sleep else each for each in hasty]
+        mix = replace(mix, writers=tuple(writers))
     if seed % 7 in (3, 6):
         places = [rng.choice(mix.writers).distances for _ in range(rng.randint(1, 4))]
-        others = [bystander(rng.choice(BYSTANDERS), each) for each in places]
+        others = [bystander(rng.choice(BYSTANDERS), each, mix.round_trip) for each in places]
         mix = replace(mix, writers=(*mix.writers, *others))
     return mix
 
 
-def bystander(kind: str, distances: tuple[float, ...]) -> Writer:
-    """Return one of the ``BYSTANDERS``."""
+def bystander(kind: str, distances: tuple[float, ...], round_trip: float = 0.0) -> Writer:
+    """Return one of the ``BYSTANDERS``.
+
+    A client's first write knows of no queue, so it spoils the write of a distant holder. One-shot
+    clients therefore come only once in several of the longest round trips.
+    """
     if kind == "worker":
         return Writer(kind, distances, work=LONG_WORK)
-    pause = 0.1 if kind == "one-shot" else 0.5
+    pause = 0.1 + 5 * round_trip if kind == "one-shot" else 0.5
     work = 0.03 if kind == "reading-sleeper" else 0.0
     return Writer(kind, distances, work=work, sleep=pause, period=pause)
 

@@ -61,7 +61,7 @@ def test_the_mixes_have_every_kind_of_writer_call_and_cluster() -> None:
     writers = [each for mix in mixes for each in mix.writers if each.can_win]
     assert {len(mix.writers) for mix in mixes} >= {*range(2, 13)}
     assert {each.kind for mix in mixes for each in mix.writers} == {*KINDS, *BYSTANDERS}
-    assert {each.kind for each in writers if each.timeout} == {*KINDS}
+    assert {each.kind for each in writers if each.timeout} == {*KINDS} - {"sleeper"}
     assert {mix.down for mix in mixes} >= {None, 0, 1, 2}
     assert len({(each.kind, each.calls) for each in writers}) == len(CALLS) * len(KINDS)
     assert len({(each.reads, each.calls) for each in writers}) == len(CALLS) * 3
