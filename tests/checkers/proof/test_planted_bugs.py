@@ -20,7 +20,7 @@ from tests.paxos import breaks as pure
 from tests.paxos import schedules
 from tests.paxos.rules import Violation
 from tests.support import purge_bugs
-from tests.support.breaks import replacement
+from tests.support.breaks import Break, replacement
 
 from .replay import NotInSpecError
 
@@ -99,6 +99,16 @@ def ignore(*_: object) -> None:
     """Take the place of another check."""
 
 
+def pairing_wrong_replies(observe):
+    """If two clients have one id, the observer may take a reply for that to another request."""
+
+    def tolerant(*arguments):
+        with suppress(AttributeError):
+            observe(*arguments)
+
+    return tolerant
+
+
 @pytest.mark.parametrize("name", IN_SCHEDULES)
 def test_a_bug_in_the_algorithm_is_found(name, monkeypatch, search):
     def is_found(seed):
@@ -123,8 +133,10 @@ def test_a_bug_in_the_algorithm_is_found(name, monkeypatch, search):
 @pytest.mark.parametrize("name", IN_SIMULATIONS)
 def test_a_bug_in_the_servers_or_clients_is_found(name, search):
     patch, runs, _ = BUGS[name]
-    no_observer = replacement(Observer, "violated", ignore)  # it would end the run before the spec
-    runs = runs.but(seconds=3.0, seeds=MAX_SIMULATIONS, setup=[no_observer])
+    setup = [replacement(Observer, "violated", ignore)]  # it would end the run before the spec
+    if "keeps_its_id" in name:
+        setup.append(Break(Observer, "observe", pairing_wrong_replies))
+    runs = runs.but(seconds=3.0, seeds=MAX_SIMULATIONS, setup=setup)
     find(Bug(patch, runs, f"^{NOT_IN_SPEC}"), search)
 
 
