@@ -69,6 +69,7 @@ class Disk(disks.Disk):
         self.opened = 0
         self._fatal: tuple[int, Callable[[], None]] | None = None
         self._go_on = trio.Event()
+        self._journal: Journal | None = None
         rows = self.open_rows()
         rows.write([(COUNT, cbor2.dumps(0)), (JOURNAL, bytes(8)), NEW_LOG])
         if joins is not None:
@@ -90,7 +91,8 @@ class Disk(disks.Disk):
     def open(self) -> tuple[Keys, Journal]:
         """Open what an acceptor has on disk."""
         self.opened += 1
-        return Keys(self.open_rows()), self.open_journal(SEED)
+        keys, self._journal = Keys(self.open_rows()), self.open_journal(SEED)
+        return keys, self._journal
 
     def crash(self, *, power: bool) -> None:
         """End the process. What it still waits for ends at once."""
@@ -122,6 +124,8 @@ class Disk(disks.Disk):
             self._fatal = left - 1, crash
             if not left:
                 crash()
+                if self._journal:  # a task that is runnable takes a last step, and may add a record
+                    self._journal._failure = "the process is killed"
                 raise Killed
         if self.full and access in {"save", "flush"}:
             raise OSError(errno.ENOSPC, "no space left on device")
