@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from paxoskv.locks import _bookmark, _claim, _idle, _jobs
-from paxoskv.locks._attempts import JobLock
-from paxoskv.locks._claim import Claim
-from paxoskv.locks._jobs import Attempt, JobQueue
+from paxoskv.locks.jobs import _bookmark, _idle, claim, selection
+from paxoskv.locks.jobs._attempts import JobLock
+from paxoskv.locks.jobs.claim import Claim
+from paxoskv.locks.jobs.selection import Attempt, JobQueue
 
 from .table import Runs, bug
 
@@ -49,7 +49,7 @@ def a_free_lock_wakes_nobody(right):
     return lambda key, value: value is not None and right(key, value)
 
 
-@bug(_claim, "last_attempt", CLAIMS, "^too many attempts are counted")
+@bug(claim, "last_attempt", CLAIMS, "^too many attempts are counted")
 def attempts_outlast_a_new_version(right):
     async def broken(client, name, seen):
         job = await client.find(name.removesuffix("#lock"))
@@ -72,12 +72,12 @@ def a_retry_delay_is_too_short(right):
     return lambda self, seconds: right(self, seconds / 2)
 
 
-@bug(_jobs, "_outdated_placeholder", CLAIMS, EARLY)
+@bug(selection, "_outdated_placeholder", CLAIMS, EARLY)
 def a_delay_is_ended_without_a_new_version(right):
     return lambda lock, job: right(lock, replace(job, ver=job.ver + 1))
 
 
-@bug(_jobs, "_outdated_placeholder", CLAIMS, STUCK)
+@bug(selection, "_outdated_placeholder", CLAIMS, STUCK)
 def a_delay_outlasts_a_new_version(right):
     return lambda lock, job: None
 
