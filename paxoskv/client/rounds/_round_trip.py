@@ -40,3 +40,7 @@ class RoundTrip:
         self.estimate = max(self._average, min(latency, self.latest or latency))
         self.latest = latency
         return self.estimate
+
+    def limit(self, excess: float) -> None:
+        """Keep the estimate at most ``excess`` above the average, until the next round."""
+        self.estimate = min(self.estimate, self._average + excess)

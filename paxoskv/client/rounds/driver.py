@@ -43,7 +43,7 @@ from paxoskv.paxos.messages import NO_TOP, AcceptorId, Compacted, Superseded, Vo
 from paxoskv.paxos.operation import Backoff, Done, LostBallot, to_known
 from paxoskv.paxos.quorums import Quorums
 from paxoskv.paxos.reader import Finder
-from paxoskv.paxos.requests import ACCEPT, EARLY_ACCEPT, KIND, PREPARE, Array
+from paxoskv.paxos.requests import ACCEPT, EARLY_ACCEPT, FIND, KIND, PREPARE, Array
 from paxoskv.paxos.round import Promised, Round, Steps, operation_of, prepare_if_needed
 from paxoskv.wire.access import allows, refusal_of
 from paxoskv.wire.codec import to_array
@@ -148,7 +148,7 @@ class Rounds:
         fast_path: whether writes use the fast path: it is allowed, and a fast quorum is responsive.
         round_trip: an estimate of how many seconds a quorum takes to respond.
         write_round_trip: the same for a write. A look-up waits for no disk, so many of them lower
-            ``round_trip``. They must not shorten the timers of writes and turns.
+            ``round_trip``. They never lower this one below the average of the writes.
     """
 
     def __init__(
@@ -328,7 +328,8 @@ class Rounds:
             seconds = pause.unwrap()
         else:
             draw = step.low if step.low == step.high else self._rng.uniform(*step)
-            seconds = min(draw * round_trip, MAX_BACKOFF)
+            # An outdated estimate must leave time for the two phases, which correct it.
+            seconds = min(draw * min(round_trip, call.deadline.timeout / 4), MAX_BACKOFF)
         self._backoffs[call] = trio.current_time() + seconds
         if not seconds:
             self._retry(call)
@@ -464,7 +465,9 @@ class Rounds:
                 call.request = to_array(call.operation.ask(), me)
         elif call.begin is not None:
             call.operation = call.begin(quorums, self._ballots)
-            call.request = to_array(call.operation.ask(), me)
+            request = to_array(call.operation.ask(), me)
+            # Only the call's own Find names the known version, whose value nobody need send.
+            call.request = call.first if call.first[KIND] == FIND else request
         elif call.request[KIND] == ACCEPT:
             fast = self.fast_path and call.path is FAST_PATH
             prepare_if_needed(call, quorums, self._ballots, fast=fast)
@@ -548,6 +551,8 @@ class Rounds:
         self.round_trip = self._all_rounds.add(latency)
         if is_write:
             self._write_rounds.add(latency)
+        else:  # a stall must not lengthen the timers until the next write, which may never come
+            self._write_rounds.limit(self.round_trip)
         self.write_round_trip = max(self.round_trip, self._write_rounds.estimate)
 
     def grace_period(self, *, writes: bool = False) -> float:

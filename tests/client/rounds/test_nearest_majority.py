@@ -13,6 +13,7 @@ import trio
 
 from paxoskv import Compacted, LockTimeout, Put, Unavailable, VersionTaken, open_kv
 from paxoskv.byhand import open_proposer
+from paxoskv.client._version_cache import MAX_VERSION_AGE
 from paxoskv.client.rounds._distances import MAX_WRITES
 from paxoskv.client.rounds.paths import MAX_EARLY_BYTES
 from paxoskv.limits import DEFAULT_KEEP
@@ -297,6 +298,41 @@ async def test_a_large_value_is_sent_once(autojump_clock):
     async with regions(FRANKFURT) as world:
         await world.took(world.kv.put("warm", bytes(MAX_EARLY_BYTES)))
         assert EARLY_ACCEPT not in world.kinds()
+
+
+@pytest.mark.parametrize("name", ["put", "update", "delete", "exclusive set"])
+async def test_a_rare_write_neither_downloads_its_cached_value_nor_waits_for_a_quorum(
+    autojump_clock, monkeypatch, name
+):
+    monkeypatch.setattr("paxoskv.leases.now", trio.current_time)
+    async with regions(LONDON) as world:
+        kv, size = world.kv, 2 * MAX_EARLY_BYTES
+        calls = {
+            "put": lambda: kv.put("state", 1),
+            "update": lambda: kv.update("state", len),
+            "delete": lambda: kv.delete("state"),
+            "exclusive set": lambda: kv.set("state", 1, 1, exclusive=True),
+        }
+        await kv.put("state", bytes(size))
+        await trio.sleep(MAX_VERSION_AGE + 1)
+        before = sum(each.answered for each in world.members)
+        assert await world.took(calls[name]()) <= LONDON[1] + SLACK
+        await trio.sleep(1)
+        assert world.kinds()[0] == (PREPARE if name == "exclusive set" else FIND)
+        assert sum(each.answered for each in world.members) - before < size / 10
+
+
+async def test_a_near_member_that_confirms_a_cached_deletion_is_still_trusted(
+    autojump_clock, monkeypatch
+):
+    monkeypatch.setattr("paxoskv.leases.now", trio.current_time)
+    async with regions(LONDON) as world:
+        await world.kv.put("gone", 0)
+        await world.kv.delete("gone")
+        await trio.sleep(MAX_VERSION_AGE + 1)
+        took = await world.took(world.kv.update("gone", lambda _: 1))
+        assert took > 2 * LONDON[1], "only a quorum may tell a function that there is no value"
+        assert await world.took(world.kv.put("warm", 1)) <= LONDON[1] + SLACK
 
 
 async def test_the_members_keep_no_frame_and_miss_no_commit(autojump_clock):

@@ -10,11 +10,13 @@ import trio
 from paxoskv import Unavailable, open_kv
 from paxoskv._base.identity import Address, new_cluster
 from paxoskv.limits import COMMIT_DELAY, TURN_ROUND_TRIPS
+from paxoskv.paxos.messages import FAST, Accept, Instance, Proposal, ProposalId
+from paxoskv.values import encode_value
 from paxoskv.wire.messages import TURN
 from tests.client.steps import addresses, trips, warm
 from tests.member.acceptor.serving import SlowDisk
 from tests.member.storage.disks import PAGE
-from tests.support.network import ROUND_TRIP, in_memory
+from tests.support.network import ROUND_TRIP, STRANGER, in_memory
 
 
 @pytest.fixture
@@ -99,6 +101,27 @@ async def test_quick_reads_do_not_shorten_a_turn(autojump_clock, disks):
         await kv.add("counter")
         asked = {each[2] for member in members for each in member.requests if each[0] == TURN}
         assert min(asked) >= TURN_ROUND_TRIPS * 30
+
+
+@pytest.mark.no_lag
+@pytest.mark.parametrize(("slow_writes", "most_trips"), [(2, 20), (20, 200)])
+async def test_a_get_that_finishes_a_version_does_not_wait_out_an_old_stall(
+    autojump_clock, disks, slow_writes, most_trips
+):
+    """Many slow writes look like slow disks. The get then pauses, but within its timeout."""
+    async with disks(0, 0, 0) as (members, kv):
+        for ver, delay in enumerate([ROUND_TRIP] + [1.5] * slow_writes):
+            for member in members:
+                member.delay = delay
+            await kv.set("foo", ver, 0)
+        await trio.sleep(2)
+        for member in members:
+            member.delay = ROUND_TRIP
+        await read_often(kv)
+        orphan = Proposal(ProposalId(STRANGER, 1), encode_value(1))
+        await members[0].ask(Accept(Instance("status", 0), FAST, orphan))
+        members[2].stop()
+        assert await trips(kv.with_timeout(0.5).get, "status") < most_trips
 
 
 async def test_the_probe_of_a_gateway_notices_disks_that_hang(autojump_clock, disks):
