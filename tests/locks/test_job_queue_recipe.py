@@ -160,3 +160,21 @@ async def test_an_idle_worker_lists_many_delayed_jobs_seldom(autojump_clock: Moc
         ):
             await drain(kv)
     assert claim.call_count == 2
+
+
+@pytest.mark.parametrize("kind", ["lock", "claim"])
+async def test_a_job_whose_own_wait_times_out_runs_again(
+    kind: str, autojump_clock: MockClock
+) -> None:
+    async def do(job: int) -> None:
+        runs.append(job)
+        if len(runs) == 1:
+            async with kv.lock("busy", wait=0) if kind == "lock" else kv.claim("empty/", wait=0):
+                pass
+
+    runs: list[int] = []
+    async with expiring() as (_, kv), kv.lock("busy"):
+        await kv.put("jobs/1", 1)
+        with trio.fail_after(20):
+            await recipe("do_jobs")(kv, "jobs/", do)
+        assert (runs, await kv.get("jobs/1")) == ([1, 1], None)

@@ -17,10 +17,10 @@ RECIPES_PAGE = (Path(__file__).parents[2] / "docs/recipes.md").read_text(encodin
 def recipe(name: str) -> Callable[..., Any]:
     """Return the function of a recipe, which is short."""
     found = re.search(
-        rf"^```python\n(async def {name}\(.*?)^```", RECIPES_PAGE, re.MULTILINE | re.DOTALL
+        rf"(?ms)^```python\n((?:import [^\n]*\n+)?((?:async )?def {name}\(.*?))^```", RECIPES_PAGE
     )
     assert found is not None
-    assert found[1].count("\n") < 20
+    assert found[2].count("\n") < 20
     names: dict[str, Any] = {"paxoskv": paxoskv, "trio": trio}
     exec(found[1], names)
     return names[name]  # type: ignore[no-any-return]
