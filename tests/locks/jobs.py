@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
+from contextlib import asynccontextmanager, suppress
+from contextvars import ContextVar
 from functools import partial
 
+import pytest
 import trio
 
 from paxoskv import LockTimeout, open_kv
+from paxoskv.client.links._connection import ClientConnection
 from tests.checkers.chaos.claims import placeholder
 from tests.client.steps import addresses
 from tests.client.together import together
@@ -15,6 +18,24 @@ from tests.client.together import together
 
 class BrokenJobError(Exception):
     pass
+
+
+@asynccontextmanager
+async def metered(members):
+    """Yield a new client, and a list of the sizes of all that it receives."""
+
+    def counted(self, data):
+        own.get([]).append(len(data))
+        right(self, data)
+
+    own, sizes, right = ContextVar("sizes"), [], ClientConnection._on_replies
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(ClientConnection, "_on_replies", counted)
+        token = own.set(sizes)
+        async with open_kv(addresses(members)) as kv:
+            await kv.get("connect")
+            own.reset(token)
+            yield kv, sizes
 
 
 async def fill(kv, n, val=None):
