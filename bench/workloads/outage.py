@@ -25,7 +25,7 @@ BEFORE: Final = 1.0
 AFTER: Final = 3.0
 """Seconds that they are measured from then on. A longer gap is capped at this."""
 
-EVENTS: Final = {"kill": signal.SIGKILL, "stop": signal.SIGSTOP}
+EVENTS: Final = {"kill": "SIGKILL", "stop": "SIGSTOP"}
 """What happens to a member, and the signal that does it."""
 
 
@@ -72,7 +72,7 @@ class Outage:
                 nonlocal happened
                 await trio.sleep(BEFORE)
                 happened = time.time()
-                await cluster.kill(member, EVENTS[self.event])
+                await cluster.kill(member, signal.Signals[EVENTS[self.event]])
 
             measured = await run(cluster, self._load, fail)
             cluster.check()

@@ -9,11 +9,12 @@ Nothing relies on this for mutual exclusion.
 
 from __future__ import annotations
 
-import os
 from threading import RLock
 from typing import Final, Self
 
 import trio
+
+from paxoskv._system import register_at_fork
 
 MAX_TURN_SECONDS: Final = 5.0
 """After this long, other threads stop waiting for the thread that has the turn. That thread may be
@@ -39,7 +40,7 @@ class _Queue:
 
 
 _queue: Final = _Queue()
-os.register_at_fork(after_in_child=_queue.reset)
+register_at_fork(after_in_child=_queue.reset)
 
 
 class ThreadTurn:

@@ -15,13 +15,14 @@ from __future__ import annotations
 
 import io
 import logging
-import os
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from threading import get_ident
 from time import monotonic, sleep
 from typing import Final
+
+from paxoskv._system import register_at_fork
 
 STUCK_HANDLER_TIMEOUT: Final = 2.0
 """Seconds that handlers may spend on one record, before forks no longer wait for it."""
@@ -91,5 +92,4 @@ def _renew_buffer(stream: object) -> None:
             io.BufferedWriter.__init__(buffer, buffer.raw)
 
 
-if hasattr(os, "register_at_fork"):  # not on Windows
-    os.register_at_fork(before=pause_logging, after_in_parent=_in_parent, after_in_child=_in_child)
+register_at_fork(before=pause_logging, after_in_parent=_in_parent, after_in_child=_in_child)

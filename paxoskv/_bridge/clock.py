@@ -6,14 +6,9 @@ clock, in all threads. A call in a frozen test would then never time out.
 
 from __future__ import annotations
 
-import time
-
 import trio
 
-
-def monotonic() -> float:
-    """Return the time in seconds, on a monotonic clock that such libraries leave running."""
-    return time.clock_gettime(time.CLOCK_MONOTONIC)
+from paxoskv._system import monotonic as monotonic
 
 
 class Clock(trio.abc.Clock):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import resource
 from collections import defaultdict
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
@@ -16,6 +15,7 @@ from bench.harness import health
 from bench.harness.cluster import measured_acceptors
 from bench.harness.progress import say
 from bench.harness.usage import cpu_time
+from paxoskv._system import resource
 
 from .client import Connection, Endpoint
 from .servers import add_token, consul_processes, gateway_processes

@@ -12,7 +12,6 @@ may belong to another cluster by now, so only callers that know which acceptor m
 from __future__ import annotations
 
 import math
-import os
 import socket
 from collections import OrderedDict
 from contextlib import suppress
@@ -22,6 +21,7 @@ import idna
 import trio
 
 from paxoskv._base.tasks import run_in_new_thread
+from paxoskv._system import strerror
 from paxoskv.limits import CONNECT_TIMEOUT
 
 LOOK_UP_INTERVAL: Final = 1.0
@@ -86,7 +86,7 @@ def why(error: OSError) -> str:
     if isinstance(error, socket.gaierror):  # its codes are not errno values
         text = error.strerror or text
     elif error.errno is not None:
-        text = os.strerror(error.errno)
+        text = strerror(error.errno)
     return text[:1].lower() + text[1:]
 
 

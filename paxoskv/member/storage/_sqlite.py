@@ -21,7 +21,6 @@ to the database, without the GIL, and usually without holding up reads or writes
 from __future__ import annotations
 
 import errno
-import fcntl
 import os
 import sqlite3
 import sys
@@ -32,6 +31,7 @@ from threading import RLock
 from typing import Any, Final, NoReturn
 from zlib import crc32
 
+from paxoskv._system import fcntl
 from paxoskv.errors import DirectoryError, StoreDamaged, StoreError
 from paxoskv.limits import KIB, MAX_CACHE_BYTES, MIB
 

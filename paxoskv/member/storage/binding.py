@@ -17,6 +17,7 @@ from contextlib import suppress
 from pathlib import Path, PosixPath
 from typing import Final
 
+from paxoskv._system import refuse_on_windows
 from paxoskv.errors import DirectoryError
 
 from .files import exists, is_deleted, leads_elsewhere
@@ -68,6 +69,7 @@ class OpenDirectory:
     """
 
     def __init__(self, path: Path, name: Path | None = None) -> None:
+        refuse_on_windows("a data directory")
         self.path = self.bound = path
         self._absolute = path.absolute()  # a mount over the working directory must be noticed too
         self._resolved = os.path.realpath(path)

@@ -12,6 +12,7 @@ from typing import Final
 
 from paxoskv._base.identity import Address, Epoch, Identity, new_cluster
 from paxoskv._primitives.advice import WHEN_READY
+from paxoskv._system import refuse_on_windows
 from paxoskv.errors import DirectoryError, StoreError
 
 from .disk import STORE, Disk
@@ -107,6 +108,7 @@ def init_member(
     Raises:
         OSError, StoreError: the disk fails.
     """
+    refuse_on_windows("a data directory")
     path.mkdir()
     _fill(path, identity, "A further acceptor" if joins else "An acceptor", "start", joins)
     if load is not None:
@@ -131,6 +133,7 @@ def _making(base: Path, command: str) -> Iterator[Path]:
     Raises:
         DirectoryError: ``base`` is not empty, or the disk fails.
     """
+    refuse_on_windows("a data directory")
     try:
         # A new file system is empty except for lost+found.
         there = {each.name for each in base.iterdir()} - {"lost+found"} if base.is_dir() else set()

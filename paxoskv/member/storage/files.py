@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import errno
-import fcntl
 import os
 import shutil
 import sys
@@ -13,6 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from paxoskv._system import fcntl
 from paxoskv.errors import StoreDamaged, StoreError
 from paxoskv.limits import MIB, MIN_FREE_BYTES, WRITE_BUFFER_BYTES
 

@@ -6,7 +6,6 @@ The certificates have all the extensions that RFC 5280 asks for, because from Py
 
 from __future__ import annotations
 
-import fcntl
 import os
 import re
 import secrets
@@ -24,6 +23,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed448, ed25519, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from paxoskv._base.rights import NO_RIGHTS, Rights, to_rights
+from paxoskv._system import fcntl
 from paxoskv.errors import DirectoryError
 from paxoskv.member.storage.files import sync_directory
 from paxoskv.wire.pem import parse_pem

@@ -19,6 +19,7 @@ from click.core import ParameterSource
 
 from paxoskv._base.gateway_keys import TOKENS
 from paxoskv._base.identity import Address
+from paxoskv._system import SIGHUP
 from paxoskv.errors import Unavailable
 from paxoskv.member.backup.contents import KeyKind, count_keys
 from paxoskv.member.backup.file import (
@@ -338,7 +339,7 @@ def as_long_job(*numbers: signal.Signals) -> Iterator[None]:
     logger.setLevel(logging.INFO)
     handlers = {}
     try:
-        for number in (*numbers, signal.SIGTERM, signal.SIGHUP):
+        for number in (*numbers, signal.SIGTERM, SIGHUP):
             if current_thread() is main_thread() and signal.getsignal(number) != signal.SIG_IGN:
                 handlers[number] = signal.signal(number, interrupt)
         yield

@@ -27,6 +27,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple, NoReturn
 
 from paxoskv import leases
+from paxoskv._system import WINDOWS
 
 EXIT_COMMAND_NOT_FOUND: Final = 127
 EXIT_NOT_EXECUTABLE: Final = 126
@@ -35,7 +36,7 @@ _MAX_SLEEP: Final = 0.5  # seconds; select's clock stops while the machine is su
 _KILL_POLL_INTERVAL: Final = 0.005  # seconds between checks for surviving processes
 
 # Signals meant for the command only. A terminal sends some of them to the whole process group.
-_COMMAND_SIGNALS: Final = (
+_COMMAND_SIGNALS: Final = () if WINDOWS else (
     signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM, signal.SIGTSTP, signal.SIGTTIN,
     signal.SIGTTOU,
 )  # fmt: skip

@@ -15,6 +15,7 @@ from typing import Any, Final, NamedTuple, TextIO
 import click
 
 from paxoskv._base.identity import Epoch
+from paxoskv._system import WINDOWS
 from paxoskv.entry import Entry
 from paxoskv.status import ClusterReport, MemberReport
 from paxoskv.tools.jsonvalues import jsonable
@@ -207,7 +208,9 @@ def count(number: int, what: str) -> str:
 def _dump(item: Any) -> str:
     """Return an item as one line of JSON, escaped to ASCII unless standard output can show it."""
     text = json.dumps(item, ensure_ascii=False, separators=(",", ":"))
-    if sys.stdout.encoding.lower().replace("-", "") == "utf8" and text.isprintable():
+    is_utf8 = sys.stdout.encoding.lower().replace("-", "") == "utf8"
+    # In a pipe or a redirection, Windows PowerShell garbles all but ASCII.
+    if is_utf8 and text.isprintable() and (not WINDOWS or sys.stdout.isatty()):
         return text
     return json.dumps(item, separators=(",", ":"))
 

@@ -14,6 +14,7 @@ import trio
 
 from paxoskv._base.naming import naming
 from paxoskv._base.tasks import background_nursery
+from paxoskv._system import SIGHUP
 from paxoskv.client.admin import purging
 from paxoskv.client.client import Client
 
@@ -61,7 +62,7 @@ def purge(prefix: str, enable: bool, dry_run: bool, as_json: bool, client: Clien
 
 async def _until_signal(job: Callable[[Client], Awaitable[int]], client: Client) -> int:
     """Run a purge. A signal first cancels it, so that it aborts its step, and then takes effect."""
-    ending = signal.SIGINT, signal.SIGTERM, signal.SIGHUP
+    ending = signal.SIGINT, signal.SIGTERM, SIGHUP
     handled = [each for each in ending if signal.getsignal(each) is not signal.SIG_IGN]
     received: list[int] = []
 
