@@ -11,13 +11,9 @@ Search = Callable[[int, Callable[[int], object]], int]
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
-    """Mark each test that searches, before tiers are assigned and ``-m`` selects.
-
-    A search is slow, however little it costs today: any change may move its seed far away.
-    """
+    """Mark each test that searches, before tiers are assigned and ``-m`` selects."""
     if "search" in getattr(item, "fixturenames", ()):
         item.add_marker("search")
-        item.add_marker("slow")
 
 
 @pytest.fixture

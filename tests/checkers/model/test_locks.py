@@ -59,7 +59,7 @@ def test_every_break_is_tried() -> None:
     assert FOUND.keys() | simulated == BREAKS.keys()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("name", FOUND)
 def test_what_is_broken_is_found(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     scene, wrong = FOUND[name]

@@ -18,7 +18,7 @@ def test_r9_purging_is_safe(name):
     assert is_forgotten == (name != "live, replaced"), "only there does nobody delete the key"
 
 
-@pytest.mark.parametrize("safeguard", sample(SAFEGUARDS, ["keep", "lookup"]))
+@pytest.mark.parametrize("safeguard", sample(SAFEGUARDS, ["keep", "lookup"], rest="release"))
 def test_each_safeguard_is_needed(safeguard):
     name, rule = SAFEGUARDS[safeguard]
     _, story = explore_purging((SCENARIOS | LARGE_SCENARIOS)[name], safeguard)

@@ -46,7 +46,7 @@ def test_r11_a_write_is_told_of_its_own_win_and_of_a_rivals() -> None:
 
 
 @pytest.mark.heavy
-@pytest.mark.parametrize("name", sample(UNSAFE, [*UNSAFE][:3]))
+@pytest.mark.parametrize("name", sample(UNSAFE, [*UNSAFE][:3], rest="release"))
 def test_a_wrong_answer_is_found(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     BREAKS[name].apply(monkeypatch)
     monkeypatch.setattr(clients, "check_told", lambda *_: None)  # it would object sooner
@@ -54,7 +54,7 @@ def test_a_wrong_answer_is_found(name: str, monkeypatch: pytest.MonkeyPatch) -> 
     assert wrong in str(explore({**SMALL, **LARGE}[system]).violation)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("name", UNKNOWING)
 def test_a_needlessly_unknown_outcome_is_found(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     BREAKS[name].apply(monkeypatch)

@@ -80,7 +80,7 @@ def test_no_lease_is_lost_and_no_member_is_blamed(name: str) -> None:
     assert "silent" not in timeout
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("name", TRANSFERS)
 def test_on_shared_connections_the_lease_would_be_lost(
     name: str, monkeypatch: pytest.MonkeyPatch

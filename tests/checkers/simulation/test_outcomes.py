@@ -24,7 +24,7 @@ def interrupted(seed: int, table: str) -> Report:
 
 
 @pytest.mark.heavy
-@pytest.mark.parametrize("seed", sample(range(8), [0, 1]))
+@pytest.mark.parametrize("seed", sample(range(8), [0, 1], rest="release"))
 def test_each_interrupted_write_learns_its_outcome(seed: int) -> None:
     report = interrupted(seed, FULL)
     assert not report.violations

@@ -29,7 +29,7 @@ def assert_fair(report: Report) -> None:
 
 
 @pytest.mark.heavy
-@pytest.mark.parametrize("seed", sample([*range(8), 20], [4, 7, 20]))
+@pytest.mark.parametrize("seed", sample([*range(8), 20], [4, 7, 20], rest="release"))
 def test_nobody_starves_in_a_random_mix(seed: int) -> None:
     assert_fair(check(draw(seed), seed))
 
