@@ -6,7 +6,7 @@ import inspect
 import re
 from collections.abc import Callable
 from contextlib import suppress
-from functools import cache
+from functools import cache, partial
 from pathlib import Path
 
 import pytest
@@ -18,7 +18,7 @@ from tests.member.acceptor import test_histories
 from tests.member.storage import test_journal
 from tests.paxos import breaks as paxos
 from tests.support import purge_bugs
-from tests.support.breaks import Break, applied, replacement
+from tests.support.breaks import Break, applied, find_error, replacement
 
 from .chaos import broken_member
 from .model import breaks as model
@@ -105,3 +105,16 @@ async def _async(*_: object) -> None:
 def test_a_stale_patch_is_noticed(owner: object, name: str, wrong: object, complaint: str) -> None:
     with pytest.raises((AssertionError, AttributeError), match=complaint):
         check(replacement(owner, name, wrong))
+
+
+def test_a_search_accepts_only_the_named_violation_and_only_if_the_patch_causes_it() -> None:
+    def run(seed: int) -> None:
+        assert seed != 0, "always wrong"
+        assert ballots.MAX_STEP, "no step"
+
+    search = partial(find_error, replacement(ballots, "MAX_STEP", 0), run, 2, (AssertionError,))
+    search("no step")
+    with pytest.raises(pytest.fail.Exception, match="not found"):
+        search("another violation")
+    with pytest.raises(AssertionError, match="always wrong"):
+        search("always wrong")

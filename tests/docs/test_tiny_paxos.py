@@ -214,8 +214,10 @@ def test_a_broken_rule_is_caught(rule: str) -> None:
     right, wrong = BROKEN_RULES[rule]
     disagreement = first_disagreement(SOURCE.replace(right, wrong))
     assert disagreement is not None
-    if rule in RULES_OF_THE_PAGE:
-        assert re.fullmatch(r"run \d+: both '(.)' and '(?!\1).' were chosen", disagreement)
+    violation = r"both '(.)' and '(?!\1).' were chosen"
+    if rule == "a reader skips phase 2":
+        violation += "|a later reader found nothing"
+    assert re.search(violation, disagreement)
 
 
 # --- the page ----------------------------------------------------------------------------

@@ -1,7 +1,8 @@
-"""The patch that plants a bug in the real code."""
+"""The patch that plants a bug in the real code, and the search for the error that it causes."""
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any, NamedTuple
@@ -36,6 +37,31 @@ def applied(*breaks: Break) -> Iterator[None]:
         for each in breaks:
             each.apply(patch)
         yield
+
+
+def find_error(
+    patch: Break,
+    run: Callable[[int], object],
+    seeds: int,
+    errors: tuple[type[BaseException], ...],
+    violation: str,
+) -> None:
+    """Fail unless ``run(seed)`` raises a violation with the patch, and nothing without it.
+
+    ``violation`` is a regular expression for the message. Other messages of ``errors`` do not end
+    the search, because a bug may show in several ways. Any other exception does.
+    """
+    for seed in range(seeds):
+        try:
+            with applied(patch):
+                run(seed)
+        except errors as error:
+            print(f"seed {seed}: {error}")
+            if re.search(violation, str(error)):
+                break
+    else:
+        pytest.fail(f"not found within {seeds} seeds: {violation}")
+    run(seed)
 
 
 def replaces(

@@ -20,49 +20,60 @@ from tests.paxos import breaks as pure
 from tests.paxos import schedules
 from tests.paxos.rules import Violation
 from tests.support import purge_bugs
-from tests.support.breaks import Break, replacement
+from tests.support.breaks import Break, find_error, replacement
 
 from .replay import NotInSpecError
 
-IN_SCHEDULES = [
-    "r2 a lower ballot is promised too",
-    "r2 a promise is forgotten",
-    "r2 a promise does not report the vote",
-    "r3 a vote without a look at the promise",
-    "r3 two proposals get a vote at one ballot",
-    "r3 the usual vote does not look for promises",
-    "r4 nothing obliges",
-    "r4 the lowest ballot counts",
-    "r4 a majority is enough at ballot 0",
-    "r4 one implicit promise is enough",
-    "r4 an early vote ignores an earlier vote",
-    "r4 any acceptor votes early",
-    "r4 any near promise allows an early accept",
-    "r4 an early accept needs no quorum",
-    "r5 the ballot of an early accept gets another proposal",
-    "r5 calls of one client use the same ballots",
-    "r5 proposals of one client have the same id",
-    "r5 a leap is not remembered",
-    "r6 a single vote is believed",
-    "r8 a commit goes by the version alone",
-    "r8 unusual answers to calls that left make no exception",
-    "r8 one vote in phase 2 is enough for a commit",
-    "r9 the floor is forgotten",
-    "r13 1 frames of earlier epochs are answered",
-    "r13 1 implicit promises outlive their epoch",
-    "r13 2 each mover insists on its own list",
-    "r13 3 a majority of the old list is enough",
-    "r13 3 a majority of the new list is enough",
-    "r13 3 writes begin at ballot 0 in a change",
-    "r13 4 one new member learns for all",
-    "r13 4 what has only votes is not settled",
-    "r13 4 the longest page says where to go on",
-    "r13 4 floors are not copied",
-    "r13 5 no vote is ever void",
-    "r13 5 votes are void in the change already",
-    "r13 5 all eras have the same ballot 0",
-    "r13 5 votes at ballot 0 count among both lists",
-]
+LOW_PROMISE = "no promise below a promise"
+LOW_VOTE = "no vote below a promise"
+HIDDEN_VOTE = "does not report its highest vote"
+WRONG_VALUE = "propose what may be chosen"
+NOT_CHOSEN = "for chosen, but it is not"
+NO_MAJORITY = "a majority has promised"
+REUSED = "one proposal at a ballot|is used in epochs"
+UNSETTLED = "their votes are settled"
+RETIRED = "none of them has retired"
+
+IN_SCHEDULES = {
+    "r2 a lower ballot is promised too": LOW_PROMISE,
+    "r2 a promise is forgotten": LOW_PROMISE,
+    "r2 a promise does not report the vote": HIDDEN_VOTE,
+    "r3 a vote without a look at the promise": LOW_VOTE,
+    "r3 two proposals get a vote at one ballot": "one vote at a ballot",
+    "r3 the usual vote does not look for promises": LOW_VOTE,
+    "r4 nothing obliges": WRONG_VALUE,
+    "r4 the lowest ballot counts": WRONG_VALUE,
+    "r4 a majority is enough at ballot 0": NOT_CHOSEN,
+    "r4 one implicit promise is enough": NO_MAJORITY,
+    "r4 an early vote ignores an earlier vote": HIDDEN_VOTE,
+    "r4 any acceptor votes early": NO_MAJORITY,
+    "r4 any near promise allows an early accept": WRONG_VALUE,
+    "r4 an early accept needs no quorum": NO_MAJORITY,
+    "r5 the ballot of an early accept gets another proposal": REUSED,
+    "r5 calls of one client use the same ballots": REUSED,
+    "r5 proposals of one client have the same id": NOT_CHOSEN,
+    "r5 a leap is not remembered": REUSED,
+    "r6 a single vote is believed": NOT_CHOSEN,
+    "r8 a commit goes by the version alone": NOT_CHOSEN,
+    "r8 unusual answers to calls that left make no exception": NOT_CHOSEN,
+    "r8 one vote in phase 2 is enough for a commit": NOT_CHOSEN,
+    "r9 the floor is forgotten": HIDDEN_VOTE,
+    "r13 1 frames of earlier epochs are answered": UNSETTLED,
+    "r13 1 implicit promises outlive their epoch": REUSED,
+    "r13 2 each mover insists on its own list": WRONG_VALUE,
+    "r13 3 a majority of the old list is enough": NO_MAJORITY,
+    "r13 3 a majority of the new list is enough": f"also an old majority|{RETIRED}",
+    "r13 3 writes begin at ballot 0 in a change": REUSED,
+    "r13 4 one new member learns for all": RETIRED,
+    "r13 4 what has only votes is not settled": UNSETTLED,
+    "r13 4 the longest page says where to go on": RETIRED,
+    "r13 4 floors are not copied": RETIRED,
+    "r13 5 no vote is ever void": LOW_VOTE,
+    "r13 5 votes are void in the change already": HIDDEN_VOTE,
+    "r13 5 all eras have the same ballot 0": HIDDEN_VOTE,
+    "r13 5 votes at ballot 0 count among both lists": UNSETTLED,
+}
+"""For each bug, the rule of the spec that it breaks."""
 
 IN_SIMULATIONS = [
     "r1_the_reply_comes_before_the_disk",
@@ -109,25 +120,19 @@ def pairing_wrong_replies(observe):
     return tolerant
 
 
+@pytest.mark.search
 @pytest.mark.parametrize("name", IN_SCHEDULES)
-def test_a_bug_in_the_algorithm_is_found(name, monkeypatch, search):
-    def is_found(seed):
-        try:
-            with suppress(Violation, AssertionError, ProtocolError):
-                schedules.check_against_spec(seed, distant="early" in name)
-        except NotInSpecError:
-            return True
-        return False
+def test_a_bug_in_the_algorithm_is_found(name, monkeypatch):
+    def run(seed):
+        with suppress(Violation, AssertionError, ProtocolError):
+            schedules.check_against_spec(seed, distant="early" in name)
 
     if "leap" in name:
         monkeypatch.setattr(ballots, "MAX_STEP", 1)
     monkeypatch.setattr(schedules, "check_appends", ignore)
     monkeypatch.setattr(schedules, "check_beliefs", ignore)
     monkeypatch.setattr(schedules, "check_result", ignore)
-    with monkeypatch.context() as broken:
-        pure.BREAKS[name].apply(broken)
-        seed = search(MAX_SCHEDULES, is_found)
-    assert not is_found(seed), "the alarm is not due to the bug"
+    find_error(pure.BREAKS[name], run, MAX_SCHEDULES, (NotInSpecError,), IN_SCHEDULES[name])
 
 
 @pytest.mark.parametrize("name", IN_SIMULATIONS)

@@ -21,7 +21,7 @@ from paxoskv.member.acceptor.host import Host
 from paxoskv.member.storage.checkpoint import Checkpoint
 from paxoskv.member.storage.keys import Keys
 from tests.member.storage import disks
-from tests.support.breaks import applied, replacement
+from tests.support.breaks import find_error, replacement
 from tests.tiers import sizes
 
 from .histories import History, Wrong
@@ -112,10 +112,16 @@ BREAKS = {
     "keys are not flushed": replacement(disks.Rows, "flush", lambda self: None),
 }
 
+VIOLATIONS = dict.fromkeys(BREAKS, "its top is .*, and was") | {
+    "a failed sync goes unnoticed": "before it is missing",
+    "a record does not say how many versions were kept": "was dropped, and is there again",
+    "what is chosen is not journaled after a rotation": "has forgotten that .* is chosen",
+    "keys are not flushed": "before it is missing",
+}
 
-@pytest.mark.slow
+
 @pytest.mark.search
 @pytest.mark.parametrize("name", BREAKS)
 def test_a_broken_rule_is_found(name: str) -> None:
-    with applied(BREAKS[name]), pytest.raises((Wrong, StoreDamaged)):
-        run(100 + HISTORIES)
+    seeds, errors = 100 + HISTORIES, (Wrong, StoreDamaged)
+    find_error(BREAKS[name], lambda seed: History(seed).run(), seeds, errors, VIOLATIONS[name])

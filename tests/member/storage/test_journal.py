@@ -19,7 +19,7 @@ from paxoskv.limits import JOURNAL_FILE_BYTES
 from paxoskv.member.storage import journal as module
 from paxoskv.member.storage.files import File
 from paxoskv.member.storage.journal import NAMES, Journal
-from tests.support.breaks import applied, replacement
+from tests.support.breaks import find_error, replacement
 
 from . import disks
 from .disks import PAGE, Disk
@@ -97,7 +97,8 @@ class History:
         bodies = [*journal.replay(first - 1)]
         assert journal.number == first - 1 + len(bodies)
         assert journal.number >= least, "a record is lost"
-        assert bodies == [self.bodies[number] for number in range(first, journal.number + 1)]
+        written = [self.bodies[number] for number in range(first, journal.number + 1)]
+        assert bodies == written, "a record has changed"
         if self.trusted:
             self.acknowledged = journal.number  # what was replayed is on disk
         if self.rng.random() < 0.2:
@@ -167,13 +168,19 @@ BREAKS = {
     ),
 }
 
+VIOLATIONS = dict.fromkeys(BREAKS, "a record is lost") | {
+    "checksums do not matter": "a record has changed",
+    "a failed journal goes on": "DID NOT RAISE",
+    "the file that is still needed is written over": "an undamaged journal is refused",
+    "a file is filled to its end": "outside of the file",
+}
 
-@pytest.mark.slow
+
 @pytest.mark.search
 @pytest.mark.parametrize("name", BREAKS)
 def test_a_broken_journal_is_noticed(name: str) -> None:
-    with applied(BREAKS[name]), pytest.raises((AssertionError, pytest.fail.Exception)):
-        test_r1_the_journal_keeps_all_that_was_acknowledged()
+    errors = AssertionError, pytest.fail.Exception
+    find_error(BREAKS[name], lambda seed: History(seed).run(), HISTORIES, errors, VIOLATIONS[name])
 
 
 # --- What a history does not tell --------------------------------------------------------
