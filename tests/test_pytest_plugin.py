@@ -12,6 +12,7 @@ import trio
 
 import paxoskv
 from paxoskv import aio, sync
+from tests.tiers import sample
 
 
 def test_a_plain_test(paxoskv_cluster: sync.LocalCluster) -> None:
@@ -211,7 +212,7 @@ class TestAfterOwnCluster:
 
 
 @pytest.mark.processes
-@pytest.mark.parametrize("variable", ["named", "empty", "unset"])
+@pytest.mark.parametrize("variable", sample(["named", "empty", "unset"], ["named"]))
 def test_a_suite_passes_in_any_shell_and_reaches_no_real_cluster(
     paxoskv_cluster, tmp_path, variable
 ):

@@ -347,8 +347,12 @@ def test_a_run_fails_and_leaves_no_process(
     ("number", "has_proc", "error"),
     [
         (signal.SIGKILL, True, "acceptor 2 was killed by signal 9"),
-        (signal.SIGSTOP, True, "acceptor 2 was stopped by a signal"),
-        (signal.SIGSTOP, False, "acceptor 2 has stopped answering"),
+        pytest.param(
+            signal.SIGSTOP, True, "acceptor 2 was stopped by a signal", marks=pytest.mark.slow
+        ),
+        pytest.param(
+            signal.SIGSTOP, False, "acceptor 2 has stopped answering", marks=pytest.mark.slow
+        ),
     ],
 )
 @needs_rocksdict
@@ -390,6 +394,7 @@ def test_a_real_duel_with_an_acceptor_down_and_an_idle_proposer() -> None:
 
 @pytest.mark.processes
 @needs_rocksdict
+@pytest.mark.slow
 async def test_other_measurements_notice_a_member_that_has_failed() -> None:
     async def lose_a_member() -> None:
         async with PaxosKV().start() as cluster:

@@ -70,7 +70,7 @@ def test_a_seed_gives_the_same_bytes_in_any_process(tmp_path: Path) -> None:
     assert {"proposer X", "proposer Z", "acceptor A", "acceptor C"} <= {*texts(outputs[0][1])}
 
 
-@pytest.mark.heavy
+@pytest.mark.slow
 def test_repetitions_use_consecutive_seeds_and_show_their_spread() -> None:
     # The number of random arrivals makes the runs differ, whatever the seeds and the backoffs are.
     options = "--proposers 2 --strategy backoff --jitter 9 --rate 10 --round-trips 150"
@@ -197,6 +197,7 @@ def test_the_client_id_does_not_decide_who_wins(
 
 
 @pytest.mark.parametrize("strategy", RACING)
+@pytest.mark.slow
 def test_clients_that_step_by_1_still_win_beside_one_that_does_not(
     strategy: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -13,6 +13,7 @@ from bench.duel.proposer import Tally
 from bench.duel.results import Plan, Site, medians, summarize
 from bench.duel.sites import Geography
 from bench.duel.sites_file import MAX_BYTES, REGIONS, read
+from tests.tiers import sizes
 
 from .duels import SVG, cells, duel, rows, texts
 
@@ -152,7 +153,7 @@ def test_zeros_in_both_directions_are_a_round_trip() -> None:
 
 
 @pytest.mark.heavy
-@pytest.mark.parametrize("repetitions", [1, 2])
+@pytest.mark.parametrize("repetitions", sizes(1, 2))
 def test_a_site_that_never_wins_is_starved_and_the_rates_are_shown(repetitions: int) -> None:
     Path("t.csv").write_text(",a,b,far\na,,20,200\nb,,,200")
     options = "--sites t.csv --clients a,far --proposers 2 --strategy backoff --round-trips 18"

@@ -71,7 +71,7 @@ def only(lines, start):
     return line
 
 
-@pytest.mark.processes
+@pytest.mark.slow
 def test_the_printed_command_repeats_a_failure_and_another_seed_does_not(shell):
     first = shell("pytest --seed 7")
     command = only(first, "PYTHONHASHSEED=5 ")
@@ -80,7 +80,7 @@ def test_the_printed_command_repeats_a_failure_and_another_seed_does_not(shell):
     assert only(first, "path ") == only(again, "path ") != only(other, "path ")
 
 
-@pytest.mark.processes
+@pytest.mark.slow
 def test_lag_fails_a_test_that_takes_a_quorum_for_all_members(shell):
     assert "1 passed" in shell("pytest -k test_race")[-1]
     lines = shell("pytest -k test_race --lag 2")

@@ -26,7 +26,7 @@ from .proxy import open_proxy
 from .watcher import Watcher
 
 
-@pytest.mark.processes
+@pytest.mark.slow
 async def test_leftover_watches_and_an_acceptor_that_ends_are_found(tmp_path: Path) -> None:
     async with open_cluster(tmp_path, 1, frozenset(), seed=0) as cluster:
         (acceptor,) = cluster.acceptors
@@ -65,7 +65,7 @@ async def test_only_what_a_member_has_not_learned_is_found_among_many_distant_ke
         ]
 
 
-@pytest.mark.processes
+@pytest.mark.slow
 async def test_a_client_that_is_stuck_or_meets_an_unexpected_error_is_found(tmp_path: Path) -> None:
     async with open_cluster(tmp_path, 1, frozenset(), seed=0) as cluster:
         spec = Spec("c", str(tmp_path), 0, Feature.SYNC, [], None, cluster.addresses)

@@ -25,7 +25,7 @@ def among_equals(loop: str, *, exclusive: bool = False) -> Duel:
 
 
 @pytest.mark.parametrize("exclusive", sample([True, False], [True]))
-@pytest.mark.parametrize("loop", SHARES)
+@pytest.mark.parametrize("loop", sample(SHARES, ["get"], rest="release"))
 def test_loops_take_turns_and_lose_only_with_version_taken(loop: str, exclusive: bool) -> None:
     result = among_equals(loop, exclusive=exclusive)
     assert sum(result.wins) >= SHARES[loop] * sum(among_equals("update").wins)

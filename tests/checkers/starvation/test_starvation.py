@@ -29,7 +29,7 @@ def assert_fair(report: Report) -> None:
 
 
 @pytest.mark.heavy
-@pytest.mark.parametrize("seed", sample([*range(8), 20], [4, 7, 20], rest="release"))
+@pytest.mark.parametrize("seed", sample([*range(8), 20], [20], rest="release"))
 def test_nobody_starves_in_a_random_mix(seed: int) -> None:
     assert_fair(check(draw(seed), seed))
 
@@ -49,8 +49,20 @@ def test_a_write_waits_for_a_slow_disk() -> None:
     assert writer.longest * mix.lap > 0.06, "an fsync for each phase"
 
 
+ONE_OF_EACH_KIND = (
+    "a near poller",
+    "a sleeper",
+    "a task for each attempt",
+    "two reads",
+    "a slow writer is far from member 0",
+    "a poller between two queues",
+    "eight times update, with 4 round trips",
+    "puts beside each blind-sleeper",
+)
+
+
 @pytest.mark.heavy
-@pytest.mark.parametrize("name", MIXES)
+@pytest.mark.parametrize("name", sample(MIXES, ONE_OF_EACH_KIND, rest="release"))
 def test_nobody_starves_in_a_mix_that_has_defeated_a_rule(name: str, pytestconfig) -> None:
     """``python -m tests.checkers.starvation --named`` runs each with many seeds."""
     assert_fair(check(MIXES[name], pytestconfig.getoption("seed") or 0))
@@ -88,7 +100,7 @@ def test_a_quarter_of_the_mixes_have_slow_disks_of_every_kind() -> None:
     assert 0.025 < max(fsyncs) <= 0.03
 
 
-@pytest.mark.processes
+@pytest.mark.release
 def test_a_seed_repeats_exactly_in_another_process() -> None:
     command = [sys.executable, "-m", __package__, "--seed", "23"]
     root = Path(__file__).parents[3]

@@ -33,6 +33,7 @@ def site(tmp_path: Path) -> Iterator[Site]:
         yield site
 
 
+@pytest.mark.slow
 def test_blank_members_get_their_volumes_late(site: Site, tmp_path: Path) -> None:
     a, b, c = site.nodes
     members = site.members()

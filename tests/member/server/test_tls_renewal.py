@@ -15,6 +15,7 @@ from bench.harness.cluster import acceptor_processes
 from paxoskv.wire.tls import client_context
 from tests.conftest import needs_openssl
 from tests.support.waiting import eventually
+from tests.tiers import sample
 from tests.tools.gateway.process import rest_of_line, running
 
 from .steps import client, log
@@ -34,7 +35,7 @@ def get(url: str, ca: Path | None = None) -> str:
             return error.read().decode()
 
 
-@pytest.mark.parametrize("expired", ["cert", "https-cert"])
+@pytest.mark.parametrize("expired", sample(["cert", "https-cert"], ["cert"]))
 async def test_a_gateway_is_not_ready_until_its_certificate_is_renewed(
     tmp_path: Path, expired: str
 ) -> None:

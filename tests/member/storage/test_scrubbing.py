@@ -133,7 +133,7 @@ async def test_a_damaged_member_says_so_everywhere_and_serves_its_intact_keys(en
         assert samples["scrub_completed_timestamp_seconds"]
 
 
-@pytest.mark.processes
+@pytest.mark.slow
 async def test_two_members_with_different_bad_blocks_are_a_quorum_for_the_intact_keys(engine):
     values = {key: bytes(9000) + key.encode() + GOOD + bytes(9000) for key in "amz"}
     async with acceptor_processes(3) as members:

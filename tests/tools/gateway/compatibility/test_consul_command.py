@@ -10,6 +10,8 @@ from itertools import accumulate
 import pytest
 import trio
 
+from tests.tiers import sample
+
 from .deployment import PATIENCE, Deployment, needs
 
 pytestmark = needs("consul")
@@ -71,7 +73,7 @@ async def test_lock_admits_as_many_as_it_should(deployment: Deployment, permits:
     assert (len(steps), max(accumulate(steps))) == (12, permits)
 
 
-@pytest.mark.parametrize("permits", [1, 2])
+@pytest.mark.parametrize("permits", sample([1, 2], [1], rest="release"))
 async def test_lock_stops_its_command_when_the_session_ends(
     deployment: Deployment, permits: int
 ) -> None:
