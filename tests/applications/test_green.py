@@ -8,6 +8,7 @@ import sys
 import pytest
 
 from paxoskv import sync
+from tests.tiers import sample
 
 GEVENT = "import gevent.monkey; gevent.monkey.patch_all({})"
 EVENTLET = "import eventlet; eventlet.monkey_patch({})"
@@ -33,7 +34,9 @@ def assert_refused(done: subprocess.CompletedProcess[str], patch: str) -> None:
 
 
 @pytest.mark.parametrize("use", USES)
-@pytest.mark.parametrize("library", [GEVENT, EVENTLET], ids=["gevent", "eventlet"])
+@pytest.mark.parametrize(
+    "library", sample([GEVENT, EVENTLET], [GEVENT], rest="release"), ids=["gevent", "eventlet"]
+)
 def test_each_way_in_refuses(paxoskv_cluster: sync.LocalCluster, library: str, use: str) -> None:
     assert_refused(run(paxoskv_cluster, library.format(""), IMPORT, USES[use]), library)
 

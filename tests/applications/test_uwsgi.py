@@ -78,11 +78,13 @@ RAISE = "uwsgi.post_fork_hook = lambda: (hook(), 1 / 0)"
     ("options", "before", "after"),
     [
         pytest.param("--master", "", "", id="no hook"),
-        pytest.param("--master", DECORATE, "", id="decorated before"),
-        pytest.param("--master", ASSIGN, CHAIN, id="chained"),
+        pytest.param("--master", DECORATE, "", id="decorated before", marks=pytest.mark.release),
+        pytest.param("--master", ASSIGN, CHAIN, id="chained", marks=pytest.mark.release),
         pytest.param("--master", "", DECORATE, id="decorated after"),
-        pytest.param("--master", RAISE, "", id="raising"),
-        pytest.param("", "", ASSIGN, id="assigned after, without a master"),
+        pytest.param("--master", RAISE, "", id="raising", marks=pytest.mark.release),
+        pytest.param(
+            "", "", ASSIGN, id="assigned after, without a master", marks=pytest.mark.release
+        ),
     ],
 )
 async def test_an_idle_worker_follows_the_flags_and_runs_the_applications_hooks(

@@ -253,7 +253,7 @@ def test_arrivals_are_a_poisson_process_that_follows_the_seed() -> None:
     assert times == arrivals("etcd", 0, 1) != arrivals("fast", 2, 0)
 
 
-@pytest.mark.heavy
+@pytest.mark.slow
 def test_the_latency_under_a_load_is_that_of_a_queue(tmp_path: Path) -> None:
     light, half, over = rows("--proposers 1 --strategy fast --rate 5,25,100 --round-trips 1000")
     assert light["median_ms"] == pytest.approx(20)

@@ -15,6 +15,7 @@ from paxoskv.paxos.requests import FIND
 from paxoskv.values import encode_value
 from tests.rights.clusters import guarded, limited
 from tests.support.network import STRANGER, network
+from tests.tiers import sample
 
 from .steps import addresses, trips, warm
 
@@ -51,7 +52,7 @@ async def test_small_versions_take_few_rounds(autojump_clock, keep, written, rou
         assert await history(kv) == {ver: ver for ver in range(written)[-keep:]}
 
 
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", sample(range(8), [0, 1]))
 async def test_gaps_and_unfinished_writes(autojump_clock, seed):
     """With the third member down, two votes may be a choice, and one cannot."""
     rng = Random(seed)

@@ -21,6 +21,7 @@ from paxoskv.wire.messages import PASS, RECLAIM, TURN, WATCH
 from tests.support.network import STRANGER
 from tests.support.waiting import eventually
 from tests.support.winners import forget_winners
+from tests.tiers import sample
 
 from .clusters import certified, guarded, limited
 
@@ -66,7 +67,7 @@ async def use_every_member(kv, members):
 
 
 @pytest.mark.heavy
-@pytest.mark.parametrize("pause", [0, 0.1], ids=["all at once", "one by one"])
+@pytest.mark.parametrize("pause", sample([0, 0.1], [0.1]), ids=["all at once", "one by one"])
 async def test_the_writers_of_busy_keys_lose_their_right(autojump_clock, pause):
     async def count_until_denied(key):
         with pytest.raises((Denied, Unavailable), match="may not"):

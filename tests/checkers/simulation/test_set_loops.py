@@ -34,7 +34,7 @@ def test_loops_take_turns_and_lose_only_with_version_taken(loop: str, exclusive:
     assert not result.errors
 
 
-@pytest.mark.parametrize("loop", SHARES)
+@pytest.mark.parametrize("loop", sample(SHARES, ["get"], rest="release"))
 def test_a_distant_loop_wins_beside_nearby_updates(loop: str) -> None:
     loops, distances = [loop, "update", "update"], [FAR, 0.001, 0.001]
     assert run(0, partial(duel, loops=loops, distances=distances, seconds=2)).wins[0] >= 6

@@ -35,14 +35,17 @@ def test_nobody_starves_in_a_random_mix(seed: int) -> None:
 
 
 @pytest.mark.heavy
-@pytest.mark.parametrize(("seed", "disks", "is_one_down"), [(9, 3, False), (37, 1, True)])
+@pytest.mark.parametrize(
+    ("seed", "disks", "is_one_down"),
+    [pytest.param(9, 3, False, marks=pytest.mark.release), (37, 1, True)],
+)
 def test_nobody_starves_beside_slow_disks(seed: int, disks: int, is_one_down: bool) -> None:
     mix = draw(seed)
     assert (len(mix.fsyncs), mix.down is not None) == (disks, is_one_down)
     assert_fair(check(mix, seed))
 
 
-@pytest.mark.heavy
+@pytest.mark.release
 def test_a_write_waits_for_a_slow_disk() -> None:
     mix = Mix((Writer("put", HERE),), down=0, fsyncs={1: 0.03})
     writer, _ = check(mix, 0).results

@@ -14,6 +14,7 @@ from paxoskv import KV, Entry, TooLarge, Unavailable, open_kv
 from paxoskv._base.tasks import map_concurrently
 from tests.support.expiring import expiring
 from tests.support.network import ROUND_TRIP
+from tests.tiers import sample
 
 
 async def failure(kv: KV, key: str) -> Unavailable:
@@ -57,7 +58,7 @@ async def test_in_a_batch_the_call_that_starts_the_counter_gives_the_ttl(autojum
 
 
 @pytest.mark.heavy
-@pytest.mark.parametrize("clients", [1, 2])
+@pytest.mark.parametrize("clients", sample([1, 2], [2]))
 async def test_a_counter_expires_although_it_is_never_idle(autojump_clock, clients) -> None:
     async def count(client: KV) -> None:
         while totals.count(1) < 2:

@@ -16,6 +16,7 @@ from paxoskv.wire.messages import TURN
 from tests.client.steps import addresses, warm
 from tests.client.together import together
 from tests.support.network import network
+from tests.tiers import sample
 
 from .distant import clients
 
@@ -68,7 +69,11 @@ async def write_once_and_close(kv, members, rng):
 
 
 @pytest.mark.parametrize(
-    "program", [set_and_sleep, read_the_winner_and_sleep, work_for_long, write_once_and_close]
+    "program",
+    sample(
+        [set_and_sleep, read_the_winner_and_sleep, work_for_long, write_once_and_close],
+        [work_for_long],
+    ),
 )
 async def test_a_program_that_need_not_win_does_not_hold_the_others_up(autojump_clock, program):
     async def put(kv, rng):

@@ -119,7 +119,7 @@ def test_r12_counting_and_scanning_visit_only_recent_keys_in_memory(monkeypatch)
 
 
 @pytest.mark.heavy
-@pytest.mark.parametrize("seed", sample(range(30), range(8)))
+@pytest.mark.parametrize("seed", sample(range(30), range(3)))
 def test_keys_on_disk_are_as_good_as_keys_in_memory(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
