@@ -6,7 +6,8 @@ groups:
         # This also fires if all are down, or missing from the targets.
         expr: absent(paxoskv_gateway_ready{job="paxoskv-gateway"} == 1)
         for: 1m
-        labels: {severity: critical}
+        # absent() takes no labels from a comparison.
+        labels: {severity: critical, job: "paxoskv-gateway"}
         annotations:
           summary: "Every gateway is down, or reaches no quorum. Their logs say why."
 

@@ -1,4 +1,5 @@
 # For `promtool test rules`. Each check lists all alerts that fire, so all others must be quiet.
+# The checks select by job, so they also fail for an alert that does not name its job.
 rule_files: [../../docs/deploy/alerts.yml]
 tests:
   - name: each of these fires for one instance, and not for the other
@@ -46,7 +47,7 @@ tests:
       - {series: 'paxoskv_client_certificate_expiry_timestamp_seconds{job="paxoskv", instance="good", client="brief"}', values: 9000x20}
       - {series: 'paxoskv_client_certificate_expires_soon{job="paxoskv", instance="good", client="brief"}', values: 0x20}
     promql_expr_test:
-      - expr: &firing count by (alertname, severity, instance) (ALERTS{alertstate="firing"})
+      - expr: &firing count by (alertname, severity, instance) (ALERTS{alertstate="firing", job="paxoskv"})
         eval_time: 15m
         exp_samples:
           - {labels: '{alertname="PaxoskvClientCertificateExpiring", severity="warning"}', value: 1}

@@ -1,4 +1,5 @@
 # For `promtool test rules`. Each check lists all alerts that fire, so all others must be quiet.
+# The checks select by job, so they also fail for an alert that does not name its job.
 rule_files: [../../docs/deploy/gateway-alerts.yml]
 tests:
   - name: one gateway has a single burst of refusals, and other troubles
@@ -21,7 +22,7 @@ tests:
       - {series: 'paxoskv_certificate_reload_failed{job="paxoskv-gateway", instance="good"}', values: 1 0x19}
       - {series: 'paxoskv_certificate_reload_failed{job="paxoskv-gateway", instance="bad"}', values: 1x20}
     promql_expr_test:
-      - expr: &firing count by (alertname, severity, instance) (ALERTS{alertstate="firing"})
+      - expr: &firing count by (alertname, severity, instance) (ALERTS{alertstate="firing", job="paxoskv-gateway"})
         eval_time: 10m
         exp_samples:
           - {labels: '{alertname="PaxoskvGatewayCertificateRejected", severity="warning", instance="bad"}', value: 1}

@@ -106,7 +106,7 @@ class Health:
 
     def readiness(self) -> Readiness:
         """Return :meth:`problem`. While the acceptor is joining, add how far it has got."""
-        problem, progress = self.problem(), self._join_progress()
+        problem, progress = self.problem(), self.join_progress()
         if problem and progress:
             return Readiness(f"{problem}; {progress}", progress)
         return Readiness(problem or "")
@@ -115,7 +115,8 @@ class Health:
         """Return the text of :meth:`readiness`, or None if the acceptor is ready."""
         return self.readiness().problem or None
 
-    def _join_progress(self) -> JoinProgress | None:
+    def join_progress(self) -> JoinProgress | None:
+        """Return how far the acceptor has got with joining, or None if it is not joining."""
         # The state on disk decides the phase: the process may have restarted, or `paxoskv members`
         # may be making the change.
         membership, latest = self._host.membership, self._host.hooks.join.progress

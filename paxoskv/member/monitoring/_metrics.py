@@ -82,6 +82,16 @@ class Metrics(Collector):
         )
         is_caught_up = self._host.hooks.is_caught_up()
         yield gauge("caught_up", "1 if it has learned what it missed.", is_caught_up)
+        # A replaced acceptor that still runs at its successor's address is a fault.
+        is_listed = identity.address in epoch.all_members.values()
+        is_removed = self._host.membership.is_removed and not is_listed
+        yield gauge("removed", "1 if it and its address have left the cluster.", is_removed)
+        yield labelled_gauge(
+            "join_keys_done",
+            "Keys that a new member has compared or copied in its current phase.",
+            "phase",
+            {join.phase.value: join.keys_done or 0} if (join := health.join_progress()) else {},
+        )
 
     def _clients(self) -> Iterator[Metric]:
         counters, now = self._host.counters, self._server.statistics()

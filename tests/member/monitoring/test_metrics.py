@@ -13,6 +13,7 @@ from trio.testing import MockClock
 
 from bench.harness.certificates import certify, make_ca
 from paxoskv import leases, open_kv
+from paxoskv._base.identity import Epoch
 from paxoskv.limits import CATCH_UP_INTERVAL
 from paxoskv.member.jobs._learner import Learner
 from paxoskv.member.jobs.background import Background
@@ -83,6 +84,16 @@ async def test_refusals_are_counted_by_reason(autojump_clock: MockClock) -> None
         "refusals_total:stalled": 1,
         "refusals_total:connection_limit": 2,
     }
+
+
+@pytest.mark.parametrize("has_successor", [False, True])
+async def test_a_member_counts_as_removed_unless_it_has_a_successor(has_successor: bool) -> None:
+    async with network() as (me, *_):
+        assert scrape(Server(me.host)).samples["removed"] == 0
+        mine, *others = me.identity.members
+        successors = [mine._replace(id=b"s" * 16)] if has_successor else []
+        me.host.enter(Epoch(2, (*others, *successors), ()))
+        assert scrape(Server(me.host)).samples["removed"] == (not has_successor)
 
 
 async def test_background_failures_are_counted_by_task(autojump_clock: MockClock) -> None:
