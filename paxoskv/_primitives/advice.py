@@ -28,6 +28,12 @@ REPLACE_MEMBER: Final = (
 )
 """How to get a member back that the cluster still lists. It continues a sentence."""
 
+CHECK_RESCUE: Final = (
+    "Keep the old directories: a rescue from only new, removed or damaged members may lack keys, "
+    "and then exits with 6"
+)
+"""The warning that follows any advice to make a backup from directories."""
+
 FREE_SPACE: Final = (
     "enlarge the disks, or delete keys and run `paxoskv compact`. Tiny values need `paxoskv purge` "
     "too"

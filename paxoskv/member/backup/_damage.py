@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from itertools import product
 from typing import Final, TypeAlias
 
+from paxoskv.member.storage.records import FILLING, MEMBERSHIP
 from paxoskv.paxos.messages import PURGES
 
 logger: Final = logging.getLogger("paxoskv.backup.survivors")
@@ -52,13 +53,16 @@ class Damage:
 
 
 def report_gaps(damages: dict[str, Damage], complete: Sequence[Damage]) -> bool:
-    """Name the ranges that some or all directories cannot read. Return whether all fail in one.
+    """Name the ranges that some or all directories cannot read. Return whether keys may be lost.
 
     Args:
         damages: that of each directory, by its path.
-        complete: that of the filled members. A new or a removed one may lack any key.
+        complete: that of those that have had all keys. Any other may lack any key.
     """
-    lacks_keys = False
+    if lacks_keys := not complete:
+        logger.warning("no directory is known to have had all keys: add that of a filled member")
+    # A directory that cannot read its own state does not make up for the gaps of another.
+    complete = [each for each in complete if {FILLING, MEMBERSHIP}.isdisjoint(each.rows)]
     for dead, keys, risk in (
         (False, "live keys", "may be older or missing, or back after they were deleted"),
         (True, "deleted keys", "may have their values again"),

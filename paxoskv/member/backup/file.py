@@ -86,7 +86,7 @@ class BackupSummary(NamedTuple):
         guarantee: the consistency guarantee of the backup.
         entries: the number of entries. A key may have several, of which the highest version counts.
         uncertain: the number of keys that are listed as uncertain; see :class:`Guarantee`.
-        lacks_keys: whether some keys were unreadable. The guarantee holds only for the others.
+        lacks_keys: whether some keys may be missing. The guarantee holds only for the others.
     """
 
     guarantee: Guarantee
@@ -115,8 +115,9 @@ class BackupWriter:
         replaces: the earlier backup that this one is to replace, if there is one.
 
     Attributes:
-        lacks_keys: the caller sets this if keys were unreadable. The file then has a mark that says
+        lacks_keys: the caller sets this if keys may be missing. The file then has a mark that says
             so, and replaces no other.
+        protects_entries: whether the earlier backup has entries that an empty rescue must spare.
         guarantee: what :meth:`finish` was given.
         path: where :func:`writing` has put the finished file.
     """
@@ -124,7 +125,7 @@ class BackupWriter:
     def __init__(self, file: IO[bytes], replaces: _Earlier | None = None) -> None:
         self.path, self.guarantee = Path(), Guarantee.ACKNOWLEDGED
         self._file = file
-        self._replaces = replaces
+        self._replaces, self.protects_entries = replaces, bool(replaces and replaces.has_entries)
         self._cluster = b""
         self._reset()
 

@@ -21,7 +21,9 @@ purged, nor that the directory is an old copy.
 
 from __future__ import annotations
 
+import errno
 import logging
+import os
 import pickle
 import shutil
 import tempfile
@@ -35,6 +37,8 @@ from operator import attrgetter
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
+from paxoskv._base.identity import Epoch
+from paxoskv._primitives.advice import CHECK_RESCUE
 from paxoskv.errors import DirectoryError, StoreDamaged, StoreError
 from paxoskv.limits import KIB
 from paxoskv.member.acceptor.host import Host
@@ -97,7 +101,9 @@ class _Survivor(NamedTuple):
         attestations: what the other survivors have told it about their own disks (rule R10).
         is_refused: whether it is marked as an old copy.
         ranges: what it has purged.
-        is_complete: whether it is known to be a filled member, which has all keys.
+        is_complete: whether it is known to be filled, and not known to be removed.
+        is_empty: whether it shows no trace of any key.
+        epoch: the last one that it has entered.
         damage: what was unreadable.
     """
 
@@ -107,6 +113,8 @@ class _Survivor(NamedTuple):
     is_refused: bool
     ranges: Ranges
     is_complete: bool
+    is_empty: bool
+    epoch: Epoch
     damage: Damage
 
 
@@ -119,7 +127,8 @@ def back_up_directories(
 ) -> BackupSummary:
     """Write the latest version of every key in these directories, without changing them.
 
-    With ``skip_damaged``, this writes what is readable, and may set ``writer.lacks_keys``.
+    With ``skip_damaged``, this writes what is readable. It sets ``writer.lacks_keys`` if keys are
+    unreadable, or if the directories are not known to have had all keys.
 
     Raises:
         BackupError: the directories belong to different clusters, or one is not a data directory,
@@ -155,9 +164,28 @@ def back_up_directories(
         damages = {path: each.damage for path, each in survivors.items()}
         keys = _unpurged(streams, survivors, has_old_copy=has_old_copy)
         _merge(_readable(keys, damages, writer), writer, has_old_copy=has_old_copy)
-        complete = [each.damage for each in survivors.values() if each.is_complete]
+        had_keys = writer.protects_entries or has_old_copy
+        complete = _complete([*survivors.values()], acceptors, had_keys=had_keys)
         writer.lacks_keys |= report_gaps(damages, complete)
     return writer.finish(Guarantee.SURVIVORS)
+
+
+def _complete(
+    survivors: list[_Survivor], acceptors: list[AcceptorId], *, had_keys: bool
+) -> list[Damage]:
+    """Return the damage of each directory, or majority of directories, that has had all keys."""
+    # The unused output of `init` is filled too. It counts only if the cluster may be as empty.
+    had_keys |= not all(each.is_empty and each.is_complete for each in survivors)
+    found = [e.damage for e in survivors if e.is_complete and not (e.is_empty and had_keys)]
+    # A finished reconfiguration leaves each key in every majority, filled or not (rule R13).
+    members = defaultdict(set)
+    for acceptor, each in zip(acceptors, survivors, strict=True):
+        epoch, is_intact = each.epoch, each.damage == Damage() and not each.is_refused
+        if is_intact and epoch.number and not epoch.coming and acceptor in epoch.all_members:
+            members[epoch.number].add(acceptor)
+            if 2 * len(members[epoch.number]) > len(epoch.members):
+                return [Damage()]
+    return found
 
 
 def _unpurged(
@@ -305,17 +333,21 @@ def _extract(
         ):
             host = Host(directory.identity, disk)
             _warn_if_behind(host, directory.path, damage)
+            is_empty = not host.ranges
             for batch in _batches(host, damage):
+                is_empty = is_empty and all(ver == NO_TOP for _, ver, *_ in batch)
                 pickle.dump(batch, file)
                 progress.advance(len(batch))
     except (DirectoryError, StoreError, OSError) as error:
+        if os.strerror(errno.EMFILE) in str(error):  # neither damage nor a full TMPDIR
+            raise BackupError(f"cannot read {directory.path}: {with_user_paths(error)}") from None
         is_bad_sector = isinstance(error, OSError) and error.errno in UNREADABLE
         if is_bad_sector or isinstance(error, DirectoryError | StoreDamaged):
             reason = with_user_paths(error) if is_bad_sector else error.args[0]
             option = "" if salvage else ", or save what is readable with --skip-damaged"
             raise _DamagedError(
                 f"cannot read {directory.path}: {reason}; make the backup from the other "
-                f"directories{option}"
+                f"directories{option}. {CHECK_RESCUE}"
             ) from None
         raise BackupError(
             f"cannot make a temporary copy of {directory.path}: {with_user_paths(error)}; if "
@@ -324,9 +356,14 @@ def _extract(
     finally:
         shutil.rmtree(copy, ignore_errors=True)
     evidence = host.witness.history, [*map(host.witness.kept, acceptors)], is_refused
-    is_complete = host.is_filled and not host.membership.is_removed
-    is_complete &= {FILLING, MEMBERSHIP}.isdisjoint(damage.rows)  # the rows that would deny it
-    return _Survivor(_load(tops, directory.path), *evidence, host.ranges, is_complete, damage)
+    if is_refused:
+        logger.warning("%s is an old copy, and lacks what was written since", directory.path)
+    # The first members are always filled. Only they have other members in their identity.
+    is_first = host.membership.is_first and MEMBERSHIP not in damage.rows
+    is_known = is_first or len(directory.identity.members) > 1 or FILLING not in damage.rows
+    is_complete = is_known and host.is_filled and not host.membership.is_removed
+    state = is_complete, is_empty, host.membership.epoch
+    return _Survivor(_load(tops, directory.path), *evidence, host.ranges, *state, damage)
 
 
 def _warn_if_behind(host: Host, path: Path, damage: Damage) -> None:

@@ -14,7 +14,7 @@ import trio
 
 from paxoskv._base.identity import Address, Identity, Member, new_id
 from paxoskv._base.tasks import map_concurrently, unwrapped
-from paxoskv._primitives.advice import WHEN_READY
+from paxoskv._primitives.advice import CHECK_RESCUE, WHEN_READY
 from paxoskv.client.admin import current_epoch
 from paxoskv.client.client import open_client
 from paxoskv.client.links.remote import Remote
@@ -182,7 +182,7 @@ class BlankServer:
                 f"its volume is empty; it waits for a quorum to join ({reason}). Start the other "
                 "members. If a majority of the volumes is lost, stop all members, save the rest "
                 "with `paxoskv backup FILE --from DIRECTORY`, start all members on new "
-                "directories, and run `paxoskv bootstrap --from FILE`",
+                f"directories, and run `paxoskv bootstrap --from FILE`. {CHECK_RESCUE}",
             )
             return
         if self._volume.record is None:

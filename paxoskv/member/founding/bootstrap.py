@@ -17,6 +17,7 @@ import trio
 from paxoskv._base.identity import Address, Epoch, Member, new_id
 from paxoskv._base.progress import ProgressTimer
 from paxoskv._base.tasks import map_concurrently
+from paxoskv._primitives.advice import CHECK_RESCUE
 from paxoskv.client.admin import current_epoch
 from paxoskv.client.client import open_client
 from paxoskv.client.links.remote import Remote
@@ -193,7 +194,8 @@ class Bootstrap:
                 f"cluster {min(clusters).hex()} exists, but no quorum serves ({error}). The "
                 f"volumes of {_names(lost)} are empty. If their data is lost for good, stop the "
                 "other members, save their data with `paxoskv backup FILE --from DIRECTORY`, empty "
-                "all volumes, and run `paxoskv bootstrap --from FILE`"
+                "all volumes by moving their contents aside, and run "
+                f"`paxoskv bootstrap --from FILE`. {CHECK_RESCUE}"
             ) from None
         return serving._replace(is_new=bool(late))
 

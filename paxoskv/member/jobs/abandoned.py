@@ -18,6 +18,7 @@ from typing import Final, NoReturn
 import trio
 
 from paxoskv._base.logs import BackgroundLogger
+from paxoskv._primitives.advice import CHECK_RESCUE
 from paxoskv.client.admin import finish_change
 from paxoskv.client.client import Client
 from paxoskv.errors import Unavailable
@@ -39,7 +40,7 @@ it in the list, so that they do not all take over at once."""
 _WAY_OUT: Final = (
     "A change cannot be taken back, and the members are not ready until it ends. If too many of "
     "those acceptors are lost for good, stop all members, and move the keys to a new cluster with "
-    "`paxoskv backup FILE --from DIRECTORY` and `paxoskv bootstrap --from FILE`"
+    f"`paxoskv backup FILE --from DIRECTORY` and `paxoskv bootstrap --from FILE`. {CHECK_RESCUE}"
 )
 
 

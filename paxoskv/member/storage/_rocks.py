@@ -19,6 +19,7 @@ only ``fsync``, which leaves data in the drive's cache there, so a power cut may
 
 from __future__ import annotations
 
+import errno
 import os
 import re
 import time
@@ -478,6 +479,8 @@ def _translate_errors(path: Path) -> Iterator[None]:
             raise DirectoryError(
                 f"{path} is in use by another process; stop that one first"
             ) from None
+        if os.strerror(errno.EMFILE) in text:
+            text += "; raise the limit (ulimit -n and ulimit -Hn; for systemd, LimitNOFILE=)"
         if text.startswith(_DAMAGE):
             raise StoreDamaged(f"{path} is damaged: {text}") from None
         if read := re.search(r"While (?:pread|read|prefetch).*/([\w.-]+): ([^:]+)$", text):

@@ -7,7 +7,7 @@ import signal
 import sys
 from collections import Counter
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
@@ -19,7 +19,8 @@ from click.core import ParameterSource
 
 from paxoskv._base.gateway_keys import TOKENS
 from paxoskv._base.identity import Address
-from paxoskv._system import SIGHUP
+from paxoskv._primitives.advice import CHECK_RESCUE
+from paxoskv._system import SIGHUP, resource
 from paxoskv.errors import Unavailable
 from paxoskv.member.backup.contents import KeyKind, count_keys
 from paxoskv.member.backup.file import (
@@ -99,11 +100,16 @@ def backup(
     the backup is complete, so TMPDIR needs room for it.
 
     If the majority of the members is lost for good, stop the others and give each of their data
-    directories with --from. They are only read, so they may be read-only.
+    directories with --from. They are only read, so they may be read-only. Unless they are known to
+    have had all keys, the backup is incomplete, and the exit code is 6.
     """
     check_one_source(client, "DIRECTORY", has_from=bool(directories))
     if directories:
         check_rocksdb()
+        # RocksDB opens all uncompacted tables at once, and each start of a damaged member adds one.
+        _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+        with suppress(ValueError, OSError):  # a system may allow less than its hard limit says
+            resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
     elif skip_damaged:
         raise click.UsageError("--skip-damaged needs --from")
     save = partial(_back_up, directories, client, skip_damaged=skip_damaged)
@@ -122,6 +128,7 @@ def backup(
         with job:
             _check_target(file, directories, force=force)
             with writing(file) as writer:
+                writer.protects_entries &= not force
                 summary = save(writer)
         with reading(writer.path) as reader:
             _report(click.format_filename(writer.path), summary, reader, click.echo)
@@ -131,8 +138,8 @@ def backup(
         where = writer.path if file else "standard output"
         raise BackupError(
             "the rescue lacks what no directory can read, and has replaced no backup; the rest "
-            f"was written to {where}. Keep the directories, and look for the keys that are named "
-            "above in an earlier backup"
+            f"was written to {where}. Keep the directories, and look for the missing keys in an "
+            "earlier backup"
         )
 
 
@@ -191,7 +198,7 @@ def _back_up(
     except Unavailable as error:
         raise Unavailable(
             f"no backup was made: {error.reason}; if a majority is lost for good, stop the other "
-            "members and use --from"
+            f"members and use --from. {CHECK_RESCUE}"
         ) from None
 
 

@@ -5,9 +5,11 @@ from __future__ import annotations
 from contextlib import closing
 from hashlib import sha256
 
-from paxoskv._base.identity import Address
+import trio
+
+from paxoskv._base.identity import Address, Epoch
 from paxoskv.member.acceptor.host import Host
-from paxoskv.member.storage.creation import init_cluster
+from paxoskv.member.storage.creation import init_cluster, init_newcomer
 from paxoskv.member.storage.directory import hold_directory
 from paxoskv.paxos.messages import (
     Commit,
@@ -23,6 +25,27 @@ ME = b"m" * 16
 
 def new_directories(base, count=3):
     return init_cluster(base, [Address("127.0.0.1", port + 1) for port in range(count)])
+
+
+def newcomers(first, count):
+    """Return new directories of a member's cluster, and an epoch in which they have replaced it."""
+    with hold_directory(first) as held:
+        cluster, epoch = held.identity.cluster, held.identity.first_epoch
+    paths, members = [first.parent / f"new-{number}" for number in range(count)], ()
+    for port, path in enumerate(paths, 10):
+        init_newcomer(path, Address("127.0.0.1", port), cluster, epoch)
+        with hold_directory(path) as held:
+            members += held.identity.members
+    return paths, Epoch(2, members)
+
+
+async def fill(path):
+    with hold_directory(path) as held, closing(held.disk()) as disk:
+        host = Host(held.identity, disk)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(host.run_maintenance)
+            await host.mark_filled()
+            nursery.cancel_scope.cancel()
 
 
 def proposal(letter):

@@ -27,7 +27,7 @@ from tests.tools.cli.shell import command
 
 from .damage import ALL, KEYS, OPTION, flip, put, rescue, saved, small_journals, value
 from .files import read
-from .survivors import ME, attest, deliver, fingerprint, new_directories
+from .survivors import ME, attest, deliver, fingerprint, new_directories, newcomers
 
 __all__ = ["engine", "small_journals"]
 
@@ -181,6 +181,28 @@ async def test_the_rows_that_describe_a_member_may_be_lost(tmp_path, unreadable,
     assert (12345).to_bytes(2) in (tmp_path / "file").read_bytes()[:80]
 
 
+@pytest.mark.parametrize("rows", [[records.FILLING], [records.FILLING, records.MEMBERSHIP]])
+async def test_only_a_first_member_is_filled_without_its_row(tmp_path, unreadable, rows):
+    first, _, _ = new_directories(tmp_path / "old")
+    (later, _), epoch = newcomers(first, 2)
+    await deliver(later, then=epoch)
+    unreadable[:] = rows
+    for path, code in (first, 0), (later, 6):
+        await damaged(path, put("key"))
+        done = rescue("-", path)
+        assert (done.code, "key" in read(done.output).latest) == (code, True)
+
+
+async def test_a_damaged_newcomer_is_no_part_of_a_majority(tmp_path, unreadable):
+    (a, b), epoch = newcomers(*new_directories(tmp_path / "old", 1), 2)
+    for path in a, b:
+        await deliver(path, put("early"), then=epoch)
+    await damaged(a, put("late"))
+    unreadable[:] = [records.summary_name("late")]
+    assert "may lack keys" in rescue("-", a, b, option=()).error
+    assert rescue("-", a, b).code == 6
+
+
 @pytest.mark.parametrize("doubt", [None, "removed", records.FILLING, records.MEMBERSHIP])
 async def test_a_directory_that_may_lack_any_key_does_not_make_up_for_a_gap(
     tmp_path, unreadable, doubt
@@ -252,7 +274,7 @@ async def test_the_command_of_the_manual(tmp_path, monkeypatch):
     await damaged(a, put("key"))
     monkeypatch.chdir(tmp_path)
     (printed,) = (each for each in blocks("docs/backup.md", "bash") if OPTION in each)
-    _, *words = printed.replace("/var/lib/paxoskv", str(a)).split()
+    _, *words = printed.replace("survivor", str(a)).split()
     assert (command(*words).code, "key" in saved(tmp_path / words[1])) == (0, True)
 
 

@@ -4,15 +4,11 @@ from __future__ import annotations
 
 import re
 import shutil
-from contextlib import closing
 
 import pytest
-import trio
 
-from paxoskv._base.identity import Address, Epoch, Member, new_cluster
-from paxoskv.member.acceptor.host import Host
+from paxoskv._base.identity import Address, Epoch, Member
 from paxoskv.member.backup.file import Guarantee
-from paxoskv.member.storage.creation import init_newcomer
 from paxoskv.member.storage.directory import REFUSED_MARK, hold_directory
 from paxoskv.paxos.messages import (
     FAST,
@@ -140,24 +136,6 @@ def test_what_cannot_be_used_leaves_the_earlier_backup(tmp_path):
     assert back_up(a / "file", a).code == 2
     assert sorted(each.name for each in tmp_path.iterdir()) == ["file", "old", "other"]
     assert file.read_bytes() == earlier
-
-
-async def test_a_member_that_votes_but_is_not_filled_is_reported(tmp_path):
-    (founder,) = new_cluster([Address("127.0.0.1", 1)])
-    path = tmp_path / "new"
-    init_newcomer(path, Address("127.0.0.1", 2), founder.cluster, founder.first_epoch)
-    with hold_directory(path) as held:
-        members = founder.members + held.identity.members
-    await deliver(path, chosen("k", 0, "x"), then=Epoch(2, members))
-    assert "not filled" in back_up(tmp_path / "early", path).error
-    with hold_directory(path) as held, closing(held.disk()) as disk:
-        host = Host(held.identity, disk)
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(host.run_maintenance)
-            await host.mark_filled()
-            nursery.cancel_scope.cancel()
-    done = back_up(tmp_path / "late", path)
-    assert (done.code, "not filled" in done.error) == (0, False)
 
 
 async def test_r9_an_old_or_frozen_directory_brings_no_purged_value_back(tmp_path):
