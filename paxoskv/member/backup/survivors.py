@@ -37,7 +37,6 @@ from operator import attrgetter
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from paxoskv._base.identity import Epoch
 from paxoskv._primitives.advice import CHECK_RESCUE
 from paxoskv.errors import DirectoryError, StoreDamaged, StoreError
 from paxoskv.limits import KIB
@@ -103,7 +102,6 @@ class _Survivor(NamedTuple):
         ranges: what it has purged.
         is_complete: whether it is known to be filled, and not known to be removed.
         is_empty: whether it shows no trace of any key.
-        epoch: the last one that it has entered.
         damage: what was unreadable.
     """
 
@@ -114,7 +112,6 @@ class _Survivor(NamedTuple):
     ranges: Ranges
     is_complete: bool
     is_empty: bool
-    epoch: Epoch
     damage: Damage
 
 
@@ -128,7 +125,7 @@ def back_up_directories(
     """Write the latest version of every key in these directories, without changing them.
 
     With ``skip_damaged``, this writes what is readable. It sets ``writer.lacks_keys`` if keys are
-    unreadable, or if the directories are not known to have had all keys.
+    unreadable, or if no directory is known to have had all keys.
 
     Raises:
         BackupError: the directories belong to different clusters, or one is not a data directory,
@@ -164,28 +161,13 @@ def back_up_directories(
         damages = {path: each.damage for path, each in survivors.items()}
         keys = _unpurged(streams, survivors, has_old_copy=has_old_copy)
         _merge(_readable(keys, damages, writer), writer, has_old_copy=has_old_copy)
+        # The unused output of `init` is filled too. It counts only if the cluster may be as empty.
         had_keys = writer.protects_entries or has_old_copy
-        complete = _complete([*survivors.values()], acceptors, had_keys=had_keys)
+        had_keys |= not all(each.is_empty and each.is_complete for each in survivors.values())
+        filled = [each for each in survivors.values() if each.is_complete]
+        complete = [each.damage for each in filled if not (each.is_empty and had_keys)]
         writer.lacks_keys |= report_gaps(damages, complete)
     return writer.finish(Guarantee.SURVIVORS)
-
-
-def _complete(
-    survivors: list[_Survivor], acceptors: list[AcceptorId], *, had_keys: bool
-) -> list[Damage]:
-    """Return the damage of each directory, or majority of directories, that has had all keys."""
-    # The unused output of `init` is filled too. It counts only if the cluster may be as empty.
-    had_keys |= not all(each.is_empty and each.is_complete for each in survivors)
-    found = [e.damage for e in survivors if e.is_complete and not (e.is_empty and had_keys)]
-    # A finished reconfiguration leaves each key in every majority, filled or not (rule R13).
-    members = defaultdict(set)
-    for acceptor, each in zip(acceptors, survivors, strict=True):
-        epoch, is_intact = each.epoch, each.damage == Damage() and not each.is_refused
-        if is_intact and epoch.number and not epoch.coming and acceptor in epoch.all_members:
-            members[epoch.number].add(acceptor)
-            if 2 * len(members[epoch.number]) > len(epoch.members):
-                return [Damage()]
-    return found
 
 
 def _unpurged(
@@ -362,7 +344,7 @@ def _extract(
     is_first = host.membership.is_first and MEMBERSHIP not in damage.rows
     is_known = is_first or len(directory.identity.members) > 1 or FILLING not in damage.rows
     is_complete = is_known and host.is_filled and not host.membership.is_removed
-    state = is_complete, is_empty, host.membership.epoch
+    state = is_complete, is_empty
     return _Survivor(_load(tops, directory.path), *evidence, host.ranges, *state, damage)
 
 

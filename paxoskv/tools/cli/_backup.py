@@ -100,7 +100,7 @@ def backup(
     the backup is complete, so TMPDIR needs room for it.
 
     If the majority of the members is lost for good, stop the others and give each of their data
-    directories with --from. They are only read, so they may be read-only. Unless they are known to
+    directories with --from. They are only read, so they may be read-only. Unless one is known to
     have had all keys, the backup is incomplete, and the exit code is 6.
     """
     check_one_source(client, "DIRECTORY", has_from=bool(directories))

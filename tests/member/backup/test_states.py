@@ -43,8 +43,6 @@ async def test_each_step_of_a_change_of_members(tmp_path):
         await deliver(path, then=stable)
     assert not is_complete(old, a, b, shutil.copytree(a, tmp_path / "copy"))
     await deliver(b, then=stable)
-    assert is_complete(a, b)
-    (b / REFUSED_MARK).touch()
     assert not is_complete(a, b)
     await fill(a)
     assert is_complete(a)
