@@ -36,7 +36,7 @@ TIMEOUT_FACTOR: Final = 4
     f"but leaves them as they are for {REGIONS} alone.",
 )
 @click.option(
-    "--docs", is_flag=True, help="Write docs/figures.md, its plot, and the README's tables."
+    "--docs", is_flag=True, help="Write docs/figures.md, its plot, and the README's table."
 )
 @click.option("--saved", is_flag=True, help="Measure nothing; use the saved results.")
 @click.option(

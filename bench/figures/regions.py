@@ -74,36 +74,25 @@ def text(records: Sequence[Record]) -> str:
     """Return the table in Markdown, under its caption. Each system has its own rows."""
     lines = head(["regions", "from", "system", *CALLS], texts=3)
     for name in GEOGRAPHIES:
-        for site, pairs in _compared(records, name, with_range=True):
+        for site, pairs in _compared(records, name):
             ours, theirs = zip(*pairs, strict=True)
             lines += row([name, site, OURS, *ours]), row(["", "", PEER, *theirs])
     return "\n".join(["Milliseconds, with emulated distances. Bold is clearly faster.", "", *lines])
 
 
-def summary(records: Sequence[Record]) -> str:
-    """Return the README's table: the medians of one geography."""
-    lines = head(["from", *CALLS])
-    for site, pairs in _compared(records, "Atlantic", with_range=False):
-        lines.append(row([site, *map(" / ".join, pairs)]))
-    caption = "Milliseconds for paxoskv / etcd, with emulated distances. Bold is clearly faster."
-    return "\n".join([caption, "", *lines])
-
-
-def _compared(
-    records: Sequence[Record], geography: str, *, with_range: bool
-) -> Iterator[tuple[str, list[list[str]]]]:
+def _compared(records: Sequence[Record], geography: str) -> Iterator[tuple[str, list[list[str]]]]:
     """Yield each site's label, and the cells of both systems for each call."""
     sites = GEOGRAPHIES[geography]
     leader = sites.members[best_leader(sites)]
     for site in sites.clients:
         own = [each for each in records if (each["geography"], each["site"]) == (geography, site)]
-        pairs = [_cells(own, call, with_range=with_range) for call in CALLS]
+        pairs = [_cells(own, call) for call in CALLS]
         yield site + " (etcd's leader)" * (site == leader), pairs
 
 
-def _cells(records: Sequence[Record], call: str, *, with_range: bool) -> list[str]:
+def _cells(records: Sequence[Record], call: str) -> list[str]:
     runs = [[each[call] for each in records if each["system"] == name] for name in (OURS, PEER)]
-    cells = [figure(each, with_range=with_range) for each in runs]
+    cells = [figure(each) for each in runs]
     for index, (own, other) in enumerate([runs, runs[::-1]]):
         if max(own) < min(other) and CLEARLY * median(own) < median(other):
             cells[index] = f"**{cells[index]}**"

@@ -1,9 +1,8 @@
-"""The shell examples in the README and in the documents run, and print what they say."""
+"""The shell examples in the documents run, and print what they say."""
 
 from __future__ import annotations
 
 import re
-import shutil
 from pathlib import Path
 
 import pytest
@@ -17,14 +16,6 @@ from .documents import blocks, run
 def here(text: str, addresses: list[str]) -> str:
     """Replace the addresses in a document."""
     return re.sub(r"127\.0\.0\.1:333(\d)", lambda port: addresses[int(port[1]) - 1], text)
-
-
-@pytest.mark.processes
-@pytest.mark.skipif(not shutil.which("curl"), reason="curl is not installed")
-def test_the_readme(tmp_path: Path) -> None:
-    script = "\n".join(blocks("README.md", "sh"))
-    script = script.replace("127.0.0.1:8500", "$CONSUL_HTTP_ADDR").replace("curl", "curl -s")
-    assert run(script, tmp_path).endswith("green")
 
 
 @pytest.mark.slow
