@@ -6,6 +6,7 @@ import codecs
 import csv
 import io
 import re
+from collections.abc import Callable
 from pathlib import Path
 from typing import Final, NamedTuple, NoReturn
 from unicodedata import normalize
@@ -40,12 +41,15 @@ class _Cell(NamedTuple):
         )
 
 
-def read(path: Path) -> dict[str, dict[str, float]]:
+def read(path: Path, warn: Callable[[str], object] = lambda _: None) -> dict[str, dict[str, float]]:
     """Return the round trips in ms, by the site of the row and that of the column.
 
     One direction stands for both, and a pair without a figure is left out. So is a 0 that only one
     direction has: tables are often padded with zeros. An empty diagonal is 0. A row with nothing
     beyond its first column is a title or a note.
+
+    ``warn`` gets a message for each site that has only a row or only a column. Such a table is
+    valid, but the name may be misspelled, or be that of a sum, such as "Total".
 
     Raises:
         SitesError, OSError: the file cannot be read, or is ambiguous.
@@ -61,6 +65,11 @@ def read(path: Path) -> dict[str, dict[str, float]]:
         if cell.text.casefold() not in _GAPS
     }
     sites = rows if rows.keys() >= columns.keys() else columns | rows
+    for site in sites:
+        if site not in columns:
+            warn(f"{site!r} has a row but no column")
+        elif site not in rows:
+            warn(f"{site!r} has a column but no row")
     table = {site: {site: 0.0} for site in sites}
     for (one, other), figure in given.items():
         if figure or given.get((other, one)) == 0:

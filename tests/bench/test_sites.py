@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import csv
+import re
 from pathlib import Path
 from xml.etree import ElementTree as ET
 
@@ -145,6 +146,30 @@ def test_a_table_is_read_as_it_was_published(text: str) -> None:
     assert [geography.round_trip_ms(*pair) for pair in ("ab", "ca", "bc", "cc")] == [2.5, 6, 5, 0]
     (row,) = rows("--sites t.csv --members a,b,c --proposers 1 --strategy set --round-trips 1")
     assert row["sites"][0]["limit_ms"] == 2.5
+
+
+@pytest.mark.parametrize(
+    ("text", "members", "problems"),
+    [
+        (",a,b\nb,9,\na,,9", "b,a", []),
+        (",a,b\na,,9\nb,9,\nTotal,9,9", "a,b,Total", ["'Total' has a row but no column"]),
+        (
+            ",a,B\na,,9\nb,9,1",
+            "a,B,b",
+            ["'B' has a column but no row", "'b' has a row but no column"],
+        ),
+    ],
+)
+def test_a_site_with_only_a_row_or_a_column_is_warned_of_unless_the_members_are_named(
+    text: str, members: str, problems: list[str]
+) -> None:
+    Path("odd.csv").write_text(text)
+    options = "--simulate --sites odd.csv --proposers 1 --strategy backoff --round-trips 4"
+    default, named = duel(options), duel(f"{options} --members {members}")
+    assert default.exit_code == named.exit_code == 0
+    assert default.stdout == named.stdout
+    assert re.findall(r"Warning: --sites odd.csv: (.*?),", default.stderr) == problems
+    assert "Warning" not in named.stderr
 
 
 def test_zeros_in_both_directions_are_a_round_trip() -> None:
