@@ -1,4 +1,4 @@
-"""Run the simulated duels of the manual, and renew their outputs and pictures.
+"""Run the simulated duels of the manual and the README, and renew their outputs and pictures.
 
 Run ``python -m docs.experiments`` after a change to the client, and then read the pages: their
 answers are written by hand. A test fails if an output is outdated.
@@ -18,7 +18,7 @@ from typing import Final
 
 DOCS: Final = Path(__file__).resolve().parent
 PAGE: Final = DOCS / "duel.md"
-PAGES: Final = PAGE, DOCS / "regions.md"
+PAGES: Final = PAGE, DOCS / "regions.md", DOCS.parent / "README.md"
 
 OUTPUT: Final = re.compile(
     r"```sh\n(?P<command>[^`]*)```\n\n<!-- output -->\n\n(?P<output>.*?)\n<!-- end of output -->",
@@ -26,8 +26,10 @@ OUTPUT: Final = re.compile(
 )
 """A command, and the table that it prints. The table's first line says which columns to keep."""
 
-PICTURE: Final = re.compile(r"```sh\n(?P<command>[^`]*)```\n\n!\[[^]]*]\((?P<file>[^)]*)\)")
-"""A command, and the plot that it draws."""
+PICTURE: Final = re.compile(
+    r"```sh\n(?P<command>[^`]*--simulate[^`]*)```\n\n!\[[^]]*]\((?P<file>[^)]*\.svg)\)"
+)
+"""A simulated duel, and the plot that it draws. The file is relative to the page."""
 
 
 def run(command: str, plot: Path | None = None) -> str:
@@ -49,11 +51,15 @@ def run(command: str, plot: Path | None = None) -> str:
 
 
 def excerpt(output: str, like: str) -> str:
-    """Return the table in an output, with only the columns that another table has."""
+    """Return the table in an output, with only the columns that another table has.
+
+    Rows that are equal in those columns appear once.
+    """
     headings = [each.strip() for each in like.splitlines()[0].split("|")[1:-1]]
     rows = [line.split("|")[1:-1] for line in output.splitlines() if line.startswith("|")]
     kept = [[each.strip() for each in rows[0]].index(heading) for heading in headings]
-    return "".join(f"|{'|'.join(cells[index] for index in kept)}|\n" for cells in rows)
+    lines = [f"|{'|'.join(cells[index] for index in kept)}|\n" for cells in rows]
+    return "".join(dict.fromkeys(lines))
 
 
 def main() -> None:
@@ -68,7 +74,7 @@ def main() -> None:
         page = OUTPUT.sub(renewed, path.read_text(encoding="utf-8"))
         path.write_text(page, encoding="utf-8")
         for found in PICTURE.finditer(page):
-            run(found["command"], DOCS / found["file"])
+            run(found["command"], path.parent / found["file"])
 
 
 if __name__ == "__main__":
