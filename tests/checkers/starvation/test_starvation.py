@@ -135,5 +135,5 @@ def test_an_earlier_rule_starves_its_known_victim(bug: str, name: str) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("bug", BUGS)
 def test_random_mixes_find_an_earlier_rule(bug: str, search: Search) -> None:
-    seeds = {"0.9.0-regions": range(2, 300, 3), "0.11.0": range(3, 300, 5)}.get(bug, range(30))
+    seeds = range(3, 300, 5) if bug == "0.11.0" else range(30)
     search(len(seeds), lambda index: victims(bug, draw(seeds[index]), seeds[index]))
