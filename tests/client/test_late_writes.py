@@ -14,7 +14,7 @@ import trio
 from paxoskv import Compacted, Unavailable, VersionTaken, leases, open_kv
 from paxoskv.client._version_cache import MAX_VERSION_AGE
 from paxoskv.limits import MAX_BATCH_BYTES
-from paxoskv.paxos.messages import Instance
+from paxoskv.paxos.messages import Commit, Instance, Proposal
 from paxoskv.paxos.requests import ACCEPT, COMMIT, FIND, KIND, PREPARE
 from tests.support.network import network
 from tests.support.winners import DROPPED, forget_winners, overtake
@@ -125,6 +125,29 @@ async def test_r11_settle_hears_more_than_the_nearest_member(autojump_clock, has
         await trio.sleep(3)
         assert await kv.settle(raised.value) is has_won
         assert await other.settle(raised.value) is has_won
+
+
+@pytest.mark.parametrize("rival", [count, compare_and_set])
+@pytest.mark.parametrize(("n", "informed"), [(3, 1), (5, 1), (5, 2)])
+async def test_r8_the_next_writer_announces_a_winner_that_only_a_minority_knows(
+    autojump_clock, n, informed, rival
+):
+    """A member that catches up counts the votes itself, and tells nobody."""
+    async with counter(n, timeout=0.1) as (members, kv, other):
+        write = partial(kv.add, "n", 1000)
+        with pytest.raises(Unavailable) as raised:
+            await overtake(members, kv, write, trio.lowlevel.checkpoint)
+        proposal = Proposal(*raised.value.proposal)
+        for member in members[:informed]:
+            await member.host.learn([Commit(Instance("n", 1), proposal.id, proposal)])
+            member.delay *= 0.9  # its reply is among the first
+        await trio.sleep(3)
+        assert members[-1].host.winners.of(Instance("n", 1)) is None
+        await warm(other)
+        await rival(other)
+        for member in members[:informed]:
+            member.stop()
+        assert await kv.settle(raised.value) is True
 
 
 async def test_r7_a_reply_that_is_deferred_names_the_winner_too(autojump_clock):

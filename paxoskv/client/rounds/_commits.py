@@ -23,8 +23,9 @@ coordinator tells watchers and the next writer. So its notice for the other acce
 ======================== ==========================================================================
 
 A writer that is cut off sends no notice, so no acceptor could later tell it that it has won. If a
-look-up finds a version chosen by counting its votes, this client therefore sends the notice, once
-it writes that key itself (``hold`` and ``on_write``). So a mere reader still writes nothing.
+look-up finds a version chosen, and a voter does not know that, this client therefore sends the
+notice, once it writes that key itself (``hold`` and ``on_write``). So a mere reader still writes
+nothing. That another acceptor knows is not enough: it may have counted the votes in a catch-up.
 
 A frame with only notices is one-way: the acceptors do not respond, so the client is not woken.
 If the connection breaks just then, the link sends that frame again (:meth:`.Link.notify`).
