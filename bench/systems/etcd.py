@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -39,6 +40,8 @@ BUILDS_WITH = "golang-go golang-etcd-server-dev"
 
 START_TIMEOUT = 60.0
 """Seconds until all members must know a leader."""
+
+_POLL = 0.02  # seconds
 
 
 class EtcdCluster(Processes):
@@ -119,8 +122,8 @@ class EtcdCluster(Processes):
             self.processes[number] = await start_process(command, self.log)
         await self.leader()
 
-    async def replace_follower(self) -> float:
-        """Wipe a follower, and replace it. Return the seconds until the new one serves reads."""
+    async def replace_follower(self) -> tuple[float, float]:
+        """Wipe a follower, and replace it. Return the seconds until it votes, and serves reads."""
         leader = [self._urls[await self.leader()]]
         number = (self._leader + 1) % len(self._urls)
         old, id_ = self.processes[number], self._ids[number]
@@ -135,13 +138,24 @@ class EtcdCluster(Processes):
             done = await self._control(leader, "member", *words)
             if done.returncode:
                 raise RuntimeError(done.stderr.decode())
-        command = [*command, "--initial-cluster-state=existing"]
-        new = self.processes[number] = await start_process(command, self.log)
-        read = "get", "any", "--command-timeout=0.2s"
-        while (await self._control([self._urls[number]], *read)).returncode:
+        [metrics] = free_addresses(1)  # unlike the port for clients, this answers from the start
+        joining = "--initial-cluster-state=existing", f"--listen-metrics-urls=http://{metrics}"
+        new = self.processes[number] = await start_process([*command, *joining], self.log)
+
+        async def pause() -> None:
             if new.poll() is not None:
                 raise RuntimeError(f"the new member has ended: {self.log.read_text()[-500:]}")
-        return trio.current_time() - began
+            await trio.sleep(_POLL)
+
+        status = await self._control(leader, "endpoint", "status", "-w=json")
+        joined_at = json.loads(status.stdout)[0]["Status"]["raftIndex"]
+        while await _applied_index(metrics) < joined_at:
+            await pause()
+        votes = trio.current_time() - began
+        read = "get", "any", "--command-timeout=0.2s"
+        while (await self._control([self._urls[number]], *read)).returncode:
+            await pause()
+        return votes, trio.current_time() - began
 
     async def _statuses(self) -> list[dict[str, Any]]:
         """Return the statuses of the members that answer, in order."""
@@ -257,6 +271,18 @@ class Etcd:
             async with regions.relays(routes, processes) if regions else nullcontext():
                 await running.leader()
                 yield running
+
+
+async def _applied_index(metrics: tuple[str, int]) -> float:
+    """Return up to which index a member has applied the log; 0 if it does not listen yet."""
+    try:
+        async with await trio.open_tcp_stream(*metrics) as stream:
+            await stream.send_all(b"GET /metrics HTTP/1.0\r\n\r\n")
+            page = b"".join([part async for part in stream])
+    except OSError:
+        return 0
+    [index] = re.findall(rb"\netcd_server_proposals_applied_total (\S+)", page)
+    return float(index)
 
 
 def _tls_options(directory: Path | None, ca: str, cert: str, key: str) -> list[str]:
