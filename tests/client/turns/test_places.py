@@ -9,6 +9,7 @@ import pytest
 import trio
 
 from paxoskv import Unavailable, VersionTaken, open_kv
+from paxoskv.client.links.link import Link
 from paxoskv.limits import MAX_TURN_TIME, TURN_TIME, TURN_TIMEOUT
 from paxoskv.paxos.messages import FAST, Accept, Instance, Proposal, ProposalId
 from paxoskv.values import encode_value
@@ -91,6 +92,35 @@ async def test_the_measured_pause_says_whether_the_place_is_kept(autojump_clock,
             await trio.sleep(pause - 2 * ROUND_TRIP)
         assert len(sent(coordinator, TURN)) == turns
         assert passes == (turns if pause > TURN_TIME else 1), "a sleeper leaves at once"
+
+
+@pytest.mark.no_lag
+@pytest.mark.parametrize("left", [0.01, 0.03, 0.04, 0.06])
+async def test_a_write_begins_only_if_the_farthest_vote_can_come_in_time(autojump_clock, left):
+    """In a steady queue, each turn may come equally late. No call would then ever succeed."""
+
+    async def unblock():
+        await trio.sleep(0.3 - left - 0.01)
+        await coordinator.ask(Pass("foo"))
+
+    async with blocked(0.01) as (kv, coordinator, members), trio.open_nursery() as nursery:
+        next(each for each in members if each is not coordinator).set_distance(kv, 0.025)
+        for _ in range(3):
+            await kv.put("elsewhere", 0)
+            await trio.sleep(0.03)
+        nursery.start_soon(unblock)
+        written = await timing_out(WRITES["put"], kv, 0.3)
+        assert bool(written) == (left > 0.05)
+        assert (written or await kv.put("foo", 2)).ver == 2, "the first call has written nothing"
+
+
+@pytest.mark.no_lag
+async def test_a_silent_member_does_not_shorten_the_wait_for_a_turn(autojump_clock, monkeypatch):
+    async with blocked() as (kv, _, _):
+        monkeypatch.setattr(Link, "waited", 60.0)
+        began = trio.current_time()
+        assert not await timing_out(WRITES["put"], kv, 0.3)
+        assert trio.current_time() - began > 0.25
 
 
 async def test_calls_that_are_too_short_for_a_probe_get_past_a_frozen_coordinator(autojump_clock):
