@@ -147,7 +147,7 @@ def raised(interrupts: Interrupts, kind: type[BaseException] = KeyboardInterrupt
         error.add_note(f"interrupted at {interrupts.at}")
         raise
     else:
-        assert not interrupts.at, "the interrupt was lost"
+        assert not interrupts.at, f"the interrupt at {interrupts.at} was lost"
 
 
 def returns(function: Callable[[], object], at: str) -> None:
