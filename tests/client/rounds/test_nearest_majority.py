@@ -322,6 +322,19 @@ async def test_a_rare_write_neither_downloads_its_cached_value_nor_waits_for_a_q
         assert sum(each.answered for each in world.members) - before < size / 10
 
 
+async def test_a_rare_renewal_does_not_download_its_value(autojump_clock, monkeypatch):
+    monkeypatch.setattr("paxoskv.leases.now", trio.current_time)
+    async with regions(LONDON) as world:
+        size, ttl = 2 * MAX_EARLY_BYTES, 4 * MAX_VERSION_AGE
+        async with world.kv.keep("state", bytes(size), ttl=ttl):
+            await trio.sleep(1)
+            before = sum(each.answered for each in world.members)
+            world.members[1].frames.clear()
+            await trio.sleep(ttl)
+            assert FIND in world.kinds()
+            assert sum(each.answered for each in world.members) - before < size / 2
+
+
 async def test_a_near_member_that_confirms_a_cached_deletion_is_still_trusted(
     autojump_clock, monkeypatch
 ):
