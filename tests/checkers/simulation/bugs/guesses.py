@@ -11,12 +11,25 @@ from paxoskv.paxos import early_accept
 from paxoskv.paxos.messages import NO_TOP, Prepare, Promise, Read, Voted
 from paxoskv.paxos.prospects import Prospects
 from paxoskv.paxos.requests import EARLY_ACCEPT, KIND
+from tests.checkers.simulation import clients, guesses
+from tests.support.breaks import replacement
 
 from .table import CRASHES, DENIED, FORGOTTEN, STALE, TWO_CHOSEN, Runs, bug
 
 RACES = Runs("calls+races+guesses", 3.0, ())
-PARTITIONS = Runs("calls+races+applications+guesses", 3.0, ("one way", "partition"))
 CHANGES = RACES.but(work="calls+changes+backups+guesses")
+
+FEW_OVERLAPS = Runs(
+    "calls+races+applications+guesses",
+    3.0,
+    ("one way", "partition"),
+    setup=[
+        replacement(clients, "RACE_CALLS", {"latest": 2}),  # beside creations and deletions
+        replacement(clients, "AT_ONCE", (1,)),
+        replacement(guesses, "PAUSE", 1e-4),
+    ],
+)
+"""A stale result of ``create`` or ``delete`` shows only if no concurrent write can explain it."""
 
 
 @bug(answers, "to_array", RACES.but(faults=CRASHES), FORGOTTEN)
@@ -54,7 +67,7 @@ def r5_another_proposal_follows_an_early_accept_at_its_ballot(right):
     return broken
 
 
-@bug(client.Client, "_guess", PARTITIONS, STALE)
+@bug(client.Client, "_guess", FEW_OVERLAPS, STALE)
 def r6_a_guess_counts_as_verified(right):
     async def broken(*args, **options):
         base = await right(*args, **options)
