@@ -34,7 +34,8 @@ def r7_a_vote_is_deferred(_):
     return None  # no reply has this type, so any may be deferred
 
 
-@bug(Proposer, "receive", Runs("calls+races", 5.0), DENIED)
+# A member that names the winner hides this bug.
+@bug(Proposer, "receive", Runs("calls+races", 5.0, ["lost connections"], table=EMPTY), DENIED)
 def r7_compacted_rules_out_a_resent_accept(right):
     return lambda self, acceptor, reply, again=False: right(self, acceptor, reply, False)
 
