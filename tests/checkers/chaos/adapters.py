@@ -180,8 +180,14 @@ async def _open_kv(
     runtime: _Threads | _Tasks, rng: Random, *args: Any, **kwargs: Any
 ) -> AsyncIterator[Any]:
     manager = rng.choice([runtime.open_kv, runtime.connected])(*args, **kwargs)
-    async with _block(runtime, manager) as kv:
-        yield _Adapter(runtime, kv)
+    portal = None
+    try:
+        async with _block(runtime, manager) as kv:
+            portal = kv._portal
+            yield _Adapter(runtime, kv)
+    finally:
+        if portal and portal.failure:  # the calls in progress have only found the client closed
+            raise portal.failure
 
 
 async def _call(runtime: _Threads | _Tasks, function: Callable[[], Any]) -> Any:

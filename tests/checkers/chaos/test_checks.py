@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import signal
 from pathlib import Path
+from random import Random
 
 import pytest
 import trio
@@ -11,12 +12,14 @@ import trio.testing
 
 from paxoskv import Entry, Unavailable, open_kv, open_local_cluster
 from paxoskv._base.tasks import map_concurrently
+from paxoskv.client.fanout import FanOut
 from tests.checkers.linearizability.history import Entry as Shown
 from tests.checkers.linearizability.history import Operation, Outcome, Recorder
 from tests.member.backup.files import make, read
 from tests.support.network import network
 
 from . import backups, checks
+from .adapters import opener
 from .client import Spec
 from .cluster import open_cluster
 from .features import Feature
@@ -183,3 +186,13 @@ def test_a_backup_that_lacks_or_changes_an_acknowledged_write_is_found() -> None
 
     assert problems(3.0, 1, b"\x07") == problems(3.0, 2, b"\x08") == problems(1.5, 0, b"\x06") == 0
     assert problems(3.0, 0, b"\x06") == problems(1.5, 1, b"\x08") == 1
+
+
+@pytest.mark.heavy
+async def test_the_error_that_has_closed_a_client_is_reported(monkeypatch) -> None:
+    open_sync = opener(Feature.SYNC, Random(0))
+    async with open_local_cluster(1) as cluster:
+        with pytest.raises(ZeroDivisionError):  # noqa: PT012
+            async with open_sync(cluster.addresses, timeout=PATIENCE) as kv:
+                monkeypatch.setattr(FanOut, "until_quorum", lambda *_: 1 / 0)
+                await kv.get("key")
