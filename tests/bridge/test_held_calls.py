@@ -35,6 +35,19 @@ def test_a_thread_gives_up_its_wait_when_another_says_so(paxoskv_cluster: LocalC
             enter(lock)
 
 
+@pytest.mark.parametrize("call", [("lock",), ("semaphore", 2), ("keep", 1), ("claim",)], ids=str)
+def test_a_block_of_a_view_that_is_cancelled_before_its_wait_leaves_the_client_open(
+    paxoskv_cluster: LocalCluster, call: tuple
+) -> None:
+    name, *arguments = call
+    with sync.open_kv(paxoskv_cluster.addresses) as kv:
+        block = getattr(kv.with_timeout(30), name)("foo/", *arguments)
+        block.cancel()
+        with pytest.raises(WaitCancelled):
+            enter(block)
+        assert kv.put("bar", 1).ver == 0
+
+
 def test_a_thread_changes_its_value_and_waits_for_its_loss(paxoskv_cluster: LocalCluster) -> None:
     def keep() -> None:
         with kv.keep("foo", 1, ttl=1.5) as held:
