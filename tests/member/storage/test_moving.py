@@ -37,7 +37,12 @@ async def test_r10_a_second_pass_misses_no_vote(disk: str, tmp_path: Path) -> No
             shutil.copytree(old, new)
             await kv.put("foo", "acknowledged")
         # As if the first pass and the last write had come in the same second.
-        seen = {file: size_and_second(file) for file in old.rglob("*") if file.is_file()}
+        # The names and sizes are those of the copy: a checkpoint may have added a table since.
+        seen = {
+            file: (copy.stat().st_size, int(file.stat().st_mtime))
+            for file in old.rglob("*")
+            if (copy := new / file.relative_to(old)).is_file()
+        }
         if disk == "full":
             resource.prlimit(acceptors[0].process.pid, resource.RLIMIT_FSIZE, (0, 0))
         assert await acceptors[0].end() == 0
