@@ -85,8 +85,10 @@ class Machine:
 
     async def start(self, nursery: trio.Nursery) -> None:
         """Start the acceptor, unless it runs, or is scrapped."""
-        if self._scope is None:
+        while self._scope is None:
             await self._ended.wait()
+            if self._ended.is_set():  # or else another task has started the acceptor meanwhile
+                break
         if self._scope is None and not self._is_scrapped:
             self._network.light(self.name)
             self._network.trace.note(self.name, "starts")
