@@ -26,7 +26,7 @@ def jobs(seed: int) -> Iterator[Job]:
         fresh = str(rng.randrange(10**9))
         acceptors = rng.choice("335")
         yield "-m", "tests.checkers.simulation", "--first", fresh, "--seeds", "2"
-        yield "-m", "tests.checkers.starvation", "--first", fresh, "--seeds", "15"
+        yield "-m", "tests.checkers.starvation", "--first", fresh, "--seeds", "15", "--writes=400"
         yield *CHAOS, "--seed", fresh, "--seconds", "60", "--acceptors", acceptors
         yield *QUICK, f"--seed={fresh}", f"--lag={number % 3 + 1}"
         yield *PROPERTIES, f"--hypothesis-seed={fresh}"

@@ -12,7 +12,7 @@ import click
 from .bugs import BUGS
 from .mixes import KINDS, Mix, draw
 from .named import MIXES
-from .run import Report, check
+from .run import ENOUGH_WRITES, Report, check
 
 
 @click.command()
@@ -22,8 +22,15 @@ from .run import Report, check
 @click.option("--named", is_flag=True, help="Run each named mix with each seed, not random mixes.")
 @click.option("--mix", "only", type=click.Choice([*MIXES]), metavar="NAME", help="Run only this.")
 @click.option("--bug", type=click.Choice([*BUGS]), help="Use the rule of this release.")
+@click.option("--writes", default=ENOUGH_WRITES, help="A mix may end after so many writes.")
 def main(
-    seeds: int, first: int, seed: int | None, named: bool, only: str | None, bug: str | None
+    seeds: int,
+    first: int,
+    seed: int | None,
+    named: bool,
+    only: str | None,
+    bug: str | None,
+    writes: int,
 ) -> None:
     """Run mixes of writers of one key. Exit with 1 if any writer starves."""
     logging.disable()  # each client would report the member that is down
@@ -31,10 +38,14 @@ def main(
     for name in MIXES if named and not only else [only]:
         for number in range(first, first + seeds) if seed is None else [seed]:
             mix = MIXES[name] if name else draw(number)
-            with BUGS[bug]() if bug else nullcontext():
-                report = check(mix, number)
-            options = ["--seed", str(number)] + ["--mix", name] * bool(name)
-            reports[shlex.join(options + ["--bug", bug] * bool(bug))] = report
+            options = ["--seed", str(number), "--writes", str(writes)]
+            options += ["--mix", name] * bool(name) + ["--bug", bug] * bool(bug)
+            try:
+                with BUGS[bug]() if bug else nullcontext():
+                    report = reports[shlex.join(options)] = check(mix, number, writes)
+            except Exception as error:
+                error.add_note(f"again: python -m {__package__} {shlex.join(options)}")
+                raise
             title = f"{name}, seed {number}" if name else f"seed {number}"
             _show(title, mix, report, in_full=seed is not None)
     results = [each for report in reports.values() for each in report.results]
