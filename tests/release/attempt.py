@@ -64,17 +64,19 @@ class Attempt:
 
     def poll(self) -> Outcome | None:
         """Return the outcome, and save it, if the step has ended."""
-        now = time.monotonic()
+        now, cpu = time.monotonic(), _cpu_of_children()
         if self._process.poll() is None and now < self._kill_at:
             if now > self._began + LIMIT_SECONDS:
                 self.stop("TIMED OUT")
             return None
         self.kill()
+        cpu = _cpu_of_children() - cpu
         output = self._memory.log(self.step).read_text(errors="replace")
         outcome = self._outcome._replace(
             result=self._result(output),
             seconds=now - self._began,
             skips=_SKIPPED_TEST.findall(output),
+            cpu=cpu,
         )
         self._memory.save(self.step, outcome)
         return outcome
@@ -97,6 +99,12 @@ class Attempt:
         if _SKIPPED_STEP.search(output):
             return "SKIPPED"
         return PASSED if self._outcome.digest == self.step.digest(self._memory.root) else OUTDATED
+
+
+def _cpu_of_children() -> float:
+    """Return their CPU seconds. A child's whole time is added at the moment when it is reaped."""
+    times = os.times()
+    return times.children_user + times.children_system
 
 
 def kill_leftovers(step: Step, memory: Memory) -> None:

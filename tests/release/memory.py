@@ -22,6 +22,7 @@ class Outcome(NamedTuple):
     Attributes:
         digest: that of the step when it began.
         skips: the lines in which pytest has listed skipped tests.
+        cpu: the CPU seconds of its processes, except those of Docker and of orphans.
     """
 
     result: str
@@ -29,6 +30,7 @@ class Outcome(NamedTuple):
     digest: str = ""
     seconds: float = 0
     skips: Sequence[str] = ()
+    cpu: float = 0
 
 
 class Memory:

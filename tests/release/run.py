@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from .attempt import Attempt
-from .memory import Memory, Outcome
+from .memory import PASSED, Memory, Outcome
 from .steps import Kind, Step
 
 _POLL_SECONDS = 0.05
@@ -21,10 +21,13 @@ def say(text: str) -> None:
 
 
 class Run:
-    """Goes on after a failure. A signal interrupts the running steps, and starts no others."""
+    """After a failure, the running steps finish, and others begin only with ``keep_going``.
 
-    def __init__(self, memory: Memory) -> None:
-        self._memory = memory
+    A signal interrupts the running steps, and starts no others.
+    """
+
+    def __init__(self, memory: Memory, *, keep_going: bool) -> None:
+        self._memory, self._keep_going = memory, keep_going
         self._is_stopped = False
         for number in signal.SIGINT, signal.SIGTERM, signal.SIGHUP:
             if (number, signal.getsignal(number)) != (signal.SIGHUP, signal.SIG_IGN):  # nohup
@@ -34,9 +37,9 @@ class Run:
         self._is_stopped = True
 
     def all(self, steps: Sequence[Step]) -> None:
-        """Run the steps with fresh seeds first, and the others in their order."""
+        """Begin the steps of each kind in their order."""
         shared = [each for each in steps if each.kind is not Kind.ALONE]
-        self._run(sorted(shared, key=lambda each: not each.is_seeded))
+        self._run(shared)
         may_run = all(map(self._memory.has_passed, shared))
         for step in steps:
             if step.kind is not Kind.ALONE or self._is_stopped:
@@ -64,6 +67,9 @@ class Run:
                     if outcome := attempt.poll():
                         running.remove(attempt)
                         say(f"{time.strftime('%X')} {attempt.step.name}: {outcome.result}")
+                        if outcome.result != PASSED and waiting and not self._keep_going:
+                            waiting.clear()
+                            say(f"no further step begins; see {self._memory.log(attempt.step)}")
         finally:
             for attempt in running:
                 attempt.kill()

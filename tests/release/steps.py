@@ -21,7 +21,7 @@ class Kind(Enum):
     """Its processes have deadlines, so only one such step runs at a time."""
 
     ALONE = auto()
-    """It runs last and alone, and only if all other steps have passed."""
+    """It runs only if it is named: last, alone, and once all other chosen steps have passed."""
 
 
 class Step(NamedTuple):
@@ -32,16 +32,14 @@ class Step(NamedTuple):
             member that this seed draws.
         uses: patterns of the files that can change its verdict. A leading ``!`` excludes files, the
             last pattern that matches decides, and ``*`` also matches a slash.
+        is_soak: whether it belongs to the occasional soak, so that a release leaves it out.
     """
 
     name: str
     kind: Kind
     command: str
     uses: Sequence[str] = ("*",)
-
-    @property
-    def is_seeded(self) -> bool:
-        return "{seed}" in self.command
+    is_soak: bool = False
 
     def command_with(self, seed: int) -> str:
         return self.command.replace("{seed}", str(seed)).replace("{lag}", str(seed % 3 + 1))

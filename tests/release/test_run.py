@@ -83,21 +83,40 @@ def until(condition: Callable[[], object]) -> None:
         time.sleep(0.02)
 
 
-def test_it_goes_on_after_a_failure_and_replays_that_seed_until_it_passes(clone: Clone) -> None:
+def test_it_stops_after_a_failure_and_replays_that_seed_until_it_passes(clone: Clone) -> None:
     clone.steps = [
         ("seeded", "TIMED", "echo {seed} >>build/seeds; test -e mended"),
         ("next", "TIMED", "true", []),
         ("figures", "ALONE", "true", []),
     ]
-    assert clone.run() == (1, ["FAILED", "passed", "SKIPPED"])
-    assert f"echo {clone.words('seeds')[0]} >>" in clone.output.splitlines()[-4]
+    assert clone.run() == (1, ["FAILED", "not run", "not run"])
+    assert clone.run("--keep-going", "--all", "figures") == (1, ["FAILED", "passed", "SKIPPED"])
+    assert re.search(f"FAILED .* echo {clone.words('seeds')[0]} >>", clone.output)
     for name, result in ("attempt", "FAILED"), ("mended", "passed"), ("later", "passed"):
         (clone.root / name).touch()
         assert clone.run()[1][0] == result
     *replayed, fresh = clone.words("seeds")
-    assert replayed == 3 * replayed[:1]
+    assert replayed == 4 * replayed[:1]
     assert fresh not in replayed
-    assert " ".join(clone.words("began")) == "seeded next seeded seeded figures seeded"
+    assert " ".join(clone.words("began")) == "seeded seeded next seeded seeded seeded"
+
+
+@pytest.mark.parametrize(
+    ("arguments", "began"),
+    [("", "a"), ("--soak", "b"), ("--all", "a b"), ("b", "b"), ("figures", "figures")],
+)
+def test_the_soak_and_the_figures_run_only_on_request(clone: Clone, arguments, began) -> None:
+    clone.steps = [("a", "TIMED", ":"), ("b", "TIMED", ":", [], True), ("figures", "ALONE", ":")]
+    assert clone.run(*arguments.split())[0] == 0
+    assert clone.words("began") == began.split()
+
+
+def test_each_step_has_its_own_cpu_time(clone: Clone) -> None:
+    burn = f"{sys.executable} -c 'import time\nwhile time.process_time() < 1: pass'; touch build/a"
+    wait = "until [ -e build/a ]; do sleep 1; done"
+    clone.steps = [("burns", "TIMED", burn), ("waits", "COMPUTES", wait)]
+    clone.run()
+    assert re.findall(r"passed +\d+ s +(\d+) s", clone.output) == ["1", "0"]
 
 
 def test_a_pass_holds_until_a_used_file_or_the_command_changes(clone: Clone) -> None:
@@ -122,7 +141,7 @@ def test_a_pass_holds_until_a_used_file_or_the_command_changes(clone: Clone) -> 
 
 def test_a_step_whose_files_change_meanwhile_has_not_passed(clone: Clone) -> None:
     clone.steps = [("step", "TIMED", "touch new"), ("figures", "ALONE", "true")]
-    assert clone.run() == (1, ["outdated", "SKIPPED"])
+    assert clone.run("step", "figures") == (1, ["outdated", "SKIPPED"])
     (clone.root / "new").unlink()
     assert clone.run("--list") == (0, ["outdated", "SKIPPED"])
 
@@ -135,23 +154,23 @@ def test_skipped_tests_are_listed_and_a_skipped_step_has_not_passed(clone: Clone
         ("bench", "TIMED", "echo 'etcd is skipped: apt-get install etcd-server'"),
     ]
     for _ in range(2):
-        assert clone.run() == (1, ["passed", *3 * ["SKIPPED"]])
-        assert re.search(r"some +passed +\d+ s +2  echo", clone.output)
+        assert clone.run("--keep-going") == (1, ["passed", *3 * ["SKIPPED"]])
+        assert re.search(r"some +passed +\d+ s +\d+ s +2  echo", clone.output)
         assert "skipped in some: [2] a.py:1: no IPv6" in clone.output
     assert clone.words("began") == ["some", *2 * ["all", "nox", "bench"]]
 
 
-def test_fresh_seeds_run_first_the_cores_are_shared_and_the_figures_are_alone(clone: Clone) -> None:
+def test_steps_begin_in_order_the_cores_are_shared_and_the_figures_are_alone(clone: Clone) -> None:
     meet = "touch build/{0}; until [ -e build/a -a -e build/b -a -e build/c ]; do sleep .02; done"
     only_one = "mkdir build/timed && sleep .2 && rmdir build/timed"
     clone.steps = [
         ("figures", "ALONE", "test -e build/last"),
-        ("fixed", "TIMED", f"test -e build/c && {only_one} && sleep .2 && touch build/last"),
         ("a", "COMPUTES", meet.format("a") + "; test $(nice) = 19"),
         ("b", "COMPUTES", meet.format("b")),
-        ("c", "TIMED", meet.format("c") + f"; {only_one} # {{seed}}"),
+        ("c", "TIMED", meet.format("c") + f"; {only_one}"),
+        ("d", "TIMED", f"test -e build/c && {only_one} && sleep .2 && touch build/last"),
     ]
-    assert clone.finish(clone.start(limit=30)) == (0, 5 * ["passed"])
+    assert clone.finish(clone.start("--all", "figures", limit=30)) == (0, 5 * ["passed"])
 
 
 @pytest.mark.parametrize("name", ["SIGINT", "SIGTERM", "SIGHUP", "SIGKILL"])
