@@ -50,6 +50,7 @@ class Disk(disks.Disk):
 
     Attributes:
         sync_time: how many seconds a sync takes at the moment, on average.
+        extra_delay: returns how many more seconds the next sync takes.
         full: whether nothing can be saved to the rows. The files of the journal have their size.
         failing: how many of the writes to the journal fail.
         fails_once: whether the next one fails.
@@ -63,6 +64,7 @@ class Disk(disks.Disk):
         super().__init__(rng, FILE_BYTES, self._happens)
         self.usual_sync_time = self.sync_time = sync_time
         self._is_steady = is_steady
+        self.extra_delay: Callable[[], float] = lambda: 0.0
         self.full = False
         self.failing = 0.0
         self.fails_once = False
@@ -115,7 +117,8 @@ class Disk(disks.Disk):
     async def sync(self) -> None:
         """Wait as long as a sync takes. Like a thread that waits, this cannot be cancelled."""
         factor = self.rng.uniform(0.8, 1.2) if self._is_steady else self.rng.expovariate(1.0)
-        with trio.CancelScope(shield=True), trio.move_on_after(factor * self.sync_time):
+        seconds = factor * self.sync_time + self.extra_delay()
+        with trio.CancelScope(shield=True), trio.move_on_after(seconds):
             await self._go_on.wait()
 
     def _happens(self, access: str) -> None:

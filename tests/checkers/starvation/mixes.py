@@ -1,15 +1,18 @@
-"""Draws the writers of one key: what each does, where it is, and how it makes its calls."""
+"""The programs of one key: what each does, where it is, and how it makes its calls."""
 
 from __future__ import annotations
 
 import math
 from collections.abc import Mapping
-from dataclasses import dataclass, field, replace
-from random import Random
+from dataclasses import dataclass, field
 
 from paxoskv.limits import MAX_TURN_SLICE, TURN_TIME
-from tests.checkers import geography
 from tests.checkers.geography import Geography
+
+from . import advice
+from .sicknesses import Sickness
+
+KEY = "contended"
 
 APPENDS = "update", "put", "add"
 """The kinds that pick their version in their turn."""
@@ -24,6 +27,12 @@ BYSTANDERS = "blind-sleeper", "reading-sleeper", "worker", "one-shot"
 """Programs that need not win, but must not hold the others up. The sleepers pause after every
 attempt; the second reads the key first, and again after a loss. A worker takes ``LONG_WORK`` from
 its ``get`` to its ``set``. The last kind opens a client for each ``put``, and closes it at once."""
+
+LEASES = "lock", "semaphore", "keep"
+
+CONTENDERS = "holder", "waiter", "trier"
+"""The programs of a mix with leases. A holder comes first and stays for several renewals. A waiter
+enters one block, however long it must wait. A trier polls: it retries with a short ``wait``."""
 
 LONG_WORK = 0.3
 
@@ -51,12 +60,13 @@ class Writer:
 
     Attributes:
         distances: to each member, one way.
-        work: between the ``get`` and the ``set``, at most.
+        work: between the ``get`` and the ``set``, at most; or in a block.
         sleep: after a loss, on average.
         period: after a win, on average.
         calls: one of ``CALLS``.
         reads: how often it reads the key for each ``set``, if it reads first.
         timeout: of each call, in round trips; None: so long that no call may time out.
+        wait: for a lock or a permit.
     """
 
     kind: str
@@ -67,6 +77,7 @@ class Writer:
     calls: str = "direct"
     reads: int = 1
     timeout: float | None = None
+    wait: float = math.inf
 
     @property
     def can_win(self) -> bool:
@@ -88,18 +99,23 @@ class Writer:
         extras = [f"{name} {1000 * seconds:.0f} ms" for name, seconds in times.items() if seconds]
         extras += [f"{self.reads} reads"] if self.reads > 1 else []
         extras += [f"a timeout of {self.timeout:.1f} round trips"] if self.timeout else []
+        extras += [f"wait={self.wait:g}"] if self.wait < math.inf else []
         return ", ".join([f"{self.kind} at {where} ms", *extras, self.calls])
 
 
 @dataclass(frozen=True)
 class Mix:
-    """The writers of one key.
+    """The programs of one key.
 
     Attributes:
         spread: by which fraction each distance varies from message to message.
         down: the number of the member that is down, or None.
-        regions: where the members stand; None: three stand side by side.
+        regions: where the members stand; None: side by side.
         fsyncs: the average seconds of an fsync, by the number of each member that has a slow disk.
+        coordinators: the order in which the members coordinate the key; empty: the seed decides.
+        start_together: whether all clients are new, and begin at nearly the same moment.
+        has_advised_timeout: whether calls get only the timeout that the manual advises.
+        lease: which of the ``LEASES`` the programs use; None: they write.
     """
 
     writers: tuple[Writer, ...]
@@ -107,6 +123,34 @@ class Mix:
     down: int | None = None
     regions: Geography | None = None
     fsyncs: Mapping[int, float] = field(default_factory=dict)
+    coordinators: tuple[int, ...] = ()
+    sickness: Sickness | None = None
+    start_together: bool = False
+    has_advised_timeout: bool = False
+    lease: str | None = None
+
+    def count(self, kind: str) -> int:
+        """Return how many programs are of a kind."""
+        return sum(each.kind == kind for each in self.writers)
+
+    @property
+    def is_healthy(self) -> bool:
+        """Whether no member is down or sick."""
+        return self.down is None and self.sickness is None
+
+    @property
+    def advised_timeout(self) -> float:
+        """The manual's timeout, in seconds. It counts the reader that runs beside any writers."""
+        # A write waits for the slowest of several fsyncs, which takes twice their mean.
+        round_trip = self.round_trip + max(self.fsyncs.values(), default=0.0)
+        return advice.timeout(len(self.writers) + (not self.lease), round_trip)
+
+    @property
+    def ttl(self) -> float:
+        """The manual's TTL, in seconds."""
+        if self.lease == "keep":
+            return advice.ttl(self.round_trip, keepers=len(self.writers))
+        return advice.ttl(self.round_trip, is_contended=len(self.writers) > 1)
 
     @property
     def members(self) -> int:
@@ -133,91 +177,20 @@ class Mix:
             )
             for each in self.writers
         )
-        return lap if self.down is None else SLOWER_WITH_A_MEMBER_DOWN * lap
+        return lap if self.is_healthy else SLOWER_WITH_A_MEMBER_DOWN * lap
 
-
-def draw(seed: int) -> Mix:
-    """Return the mix of a seed. Every third is spread over regions; every fourth has slow disks.
-
-    Every fifth has short timeouts, and two of seven have bystanders.
-    """
-    rng = Random(f"{seed} mix")
-    kinds = rng.sample(KINDS, rng.randint(2, 5))  # few kinds, so that some mixes have no busy one
-    is_calm = rng.random() < 0.3
-    writers = [_writer(rng, kinds, is_calm=is_calm) for _ in range(rng.randint(2, 12))]
-    if rng.random() < 0.25:  # it counts its distant member as slow, which may be the coordinator
-        distances = [NEAR, rng.choice([NEAR, _distance(rng)]), _between(rng, 0.003, FARTHEST)]
-        rng.shuffle(distances)
-        writers[0] = replace(writers[0], distances=tuple(distances))
-    regions = geography.draw(rng, rng.choice([3, 3, 5])) if seed % 3 == 2 else None
-    if regions is not None:
-        places = [regions.distances(regions.place_client(rng)) for _ in writers]
-        writers = [replace(each, distances=at) for each, at in zip(writers, places, strict=True)]
-    down = rng.randrange(len(writers[0].distances)) if rng.random() < 0.2 else None
-    spread = rng.choice([0.02, 0.1, 0.3])
-    mix = Mix(tuple(_varied(rng, each) for each in writers), spread, down, regions)
-    if seed % 4 == 1:
-        mix = _with_slow_disks(rng, mix)
-    if seed % 5 == 3:
-        hasty = [replace(each, timeout=rng.uniform(*SHORT_TIMEOUTS)) for each in mix.writers]
-        # No place is kept for a sleeper, so its timeout must cover the queue.
-        writers = [replace(each, timeout=None) if each.sleep else each for each in hasty]
-        mix = replace(mix, writers=tuple(writers))
-    if seed % 7 in (3, 6):
-        places = [rng.choice(mix.writers).distances for _ in range(rng.randint(1, 4))]
-        others = [bystander(rng.choice(BYSTANDERS), each, mix.round_trip) for each in places]
-        mix = replace(mix, writers=(*mix.writers, *others))
-    return mix
-
-
-def bystander(kind: str, distances: tuple[float, ...], round_trip: float = 0.0) -> Writer:
-    """Return one of the ``BYSTANDERS``.
-
-    A client's first write knows of no queue, so it spoils the write of a distant holder. One-shot
-    clients therefore come only once in several of the longest round trips.
-    """
-    if kind == "worker":
-        return Writer(kind, distances, work=LONG_WORK)
-    pause = 0.1 + 5 * round_trip if kind == "one-shot" else 0.5
-    work = 0.03 if kind == "reading-sleeper" else 0.0
-    return Writer(kind, distances, work=work, sleep=pause, period=pause)
-
-
-def _with_slow_disks(rng: Random, mix: Mix) -> Mix:
-    """Give all members equally slow disks, or just one of those that are up."""
-    up = [member for member in range(mix.members) if member != mix.down]
-    slow = rng.choice([up, [rng.choice(up)]])
-    return replace(mix, fsyncs=dict.fromkeys(slow, _between(rng, *SLOW_FSYNCS)))
-
-
-def _writer(rng: Random, kinds: list[str], *, is_calm: bool) -> Writer:
-    kind, distance = rng.choice(kinds), _distance(rng)
-    if is_calm and distance < 0.01:  # near pollers rarely lose, so they may not notice the queue
-        kind = "poller"
-    return Writer(
-        kind,
-        (distance, distance, distance),
-        work=rng.uniform(0.001, 0.02) if kind in READS_FIRST and rng.random() < 0.5 else 0.0,
-        sleep=_between(rng, 0.01, 0.2) if kind == "sleeper" else 0.0,
-        period=_between(rng, 0.1, 1) if kind == "poller" else 0.0,
-        calls=rng.choice(["direct", "direct", "tasks", "scoped"]),
-    )
-
-
-def _varied(rng: Random, writer: Writer) -> Writer:
-    """Perhaps give a writer a task for each attempt, or several reads, if it can win that way."""
-    varied = [
-        replace(writer, calls=calls, reads=reads)
-        for calls in (writer.calls, "attempts")
-        for reads in ((1, 2, 3) if writer.kind in READS_FIRST else (1,))
-    ]
-    return rng.choice([each for each in varied if each.can_win])
-
-
-def _distance(rng: Random) -> float:
-    return rng.choice([NEAR, _between(rng, NEAR, FARTHEST), _between(rng, 0.02, FARTHEST)])
-
-
-def _between(rng: Random, low: float, high: float) -> float:
-    """Draw a number whose logarithm is uniform."""
-    return math.exp(rng.uniform(math.log(low), math.log(high)))
+    def __str__(self) -> str:
+        kinds = ", ".join(f"{self.count(kind)} {kind}s" for kind in CONTENDERS)
+        parts = [
+            f"{self.lease} with {kinds}" if self.lease else f"{len(self.writers)} writers",
+            self.lease and f"ttl={self.ttl:.1f}",
+            self.has_advised_timeout and f"timeout={self.advised_timeout:.2f}",
+            self.start_together and "starting together",
+            f"{self.members} members{' in regions' * bool(self.regions)}",
+            self.coordinators and f"coordinators {self.coordinators}",
+            self.down is not None and f"member {self.down} is down",
+            self.fsyncs and f"{len(self.fsyncs)} with a slow disk",
+            self.sickness,
+            f"a lap of {1000 * self.lap:.0f} ms",
+        ]
+        return ", ".join(map(str, filter(None, parts)))

@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
-from .mixes import NEAR, SHORT_TIMEOUTS, Mix, Writer, bystander
+from tests.checkers.geography import Geography
+
+from .draws import bystander
+from .mixes import NEAR, SHORT_TIMEOUTS, Mix, Writer
+from .sicknesses import Sickness
 
 HERE, FAR = (NEAR,) * 3, (0.075,) * 3
 
@@ -50,3 +54,43 @@ for timeout in SHORT_TIMEOUTS:
 for kind, count in ("blind-sleeper", 3), ("reading-sleeper", 3), ("worker", 10), ("one-shot", 3):
     busy = Writer("put", (0.002,) * 3, period=0.02)
     MIXES[f"puts beside each {kind}"] = Mix((busy, busy, *[bystander(kind, (0.002,) * 3)] * count))
+
+WORLD = Geography(((0.001, 0.076, 0.168), (0.076, 0.001, 0.244), (0.168, 0.244, 0.001)), (0, 1, 2))
+WASHINGTON, LONDON, TOKYO = WORLD.members
+RACKS = NEAR, 2 * NEAR, 3 * NEAR
+
+
+def worldwide(kind: str, count: int, **options: float) -> tuple[Writer, ...]:
+    """Return so many programs, beside each member of ``WORLD`` in turn."""
+    return tuple(Writer(kind, WORLD.distances(each % 3), **options) for each in range(count))
+
+
+MIXES["a distant holder, and one trier"] = Mix(
+    (Writer("holder", tuple(0.075 + each for each in RACKS)), Writer("trier", RACKS, wait=0.1)),
+    spread=0.0,
+    lease="lock",
+)
+MIXES["24 waiters on three continents"] = Mix(
+    worldwide("waiter", 24, work=0.1), regions=WORLD, start_together=True, lease="lock"
+)
+MIXES["nine new writers on three continents"] = Mix(
+    worldwide("update", 9),
+    regions=WORLD,
+    coordinators=(LONDON, WASHINGTON, TOKYO),
+    start_together=True,
+    has_advised_timeout=True,
+)
+MIXES["a writer cannot reach the coordinator"] = Mix(
+    (Writer("update", (0.002,) * 3), *[Writer("update", (0.001,) * 3)] * 3),
+    coordinators=(0, 1, 2),
+    sickness=Sickness("some", 99, member=0, onset=0.3),
+)
+MIXES["reads hide a slow disk"] = Mix(
+    (Writer("get-set", HERE),) * 8,
+    coordinators=(0, 1, 2),
+    sickness=Sickness("disk", 20, member=0, onset=0.1),
+)
+MIXES["occasional writers behind 16 near ones"] = Mix(
+    (*[Writer("put", (0.0017,) * 3)] * 16, *[Writer("put", (0.0017,) * 3, period=0.1)] * 2),
+    has_advised_timeout=True,
+)

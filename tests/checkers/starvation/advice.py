@@ -1,0 +1,13 @@
+"""The rules of "TTL and timeout" in the manual's page on regions. All times are in seconds."""
+
+from __future__ import annotations
+
+
+def timeout(writers: int, round_trip: float) -> float:
+    """Return the timeout for a key with so many writers and readers."""
+    return writers * (2 * round_trip + 0.03)
+
+
+def ttl(round_trip: float, *, is_contended: bool = False, keepers: int = 0) -> float:
+    """Return the TTL for a lock or a semaphore, or for a value that so many clients keep."""
+    return max(1.0, (40 if is_contended else 10) * round_trip, 3 * timeout(keepers, round_trip))

@@ -1,0 +1,51 @@
+"""Decides whether a mix does clearly worse than with an earlier release.
+
+Any change of the code changes what a seed does, so one run proves nothing. A difference counts if
+it is large, and too consistent for chance. Only a mix that looks worse gets further seeds.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Sequence
+from statistics import mean, stdev
+
+from .results import Report
+
+FIRST_SEEDS, MOST_SEEDS = 3, 48
+
+STANDARD_ERRORS = 3
+"""A release makes about 200 comparisons, and chance should rarely fail one."""
+
+IS_MUCH_WORSE: dict[str, Callable[[float, float], bool]] = {
+    "failed_calls": lambda old, new: new > 1.25 * old + 0.25,
+    "longest": lambda old, new: new > 1.5 * old + 0.5,
+    "rate": lambda old, new: new < 0.9 * old,
+}
+"""For some attributes of a report: whether the difference between their averages matters."""
+
+_NAMES = {"failed_calls": "failed calls", "longest": "the longest wait in laps", "rate": "the rate"}
+
+Run = Callable[[int], Report]
+
+
+def regressions(earlier: Run, today: Run, first: int, least: int = 0) -> list[str]:
+    """Describe what has become worse. The functions run the mix, with at least so many seeds."""
+    pairs: list[tuple[Report, Report]] = []
+    while len(pairs) < MOST_SEEDS:
+        seeds = range(first + len(pairs), first + max(2 * len(pairs), least, FIRST_SEEDS))
+        pairs += [(earlier(seed), today(seed)) for seed in seeds]
+        suspects = {}
+        for name, is_much_worse in IS_MUCH_WORSE.items():
+            old, new = ([getattr(pair[side], name) for pair in pairs] for side in (0, 1))
+            if is_much_worse(mean(old), mean(new)):
+                text = f"{_NAMES[name]}: {mean(new):.1f} instead of {mean(old):.1f}"
+                suspects[f"{text}, over {len(pairs)} seeds"] = _is_consistent(old, new)
+        if not suspects or (len(pairs) > FIRST_SEEDS and any(suspects.values())):
+            return [text for text, is_clear in suspects.items() if is_clear]
+    return []
+
+
+def _is_consistent(old: Sequence[float], new: Sequence[float]) -> bool:
+    differences = [after - before for before, after in zip(old, new, strict=True)]
+    return abs(mean(differences)) > STANDARD_ERRORS * stdev(differences) / math.sqrt(len(old))

@@ -1,0 +1,81 @@
+"""Faults that the checker finds, and that the manual's page on regions states as limits.
+
+Such mixes are still drawn, reported, and compared with earlier releases. But they fail the check
+only if they also show another fault.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+from typing import NamedTuple
+
+from .mixes import NEAR, Mix, Writer
+from .named import LONDON, MIXES, TOKYO, WASHINGTON, worldwide
+from .results import STARVES, TIMES_OUT, Report, Result
+from .sicknesses import Sickness
+
+RARE = 7, 32
+"""A named mix may meet a limit with at most so many of so many seeds."""
+
+
+class Limit(NamedTuple):
+    """A fault, its cause, the programs that it may hit, and a mix in which some seeds show it."""
+
+    fault: str
+    cause: str
+    applies: Callable[[Mix, Result], bool]
+    example: Mix
+
+
+def _has_remote_coordinator(mix: Mix) -> bool:
+    """Return whether some client is twice as far from the coordinator as from a majority."""
+    return any(
+        each.distances[first] > 2 * sorted(each.distances)[mix.members // 2]
+        for each in mix.writers
+        for first in mix.coordinators[:1]
+    )
+
+
+_NEW_WRITERS = MIXES["nine new writers on three continents"]
+
+LIMITS = {
+    "two queues": Limit(
+        TIMES_OUT,
+        "clients skip a remote coordinator, and the two queues duel until they have merged",
+        lambda mix, _: mix.has_advised_timeout and _has_remote_coordinator(mix),
+        replace(_NEW_WRITERS, coordinators=(TOKYO, LONDON, WASHINGTON)),
+    ),
+    "the opening duel": Limit(
+        TIMES_OUT,
+        "a client's first write does not queue, so clients that start together duel at first",
+        lambda mix, _: mix.has_advised_timeout and mix.start_together,
+        replace(_NEW_WRITERS, writers=worldwide("update", 3)),
+    ),
+    "a short timeout beside a sick member": Limit(
+        STARVES,
+        "an overtaken client also waits for a turn at a slow member, which it takes for distant",
+        lambda mix, result: bool(mix.sickness and result.writer.timeout),
+        Mix(
+            (Writer("latest", (NEAR,) * 3), Writer("get-set", (0.064,) * 3, work=0.013, timeout=5)),
+            fsyncs=dict.fromkeys(range(3), 0.002),
+            coordinators=(0, 1, 2),
+            sickness=Sickness("slow", 500, member=0, onset=0.4),
+        ),
+    ),
+}
+
+
+def limit_for(mix: Mix, report: Report) -> str | None:
+    """Return the name of a limit that explains all faults of a run, if that has any."""
+    victims = [each for each in report.results if each.faults]
+    for name, limit in LIMITS.items():
+        if report.faults == {limit.fault} and all(limit.applies(mix, each) for each in victims):
+            return name
+    return None
+
+
+def is_rare(run: Callable[[int], Report], first: int) -> bool:
+    """Return whether a mix has faults with few of the seeds from ``first`` on."""
+    most, seeds = RARE
+    return sum(bool(run(seed).faults) for seed in range(first, first + seeds)) <= most
