@@ -5,7 +5,7 @@ from __future__ import annotations
 
 def timeout(writers: int, round_trip: float) -> float:
     """Return the timeout for a key with so many writers and readers."""
-    return writers * (2 * round_trip + 0.03)
+    return writers * (2 * round_trip + 0.025)
 
 
 def ttl(round_trip: float, *, is_contended: bool = False, keepers: int = 0) -> float:

@@ -12,7 +12,7 @@ from statistics import mean, stdev
 
 from .results import Report
 
-FIRST_SEEDS, MOST_SEEDS = 3, 48
+FIRST_SEEDS, CONFIRMING_SEEDS, MOST_SEEDS = 3, 12, 48
 
 STANDARD_ERRORS = 3
 """A release makes about 200 comparisons, and chance should rarely fail one."""
@@ -41,7 +41,7 @@ def regressions(earlier: Run, today: Run, first: int, least: int = 0) -> list[st
             if is_much_worse(mean(old), mean(new)):
                 text = f"{_NAMES[name]}: {mean(new):.1f} instead of {mean(old):.1f}"
                 suspects[f"{text}, over {len(pairs)} seeds"] = _is_consistent(old, new)
-        if not suspects or (len(pairs) > FIRST_SEEDS and any(suspects.values())):
+        if not suspects or (len(pairs) >= CONFIRMING_SEEDS and any(suspects.values())):
             return [text for text, is_clear in suspects.items() if is_clear]
     return []
 

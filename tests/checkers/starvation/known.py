@@ -57,7 +57,12 @@ LIMITS = {
         "an overtaken client also waits for a turn at a slow member, which it takes for distant",
         lambda mix, result: bool(mix.sickness and result.writer.timeout),
         Mix(
-            (Writer("latest", (NEAR,) * 3), Writer("get-set", (0.064,) * 3, work=0.013, timeout=5)),
+            (
+                Writer("get-set", (NEAR,) * 3, work=0.002, calls="attempts"),
+                Writer("get-set", (0.064,) * 3, work=0.013, timeout=5),
+            ),
+            spread=0.1,
+            start_together=True,
             fsyncs=dict.fromkeys(range(3), 0.002),
             coordinators=(0, 1, 2),
             sickness=Sickness("slow", 500, member=0, onset=0.4),

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from tests.checkers.geography import Geography
 
 from .draws import bystander
@@ -94,3 +96,14 @@ MIXES["occasional writers behind 16 near ones"] = Mix(
     (*[Writer("put", (0.0017,) * 3)] * 16, *[Writer("put", (0.0017,) * 3, period=0.1)] * 2),
     has_advised_timeout=True,
 )
+
+# The manual's failure model quotes these.
+MIXES["a healthy coordinator"] = Mix((Writer("update", (0.001,) * 3),) * 8, coordinators=(0, 1, 2))
+for name, kind, size in [
+    ("dead", "dead", 0),
+    ("slightly slow", "slow", 5),
+    ("very slow", "slow", 100),
+    ("partly reachable", "some", 99),
+]:
+    sickness = Sickness(kind, size, member=0, onset=0.1)
+    MIXES[f"a {name} coordinator"] = replace(MIXES["a healthy coordinator"], sickness=sickness)

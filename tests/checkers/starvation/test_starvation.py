@@ -4,26 +4,37 @@ from __future__ import annotations
 
 import subprocess
 import sys
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
+from paxoskv.client.turns.state import TurnState
+from paxoskv.member.acceptor.writer_queues import WriterQueues
 from tests.checkers.conftest import Search
+from tests.checkers.simulation import processes
 from tests.tiers import sample
 
 from .bugs import BUGS
-from .mixes import APPENDS, BYSTANDERS, CALLS, KINDS, READS_FIRST, Mix, Writer, draw
+from .draws import draw
+from .known import LIMITS, limit_for
+from .mixes import APPENDS, BYSTANDERS, CALLS, CONTENDERS, KINDS, LEASES, READS_FIRST, Mix, Writer
 from .named import HERE, MIXES
-from .run import Report, check
+from .results import LOSES_LEASE, STARVES, TIMES_OUT, Report, Result
+from .run import check
+from .sicknesses import SIZES, Sickness
 
 LAPS_OF_APPENDS = 8
 """They need no second attempt, once they know of the other writers."""
 
 
-def assert_fair(report: Report) -> None:
+def assert_fair(mix: Mix, seed: int) -> None:
+    report = check(mix, seed)
+    if limit := limit_for(mix, report):
+        pytest.xfail(limit)
     for result in report.results:
-        assert not result.starves, str(result)
-        assert result.operations, str(result)
+        assert not result.faults, str(result)
+        assert result.operations or result.writer.kind == "trier", str(result)
         if result.writer.kind in APPENDS and not result.writer.timeout:
             assert result.longest <= LAPS_OF_APPENDS, str(result)
 
@@ -31,7 +42,7 @@ def assert_fair(report: Report) -> None:
 @pytest.mark.heavy
 @pytest.mark.parametrize("seed", sample([*range(8), 20], [20], rest="release"))
 def test_nobody_starves_in_a_random_mix(seed: int) -> None:
-    assert_fair(check(draw(seed), seed))
+    assert_fair(draw(seed), seed)
 
 
 @pytest.mark.heavy
@@ -42,7 +53,7 @@ def test_nobody_starves_in_a_random_mix(seed: int) -> None:
 def test_nobody_starves_beside_slow_disks(seed: int, disks: int, is_one_down: bool) -> None:
     mix = draw(seed)
     assert (len(mix.fsyncs), mix.down is not None) == (disks, is_one_down)
-    assert_fair(check(mix, seed))
+    assert_fair(mix, seed)
 
 
 @pytest.mark.release
@@ -61,6 +72,10 @@ ONE_OF_EACH_KIND = (
     "a poller between two queues",
     "eight times update, with 4 round trips",
     "puts beside each blind-sleeper",
+    "a distant holder, and one trier",
+    "24 waiters on three continents",
+    "a writer cannot reach the coordinator",
+    "occasional writers behind 16 near ones",
 )
 
 
@@ -68,11 +83,11 @@ ONE_OF_EACH_KIND = (
 @pytest.mark.parametrize("name", sample(MIXES, ONE_OF_EACH_KIND, rest="release"))
 def test_nobody_starves_in_a_mix_that_has_defeated_a_rule(name: str, pytestconfig) -> None:
     """``python -m tests.checkers.starvation --named`` runs each with many seeds."""
-    assert_fair(check(MIXES[name], pytestconfig.getoption("seed") or 0))
+    assert_fair(MIXES[name], pytestconfig.getoption("seed") or 0)
 
 
 def test_the_mixes_have_every_kind_of_writer_call_and_cluster() -> None:
-    mixes = [*map(draw, range(100))]
+    mixes = [mix for mix in map(draw, range(200)) if not mix.lease]
     writers = [each for mix in mixes for each in mix.writers if each.can_win]
     assert {len(mix.writers) for mix in mixes} >= {*range(2, 13)}
     assert {each.kind for mix in mixes for each in mix.writers} == {*KINDS, *BYSTANDERS}
@@ -81,6 +96,59 @@ def test_the_mixes_have_every_kind_of_writer_call_and_cluster() -> None:
     assert len({(each.kind, each.calls) for each in writers}) == len(CALLS) * len(KINDS)
     assert len({(each.reads, each.calls) for each in writers}) == len(CALLS) * 3
     assert {len({*each.distances}) for each in writers} >= {1, 2, 3}
+
+
+def test_the_mixes_have_every_sickness_lease_and_order_of_coordinators() -> None:
+    mixes = [*map(draw, range(600))]
+    sick = [mix for mix in mixes if mix.sickness]
+    sizes = {(kind, size) for kind in SIZES for size in SIZES[kind]}
+    assert {(mix.sickness.kind, mix.sickness.size) for mix in sick} == sizes
+    assert {mix.sickness.onset < 0 for mix in sick} == {False, True}
+    assert {mix.coordinators.index(mix.sickness.member) for mix in sick} >= {0, 1, 2}
+    assert len({mix.coordinators for mix in mixes if mix.members == 3}) == 6
+    assert len({(mix.members, not mix.regions, mix.start_together) for mix in sick}) == 8
+    uses = {(mix.lease, each.kind) for mix in sick if mix.lease for each in mix.writers}
+    assert uses == {(lease, kind) for lease in LEASES for kind in CONTENDERS}
+
+
+@pytest.mark.heavy
+@pytest.mark.parametrize("kind", [each for each in SIZES if each != "cut"])  # no client notices it
+def test_a_sickness_delays_a_writer(kind: str) -> None:
+    mix = Mix((Writer("put", (0.01,) * 3),))
+    sickness = Sickness(kind, 2 if kind == "thin" else max(SIZES[kind]), member=1, onset=0.0)
+    assert check(replace(mix, sickness=sickness), 0).rate < 0.97 * check(mix, 0, writes=20).rate
+
+
+@pytest.mark.heavy
+@pytest.mark.parametrize("order", [(0, 1, 2), (1, 0, 2), (2, 0, 1)])
+def test_the_writers_queue_at_the_first_coordinator(order, monkeypatch) -> None:
+    asked, request_turn = set(), WriterQueues.request_turn
+
+    def noted(*arguments):
+        asked.add(processes.HERE.get())
+        return request_turn(*arguments)
+
+    monkeypatch.setattr(WriterQueues, "request_turn", noted)
+    monkeypatch.setattr(TurnState, "is_overtaken", False)  # or they might ask all members
+    check(Mix((Writer("put", (0.01,) * 3),) * 2, coordinators=order), 0, writes=20)
+    assert asked == {f"a{order[0]}"}
+
+
+@pytest.mark.parametrize("name", LIMITS)
+def test_a_known_limit_still_exists(name: str, search: Search) -> None:
+    """If it does not, remove it from the table and from the manual."""
+    mix = LIMITS[name].example
+    search(200, lambda seed: limit_for(mix, check(mix, seed, writes=30)) == name)
+
+
+def test_a_known_limit_excuses_no_other_fault_and_no_other_mix() -> None:
+    def limit(mix: Mix, *faults: str) -> str | None:
+        return limit_for(mix, Report([Result(mix.writers[0], faults={*faults})], 1.0, ""))
+
+    mix = LIMITS["two queues"].example
+    assert limit(mix, TIMES_OUT) == "two queues"
+    assert not any([limit(mix), limit(mix, TIMES_OUT, STARVES), limit(mix, LOSES_LEASE)])
+    assert not limit(MIXES["occasional writers behind 16 near ones"], TIMES_OUT)
 
 
 def test_a_third_of_the_mixes_are_spread_over_regions_of_every_kind() -> None:
@@ -116,7 +184,8 @@ VICTIMS = dict.fromkeys(BUGS, READS_FIRST) | {"0.8.0": APPENDS, "0.11.0": KINDS}
 
 def victims(bug: str, mix: Mix, seed: int) -> list[str]:
     with BUGS[bug]():
-        return [str(each) for each in check(mix, seed).starved if each.writer.kind in VICTIMS[bug]]
+        starved = [each for each in check(mix, seed).results if STARVES in each.faults]
+    return [str(each) for each in starved if each.writer.kind in VICTIMS[bug]]
 
 
 @pytest.mark.heavy
@@ -135,5 +204,5 @@ def test_an_earlier_rule_starves_its_known_victim(bug: str, name: str) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("bug", BUGS)
 def test_random_mixes_find_an_earlier_rule(bug: str, search: Search) -> None:
-    seeds = range(3, 300, 5) if bug == "0.11.0" else range(30)
+    seeds = range(3, 1000, 5) if bug == "0.11.0" else range(150)
     search(len(seeds), lambda index: victims(bug, draw(seeds[index]), seeds[index]))

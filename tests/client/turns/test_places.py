@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 
@@ -17,6 +18,7 @@ from paxoskv.wire.codec import to_array
 from paxoskv.wire.frames import encode_requests
 from paxoskv.wire.greeting import encode_hello
 from paxoskv.wire.messages import PASS, TURN, Pass, Turn
+from tests.checkers.starvation import advice
 from tests.client.steps import addresses, coordinator_of, meet_a_stranger, warm
 from tests.client.together import together
 from tests.support.network import ROUND_TRIP, network
@@ -240,6 +242,15 @@ async def test_a_timeout_in_the_queue_says_which_timeout_the_key_needs(autojump_
     async with blocked(distance=0.095) as (kv, _, _):
         with pytest.raises(Unavailable, match=ADVICE):
             await WRITES[write](kv.with_timeout(0.5))
+
+
+@pytest.mark.parametrize("distance", [0.002, 0.05])
+async def test_the_error_advises_the_timeout_that_the_checker_uses(autojump_clock, distance):
+    async with blocked(distance) as (kv, _, _):
+        with pytest.raises(Unavailable) as caught:
+            await kv.with_timeout(0.5).put("foo", 2)
+    millis, each = map(float, re.search(r"of (\S+) ms.* adds (\S+) s", str(caught.value)).groups())
+    assert each == pytest.approx(advice.timeout(1, millis / 1000), rel=0.03)
 
 
 async def test_a_timeout_in_the_turn_says_so_too(autojump_clock):

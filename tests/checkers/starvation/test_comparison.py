@@ -1,0 +1,69 @@
+"""The check finds the faults of 0.12.0, and a comparison tells a regression from chance."""
+
+from __future__ import annotations
+
+from functools import partial
+from random import Random
+
+import pytest
+from click.testing import CliRunner
+
+from .__main__ import main
+from .comparison import regressions
+from .earlier import ROOT
+from .mixes import Writer
+from .results import Report, Result
+
+needs_history = pytest.mark.skipif(not (ROOT / ".git").exists(), reason="an sdist has no history")
+
+
+def noisy(name: str, seed: int, rate: float = 100, longest: float = 2, failed: int = 0) -> Report:
+    noise = partial(Random(f"{name} {seed}").uniform, 0.85, 1.15)
+    result = Result(Writer("put", ()), longest=longest * noise(), errors=[""] * failed)
+    return Report([result], rate * noise(), "")
+
+
+@pytest.mark.parametrize(
+    ("change", "text"),
+    [({"rate": 60}, "the rate"), ({"longest": 5}, "longest wait"), ({"failed": 1}, "failed calls")],
+)
+def test_a_loss_is_listed_and_a_gain_is_not(change: dict, text: str) -> None:
+    good, bad = partial(noisy, "good"), partial(noisy, "bad", **change)
+    (found,) = regressions(good, bad, 0)
+    assert text in found
+    assert not regressions(bad, good, 0)
+
+
+def test_one_bad_seed_is_no_regression() -> None:
+    assert not regressions(
+        partial(noisy, ""), lambda seed: noisy("", seed, failed=99 * (not seed)), 0
+    )
+
+
+def test_noise_is_rarely_a_regression() -> None:
+    runs = partial(noisy, "old"), partial(noisy, "new")
+    assert sum(bool(regressions(*runs, 100 * first)) for first in range(500)) <= 2
+
+
+@pytest.mark.processes
+def test_a_mistyped_commit_is_refused() -> None:
+    result = CliRunner().invoke(main, "--against no-such-commit")
+    assert (result.exit_code, "cannot export 'no-such-commit'" in result.output) == (2, True)
+
+
+@needs_history
+@pytest.mark.release
+@pytest.mark.parametrize(
+    ("name", "seeds", "is_regression"),
+    [
+        ("a distant holder, and one trier", 3, False),
+        ("24 waiters on three continents", 3, True),
+        ("nine new writers on three continents", 12, True),
+        ("a writer cannot reach the coordinator", 3, False),
+    ],
+)
+def test_a_fault_of_0_12_0_is_found(name: str, seeds: int, is_regression: bool) -> None:
+    options = ["--mix", name, f"--seeds={seeds}", "--writes=30", "--on=ceb6c638"]
+    result = CliRunner().invoke(main, options + ["--against=7344f2c"] * is_regression)
+    assert (result.exit_code, "FAILED" in result.output) == (1, True), result.output
+    assert ("WORSE" in result.output) == is_regression, result.output

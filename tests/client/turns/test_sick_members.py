@@ -1,0 +1,113 @@
+"""A client's timers and turns stay right when it has measured little, or a member is sick."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+import trio
+
+from paxoskv import Compacted, VersionTaken
+from paxoskv.client.turns.state import PATIENT, Pace, State, TurnState
+from paxoskv.limits import DEFAULT_KEEP
+from paxoskv.wire.messages import TURN, Turn
+from tests.checkers.starvation.named import MIXES
+from tests.checkers.starvation.run import check
+from tests.client.steps import coordinator_of, warm
+from tests.support.network import network
+
+from .distant import clients
+
+
+def turns_at(member):
+    return [Turn(*each[1:]) for each in member.requests if each[0] == TURN]
+
+
+def place(kv, members, *round_trips):
+    """Set the distances, in the order of the coordinators of "foo", and return that order."""
+    by_id = sorted(members, key=lambda member: member.identity.acceptor)
+    first = by_id.index(coordinator_of(members, "foo"))
+    for member, seconds in zip(ring := by_id[first:] + by_id[:first], round_trips, strict=True):
+        member.set_distance(kv, seconds / 2)
+    return ring
+
+
+async def test_a_client_that_has_only_lost_knows_its_distance(autojump_clock):
+    async with network() as members, clients(members, [0, 0.075]) as (near, far):
+        await near.put("foo", 0)
+        await trio.sleep(1)
+        with pytest.raises(VersionTaken):
+            await far.set("foo", 0, 1)
+        await far.put("foo", 1)
+        (turn,) = [each for member in members for each in turns_at(member)]
+        assert turn.millis >= 6 * 150
+
+
+async def test_a_waiter_whose_near_coordinator_dies_asks_for_a_longer_turn(autojump_clock):
+    async with network() as members, clients(members, [0]) as (kv,), trio.open_nursery() as nursery:
+        london, washington, _ = place(kv, members, 0.001, 0.076, 0.244)
+        await warm(kv)
+        await trio.sleep(1)
+        await london.ask(Turn("foo", 2000))
+        kv._client.mark_contended("foo")
+        nursery.start_soon(kv.put, "foo", 1)
+        await trio.sleep(0.5)
+        london.stop()
+        await trio.sleep(0.5)
+        assert turns_at(london)[-1].millis < 500
+        assert turns_at(washington)[0].millis >= 6 * 244
+
+
+async def test_a_member_that_has_not_answered_yet_is_not_near(autojump_clock):
+    async with network() as members, clients(members, [0]) as (kv,):
+        london, *_ = place(kv, members, 0.001, 0.076, 0.244)
+        await kv.get("foo")
+        kv._client.mark_contended("foo")
+        await kv.put("foo", 1)
+        assert turns_at(london)[0].once
+
+
+async def test_a_set_of_a_dropped_version_notices_writes_during_its_turn(autojump_clock):
+    async with (
+        network() as members,
+        clients(members, [0.04]) as (kv,),
+        clients(members, [0.002], courtesy=False) as (rival,),
+        trio.open_nursery() as nursery,
+    ):
+
+        async def keep_writing():
+            while True:
+                await rival.put("foo", 0)
+
+        nursery.start_soon(keep_writing)
+        await warm(kv)
+        await trio.sleep(0.01 * DEFAULT_KEEP)
+        kv._client.mark_contended("foo")
+        ver = 0
+        for _ in range(4):
+            with pytest.raises(Compacted):
+                await kv.set("foo", ver, 1, exclusive=True)
+            ver += 2  # as a loop does that skips to a version, which is dropped while it waits
+        nursery.cancel_scope.cancel()
+        assert all(map(turns_at, members)), "it looks for the queue of its rival"
+
+
+@pytest.mark.parametrize(
+    ("reports", "looks"), [((1, 1, 1), True), ((6, 6), False), ((1, 1, 0, 1, 1), False)]
+)
+def test_a_winner_looks_only_for_a_second_queue_that_lasts(reports, looks):
+    turn = TurnState()
+    for now, votes in enumerate(reports):
+        turn.become(State.QUEUED)
+        turn.on_wait_ended(now, PATIENT, Pace(0.001))
+        turn.become(State.IN_USE)
+        for _ in range(votes):
+            turn.on_second_queue()
+    assert turn.is_overtaken == looks
+
+
+@pytest.mark.heavy
+def test_a_slow_disk_that_answers_reads_costs_little_more_than_a_dead_member():
+    sick = MIXES["reads hide a slow disk"]
+    dead = replace(sick, sickness=replace(sick.sickness, kind="dead"))
+    assert check(sick, 0, writes=400).rate > 0.7 * check(dead, 0).rate

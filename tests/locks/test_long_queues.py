@@ -1,0 +1,71 @@
+"""A long queue for write turns does not end the wait for a lock, but an outage does."""
+
+from __future__ import annotations
+
+from contextlib import asynccontextmanager
+
+import pytest
+import trio
+
+from paxoskv import Unavailable
+from paxoskv.wire.messages import PASS, TURN, Turn
+from tests.client.steps import coordinator_of, warm
+from tests.client.turns.distant import clients
+from tests.support.network import network
+
+TIMEOUT = 0.3
+
+
+@asynccontextmanager
+async def behind_a_long_turn(distance=0.001):
+    """Yield a client that gets no turn for "foo" for two seconds, and the members."""
+    async with network() as members, clients(members, [distance], timeout=TIMEOUT) as (kv,):
+        await warm(kv.with_timeout(5))
+        await coordinator_of(members, "foo").ask(Turn("foo", 2000))
+        coordinator_of(members, "foo").frames.clear()
+        kv._client.mark_contended("foo")
+        yield kv, members
+
+
+@pytest.mark.parametrize("timeout", [TIMEOUT, 0.2, 9])
+async def test_a_waiter_keeps_its_place_across_timeouts(autojump_clock, timeout):
+    async with behind_a_long_turn() as (kv, members), kv.with_timeout(timeout).lock("foo"):
+        kinds = [each[0] for each in coordinator_of(members, "foo").requests]
+        assert trio.current_time() > 2
+        assert kinds.count(TURN) == 1
+        assert kinds.count(PASS) <= 1
+
+
+@pytest.mark.parametrize("moment", [0.01, 0.29, 0.31, 0.62, 1.0, 1.21])
+@pytest.mark.parametrize("fault", ["freeze", "stop"])
+@pytest.mark.parametrize("spares_the_coordinator", [False, True])
+async def test_an_outage_ends_the_wait_within_two_timeouts(
+    autojump_clock, fault, moment, spares_the_coordinator
+):
+    async def fail():
+        await trio.sleep(moment)
+        for member in members:
+            if not (spares_the_coordinator and member is coordinator_of(members, "foo")):
+                getattr(member, fault)()
+
+    async with behind_a_long_turn() as (kv, members), trio.open_nursery() as nursery:
+        nursery.start_soon(fail)
+        began = trio.current_time()
+        with pytest.raises(Unavailable):
+            async with kv.lock("foo"):
+                pass
+        assert moment < trio.current_time() - began <= moment + 2 * TIMEOUT
+
+
+async def test_a_waiter_whose_timeout_is_too_short_for_a_write_is_told(autojump_clock):
+    async with behind_a_long_turn(distance=0.1) as (kv, _):
+        with pytest.raises(Unavailable), trio.fail_after(1):
+            async with kv.lock("foo"):
+                pass
+
+
+async def test_the_timeout_still_limits_the_entry_of_keep(autojump_clock):
+    async with behind_a_long_turn() as (kv, _):
+        with pytest.raises(Unavailable, match="its turn"):
+            async with kv.keep("foo", 1, ttl=10):
+                pass
