@@ -8,6 +8,7 @@ import pytest
 import trio
 
 from paxoskv import Unavailable
+from paxoskv.client.rounds.driver import Rounds
 from paxoskv.wire.messages import PASS, TURN, Turn
 from tests.client.steps import coordinator_of, warm
 from tests.client.turns.distant import clients
@@ -60,6 +61,20 @@ async def test_an_outage_ends_the_wait_within_two_timeouts(
 async def test_a_waiter_whose_timeout_is_too_short_for_a_write_is_told(autojump_clock):
     async with behind_a_long_turn(distance=0.1) as (kv, _):
         with pytest.raises(Unavailable), trio.fail_after(1):
+            async with kv.lock("foo"):
+                pass
+
+
+async def test_a_waiter_that_has_turns_but_gets_no_version_decided_is_told(
+    autojump_clock, monkeypatch
+):
+    async def undecided(self, call):
+        await trio.sleep(0.01)
+        raise Unavailable("other proposers kept overtaking it")
+
+    async with behind_a_long_turn() as (kv, _):
+        monkeypatch.setattr(Rounds, "perform", undecided)
+        with pytest.raises(Unavailable, match="overtaking"), trio.fail_after(3):
             async with kv.lock("foo"):
                 pass
 

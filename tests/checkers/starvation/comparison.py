@@ -10,7 +10,7 @@ import math
 from collections.abc import Callable, Sequence
 from statistics import mean, stdev
 
-from .results import Report
+from .results import TIMES_OUT, Report
 
 FIRST_SEEDS, CONFIRMING_SEEDS, MOST_SEEDS = 3, 12, 48
 
@@ -36,14 +36,20 @@ def regressions(earlier: Run, today: Run, first: int, least: int = 0) -> list[st
         seeds = range(first + len(pairs), first + max(2 * len(pairs), least, FIRST_SEEDS))
         pairs += [(earlier(seed), today(seed)) for seed in seeds]
         suspects = {}
-        for name, is_much_worse in IS_MUCH_WORSE.items():
+        # A release that gives up on some programs serves the others sooner, which is no merit.
+        was_unfair = sum(_is_unfair(old) - _is_unfair(new) for old, new in pairs) > len(pairs) / 4
+        for name in ["failed_calls"] if was_unfair else IS_MUCH_WORSE:
             old, new = ([getattr(pair[side], name) for pair in pairs] for side in (0, 1))
-            if is_much_worse(mean(old), mean(new)):
+            if IS_MUCH_WORSE[name](mean(old), mean(new)):
                 text = f"{_NAMES[name]}: {mean(new):.1f} instead of {mean(old):.1f}"
                 suspects[f"{text}, over {len(pairs)} seeds"] = _is_consistent(old, new)
         if not suspects or (len(pairs) >= CONFIRMING_SEEDS and any(suspects.values())):
             return [text for text, is_clear in suspects.items() if is_clear]
     return []
+
+
+def _is_unfair(report: Report) -> bool:
+    return bool(report.faults - {TIMES_OUT})
 
 
 def _is_consistent(old: Sequence[float], new: Sequence[float]) -> bool:

@@ -52,6 +52,16 @@ LIMITS = {
         lambda mix, _: mix.has_advised_timeout and mix.start_together,
         replace(_NEW_WRITERS, writers=worldwide("update", 3)),
     ),
+    "uneven disks": Limit(
+        TIMES_OUT,
+        "one long fsync makes the coordinator slow for some clients, which then queue elsewhere",
+        lambda mix, _: mix.has_advised_timeout and bool(mix.fsyncs),
+        Mix(
+            (Writer("put", (NEAR,) * 3),) * 12,
+            fsyncs=dict.fromkeys(range(3), 0.006),
+            has_advised_timeout=True,
+        ),
+    ),
     "a short timeout beside a sick member": Limit(
         STARVES,
         "an overtaken client also waits for a turn at a slow member, which it takes for distant",

@@ -12,7 +12,7 @@ from .__main__ import main
 from .comparison import regressions
 from .earlier import ROOT
 from .mixes import Writer
-from .results import Report, Result
+from .results import STARVES, Report, Result
 
 needs_history = pytest.mark.skipif(not (ROOT / ".git").exists(), reason="an sdist has no history")
 
@@ -32,6 +32,11 @@ def test_a_loss_is_listed_and_a_gain_is_not(change: dict, text: str) -> None:
     (found,) = regressions(good, bad, 0)
     assert text in found
     assert not regressions(bad, good, 0)
+
+
+def test_a_rate_that_came_from_starving_a_program_does_not_count() -> None:
+    unfair = Report([Result(Writer("put", ()), faults={STARVES})], 500, "")
+    assert not regressions(lambda _: unfair, partial(noisy, ""), 0)
 
 
 def test_one_bad_seed_is_no_regression() -> None:

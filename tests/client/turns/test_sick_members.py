@@ -43,6 +43,18 @@ async def test_a_client_that_has_only_lost_knows_its_distance(autojump_clock):
         assert turn.millis >= 6 * 150
 
 
+async def test_a_first_reply_that_has_stalled_is_no_distance(autojump_clock):
+    async with network() as members, clients(members, [0, 1]) as (other, kv):
+        await other.put("foo", 0)
+        await trio.sleep(3)
+        with pytest.raises(VersionTaken):
+            await kv.set("foo", 0, 1)
+        await trio.sleep(0.3)
+        place(kv, members, 0, 0, 0)[0].freeze()
+        with trio.fail_after(0.5):
+            await kv.put("foo", 1)
+
+
 async def test_a_waiter_whose_near_coordinator_dies_asks_for_a_longer_turn(autojump_clock):
     async with network() as members, clients(members, [0]) as (kv,), trio.open_nursery() as nursery:
         london, washington, _ = place(kv, members, 0.001, 0.076, 0.244)
