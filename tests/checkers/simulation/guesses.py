@@ -16,17 +16,16 @@ from typing import Any
 import trio
 
 from bench.harness.simulated import replaced
-from paxoskv.client.client import Client, Predecessor, Source
+from paxoskv.client._append import Append, Predecessor, Source
 from paxoskv.client.rounds._distances import Distances
 from paxoskv.client.rounds._lag_check import check_lag, must_hold_back
 from paxoskv.client.rounds.call import Call
 from paxoskv.client.rounds.driver import Rounds
 from paxoskv.client.rounds.paths import Path
-from paxoskv.client.turns.contention import Write
 from paxoskv.member.acceptor.answers import Answer, Answers
 from paxoskv.paxos.eras import is_change
-from paxoskv.paxos.messages import NO_TOP, AcceptorId, Instance, Voted
-from paxoskv.paxos.operation import VALUE, VERSION, Known
+from paxoskv.paxos.messages import AcceptorId, Instance, Voted
+from paxoskv.paxos.operation import VALUE, VERSION, Known, next_version
 from paxoskv.paxos.reader import Guesser
 from paxoskv.paxos.requests import ACCEPT, EARLY_ACCEPT, KIND
 
@@ -46,7 +45,7 @@ def planned_at_random(rng: Random, seconds: float) -> Iterator[None]:
     """Let chance plan the writes for so many seconds, and evict the keys that they append to."""
     evicted = rng.choice((0.3, 1.0))
     plan, early_voter = Distances.plan, Distances.early_voter
-    begin, append, guess = Rounds.__init__, Client._append, Client._guess
+    begin, append, guess = Rounds.__init__, Append.run, Append._guess
 
     def is_over() -> bool:
         return trio.current_time() >= seconds  # the shares of a busy key are measured afterwards
@@ -79,11 +78,11 @@ def planned_at_random(rng: Random, seconds: float) -> Iterator[None]:
     def also_without_turns(*args: Any, fast: bool, by_distance: bool = False) -> None:
         begin(*args, fast=fast, by_distance=by_distance or (fast and not is_over()))
 
-    async def evict(self: Client, write: Write, *args: Any, **options: Any) -> Known | None:
+    async def evict(self: Append) -> Known | None:
         if not is_over() and rng.random() < evicted:
-            self._version_cache._young.pop(write.key, None)
-            self._version_cache._old.pop(write.key, None)
-        return await append(self, write, *args, **options)
+            self.client.contention.cache._young.pop(self.write.key, None)
+            self.client.contention.cache._old.pop(self.write.key, None)
+        return await append(self)
 
     async def guess_and_pause(*args: Any, **options: Any) -> Any:
         base = await guess(*args, **options)
@@ -95,8 +94,8 @@ def planned_at_random(rng: Random, seconds: float) -> Iterator[None]:
         replaced(Distances, "plan", draw_plan),
         replaced(Distances, "early_voter", draw_voter),
         replaced(Rounds, "__init__", also_without_turns),
-        replaced(Client, "_append", evict),
-        replaced(Client, "_guess", guess_and_pause),
+        replaced(Append, "run", evict),
+        replaced(Append, "_guess", guess_and_pause),
     ):
         yield
 
@@ -146,26 +145,24 @@ def watching_guesses(observer: Observer, counts: Counter[str]) -> Iterator[None]
     although the Accept that follows would nearly always put it there.
     """
     dispatch = Answers._dispatch
-    guess, next_value = Client._guess, Client._next_value
+    guess, next_value = Append._guess, Append._next_value
 
-    async def counted_guess(self: Client, write: Write, *args: Any, **options: Any) -> Any:
-        base = await guess(self, write, *args, **options)
+    async def counted_guess(self: Append, known: Known | None) -> Any:
+        base = await guess(self, known)
         if base.source is Source.GUESS:
             counts[GUESSED] += 1
-            following = Instance(write.key, (base.known[VERSION] if base.known else NO_TOP) + 1)
+            following = Instance(self.write.key, next_version(base.known))
             counts[WRONG] += following in observer.chosen
         return base
 
-    def checked(
-        self: Client, write: Write, compute: Any, base: Predecessor, *args: Any, **options: Any
-    ) -> Any:
-        known = base.known
+    def checked(self: Append, base: Predecessor) -> Any:
+        known, write = base.known, self.write
         has_value = known is not None and known[VALUE] is not None
         if write.name in {"update", "modify"} and not (has_value or base.source is Source.QUORUM):
-            cached = self._version_cache.peek(write.key)
+            cached = self.client.contention.cache.peek(write.key)
             if known is None or cached is None or cached[VERSION] < known[VERSION]:
                 observer.violated(f"only a guess says that {write.key!r} has no value")
-        return next_value(self, write, compute, base, *args, **options)
+        return next_value(self, base)
 
     def logged(self: Answers, *frame: Any) -> Answer:
         log, (*_, requests, _) = self._handlers.vote_log, frame
@@ -178,7 +175,7 @@ def watching_guesses(observer: Observer, counts: Counter[str]) -> Iterator[None]
 
     with (
         replaced(Answers, "_dispatch", logged),
-        replaced(Client, "_guess", counted_guess),
-        replaced(Client, "_next_value", checked),
+        replaced(Append, "_guess", counted_guess),
+        replaced(Append, "_next_value", checked),
     ):
         yield

@@ -7,6 +7,7 @@ from collections import Counter
 import pytest
 
 from paxoskv import Entry, NoSpace, Unavailable, open_kv, open_local_cluster
+from paxoskv.client._steps import look_up
 from paxoskv.tools.transfer.importing import MAX_ATTEMPTS
 
 from .files import import_values
@@ -23,17 +24,19 @@ async def clients():
 
 
 @pytest.mark.parametrize(("missing", "ttl"), [(False, 600), (True, None)])
-async def test_a_value_that_is_written_after_the_read_is_respected(clients, missing, ttl):
+async def test_a_value_that_is_written_after_the_read_is_respected(
+    clients, missing, ttl, monkeypatch
+):
     kv, other = clients
-    lookup = kv._client._lookup
 
-    async def overtaken(*args, **options):
-        found = await lookup(*args, **options)
-        if found is None:
+    async def overtaken(shared, *args, **options):
+        found = await look_up(shared, *args, **options)
+        if found is None and shared is kv._client._contention:
             await other.put("a", "theirs", ttl=ttl)
         return found
 
-    kv._client._lookup = overtaken
+    for module in "client", "_append":
+        monkeypatch.setattr(f"paxoskv.client.{module}.look_up", overtaken)
     assert await import_values(kv, {"a": "ours"}, missing=missing) == Counter(skipped=1)
     assert await other.history("a") == [Entry("a", 0, "theirs", ttl=ttl)]
 

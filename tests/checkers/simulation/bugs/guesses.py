@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from paxoskv.client import client
+from paxoskv.client import _append
 from paxoskv.client.links import pending
 from paxoskv.member.acceptor import answers
 from paxoskv.paxos import early_accept
@@ -67,11 +67,11 @@ def r5_another_proposal_follows_an_early_accept_at_its_ballot(right):
     return broken
 
 
-@bug(client.Client, "_guess", FEW_OVERLAPS, STALE)
+@bug(_append.Append, "_guess", FEW_OVERLAPS, STALE)
 def r6_a_guess_counts_as_verified(right):
-    async def broken(*args, **options):
-        base = await right(*args, **options)
-        return base if options["needs_value"] else replace(base, source=client.Source.QUORUM)
+    async def broken(self, known):
+        base = await right(self, known)
+        return base if self.by_user else replace(base, source=_append.Source.QUORUM)
 
     return broken
 
@@ -91,7 +91,7 @@ def r13_an_early_vote_misses_the_vote_log(_):
     return lambda *_: None
 
 
-@bug(client, "_has_value", RACES, "only a guess")
+@bug(_append, "_has_value", RACES, "only a guess")
 def an_update_follows_a_guess_of_no_value(_):
     return lambda *_: True
 

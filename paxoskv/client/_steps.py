@@ -1,0 +1,49 @@
+"""The steps that several operations share, among them ``set`` and the appends."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from paxoskv.paxos.messages import END, NO_TOP
+from paxoskv.paxos.operation import VERSION, Done, Known, to_known
+from paxoskv.paxos.requests import ACCEPT, FIND, Array
+
+from .rounds.call import UNFINISHED, Call, CallStatus, Deadline
+from .turns.contention import Contention, Write
+
+
+def fast_accept(key: str, own: Known, *, append: bool) -> Array:
+    """Return the Accept of this client's own proposal for the fast path (ballot 0)."""
+    ver, _, serial, value = own
+    return ACCEPT, key, ver, 0, None, serial, value, append
+
+
+async def look_up(
+    shared: Contention, name: str, key: str, deadline: Deadline, *, writes: bool = False
+) -> Known | None:
+    """Ask a quorum for the latest version of a key. ``writes``: the caller has the key's lock."""
+    known = shared.cache.known(key)
+    request = FIND, key, END, NO_TOP if known is None else known[VERSION]
+    call = Call(name, request, known, deadline, writes=writes)
+    done = await shared.rounds.perform(call)
+    if done is UNFINISHED:
+        done = await finish(shared, call)
+    if not isinstance(done, Done):  # CONFIRMED: there is nothing newer
+        shared.cache.confirm(key, known, call.sent)
+        return known
+    if done.result is None:  # the key has no version
+        return None
+    found = to_known(*done.result)
+    shared.cache.keep(key, found, call.sent)
+    return found
+
+
+async def finish(shared: Contention, call: Call) -> Done[Any] | CallStatus:
+    """Repeat a read that has ended ``UNFINISHED``, now with permission to write.
+
+    Finishing another client's version is a write, so it needs the key lock. The read starts
+    over, because another call of this client may have decided the version in the meantime.
+    """
+    with Write(shared, call.name, call.key, call.deadline) as write:
+        await write.lock(is_read=True)
+        return await shared.rounds.perform(Call(call.name, call.first, call.known, call.deadline))
