@@ -22,7 +22,7 @@ from paxoskv.paxos.requests import READ
 
 from .links.cluster import Cluster
 from .rounds.call import Call
-from .rounds.driver import Rounds
+from .turns.contention import Contention
 
 REFUSAL_PAUSE: Final = 0.1
 """Seconds before a call raises ``NoSpace``, so that a loop that retries it does not spin. The call
@@ -57,25 +57,25 @@ def demand_space(cluster: Cluster, what: str, *remarks: str) -> None:
         raise NoSpace(about(what, ". ".join([text, *remarks])))
 
 
-async def admit_set(cluster: Cluster, rounds: Rounds, call: Call, ver: int) -> None:
+async def admit_set(shared: Contention, call: Call, ver: int) -> None:
     """Apply :func:`demand_space` to a set, unless the version has votes.
 
     Such a set may repeat an earlier one, and must then tell what became of it (rule R11). Even a
     single vote may get chosen later, so all members are asked, not only a quorum. If one of
     them stays silent, the error says that it is no verdict on an earlier set.
     """
+    cluster = shared.cluster
     with trio.move_on_at(call.deadline):  # a new client has not been greeted yet
-        await cluster.known_unless(lambda: rounds.refusal is not None)
+        await cluster.known_unless(lambda: shared.lifetime.refusal is not None)
     if not may_lack_space(cluster):
         return
     cluster.demand(call.name, call.key, write=True)
-    done = await rounds.perform(Call(call.name, (READ, call.key, ver), None, call.deadline))
+    done = await shared.rounds.perform(Call(call.name, (READ, call.key, ver), None, call.deadline))
     if isinstance(done, Done) and done.result is not None:
         return
     read = Read(Instance(call.key, ver))
-    timeout = max(
-        min(_VOTE_WAIT + rounds.grace_period(writes=True), call.deadline - trio.current_time()), 0
-    )
+    patience = _VOTE_WAIT + shared.latency.grace_period(writes=True)
+    timeout = max(min(patience, call.deadline - trio.current_time()), 0)
     responses = await map_concurrently(
         lambda link: cluster.ask(link, [read], cluster.epoch.number, timeout=timeout),
         [link for link in cluster.links.values() if link.may_connect],

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
-from paxoskv.paxos.messages import END, NO_TOP
-from paxoskv.paxos.operation import VERSION, Done, Known, to_known
+from paxoskv._base.naming import Message
+from paxoskv.errors import Denied, ProtocolError, Unavailable
+from paxoskv.paxos.messages import END, NO_TOP, Compacted
+from paxoskv.paxos.operation import VERSION, Done, Known, to_known, to_latest
 from paxoskv.paxos.requests import ACCEPT, FIND, Array
 
 from .rounds.call import UNFINISHED, Call, CallStatus, Deadline
@@ -47,3 +49,24 @@ async def finish(shared: Contention, call: Call) -> Done[Any] | CallStatus:
     with Write(shared, call.name, call.key, call.deadline) as write:
         await write.lock(is_read=True)
         return await shared.rounds.perform(Call(call.name, call.first, call.known, call.deadline))
+
+
+async def with_latest(shared: Contention, call: Call, dropped: Compacted) -> Compacted:
+    """Return a ``Compacted`` reply, updated with the key's latest version.
+
+    The acceptor that sent the reply may lag, so its idea of the latest version may be stale.
+
+    Raises:
+        Unavailable: no quorum has confirmed the latest version.
+        Denied: the key may not be read any more, and the call has written nothing.
+    """
+    try:
+        latest = await look_up(shared, call.name, call.key, call.deadline, writes=True)
+    except (Unavailable, Denied) as error:
+        if call.maybe is None:
+            raise
+        raise call.unavailable(error.args[0]) from None  # its proposal may have been chosen
+    if latest is None or latest[VERSION] < dropped.latest:
+        template = "nobody else knows version {ver} of {key!r}"
+        raise ProtocolError(Message(template, ver=dropped.latest, key=call.key))
+    return dropped._replace(latest=latest[VERSION], proposal=to_latest(latest).proposal)

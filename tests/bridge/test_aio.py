@@ -114,7 +114,7 @@ def test_a_refused_call_lets_other_tasks_run(paxoskv_cluster: sync.LocalCluster)
         async with open_kv(paxoskv_cluster.addresses) as kv:
             await kv.get("k")
             kv._inner._whole.rounds.links_changed = lambda: None
-            kv._inner._whole.rounds.refusal = WrongCluster("as if the members had been replaced")
+            kv._inner._whole.lifetime.refusal = WrongCluster("as if the members had been replaced")
             for call in CALLS.values():
                 other = asyncio.create_task(asyncio.sleep(0))
                 with pytest.raises(WrongCluster):

@@ -359,7 +359,7 @@ async def test_a_wait_that_begins_just_after_the_close(autojump_clock):
     async with closed_at_the_end() as scene:
         pass
     with trio.fail_after(1), pytest.raises(trio.ClosedResourceError):
-        await scene.kv._client.rounds.until_closed(trio.sleep_forever)
+        await scene.kv._client.lifetime.until_closed(trio.sleep_forever)
 
 
 @pytest.mark.heavy

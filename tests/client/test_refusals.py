@@ -77,11 +77,11 @@ async def test_a_watch_that_has_begun_yields_too(autojump_clock):
         watch = kv.watch("config/k")
         await anext(watch)
         async with kv.keep("billing/k", 1) as held:
-            kv._whole.rounds.refusal = WrongCluster("as if the members had been replaced")
+            kv._whole.lifetime.refusal = WrongCluster("as if the members had been replaced")
             for call in (lambda: anext(watch), lambda: held.set(2), lambda: kv.get_many([])):
                 with assert_checkpoints(), pytest.raises(WrongCluster):
                     await call()
-            kv._whole.rounds.refusal = None
+            kv._whole.lifetime.refusal = None
 
 
 async def test_a_retry_loop_keeps_its_deadline(autojump_clock):

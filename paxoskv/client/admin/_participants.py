@@ -48,7 +48,7 @@ async def ask(
         requests,
         epoch,
         timeout=IdleTimeout(min(client.timeout, MAX_COPY_TIMEOUT)),
-        should_give_up=lambda: client.rounds.refusal is not None or should_give_up(),
+        should_give_up=lambda: client.lifetime.refusal is not None or should_give_up(),
     )
     client.check_usable()  # raises the refusal, if that has ended the wait
     if (refusal := response.frame.refusal) is not None:

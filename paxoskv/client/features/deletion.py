@@ -123,7 +123,7 @@ class Deletion:
         rest = [*batch.items()]
         while rest:
             keys = [self._namespace + key for key, _ in rest]
-            count = await self._client.rounds.until_closed(self._room.take, keys, self.count)
+            count = await self._client.lifetime.until_closed(self._room.take, keys, self.count)
             await map_concurrently(self._delete, rest[:count])
             del rest[:count]
 

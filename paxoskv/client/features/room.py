@@ -72,7 +72,7 @@ class DeletionRoom:
 
     async def _ask_members(self) -> dict[Link, int]:
         """Return what the members can spare. Beyond a quorum, only short ones are worth a wait."""
-        cluster, grace = self._client.cluster, self._client.rounds.grace_period()
+        cluster, grace = self._client.cluster, self._client.latency.grace_period()
         waiting = {
             id_: link
             for id_, link in cluster.links.items()

@@ -4,7 +4,6 @@ Read the modules in this order:
 
 - :mod:`.call`: one call, and the ways in which it can end
 - :mod:`.driver`: batches calls into rounds, and drives them until they end
-- :mod:`._round_trip`: how long a quorum takes, which the timers follow
 - :mod:`._commits`: notifies the acceptors of the outcome (R8)
 - :mod:`._unanimity`: tells the members which versions they all have, and so need not log
 

@@ -24,8 +24,9 @@ from typing import Final, NoReturn, TypeVar
 import trio
 
 from paxoskv._base.naming import about, call_name
+from paxoskv.client.lifetime import Lifetime
 from paxoskv.client.links.cluster import Cluster
-from paxoskv.client.rounds.call import UNFINISHED, Call, Deadline, deadline_after
+from paxoskv.client.rounds.call import UNFINISHED, Call, Deadline, deadline_after, too_late
 from paxoskv.client.rounds.driver import Rounds
 from paxoskv.errors import PaxosKVError, Unavailable
 from paxoskv.limits import MAX_ROUND_CALLS, WATCH_POLL_INTERVAL
@@ -49,7 +50,7 @@ class ClientWatches:
     """Runs the watches of one client.
 
     Every call may raise :class:`Unavailable` if there is no quorum, and the errors of
-    :meth:`.Rounds.check_open`.
+    :meth:`.Lifetime.check_open`.
 
     Args:
         rounds: carries the polls.
@@ -58,9 +59,15 @@ class ClientWatches:
     """
 
     def __init__(
-        self, cluster: Cluster, rounds: Rounds, timeout: float, nursery: trio.Nursery
+        self,
+        cluster: Cluster,
+        lifetime: Lifetime,
+        rounds: Rounds,
+        timeout: float,
+        nursery: trio.Nursery,
     ) -> None:
         self._cluster = cluster
+        self._lifetime = lifetime
         self._rounds = rounds
         self._timeout = timeout
         self._nursery = nursery
@@ -158,7 +165,7 @@ class ClientWatches:
             wait: what to wait for.
             linger: how many more seconds to wait for the responses of other acceptors.
         """
-        self._rounds.check_open()
+        self._lifetime.check_open()
         waits = self._waits.get(self._timeout)
         if waits is None:
             waits = self._waits[self._timeout] = {}
@@ -177,16 +184,16 @@ class ClientWatches:
                 del waits[wait]
                 wait.end()
         if wait.failed:
-            self._rounds.check_open()
+            self._lifetime.check_open()
             self._cluster.demand("watch", wait.key, write=False)
             what = call_name("watch", wait.key)
             if wait.refusal is not None:
                 raise type(wait.refusal)(about(what, str(wait.refusal)))
-            raise self._rounds.too_late(what, self._timeout, "a quorum")
+            raise too_late(self._cluster, what, self._timeout, "a quorum")
 
     def start(self, work: Callable[[], Awaitable[None]]) -> None:
         """Run work for a watch or an ``add`` in a task that no caller can cancel."""
-        self._rounds.check_open()
+        self._lifetime.check_open()
         self._nursery.start_soon(work)
 
     def links_changed(self) -> None:

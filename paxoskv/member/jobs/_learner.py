@@ -124,7 +124,7 @@ class Learner:
         They are if the member is much slower than a quorum, or if a few large values fill a reply.
         """
         rounds = len(reply.items) / CATCH_UP_KEYS
-        return rounds < 1 or seconds > _SLOW_FETCH + rounds * self._client.rounds.round_trip
+        return rounds < 1 or seconds > _SLOW_FETCH + rounds * self._client.latency.round_trip
 
     async def learn_keys(self, keys: Iterable[str]) -> None:
         """Look up some keys, and learn their latest versions."""

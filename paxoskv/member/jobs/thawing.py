@@ -59,7 +59,7 @@ async def _abort_step(client: Client, step: int) -> Decision:
 
     async with trio.open_nursery() as attempts:
         attempts.start_soon(attempt, client)
-        await trio.sleep(min(_ABORT_ROUND_TRIPS * client.rounds.round_trip, _MAX_HEAD_START))
+        await trio.sleep(min(_ABORT_ROUND_TRIPS * client.latency.round_trip, _MAX_HEAD_START))
         async with client.open_another() as own:
             await attempt(own)
     return decisions[0]
