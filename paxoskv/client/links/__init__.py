@@ -4,7 +4,8 @@ Read the modules in this order:
 
 - :mod:`.cluster`: the current epoch, a link to each member, and how to ask one of them
 - :mod:`.pending`: a frame, and one acceptor's response to it
-- :mod:`.link`: carries frames to one acceptor, and reconnects
+- :mod:`.link`: carries frames to one acceptor, over one connection after another
+- :mod:`._connector`: opens those connections, backs off, and records the failures
 - :mod:`._names`, :mod:`._dial`, :mod:`._handshake`: the steps of connecting
 - :mod:`._connection`: one connection: receives the responses, and detects silence
 - :mod:`._sending`: writes frames without blocking, and limits how many are unanswered

@@ -129,7 +129,7 @@ class Discovery:
                 # For example, a member has lost its disk, and a new acceptor has its address.
                 raise other_acceptor(member, acceptor)
             if is_current:  # a member may have moved since the previous greeting
-                member_link.add_address(epoch.all_members[member])
+                member_link.connector.add_address(epoch.all_members[member])
         self.try_adopt()
         return owner
 
@@ -207,7 +207,7 @@ class Discovery:
     def _drop(self, candidate: Candidate) -> None:
         """Close a candidate's links, except those to seeds, which reconnect for a new check."""
         for link in candidate.links.values():
-            link.reopen() if link in self.seeds else link.close()
+            link.connector.reopen() if link in self.seeds else link.close()
 
     # --- adoption ------------------------------------------------------------------------
 

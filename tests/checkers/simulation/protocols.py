@@ -14,7 +14,7 @@ from random import Random
 import trio
 
 from bench.harness.simulated import replaced
-from paxoskv.client.links import link
+from paxoskv.client.links import _connector
 from paxoskv.client.links._connection import ClientConnection
 from paxoskv.client.links._handshake import Greeted, receive_greeting
 from paxoskv.paxos import messages as paxos
@@ -94,7 +94,7 @@ def earlier_protocols(
             connect(connection, greeted, *args)
 
     with (
-        replaced(link, "receive_greeting", receive),
+        replaced(_connector, "receive_greeting", receive),
         replaced(ClientConnection, "__init__", say_hello),
     ):
         yield
