@@ -15,7 +15,7 @@ from typing import Final
 from paxoskv.client.links.cluster import Cluster
 from paxoskv.paxos.messages import AcceptorId, Proposal
 from paxoskv.paxos.reader import Guesser
-from paxoskv.paxos.requests import ACCEPT, KIND
+from paxoskv.paxos.requests import ACCEPT, ACCEPT_VALUE, KIND
 from paxoskv.wire.messages import Since
 
 from ._lag_check import check_lag, must_hold_back
@@ -25,8 +25,6 @@ from .paths import Costs, Path, are_unequal, choose_path, costs_of
 MAX_WRITES: Final = 16
 """With more writes in progress, a client takes the fast path. Large batches are cheap there, and
 would cost five times the CPU with a state machine for each call."""
-
-_VALUE: Final = 6  # the index of the value in an Accept
 
 
 class Distances:
@@ -60,7 +58,7 @@ class Distances:
             if call.request is not call.first or not call.is_uncontended:
                 continue
             if call.first[KIND] == ACCEPT:
-                size = len(call.first[_VALUE] or b"")
+                size = len(call.first[ACCEPT_VALUE] or b"")
                 call.take(choose_path(costs, size, may_be_fast=call.begin is None))
                 if call.path is Path.EARLY_ACCEPT:
                     to_check.append(call)

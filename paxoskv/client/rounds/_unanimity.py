@@ -18,7 +18,7 @@ from paxoskv.client.links.cluster import Cluster
 from paxoskv.client.links.pending import Pending
 from paxoskv.limits import KIB, MAX_BATCH_BYTES, MAX_KEY_BYTES, MAX_ROUND_CALLS
 from paxoskv.paxos.messages import AcceptorId
-from paxoskv.paxos.requests import ACCEPT, KIND
+from paxoskv.paxos.requests import ACCEPT, BALLOT, KEY, KIND, VER
 from paxoskv.paxos.round import Round
 from paxoskv.wire.changelog import encode_entries
 from paxoskv.wire.messages import UNANIMOUS, Since
@@ -42,10 +42,9 @@ class Unanimity:
         """Report the Accepts of a round that has ended, if all members vote for them implicitly."""
         versions: dict[int, tuple[str, int]] = {}  # by the index of their request
         for index, request in enumerate(round_.requests):
-            if request[KIND] == ACCEPT and index not in round_.slow_path:
-                _, key, ver, ballot, _, _, _, _ = request
-                if ballot == 0:  # a round may also carry Accepts of the slow path
-                    versions[index] = key, ver
+            # A round may also carry Accepts of the slow path.
+            if request[KIND] == ACCEPT and index not in round_.slow_path and request[BALLOT] == 0:
+                versions[index] = request[KEY], request[VER]
         epoch = round_.quorums.epoch
         missing = fan_out.links.keys() - round_.responded.keys()
 

@@ -19,7 +19,16 @@ from paxoskv.member.storage.keys import Keys
 from paxoskv.paxos.acceptor import Register
 from paxoskv.paxos.keyspace import Acceptor, FlatVote
 from paxoskv.paxos.messages import ProposalId
-from paxoskv.paxos.requests import ACCEPT, COMMIT, KIND
+from paxoskv.paxos.requests import (
+    ACCEPT,
+    ACCEPT_OWNER,
+    ACCEPT_SERIAL,
+    ACCEPT_VALUE,
+    COMMIT,
+    KEY,
+    KIND,
+    VER,
+)
 from paxoskv.paxos.winners import Winners
 from paxoskv.wire.frames import requests_payload
 
@@ -30,10 +39,6 @@ from .watches import AcceptorWatches
 _REQUEST_BYTES: Final = 256  # the approximate size of a request in memory, without its value
 _UNKNOWN: Final = -1  # the rotation of a frame that is not tracked
 
-# Indexes in the array of an Accept.
-_KEY: Final = 1
-_VERSION: Final = 2
-_VALUE: Final = 6
 
 # Indexes in a `FlatVote`.
 _ID_END: Final = 2  # the proposal id comes first: proposer and serial
@@ -81,7 +86,7 @@ class CommitTracker:
         self._untrack(sender, number)
         for request in requests:
             if request[KIND] == ACCEPT:
-                request[_VALUE] = None  # the vote holds the value
+                request[ACCEPT_VALUE] = None  # the vote holds the value
         self._pending[sender, number] = self._record.rotations, requests
         self._pending_bytes += _REQUEST_BYTES * len(requests)
         self._recent.append((sender, number))
@@ -121,7 +126,8 @@ class CommitTracker:
             for index, request in enumerate(requests):
                 if request[KIND] != ACCEPT:
                     continue
-                _, name, ver, _, owner, serial, _, _ = request
+                name, ver = request[KEY], request[VER]
+                owner, serial = request[ACCEPT_OWNER], request[ACCEPT_SERIAL]
                 if index in slow_path:
                     self._recent.append((name, ver))
                     continue
@@ -192,4 +198,4 @@ def _flatten(register: Register) -> FlatVote | None:
 
 def instances_in(requests: Iterable[Any]) -> list[tuple[str, int]]:
     """Return the keys and versions of the Accepts among some requests."""
-    return [(each[_KEY], each[_VERSION]) for each in requests if each[KIND] == ACCEPT]
+    return [(each[KEY], each[VER]) for each in requests if each[KIND] == ACCEPT]
