@@ -10,11 +10,11 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import cache
 from random import Random
+from unittest.mock import patch
 
 import trio
 
 from bench.harness.simulated import replaced
-from paxoskv.client.links import _connector
 from paxoskv.client.links._connection import ClientConnection
 from paxoskv.client.links._handshake import Greeted, receive_greeting
 from paxoskv.paxos import messages as paxos
@@ -94,7 +94,8 @@ def earlier_protocols(
             connect(connection, greeted, *args)
 
     with (
-        replaced(_connector, "receive_greeting", receive),
+        # By its name, because the starvation checker imports this module with earlier releases.
+        patch("paxoskv.client.links._connector.receive_greeting", receive),
         replaced(ClientConnection, "__init__", say_hello),
     ):
         yield

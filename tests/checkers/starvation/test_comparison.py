@@ -8,6 +8,8 @@ from random import Random
 import pytest
 from click.testing import CliRunner
 
+from tests.release.previous import previous_release
+
 from .__main__ import main
 from .comparison import regressions
 from .earlier import ROOT
@@ -54,6 +56,15 @@ def test_noise_is_rarely_a_regression() -> None:
 def test_a_mistyped_commit_is_refused() -> None:
     result = CliRunner().invoke(main, "--against no-such-commit")
     assert (result.exit_code, "cannot export 'no-such-commit'" in result.output) == (2, True)
+
+
+@needs_history
+@pytest.mark.processes
+@pytest.mark.parametrize("commit", ["7344f2c", None])
+def test_the_checker_still_runs_earlier_releases(commit: str | None) -> None:
+    options = ["--mix=a near poller", "--seed=0", "--writes=5"]
+    result = CliRunner().invoke(main, [*options, "--on", commit or previous_release(ROOT)])
+    assert (result.exit_code, "seed 0: ok" in result.output) == (0, True), result.output
 
 
 @needs_history
