@@ -72,7 +72,8 @@ def main(
                 if earlier and is_new:
                     least = len(numbers) if name else 1
                     options[:2] = "--against", against, f"--first={number}", f"--seeds={least}"
-                    found = regressions(partial(earlier, mix, writes=writes), run, number, least)
+                    before, is_healthy = partial(earlier, mix, writes=writes), not mix.sickness
+                    found = regressions(before, run, number, least, is_healthy=is_healthy)
                     tally.note_regressions(name or title, found, options)
             except Exception as error:
                 error.add_note(_again(options))

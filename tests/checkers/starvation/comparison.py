@@ -24,12 +24,18 @@ IS_MUCH_WORSE: dict[str, Callable[[float, float], bool]] = {
 }
 """For some attributes of a report: whether the difference between their averages matters."""
 
+SICK_SHARE = 0.8
+"""Beside a sick member, the rate is compared with this share of the earlier one. Letting in the
+writers that cannot reach the coordinator costs up to a fifth."""
+
 _NAMES = {"failed_calls": "failed calls", "longest": "the longest wait in laps", "rate": "the rate"}
 
 Run = Callable[[int], Report]
 
 
-def regressions(earlier: Run, today: Run, first: int, least: int = 0) -> list[str]:
+def regressions(
+    earlier: Run, today: Run, first: int, least: int = 0, *, is_healthy: bool = True
+) -> list[str]:
     """Describe what has become worse. The functions run the mix, with at least so many seeds."""
     pairs: list[tuple[Report, Report]] = []
     while len(pairs) < MOST_SEEDS:
@@ -40,7 +46,8 @@ def regressions(earlier: Run, today: Run, first: int, least: int = 0) -> list[st
         was_unfair = sum(_is_unfair(old) - _is_unfair(new) for old, new in pairs) > len(pairs) / 4
         for name in ["failed_calls"] if was_unfair else IS_MUCH_WORSE:
             old, new = ([getattr(pair[side], name) for pair in pairs] for side in (0, 1))
-            if IS_MUCH_WORSE[name](mean(old), mean(new)):
+            share = SICK_SHARE if name == "rate" and not is_healthy else 1
+            if IS_MUCH_WORSE[name](share * mean(old), mean(new)):
                 text = f"{_NAMES[name]}: {mean(new):.1f} instead of {mean(old):.1f}"
                 suspects[f"{text}, over {len(pairs)} seeds"] = _is_consistent(old, new)
         if not suspects or (len(pairs) >= CONFIRMING_SEEDS and any(suspects.values())):
