@@ -4,8 +4,10 @@ Read the modules in this order:
 
 - :mod:`.call`: one call, and the ways in which it can end
 - :mod:`.driver`: batches calls into rounds, and drives them until they end
+- :mod:`._open_round`: one of those rounds, with its frame
 - :mod:`._commits`: notifies the acceptors of the outcome (R8)
 - :mod:`._unanimity`: tells the members which versions they all have, and so need not log
+- :mod:`.slow_calls`: logs what a slow call has waited for
 
 The others matter only if the members are at unequal distances:
 

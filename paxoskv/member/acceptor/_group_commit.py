@@ -107,7 +107,7 @@ class GroupCommit:
                     await run_in_thread(journal.sync)
             finally:  # a stall may end in an error
                 self._lifetime.trouble.note_sync(took := trio.current_time() - began)
-            self._counters.add_sync(took)
+            self._counters.syncs.add(took)
             # A moving average, because one slow sync does not mean that the next one is slow. But
             # one fast sync proves that the disk is fast: slower ones may have waited for a CPU.
             self._latency = min(took, self._latency + _SMOOTHING * (took - self._latency))

@@ -11,11 +11,23 @@ from paxoskv.paxos.messages import Refusal
 from .answers import Answer
 from .usage import Usage
 
-SYNC_BUCKETS: Final = (
+BUCKETS: Final = (
     *(0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05),
     *(0.1, 0.25, 0.5, 1.0, 2.5, 5.0),
 )
-"""The upper bounds of the histogram of fsync latency, in seconds. One more bucket is unbounded."""
+"""The upper bounds of a histogram, in seconds. One more bucket is unbounded."""
+
+
+class Histogram:
+    """How many durations fell into each of ``BUCKETS`` or above all, and their sum in seconds."""
+
+    def __init__(self) -> None:
+        self.counts, self.seconds = [0] * (len(BUCKETS) + 1), 0.0
+
+    def add(self, seconds: float) -> None:
+        """Count a duration."""
+        self.counts[bisect_left(BUCKETS, seconds)] += 1
+        self.seconds += seconds
 
 
 class Reason(StrEnum):
@@ -38,8 +50,7 @@ class Counters:
         usage: the requests and written bytes of each client.
         conflicts: how many Prepares and Accepts it has refused.
         refusals: how many connections it has refused or closed, for each reason.
-        syncs: how many syncs of the journal fell into each of ``SYNC_BUCKETS``, or above all.
-        sync_seconds: their total duration.
+        syncs, turn_waits: how long the syncs of the journal took, and the waits for write turns.
         failures: how often each background job has failed.
     """
 
@@ -48,8 +59,7 @@ class Counters:
         self.usage = Usage()
         self.conflicts = 0
         self.refusals = dict.fromkeys(Reason, 0)
-        self.syncs = [0] * (len(SYNC_BUCKETS) + 1)
-        self.sync_seconds = 0.0
+        self.syncs, self.turn_waits = Histogram(), Histogram()
         self.failures: dict[str, int] = {}
 
     def add_answer(self, answer: Answer, client: str) -> None:
@@ -59,8 +69,3 @@ class Counters:
         for _, reply in answer.replies:
             if type(reply) is Refusal:
                 self.conflicts += 1
-
-    def add_sync(self, seconds: float) -> None:
-        """Count an fsync of the journal, with its latency."""
-        self.syncs[bisect_left(SYNC_BUCKETS, seconds)] += 1
-        self.sync_seconds += seconds

@@ -17,7 +17,7 @@ from prometheus_client.registry import Collector
 
 from paxoskv._version import __version__
 from paxoskv.errors import StoreError
-from paxoskv.member.acceptor.counters import SYNC_BUCKETS
+from paxoskv.member.acceptor.counters import BUCKETS, Histogram
 from paxoskv.member.acceptor.usage import MAX_NAMES, label_for
 from paxoskv.member.server.server import Server
 from paxoskv.wire.certificates import is_due
@@ -131,16 +131,12 @@ class Metrics(Collector):
             "client",
             {name: each.written for name, each in totals.items()},
         )
+        text = "How long clients have waited here for their turn to write a contended key."
+        yield _histogram("turn_wait_seconds", text, self._host.counters.turn_waits)
 
     def _storage(self) -> Iterator[Metric]:
-        counters = self._host.counters
-        bounds = [*map(str, SYNC_BUCKETS), "+Inf"]
-        yield HistogramMetricFamily(
-            "paxoskv_fsync_duration_seconds",
-            "Latency of writing and syncing a record of the journal.",
-            buckets=[*zip(bounds, accumulate(counters.syncs), strict=True)],
-            sum_value=counters.sync_seconds,
-        )
+        text = "Latency of writing and syncing a record of the journal."
+        yield _histogram("fsync_duration_seconds", text, self._host.counters.syncs)
         record = self._host.scrub_record
         yield gauge("store_damaged", "1 if it has found damage: replace it.", record.is_damaged)
         yield gauge(
@@ -212,3 +208,8 @@ def _client_certificate_metrics(certificates: Certificates) -> Iterator[Metric]:
         ("expires_soon", "1 if that certificate is due for renewal.", due),
     ):
         yield labelled_gauge(f"client_certificate_{name}", meaning, "client", values)
+
+
+def _histogram(name: str, text: str, durations: Histogram) -> Metric:
+    buckets = zip([*map(str, BUCKETS), "+Inf"], accumulate(durations.counts), strict=True)
+    return HistogramMetricFamily(f"paxoskv_{name}", text, [*buckets], durations.seconds)

@@ -396,6 +396,8 @@ class Connection:
             waiter = host.writer_queues.request_turn(request, self._client)
             if waiter is not None:
                 nursery.start_soon(self._answer_turn, answer, request.key, waiter, nursery)
+            else:
+                host.counters.turn_waits.add(0.0)
             return waiter is not None
         if isinstance(request, Watch | Follow) and not host.can_reply(request):
             if self._watches is None:
@@ -443,7 +445,10 @@ class Connection:
                 unsent.append(encode_replies(answer.number, [(0, notice)], more=True))
                 nursery.start_soon(send, take_unsent)  # this task must stay free for the timer
 
+        began = trio.current_time()
         await waiter.wait(on_head)
+        host.counters.turn_waits.add(seconds := trio.current_time() - began)
+        host.writer_queues.note_wait(key, seconds)
         await send(lambda: take_unsent() + b"".join(host.pieces(answer, self._client)))
 
     async def _answer_await(self, answer: Answer, instance: Instance) -> None:

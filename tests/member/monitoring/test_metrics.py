@@ -21,7 +21,7 @@ from paxoskv.member.monitoring.exposition import Exposition
 from paxoskv.member.server.server import Server
 from paxoskv.member.storage import journal
 from paxoskv.paxos.messages import FAST, Accept
-from paxoskv.wire.messages import Watch
+from paxoskv.wire.messages import Turn, Watch
 from paxoskv.wire.tls import Certificates
 from tests.conftest import needs_openssl
 from tests.member.acceptor.serving import SlowDisk, accept, serving
@@ -67,6 +67,16 @@ async def test_requests_and_syncs_are_counted(
         "fsync_duration_seconds_sum": pytest.approx(0.3),
     }
     assert {name: page.samples[name] for name in expected} == expected
+
+
+async def test_the_waits_for_turns_are_counted(autojump_clock: MockClock) -> None:
+    async with network() as (member, *_):
+        await member.ask(Turn("foo", 400))
+        await member.ask(Turn("foo"), client=b"b" * 16)
+        samples = scrape(Server(member.host)).samples
+    parts = "bucket:0.25", "bucket:0.5", "count", "sum"
+    found = [samples[f"turn_wait_seconds_{each}"] for each in parts]
+    assert found == pytest.approx([1, 2, 2, 0.4], abs=0.01)
 
 
 async def test_refusals_are_counted_by_reason(autojump_clock: MockClock) -> None:

@@ -1,0 +1,74 @@
+"""A round whose frame is on its way."""
+
+from __future__ import annotations
+
+import math
+
+import trio
+
+from paxoskv.client.fanout import FanOut
+from paxoskv.client.links.cluster import Cluster
+from paxoskv.paxos.ballots import Ballots
+from paxoskv.paxos.messages import AcceptorId
+from paxoskv.paxos.requests import (
+    ACCEPT,
+    KIND,
+    PHASES,
+)
+from paxoskv.paxos.round import Round
+
+from ._commits import CommitNotices
+from .call import Call, Route
+
+
+class OpenRound(Round):
+    """A round that is waiting for responses.
+
+    Attributes:
+        fan_out: the frame on its way to the members of the round's epoch.
+        missed: the acceptors whose response is a rejection, and that have certainly never
+            processed the frame.
+        began: when the frame was sent, on trio's clock.
+        due: when the acceptors that have not responded count as slow. Infinite until a quorum has
+            responded, or the round's epoch has ended.
+        overdue: whether calls were still waiting at ``due``. Such a round may wait for long, so a
+            new task runs the next rounds, and this round's task ends with the round.
+        abandoned: whether the round was ended early, because no call waits for its responses.
+        writes: whether the frame has an Accept.
+        needs_sync: whether it has a Prepare or an Accept, whose reply waits for an fsync.
+        only_key: the key of the round's call, if there is just one call and it sends an Accept;
+            otherwise None.
+    """
+
+    __slots__ = (
+        "abandoned",
+        "began",
+        "due",
+        "fan_out",
+        "missed",
+        "needs_sync",
+        "only_key",
+        "overdue",
+        "writes",
+    )
+    calls: list[Call]
+
+    def __init__(
+        self, calls: list[Call], cluster: Cluster, ballots: Ballots, notices: CommitNotices
+    ) -> None:
+        super().__init__(calls, cluster.me, cluster.quorums, ballots)
+        first, *others = calls
+        self.began = trio.current_time()
+        self.fan_out = self._fan_out(None if others else first.route, cluster, notices)
+        self.missed: list[AcceptorId] = []
+        self.due = math.inf
+        self.overdue = self.abandoned = False
+        kinds = {request[KIND] for request in self.requests}
+        self.writes, self.needs_sync = ACCEPT in kinds, bool(kinds & PHASES)
+        self.only_key = first.key if self.writes and not others else None
+
+    def _fan_out(self, route: Route | None, cluster: Cluster, notices: CommitNotices) -> FanOut:
+        """Build the frame. Every acceptor needs the notices, so a routed frame carries none."""
+        if route and (notices.is_empty or route.needs_own_frame) and route.suits(cluster):
+            return route.fan_out(cluster.frame(self.requests), cluster)
+        return FanOut(notices.frame_with(self.requests), cluster.links)
