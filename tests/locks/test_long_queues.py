@@ -7,8 +7,9 @@ from contextlib import asynccontextmanager
 import pytest
 import trio
 
-from paxoskv import Unavailable
+from paxoskv import LockTimeout, Unavailable
 from paxoskv.client.rounds.driver import Rounds
+from paxoskv.locks._lock import LockAgent
 from paxoskv.wire.messages import PASS, TURN, Turn
 from tests.client.steps import coordinator_of, warm
 from tests.client.turns.distant import clients
@@ -76,6 +77,22 @@ async def test_a_waiter_that_has_turns_but_gets_no_version_decided_is_told(
         monkeypatch.setattr(Rounds, "perform", undecided)
         with pytest.raises(Unavailable, match="overtaking"), trio.fail_after(3):
             async with kv.lock("foo"):
+                pass
+
+
+@pytest.mark.parametrize("contended", ["s/0", "s/1"])
+async def test_a_poller_that_has_lost_its_time_at_any_permit_sees_no_outage(
+    autojump_clock, monkeypatch, contended
+):
+    async def keep_losing(self, waiters):
+        while True:
+            await kv.get(contended)
+            kv._client.mark_contended(contended)
+
+    async with network() as members, clients(members, [0.01]) as (kv,):
+        monkeypatch.setattr(LockAgent, "_write", keep_losing)
+        with pytest.raises(LockTimeout):
+            async with kv.semaphore("s", 2, wait=0):
                 pass
 
 
