@@ -34,7 +34,7 @@ HUGE = space.Footprint(1024 * MIB, compaction=1024 * MIB)
 @pytest.fixture
 def nobody_is_slow(monkeypatch):
     """Let clients wait for every member on a busy machine, because a slow one stops no deletion."""
-    monkeypatch.setattr("paxoskv.client.rounds.driver.LATE", 10)
+    monkeypatch.setattr("paxoskv.client.latency.LATE", 10)
     monkeypatch.setattr("paxoskv.client.rounds.paths.MIN_GAIN", 10)
 
 

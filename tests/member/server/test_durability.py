@@ -367,8 +367,8 @@ async def alone(acceptor: Acceptor) -> dict[str, Entry]:
 async def test_r8_a_client_that_closes_leaves_no_acceptor_without_its_commits(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    for limit in ("driver.LATE", "_commits.COMMIT_TIMEOUT"):  # however busy the machine is
-        monkeypatch.setattr(f"paxoskv.client.rounds.{limit}", 5.0)
+    for limit in ("latency.LATE", "rounds._commits.COMMIT_TIMEOUT"):  # even on a busy machine
+        monkeypatch.setattr(f"paxoskv.client.{limit}", 5.0)
     async with acceptor_processes(3) as acceptors:
         async with open_kv([acceptor.address for acceptor in acceptors]) as kv:
             for number in range(20):
