@@ -19,6 +19,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, nullcontext
 from importlib.util import find_spec
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Any, cast
 
 import click
@@ -37,6 +38,12 @@ SOURCE = Path(__file__).parents[1] / "peers" / "etcd_load"
 BUILT = Path(__file__).parents[1] / "results" / "etcd-load"
 GOPATH = Path("/usr/share/gocode")
 BUILDS_WITH = "golang-go golang-etcd-server-dev"
+
+MOVED_IN_3_5 = {
+    "go.etcd.io/etcd/clientv3": "go.etcd.io/etcd/client/v3",
+    "go.etcd.io/etcd/pkg/transport": "go.etcd.io/etcd/client/pkg/transport",
+}
+"""The client's imports in Debian 12, and their paths in Debian 13."""
 
 START_TIMEOUT = 60.0
 """Seconds until all members must know a leader."""
@@ -195,18 +202,10 @@ class Etcd:
             return missing
         if _is_built():
             return ""
-        if not shutil.which("go") or not (GOPATH / "src/go.etcd.io/etcd/clientv3").exists():
+        if not shutil.which("go") or not (GOPATH / "src/go.etcd.io/etcd").exists():
             return f"etcd is skipped, its client needs: apt-get install {BUILDS_WITH}"
         click.echo("building the client of etcd, which may take a minute", err=True)
-        BUILT.parent.mkdir(exist_ok=True)
-        done = subprocess.run(
-            ["go", "build", "-o", str(BUILT), "."],  # noqa: S607 - the go on PATH
-            cwd=SOURCE,
-            env={**os.environ, "GO111MODULE": "off", "GOPATH": str(GOPATH), "GOFLAGS": ""},
-            capture_output=True,
-            text=True,
-            check=False,
-        )
+        done = _build()
         if done.returncode:
             return f"etcd is skipped, its client does not build: {done.stderr.strip()[-300:]}"
         return ""
@@ -300,6 +299,25 @@ def servers_missing() -> str:
 def aetcd_missing() -> str:
     """Return how to install etcd's Python client; "" if it is installed."""
     return "" if find_spec("aetcd") else "etcd's Python client is skipped: pip install aetcd"
+
+
+def _build() -> subprocess.CompletedProcess[str]:
+    """Build the client from a copy, whose imports name the packages that are installed."""
+    BUILT.parent.mkdir(exist_ok=True)
+    with TemporaryDirectory() as copy:
+        for source in SOURCE.glob("*.go"):
+            text = source.read_text()
+            for old, new in MOVED_IN_3_5.items():
+                text = text.replace(old, new) if (GOPATH / "src" / new).exists() else text
+            Path(copy, source.name).write_text(text)
+        return subprocess.run(
+            ["go", "build", "-o", str(BUILT), "."],  # noqa: S607 - the go on PATH
+            cwd=copy,
+            env={**os.environ, "GO111MODULE": "off", "GOPATH": str(GOPATH), "GOFLAGS": ""},
+            capture_output=True,
+            text=True,
+            check=False,
+        )
 
 
 def _is_built() -> bool:
