@@ -71,6 +71,7 @@ _STYLES: Final = {
     "get-set-exclusive": _Style("#0d9fb0", 5, 0.5, "7 4"),
     "etcd": _Style(GREY, 4, 0.125),
     "etcd-backoff": _Style(GREY, 5, 0.5, "7 4"),
+    "etcd-patient": _Style(GREY, 3, 0, "2 4"),
 }
 
 _CUSTOM_COLOURS: Final = "#db2777", "#4338ca", "#65a30d", "#ea580c", "#78350f"

@@ -517,7 +517,7 @@ def test_the_links_between_the_members_of_etcd_are_delayed_too() -> None:
 
 
 @pytest.mark.slow
-def test_backoff_saves_transactions_of_etcd() -> None:
+def test_backoff_saves_rounds_of_etcd() -> None:
     if missing := Etcd().missing():
         pytest.skip(missing)
     done = duel("--proposers 12 --strategy etcd,etcd-backoff --delay 5 --seconds 2 --json")

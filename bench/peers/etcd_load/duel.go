@@ -24,6 +24,9 @@ const (
 	timeout     = 5 * time.Second // paxoskv's default
 )
 
+// By how much each strategy with a backoff stretches the bounds of paxoskv's: 32 round trips and 1 s.
+var patience = map[string]float64{"etcd-backoff": 1, "etcd-patient": 8}
+
 type job struct {
 	Addresses []string
 	Strategy  string
@@ -113,15 +116,29 @@ func keepProposing(client *clientv3.Client, j job, began time.Time) tally {
 	}
 	conflicts, next, key := rand.New(rand.NewSource(j.Seed)), map[string]int64{}, ""
 	losses, pauses := 0, rand.New(rand.NewSource(j.Seed+1))
+	// If rivals write the shared key, its version is stale after any time away from it.
+	hasRivals, wasAway := false, false
 	for ; len(waiting) > 0; wait(j.Pause) {
 		if key == "" { // the next operation begins
-			if j.Arrivals != nil {
+			if j.Arrivals != nil && time.Until(waiting[0]) > 0 {
+				wasAway = true
 				wait(time.Until(waiting[0]).Seconds())
 			}
 			if key = j.Key; 100*conflicts.Float64() >= j.Conflicts {
 				key = ownKey(j)
 			}
 		}
+		if key == j.Key && hasRivals && wasAway && time.Now().Before(end) {
+			// A Txn that loses costs a log entry and an fsync, while the member that is called
+			// answers this read alone. The Txn verifies the version, and reports a lasting error.
+			if time.Now().After(began) {
+				t.Rounds++
+			}
+			if got, err := client.Get(ctx, key, clientv3.WithSerializable()); err == nil {
+				hasRivals, next[key] = got.Kvs[0].Version > next[key], got.Kvs[0].Version
+			}
+		}
+		wasAway = key != j.Key || j.Pause > 0
 		if !wait(j.Work) {
 			break
 		}
@@ -154,9 +171,10 @@ func keepProposing(client *clientv3.Client, j job, began time.Time) tally {
 			t.Private++
 		}
 		if !won {
-			// After a pause, the known version is stale. So the first loss only serves as a read.
-			if losses++; j.Strategy == "etcd-backoff" && losses%2 == 0 {
-				wait(pauses.Float64() * longestBackoff(losses/2, now.Sub(called)))
+			hasRivals = true
+			if losses++; patience[j.Strategy] > 0 {
+				wasAway = true
+				wait(pauses.Float64() * longestBackoff(losses, now.Sub(called), patience[j.Strategy]))
 			}
 			continue
 		}
@@ -177,8 +195,8 @@ func keepProposing(client *clientv3.Client, j job, began time.Time) tally {
 }
 
 // longestBackoff returns the bound of the nth pause in seconds, by the rule of paxoskv's backoff.
-func longestBackoff(n int, roundTrip time.Duration) float64 {
-	return math.Min(math.Min(math.Exp2(float64(n)), 32)*roundTrip.Seconds(), 1)
+func longestBackoff(n int, roundTrip time.Duration, stretch float64) float64 {
+	return math.Min(math.Min(math.Exp2(float64(n)), 32*stretch)*roundTrip.Seconds(), stretch)
 }
 
 func ownKey(j job) string {
