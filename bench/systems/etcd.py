@@ -129,8 +129,8 @@ class EtcdCluster(Processes):
             self.processes[number] = await start_process(command, self.log)
         await self.leader()
 
-    async def replace_follower(self) -> tuple[float, float]:
-        """Wipe a follower, and replace it. Return the seconds until it votes, and serves reads."""
+    async def replace_follower(self) -> float:
+        """Replace a follower, and wait until it serves reads. Return the seconds until it voted."""
         leader = [self._urls[await self.leader()]]
         number = (self._leader + 1) % len(self._urls)
         old, id_ = self.processes[number], self._ids[number]
@@ -162,7 +162,7 @@ class EtcdCluster(Processes):
         read = "get", "any", "--command-timeout=0.2s"
         while (await self._control([self._urls[number]], *read)).returncode:
             await pause()
-        return votes, trio.current_time() - began
+        return votes
 
     async def _statuses(self) -> list[dict[str, Any]]:
         """Return the statuses of the members that answer, in order."""
