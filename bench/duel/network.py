@@ -71,9 +71,8 @@ class _End(Stream):
 
     def send_now(self, data: bytes | bytearray | memoryview) -> int:
         now = self._clock.now
-        due = self._last_arrival = max(
-            now + max(self._link.delay(), MIN_DELAY_MS / 1e3), self._last_arrival
-        )
+        delay = self._link.delay() if self._to_server else self._link.answer_delay()
+        due = self._last_arrival = max(now + max(delay, MIN_DELAY_MS / 1e3), self._last_arrival)
         self._clock.at(due, partial(self._arrive, bytes(data), now))
         return len(data)
 

@@ -56,7 +56,11 @@ _LATENCY_PANELS: Final = (
 )
 _SHARE: Final = _Panel("share", "The first proposer's share of the wins")
 
-_AXES: Final = {"conflicts": "conflicts, in %", "rate": "rate: operations offered per second"}
+_AXES: Final = {
+    "conflicts": "conflicts, in %",
+    "rate": "rate: operations offered per second",
+    "slow_ms": "delay of the slow member, in ms",
+}
 """The labels of the axes whose headings say too little."""
 
 _STYLES: Final = {

@@ -18,6 +18,7 @@ from paxoskv._base.tasks import background_nursery, map_concurrently
 from .network import ACCEPTOR, Network
 from .proposer import Job, Tally, compete, create
 from .results import DuelError, Plan, Result, summarize
+from .slow import MemberLink, Slowdown
 
 _ResultT = TypeVar("_ResultT")
 
@@ -28,11 +29,13 @@ _SITE: Final[ContextVar[str | None]] = ContextVar("site", default=None)
 """Where the proposer stands that the current task belongs to."""
 
 
-class _Jittery(Link):
+class _Jittery(MemberLink):
     """A link whose delay is drawn anew for each message, evenly around its mean."""
 
-    def __init__(self, delay: float, jitter: float, rng: Random) -> None:
-        super().__init__(delay)
+    def __init__(
+        self, delay: float, member: int, slowdown: Slowdown, jitter: float, rng: Random
+    ) -> None:
+        super().__init__(delay, member, slowdown)
         self._jitter = jitter
         self._rng = rng
 
@@ -86,13 +89,15 @@ async def duel(plan: Plan, strategy: str, count: int) -> Result:
 async def _duel(plan: Plan, strategy: str, count: int, network: Network) -> Result:
     jitter, offsets = network.rng("jitter"), network.rng("offsets")
     all_ready, ready = trio.Event(), 0
+    slowdown = Slowdown(plan.slow_ms / 1e3)
 
     def new_link(index: int) -> Link:
         delay_ms = plan.delay_ms
         if geography := plan.geography:
             caller = _SITE.get() or geography.members[ACCEPTOR.get() or 0]
             delay_ms = geography.round_trip_ms(caller, geography.members[index]) / 2
-        return _Jittery(delay_ms / 1e3, plan.jitter_ms / 1e3, Random(jitter.random()))  # noqa: S311
+        rng = Random(jitter.random())  # noqa: S311 - no secret
+        return _Jittery(delay_ms / 1e3, index, slowdown, plan.jitter_ms / 1e3, rng)
 
     async def start() -> float:
         nonlocal ready
@@ -100,6 +105,7 @@ async def _duel(plan: Plan, strategy: str, count: int, network: Network) -> Resu
             all_ready.set()
         await all_ready.wait()
         now = trio.current_time()
+        slowdown.since = now + plan.warm_up(count)
         await trio.sleep(offsets.uniform(0, plan.round_trip))  # no two machines are in lockstep
         return now
 
@@ -110,5 +116,6 @@ async def _duel(plan: Plan, strategy: str, count: int, network: Network) -> Resu
     async with network.acceptors(plan.acceptors, new_link, plan.down) as (addresses, direct):
         jobs = plan.jobs(strategy, count, 0, addresses, direct)
         await create(addresses, dict.fromkeys(key for job in jobs for key in job.written))
+        await slowdown.choose_coordinator(addresses, plan.down, jobs[0].key)
         tallies = await map_concurrently(propose, jobs)
     return summarize(plan, jobs, tallies, 0.0)

@@ -27,6 +27,10 @@ class Link:
         """Return the delay of the bytes that are sent now. They never overtake earlier ones."""
         return self._delay
 
+    def answer_delay(self) -> float:
+        """Like :meth:`delay`, for the bytes that the server sends."""
+        return self.delay()
+
     def delivered(self, data: bytes, sent: float, *, to_server: bool) -> None:
         """Observe bytes at the moment of their delivery. ``sent`` is on trio's clock."""
 
@@ -75,12 +79,13 @@ async def _carry(
     Reading goes on while earlier chunks wait, so the delays of successive chunks do not add up.
     """
     entry, in_flight = trio.open_memory_channel[tuple[bytes, float, float]](MAX_CHUNKS)
+    delay = link.delay if to_server else link.answer_delay
 
     async def read() -> None:
         with entry, suppress(trio.BrokenResourceError):
             async for data in source:
                 now = trio.current_time()
-                await entry.send((bytes(data), now, now + link.delay()))
+                await entry.send((bytes(data), now, now + delay()))
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(read)

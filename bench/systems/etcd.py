@@ -55,6 +55,7 @@ class EtcdCluster(Processes):
     """Members of etcd.
 
     Attributes:
+        urls: where they listen for clients.
         client_urls: where clients reach them. With a delay, these lead through relays.
         log: the file with the output of all members.
     """
@@ -69,7 +70,7 @@ class EtcdCluster(Processes):
     ) -> None:
         super().__init__(processes)
         self.log = log
-        self._urls = urls
+        self.urls = urls
         self.client_urls = client_urls
         self._certificates = certificates
         self._leader = 0  # as leader() last found it
@@ -96,7 +97,7 @@ class EtcdCluster(Processes):
             while True:
                 statuses = await self._statuses()
                 leaders = {each.get("leader") for each in statuses}  # none during an election
-                if len(statuses) == len(self._urls) and len(leaders) == 1 and all(leaders):
+                if len(statuses) == len(self.urls) and len(leaders) == 1 and all(leaders):
                     break
                 await trio.sleep(0.1)
         self._ids = [each["header"]["member_id"] for each in statuses]
@@ -106,15 +107,13 @@ class EtcdCluster(Processes):
     async def move_leader(self, member: int) -> None:
         """Make a member the leader."""
         while (leader := await self.leader()) != member:
-            done = await self._control(
-                [self._urls[leader]], "move-leader", f"{self._ids[member]:x}"
-            )
+            done = await self._control([self.urls[leader]], "move-leader", f"{self._ids[member]:x}")
             if done.returncode:
                 raise MemberError(f"etcd has not moved its leader: {done.stderr.decode()}")
 
     async def check_leader(self) -> None:
         """Raise ``MemberError`` unless the leader is the one that :meth:`leader` last found."""
-        done = await self._control([self._urls[self._leader]], "endpoint", "status", "-w=json")
+        done = await self._control([self.urls[self._leader]], "endpoint", "status", "-w=json")
         leaders = [each["Status"].get("leader") for each in json.loads(done.stdout or "[]") or []]
         if leaders != [self._ids[self._leader]]:
             raise MemberError("etcd has lost its leader, so the figures would be wrong")
@@ -131,8 +130,8 @@ class EtcdCluster(Processes):
 
     async def replace_follower(self) -> float:
         """Replace a follower, and wait until it serves reads. Return the seconds until it voted."""
-        leader = [self._urls[await self.leader()]]
-        number = (self._leader + 1) % len(self._urls)
+        leader = [self.urls[await self.leader()]]
+        number = (self._leader + 1) % len(self.urls)
         old, id_ = self.processes[number], self._ids[number]
         command = cast("list[str]", old.args)
         options = dict(each.split("=", 1) for each in command if "=" in each)
@@ -160,7 +159,7 @@ class EtcdCluster(Processes):
             await pause()
         votes = trio.current_time() - began
         read = "get", "any", "--command-timeout=0.2s"
-        while (await self._control([self._urls[number]], *read)).returncode:
+        while (await self._control([self.urls[number]], *read)).returncode:
             await pause()
         return votes
 
@@ -168,7 +167,7 @@ class EtcdCluster(Processes):
         """Return the statuses of the members that answer, in order."""
         # A call that meets a member before it listens would try it again after 1 s.
         words = "endpoint", "status", "--write-out=json", "--command-timeout=0.5s"
-        done = await self._control(self._urls, *words)
+        done = await self._control(self.urls, *words)
         return [each["Status"] for each in json.loads(done.stdout or "[]")]
 
     async def _control(self, urls: list[str], *words: str) -> subprocess.CompletedProcess[bytes]:

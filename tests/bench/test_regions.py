@@ -162,7 +162,7 @@ async def test_etcd_is_called_at_the_nearest_member_and_must_keep_its_leader() -
         await arena.check()
         cluster: EtcdCluster = arena.check_leader.__self__
         assert await cluster.leader() == best_leader(sites)
-        await cluster._control(cluster._urls, "move-leader", f"{cluster._ids[2]:x}")
+        await cluster._control(cluster.urls, "move-leader", f"{cluster._ids[2]:x}")
         with pytest.raises(MemberError, match="lost its leader"):
             await arena.check()
 
