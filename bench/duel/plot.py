@@ -12,6 +12,8 @@ from typing import Final, NamedTuple
 
 from bench.report import Column
 
+from . import trade
+from .marks import Style, marker, round_ticks
 from .results import Result, SiteResult, by_site, is_starved
 from .svg import FONT_SIZE, GREY, GRID, INK, Picture, text_width
 from .table import COLUMNS, SITE, STARVED, meaning, setting, varying
@@ -23,18 +25,9 @@ class _Panel(NamedTuple):
     log_from: float | None = None  # the least origin of a log scale
 
 
-class _Style(NamedTuple):
-    """The colour of a curve, and its marker: a regular polygon, so that colour is not needed."""
-
-    colour: str
-    corners: int
-    rotation: float = 0.0
-    dashes: str = "none"
-
-
 class _Curve(NamedTuple):
     label: str
-    style: _Style
+    style: Style
     results: list[Result]
 
 
@@ -64,18 +57,18 @@ _AXES: Final = {
 """The labels of the axes whose headings say too little."""
 
 _STYLES: Final = {
-    "naive": _Style("#b91c1c", 3, 0.5),
-    "backoff": _Style("#b7791f", 3),
-    "fast": _Style("#15803d", 4),
-    "queued": _Style("#0b62c4", 16),
-    "queued-set": _Style("#7e22ce", 5),
-    "set": _Style(INK, 3, 0.25),
-    "set-exclusive": _Style(INK, 3, 0.75, "7 4"),
-    "get-set": _Style("#0d9fb0", 6),
-    "get-set-exclusive": _Style("#0d9fb0", 5, 0.5, "7 4"),
-    "etcd": _Style(GREY, 4, 0.125),
-    "etcd-backoff": _Style(GREY, 5, 0.5, "7 4"),
-    "etcd-patient": _Style(GREY, 3, 0, "2 4"),
+    "naive": Style("#b91c1c", 3, 0.5),
+    "backoff": Style("#b7791f", 3),
+    "fast": Style("#15803d", 4),
+    "queued": Style("#0b62c4", 16),
+    "queued-set": Style("#7e22ce", 5),
+    "set": Style(INK, 3, 0.25),
+    "set-exclusive": Style(INK, 3, 0.75, "7 4"),
+    "get-set": Style("#0d9fb0", 6),
+    "get-set-exclusive": Style("#0d9fb0", 5, 0.5, "7 4"),
+    "etcd": Style(GREY, 4, 0.125),
+    "etcd-backoff": Style(GREY, 5, 0.5, "7 4"),
+    "etcd-patient": Style(GREY, 3, 0, "2 4"),
 }
 
 _CUSTOM_COLOURS: Final = "#db2777", "#4338ca", "#65a30d", "#ea580c", "#78350f"
@@ -96,7 +89,7 @@ def plot(results: Sequence[Result]) -> str:
     """Return the plot of one or more results as SVG.
 
     The x axis has the sites, or else the first option that varies. Any further one has a curve for
-    each value.
+    each value. If nothing varies, the plot is that of :mod:`.trade`.
     """
     has_counts = len({result.proposers for result in results}) > 1
     axes = [*[SITE] * bool(results[0].sites), *varying(results), *[_PROPOSERS] * has_counts]
@@ -107,21 +100,24 @@ def plot(results: Sequence[Result]) -> str:
     widest = _LEGEND_INDENT + max(text_width(each.label, _LEGEND_SIZE) for each in curves)
     columns = 2 if _LEFT + _COLUMN + widest <= _WIDTH else 1
     widest = max([widest, *(text_width(each, _LEGEND_SIZE) for each in notes)])
-    panels = _panels(results[0])
-    legend = _TOP + math.ceil(len(panels) / 2) * _ROW - 20
-    who = "Duelling" if has_counts or axis is _PROPOSERS else f"{results[0].proposers} duelling"
-    title = f"{who} proposers: {setting(results)}"
+    panels = _panels(results[0]) if axes else []
+    legend = _TOP + (math.ceil(len(panels) / 2) * _ROW if axes else trade.HEIGHT + 95) - 20
+    who = "Duelling" if has_counts else f"{results[0].proposers} duelling"
+    title = f"{who} proposer{'s' * (has_counts or results[0].proposers > 1)}: {setting(results)}"
     below = legend + 24 * math.ceil(len(curves) / columns)
     picture = Picture(title, max(_WIDTH, _LEFT + widest), below + 24 * len(notes) + 6)
     size = min(18, int(_WIDTH / _BOLD / text_width(title, 1)))
     picture.text(_WIDTH / 2, 26, title, "middle", font_size=size, font_weight="bold")
+    if not axes:
+        trade.draw(picture, [(each.results[0], each.style) for each in curves], _LEFT, _TOP)
     for index, panel in enumerate(panels):
         left, top = _LEFT + index % 2 * _COLUMN, _TOP + index // 2 * _ROW
         _panel(picture, panel, axis, curves, left, top)
     for index, curve in enumerate(curves):
         x, y = _LEFT + index % columns * _COLUMN, legend + index // columns * 24
-        _curve(picture, curve.style, (x, y), (x + 36, y))
-        _marker(picture, curve.style, x + 18, y)
+        if axes:
+            _curve(picture, curve.style, (x, y), (x + 36, y))
+        marker(picture, curve.style, x + 18, y)
         picture.text(x + _LEGEND_INDENT, y, curve.label, font_size=_LEGEND_SIZE)
     for index, note in enumerate(notes):
         picture.text(_LEFT, below + 24 * index, note, font_size=_LEGEND_SIZE)
@@ -159,7 +155,7 @@ def _curves(results: Sequence[Result], others: Sequence[Column]) -> list[_Curve]
                 dashes = f"{2 * len(same)} 3"
                 style = same[0].style._replace(corners=3 + len(same) % 4, dashes=dashes)
             else:
-                style = _STYLES.get(result.strategy) or _Style(*next(spare), dashes="3 3")
+                style = _STYLES.get(result.strategy) or Style(*next(spare), dashes="3 3")
             curves[label] = _Curve(label, style, [])
         curves[label].results.append(result)
     return [*curves.values()]
@@ -178,7 +174,7 @@ def _panel(
             limit[getattr(each, axis.field)] = _limit(each)
     values = [value for limit in limits.values() for value in limit.values()]
     values += [value for each in results for value in _runs(each, panel)]
-    ticks = _ticks(values or [0.0], panel.log_from)
+    ticks = round_ticks(values or [0.0], panel.log_from)
     bottom, step = top + _PANEL_HEIGHT, _PANEL_WIDTH / len(places)
     has_starved = any(map(is_starved, results))
     height = _PANEL_HEIGHT - _STARVED_HEIGHT * has_starved
@@ -227,7 +223,7 @@ def _panel(
         if len(points) > 1:
             _curve(picture, style, *sorted(points))
         for point in sorted([*points, *starved]):
-            _marker(picture, style, *point)
+            marker(picture, style, *point)
 
 
 def _names(picture: Picture, places: dict[str, float], room: float, y: float) -> None:
@@ -260,24 +256,5 @@ def _limit(result: Result) -> float:
     return min(by_keys, result.proposers)
 
 
-def _ticks(values: Sequence[float], log_from: float | None) -> list[float]:
-    """Return round numbers from the origin of an axis to the highest value or just beyond."""
-    if log_from:
-        low = math.floor(math.log10(max(min(values), log_from)))
-        high = math.ceil(math.log10(max(*values, 10.0 ** (low + 1))))
-        return [10.0**power for power in range(low, high + 1)]
-    highest = max(*values, 1.0)
-    unit = 10.0 ** math.floor(math.log10(highest / 5))
-    step = next(unit * factor for factor in (1, 2, 5, 10) if 5 * unit * factor >= highest)
-    return [step * index for index in range(math.ceil(highest / step) + 1)]
-
-
-def _curve(picture: Picture, style: _Style, *points: tuple[float, float]) -> None:
+def _curve(picture: Picture, style: Style, *points: tuple[float, float]) -> None:
     picture.line(*points, stroke=style.colour, stroke_width=2.5, stroke_dasharray=style.dashes)
-
-
-def _marker(picture: Picture, style: _Style, x: float, y: float) -> None:
-    radius = 5 + 6 / style.corners
-    angles = (math.tau * (style.rotation + each / style.corners) for each in range(style.corners))
-    corners = ((x + radius * math.sin(angle), y - radius * math.cos(angle)) for angle in angles)
-    picture.polygon(*corners, fill=style.colour)

@@ -662,8 +662,8 @@ def test_odd_and_long_names_fit_the_table_and_the_plot() -> None:
     assert len({*map(len, lines)}) == 1
     assert lines[2].startswith(r"| a\|\<b>.py:my_f ")
     svg = ET.fromstring(plot(results))
-    assert len({marker.get("fill") for marker in svg.iter(f"{SVG}polygon")}) == len(names)
-    for label in svg.findall(f"{SVG}text")[-len(names) :]:
+    assert len({each.get("fill") for each in svg.iter(f"{SVG}polygon")} - {"none"}) == len(names)
+    for label in svg.findall(f"{SVG}text[@text-anchor='start']"):
         assert float(label.get("x")) + text_width(label.text) <= float(svg.get("width"))
 
 

@@ -323,6 +323,8 @@ def test_a_plot_shows_the_share_of_a_first_proposer_that_differs(
     option: str, tmp_path: Path
 ) -> None:
     rows(f"--proposers 2 --strategy set {option}")
+    assert ("first's share" in (tmp_path / "duel.svg").read_text()) == bool(option)
+    rows(f"--proposers 1,2 --strategy set {option}")
     labels = texts((tmp_path / "duel.svg").read_text())
     assert ("The first proposer's share of the wins" in labels) == bool(option)
 

@@ -1,0 +1,55 @@
+"""A duel without a sweep plots each strategy's decisions against its longest wait."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from itertools import pairwise
+from xml.etree import ElementTree as ET
+
+import pytest
+
+from bench.duel.plot import plot
+from bench.duel.proposer import Job, Tally
+from bench.duel.results import Plan, summarize
+from bench.duel.svg import FONT_SIZE
+from bench.duel.table import MEANINGS
+
+from .duels import SVG
+
+ONE = summarize(
+    Plan([1], ["set"], 3, 1.0, 1, 0.0),
+    [Job([], "set", "key", 0, 1.0, 0.0)],
+    [Tally(0.0, 1.0, 1, [0.5], [(1, 0)], 1)],
+    0.0,
+)
+
+
+def labels(svg: str) -> list[tuple[float, float]]:
+    found = [each for each in ET.fromstring(svg).iter(f"{SVG}text") if each.text in MEANINGS]
+    return [(float(each.get("x")), float(each.get("y"))) for each in found]
+
+
+def test_a_point_rises_with_its_rate_and_moves_right_with_its_wait() -> None:
+    results = [
+        replace(ONE, strategy=name, decisions_per_second=rate, longest_wait_ms=wait)
+        for name, rate, wait in [("set", 10, 10), ("fast", 20, 100), ("etcd", 40, 1000)]
+    ]
+    (x1, y1), (x2, y2), (x3, y3) = labels(plot(results))
+    assert x1 < x2 == pytest.approx((x1 + x3) / 2, abs=0.2)
+    assert y1 > y2 == pytest.approx((2 * y1 + y3) / 3, abs=0.2)
+
+
+@pytest.mark.parametrize("value", [0.0, 100.0])
+def test_equal_results_hide_neither_markers_nor_labels(value: float) -> None:
+    same = replace(ONE, decisions_per_second=value, longest_wait_ms=value)
+    svg = plot([replace(same, strategy=name) for name in MEANINGS])
+    levels = sorted(y for _, y in labels(svg))
+    assert len(levels) == len(MEANINGS)
+    assert all(below - above > FONT_SIZE for above, below in pairwise(levels))
+    assert len(ET.fromstring(svg).findall(f"{SVG}polygon[@fill='none']")) == len(MEANINGS) - 1
+
+
+def test_a_starved_strategy_has_the_arrow_of_a_lower_bound() -> None:
+    fair, starved = plot([ONE]), plot([replace(ONE, starved=1)])
+    assert ("lower bound" in fair, "lower bound" in starved) == (False, True)
+    assert starved.count("<polyline") == fair.count("<polyline") + 1
