@@ -446,6 +446,8 @@ def test_ctrl_c_keeps_the_results_so_far_and_leaves_nothing_else(tmp_path: Path)
     ("wrong", "error"),
     [
         ("--proposers 0", "1<=x<=128"),
+        ("--proposers 1-8", "such as 1,2,4,8; not '1-8'"),
+        ("--slow 0,5..50", "such as 1,2,4,8"),
         ("--proposers 1,,2", "--proposers"),
         ("--strategy fast,slow", "'slow' is not one of 'naive'"),
         ("--acceptors 0", "--acceptors"),

@@ -284,11 +284,15 @@ def test_only_a_proposer_that_has_waited_can_starve() -> None:
 @pytest.mark.parametrize(
     ("options", "shown"),
     [
-        ("", "| rounds/s | decisions/s | max wait ms | fairness |"),
-        ("--rate 10,20", "| rate | decisions/s | median ms |   p99 ms |"),
+        ("", "| strategy   | rounds/s | decisions/s | rounds/dec. | max wait ms | fairness |"),
+        ("--proposers 1 --strategy set", "| rounds/s | decisions/s | max wait ms | fairness |"),
+        ("--rate 10,20", "| rate | rounds/s | decisions/s | median ms |   p99 ms |"),
         ("--far 1 --delay 1 --repetitions 2", "first's share | share, all runs |"),
         ("--repetitions 2", "| decisions/s, all runs |"),
-        ("--keys 1,2 --conflicts 0,100 --acceptors 1,2", "conflicts 100, acceptors 2, keys 2\n|"),
+        (
+            "--proposers 1 --keys 1,2 --conflicts 0,100 --acceptors 1,2",
+            "conflicts 100, acceptors 2, keys 2\n|",
+        ),
         ("--strategy ./././././././././././././././././mine.py:f", "./mine.py:f |"),
     ],
 )
