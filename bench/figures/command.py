@@ -21,7 +21,7 @@ from bench.systems.etcd import Etcd, aetcd_missing
 
 from . import documents
 from .measurements import FULL, SMOKE, Size
-from .tables import REGIONS, TABLES, Table
+from .tables import DUELS, REGIONS, TABLES, Table
 
 TIMEOUT_FACTOR: Final = 4
 """A table fails if it takes this many times as long as expected."""
@@ -33,7 +33,7 @@ TIMEOUT_FACTOR: Final = 4
     multiple=True,
     type=click.Choice([*TABLES]),
     help="Only this table; may be given several times. --docs takes the others from saved results, "
-    f"but leaves them as they are for {REGIONS} alone.",
+    f"but leaves them as they are for {REGIONS} alone, and for duels if one is not saved.",
 )
 @click.option(
     "--docs", is_flag=True, help="Write docs/figures.md, its plot, and the README's table."
@@ -52,7 +52,7 @@ TIMEOUT_FACTOR: Final = 4
     help="Measure a table up to this many times, until no other load has disturbed it.",
 )
 def figures(only: tuple[str, ...], docs: bool, saved: bool, smoke: bool, attempts: int) -> None:
-    """Measure all published tables beside etcd, three times, in about 30 minutes.
+    """Measure all published tables beside etcd, three times, in about 35 minutes.
 
     Each table is saved in bench/results/figures as soon as it is complete. If one fails, the others
     are still measured.
@@ -69,9 +69,10 @@ def figures(only: tuple[str, ...], docs: bool, saved: bool, smoke: bool, attempt
         options += " --docs" * docs + " --smoke" * smoke
         raise click.ClickException(f"repeat what has failed: {documents.COMMAND}{options}")
     if docs:
-        update = documents.updated_regions if names == [REGIONS] else documents.updated
-        texts = update(directory)
-        if not smoke:
+        has_all = all((directory / f"{name}.json").exists() for name in TABLES)
+        alone = names == [REGIONS] or ({*names} <= DUELS and not has_all)
+        texts = documents.updated_alone(directory, names) if alone else documents.updated(directory)
+        if not smoke and (REGIONS in names or not alone):
             documents.check_timers(directory)
         for name, text in texts.items():
             path = (directory if smoke else documents.ROOT) / name
