@@ -12,6 +12,7 @@ from random import Random
 from typing import Any
 
 import pytest
+import trio
 
 from paxoskv import aio, sync
 
@@ -69,3 +70,22 @@ class Broken(Random):
 
     def uniform(self, _a: float, _b: float) -> float:
         raise ZeroDivisionError
+
+
+def plant_bug(kv: Any, after: float = 0.0) -> None:
+    """Let a background task of a client fail after some seconds."""
+
+    async def fail() -> None:
+        await trio.sleep(after)
+        raise ZeroDivisionError("a planted bug")
+
+    kv._portal.soon(kv._portal.opened()._whole.watching.start, fail)
+
+
+BLOCKS = {
+    "lock": lambda kv, ttl: kv.lock("foo", ttl=ttl),
+    "semaphore": lambda kv, ttl: kv.semaphore("foo", 1, ttl=ttl),
+    "keep": lambda kv, ttl: kv.keep("foo", 1, ttl=ttl),
+    "restore": lambda kv, ttl: kv.keep("foo", 1, ttl=ttl, restore=True),
+    "claim": lambda kv, ttl: kv.claim("jobs/", ttl=ttl),
+}
