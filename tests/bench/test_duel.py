@@ -21,6 +21,7 @@ import trio.testing
 from click.testing import CliRunner
 
 import paxoskv
+import paxoskv.byhand
 from bench import __main__ as cli
 from bench.duel import measure, table, trace
 from bench.duel.custom import StrategyError
@@ -120,16 +121,12 @@ async def test_only_naive_retries_without_any_time_passing(
 ) -> None:
     async with (
         paxoskv.open_local_cluster(1) as cluster,
-        STRATEGIES["backoff"].open(cluster.addresses) as rival,
+        paxoskv.byhand.open_proposer(cluster.addresses, "key", 0) as rival,
         STRATEGIES[strategy].open(cluster.addresses) as kv,
         trio.open_nursery() as nursery,
     ):
-        for ver in range(3):  # now the rival's ballots are higher
-            await rival.set("other", ver, None)
-        await kv.get("other")
-        for client in rival, kv:
-            nursery.start_soon(client.propose, "key", 0, None)
-            await trio.lowlevel.checkpoint()
+        await rival.prepare(1000)
+        nursery.start_soon(kv.propose, "key", 0, None)
         await trio.testing.wait_all_tasks_blocked(0.1)
         assert (kv.attempts > 1) == immediate
         mock_clock.rate = 1
