@@ -184,7 +184,8 @@ VICTIMS = dict.fromkeys(BUGS, READS_FIRST) | {"0.8.0": APPENDS, "0.11.0": KINDS}
 
 def victims(bug: str, mix: Mix, seed: int) -> list[str]:
     with BUGS[bug]():
-        starved = [each for each in check(mix, seed).results if STARVES in each.faults]
+        report = check(mix, seed)
+    starved = [each for each in report.results if each.faults and not limit_for(mix, report)]
     return [str(each) for each in starved if each.writer.kind in VICTIMS[bug]]
 
 
