@@ -119,6 +119,24 @@ def test_a_winner_looks_only_for_a_second_queue_that_lasts(reports, looks):
 
 
 @pytest.mark.heavy
+@pytest.mark.parametrize("seed", range(3))
+def test_a_client_that_also_asks_a_distant_member_keeps_its_near_turn_meanwhile(seed):
+    mix = replace(MIXES["a slow writer is far from member 2"], coordinators=(2, 0, 1))
+    assert check(mix, seed).longest < 8
+
+
+def test_a_winner_that_has_looked_in_vain_waits_twice_as_long():
+    turn, looks = TurnState(), []
+    for now in range(1, 16):
+        turn.on_wait_ended(now, PATIENT, Pace(0.001))
+        turn.on_second_queue()
+        if turn.is_overtaken:
+            looks.append(now)
+            turn.on_asked_all(has_moved=False)
+    assert looks == [3, 9, 15]
+
+
+@pytest.mark.heavy
 def test_a_slow_disk_that_answers_reads_costs_little_more_than_a_dead_member():
     sick = MIXES["reads hide a slow disk"]
     dead = replace(sick, sickness=replace(sick.sickness, kind="dead"))
