@@ -92,6 +92,18 @@ async def test_a_slow_renewal_is_logged(autojump_clock, logged, monkeypatch):
         assert re.match("lock 'foo' .* the member at", logged()[0])
 
 
+async def test_waiting_for_a_change_is_no_slow_call(autojump_clock, logged):
+    async def follow(changes):
+        with trio.move_on_after(5):
+            async for _ in changes:
+                pass
+
+    async with network() as members, open_kv(addresses(members)) as kv:
+        await kv.put("foo", 1)
+        await together(partial(follow, kv.watch("foo")), partial(follow, kv.watch_prefix("f")))
+    assert not logged()
+
+
 async def test_a_blocked_event_loop_is_blamed_on_no_member(autojump_clock, logged):
     async def block():
         await trio.sleep(0.005)
@@ -132,6 +144,27 @@ async def test_a_backlog_is_named_but_hides_no_outage(autojump_clock, logged, is
     }
     assert sum("backlog" in each for each in logged()) == MAX_KEYS
     assert any("member" in each for each in logged()) == is_outage
+
+
+@pytest.mark.heavy
+async def test_a_backlog_is_named_by_the_calls_behind_it_but_not_by_later_ones(autojump_clock):
+    async def get(key, timeout):
+        try:
+            await kv.with_timeout(timeout).get(key)
+        except Unavailable as error:
+            errors[key] = str(error)
+
+    async def get_last():  # it is sent only when the others have timed out
+        await trio.sleep(0.05)
+        await get("last", 0.35)
+
+    errors = {}
+    async with network() as members, clients(members, [0.05]) as (kv,):
+        await kv.get("first")
+        await together(get_last, *[partial(get, str(n), 0.35) for n in range(6000)])
+        await trio.sleep(0.01)
+        await get("later", 0.05)
+    assert ["backlog" in errors[key] for key in ("last", "later")] == [True, False]
 
 
 @pytest.mark.real_time

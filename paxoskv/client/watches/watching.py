@@ -249,6 +249,7 @@ class ClientWatches:
     async def _poll_batch(self, waits: dict[ClientWait, None], deadline: Deadline) -> bool:
         """Poll as many waits as fit into a round. Return whether all polls met the deadline."""
         in_time = True
+        deadline.began = trio.current_time()  # the pause before a poll is no slow call
 
         @trio.lowlevel.enable_ki_protection
         async def poll(wait: ClientWait) -> None:
