@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from .mixes import NEAR, Mix, Writer
 from .named import LONDON, MIXES, TOKYO, WASHINGTON, worldwide
-from .results import STARVES, TIMES_OUT, Report, Result
+from .results import LOSES_LEASE, LOSES_WAIT, STARVES, TIMES_OUT, Report, Result
 from .sicknesses import Sickness
 
 RARE = 7, 32
@@ -20,9 +20,9 @@ RARE = 7, 32
 
 
 class Limit(NamedTuple):
-    """A fault, its cause, the programs that it may hit, and a mix in which some seeds show it."""
+    """Faults, their cause, the programs that they may hit, and a mix that sometimes shows them."""
 
-    fault: str
+    faults: set[str]
     cause: str
     applies: Callable[[Mix, Result], bool]
     example: Mix
@@ -37,23 +37,30 @@ def _has_remote_coordinator(mix: Mix) -> bool:
     )
 
 
+def _has_hidden_queue(mix: Mix) -> bool:
+    """Return whether some clients cannot reach the member that replaces a remote coordinator."""
+    sickness, later = mix.sickness, mix.coordinators[1 : mix.members // 2 + 1]
+    is_cut_off = sickness is not None and sickness.kind == "some" and sickness.member in later
+    return is_cut_off and _has_remote_coordinator(mix)
+
+
 _NEW_WRITERS = MIXES["nine new writers on three continents"]
 
 LIMITS = {
     "two queues": Limit(
-        TIMES_OUT,
+        {TIMES_OUT},
         "clients skip a remote coordinator, and the two queues duel until they have merged",
         lambda mix, _: mix.has_advised_timeout and _has_remote_coordinator(mix),
         replace(_NEW_WRITERS, coordinators=(TOKYO, LONDON, WASHINGTON)),
     ),
     "the opening duel": Limit(
-        TIMES_OUT,
+        {TIMES_OUT},
         "a client's first write does not queue, so clients that start together duel at first",
         lambda mix, _: mix.has_advised_timeout and mix.start_together,
         replace(_NEW_WRITERS, writers=worldwide("update", 3)),
     ),
     "uneven disks": Limit(
-        TIMES_OUT,
+        {TIMES_OUT},
         "one long fsync makes the coordinator slow for some clients, which then queue elsewhere",
         lambda mix, _: mix.has_advised_timeout and bool(mix.fsyncs),
         Mix(
@@ -63,7 +70,7 @@ LIMITS = {
         ),
     ),
     "a short timeout beside a sick member": Limit(
-        STARVES,
+        {STARVES},
         "an overtaken client also waits for a turn at a slow member, which it takes for distant",
         lambda mix, result: bool(mix.sickness and result.writer.timeout),
         Mix(
@@ -78,6 +85,16 @@ LIMITS = {
             sickness=Sickness("slow", 500, member=0, onset=0.4),
         ),
     ),
+    "a hidden queue": Limit(
+        {STARVES, TIMES_OUT, LOSES_LEASE, LOSES_WAIT},
+        "the winners skip a remote coordinator, and a client that cannot follow them queues there; "
+        "if they looked for that queue, healthy mixes would lose over a tenth of their rate",
+        lambda mix, _: _has_hidden_queue(mix),
+        replace(
+            MIXES["a writer cannot reach the coordinator, and the next member is distant"],
+            coordinators=(1, 0, 2),
+        ),
+    ),
 }
 
 
@@ -85,7 +102,8 @@ def limit_for(mix: Mix, report: Report) -> str | None:
     """Return the name of a limit that explains all faults of a run, if that has any."""
     victims = [each for each in report.results if each.faults]
     for name, limit in LIMITS.items():
-        if report.faults == {limit.fault} and all(limit.applies(mix, each) for each in victims):
+        is_alike = victims and report.faults <= limit.faults
+        if is_alike and all(limit.applies(mix, each) for each in victims):
             return name
     return None
 

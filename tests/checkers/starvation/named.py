@@ -87,6 +87,10 @@ MIXES["a writer cannot reach the coordinator"] = Mix(
     coordinators=(0, 1, 2),
     sickness=Sickness("some", 99, member=0, onset=0.3),
 )
+MIXES["a writer cannot reach the coordinator, and the next member is distant"] = replace(
+    MIXES["a writer cannot reach the coordinator"],
+    writers=(Writer("update", (0.001, 0.018, 0.001)),) * 3,
+)
 MIXES["reads hide a slow disk"] = Mix(
     (Writer("get-set", HERE),) * 8,
     coordinators=(0, 1, 2),

@@ -75,6 +75,7 @@ ONE_OF_EACH_KIND = (
     "a distant holder, and one trier",
     "24 waiters on three continents",
     "a writer cannot reach the coordinator",
+    "a writer cannot reach the coordinator, and the next member is distant",
     "occasional writers behind 16 near ones",
 )
 
@@ -149,6 +150,9 @@ def test_a_known_limit_excuses_no_other_fault_and_no_other_mix() -> None:
     assert limit(mix, TIMES_OUT) == "two queues"
     assert not any([limit(mix), limit(mix, TIMES_OUT, STARVES), limit(mix, LOSES_LEASE)])
     assert not limit(MIXES["occasional writers behind 16 near ones"], TIMES_OUT)
+    mix = LIMITS["a hidden queue"].example
+    assert limit(mix, STARVES, TIMES_OUT) == "a hidden queue"
+    assert not limit(replace(mix, coordinators=(0, 1, 2)), STARVES, TIMES_OUT)
 
 
 def test_a_third_of_the_mixes_are_spread_over_regions_of_every_kind() -> None:
