@@ -37,6 +37,10 @@ def _has_remote_coordinator(mix: Mix) -> bool:
     )
 
 
+def _has_many_new_clients(mix: Mix) -> bool:
+    return mix.start_together or mix.count("one-shot") > 0
+
+
 def _has_hidden_queue(mix: Mix) -> bool:
     """Return whether some clients cannot reach the member that replaces a remote coordinator."""
     sickness, later = mix.sickness, mix.coordinators[1 : mix.members // 2 + 1]
@@ -55,8 +59,8 @@ LIMITS = {
     ),
     "the opening duel": Limit(
         {TIMES_OUT},
-        "a client's first write does not queue, so clients that start together duel at first",
-        lambda mix, _: mix.has_advised_timeout and mix.start_together,
+        "a client's first write does not queue, so it duels with the holder or other new clients",
+        lambda mix, _: mix.has_advised_timeout and _has_many_new_clients(mix),
         replace(_NEW_WRITERS, writers=worldwide("update", 3)),
     ),
     "uneven disks": Limit(
