@@ -12,19 +12,18 @@ from typing import NamedTuple
 
 from .mixes import NEAR, Mix, Writer
 from .named import LONDON, MIXES, TOKYO, WASHINGTON, worldwide
-from .results import LOSES_LEASE, LOSES_WAIT, STARVES, TIMES_OUT, Report, Result
-from .sicknesses import Sickness
+from .results import LOSES_LEASE, LOSES_WAIT, STARVES, TIMES_OUT, Report
 
 RARE = 7, 32
 """A named mix may meet a limit with at most so many of so many seeds."""
 
 
 class Limit(NamedTuple):
-    """Faults, their cause, the programs that they may hit, and a mix that sometimes shows them."""
+    """Faults, their cause, the mixes that they may hit, and one that sometimes shows them."""
 
     faults: set[str]
     cause: str
-    applies: Callable[[Mix, Result], bool]
+    applies: Callable[[Mix], bool]
     example: Mix
 
 
@@ -54,46 +53,30 @@ LIMITS = {
     "two queues": Limit(
         {TIMES_OUT},
         "clients skip a remote coordinator, and the two queues duel until they have merged",
-        lambda mix, _: mix.has_advised_timeout and _has_remote_coordinator(mix),
+        lambda mix: mix.has_advised_timeout and _has_remote_coordinator(mix),
         replace(_NEW_WRITERS, coordinators=(TOKYO, LONDON, WASHINGTON)),
     ),
     "the opening duel": Limit(
         {TIMES_OUT},
         "a client's first write does not queue, so it duels with the holder or other new clients",
-        lambda mix, _: mix.has_advised_timeout and _has_many_new_clients(mix),
+        lambda mix: mix.has_advised_timeout and _has_many_new_clients(mix),
         replace(_NEW_WRITERS, writers=worldwide("update", 3)),
     ),
     "uneven disks": Limit(
         {TIMES_OUT},
         "one long fsync makes the coordinator slow for some clients, which then queue elsewhere",
-        lambda mix, _: mix.has_advised_timeout and bool(mix.fsyncs),
+        lambda mix: mix.has_advised_timeout and bool(mix.fsyncs),
         Mix(
             (Writer("put", (NEAR,) * 3),) * 12,
             fsyncs=dict.fromkeys(range(3), 0.006),
             has_advised_timeout=True,
         ),
     ),
-    "a short timeout beside a sick member": Limit(
-        {STARVES},
-        "an overtaken client also waits for a turn at a slow member, which it takes for distant",
-        lambda mix, result: bool(mix.sickness and result.writer.timeout),
-        Mix(
-            (
-                Writer("get-set", (NEAR,) * 3, work=0.002, calls="attempts"),
-                Writer("get-set", (0.064,) * 3, work=0.013, timeout=5),
-            ),
-            spread=0.1,
-            start_together=True,
-            fsyncs=dict.fromkeys(range(3), 0.002),
-            coordinators=(0, 1, 2),
-            sickness=Sickness("slow", 500, member=0, onset=0.4),
-        ),
-    ),
     "a hidden queue": Limit(
         {STARVES, TIMES_OUT, LOSES_LEASE, LOSES_WAIT},
         "the winners skip a remote coordinator, and a client that cannot follow them queues there; "
         "if they looked for that queue, healthy mixes would lose over a tenth of their rate",
-        lambda mix, _: _has_hidden_queue(mix),
+        _has_hidden_queue,
         replace(
             MIXES["a writer cannot reach the coordinator, and the next member is distant"],
             coordinators=(1, 0, 2),
@@ -104,10 +87,8 @@ LIMITS = {
 
 def limit_for(mix: Mix, report: Report) -> str | None:
     """Return the name of a limit that explains all faults of a run, if that has any."""
-    victims = [each for each in report.results if each.faults]
     for name, limit in LIMITS.items():
-        is_alike = victims and report.faults <= limit.faults
-        if is_alike and all(limit.applies(mix, each) for each in victims):
+        if report.faults and report.faults <= limit.faults and limit.applies(mix):
             return name
     return None
 
