@@ -17,6 +17,13 @@ nothing tells which is wanted. So every such key is named, and listed as uncerta
 
 A damaged directory may be salvaged. It then proves nothing by what it lacks: neither that a key was
 purged, nor that the directory is an old copy.
+
+A rescue is incomplete unless one directory is known to have had all keys. These do not suffice:
+
+- the directory of a removed member;
+- that of a later member that is not filled, or is too damaged to tell whether it is;
+- that of a member that has never stored a key, if the directories or the backup that the rescue
+  would replace suggest that there were keys. ``--force`` disregards that backup.
 """
 
 from __future__ import annotations

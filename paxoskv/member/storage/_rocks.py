@@ -12,6 +12,11 @@ checkpoint may fail with it. RocksDB then waits until there is enough room.
 
 After a compaction has met a damaged block, RocksDB refuses all writes, and it begins the same
 compaction at each opening. So a store that is known to be damaged is opened without compaction.
+Each checkpoint then adds a table. At 20 uncompacted tables, checkpoints wait, and the log names the
+damage. A restart empties the journal, so that the member serves until that is full again. But each
+start adds a table too, because it must record itself. With more tables than it may open files, the
+member no longer starts. Under the systemd unit, that takes about 8,000 restarts, or at least 11
+hours. A rescue must open as many files.
 
 On macOS, a checkpoint is made durable with ``F_FULLFSYNC``. RocksDB's compaction appears to use
 only ``fsync``, which leaves data in the drive's cache there, so a power cut may damage the store.

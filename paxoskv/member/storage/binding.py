@@ -6,6 +6,14 @@ does not know there. Checking the path first leaves a window between the check a
 
 So a member opens its directory once, and reaches every file through ``/proc/self/fd/N``, which
 Linux resolves to the open directory itself. Without ``/proc``, as on macOS, only the check remains.
+
+A member reacts to each of these events within two seconds:
+
+- Its path leads to another directory: it exits with 6, and says where its data is. With SQLite, a
+  late mount can stop it from serving until the mount is undone.
+- Its journal or store is deleted: it stops serving, but keeps the files open for a rescue.
+- Its path leads nowhere: it warns. If it has no cluster yet, it exits with 6.
+- Files appear in its empty directory while it waits for a cluster: it waits for a restart.
 """
 
 from __future__ import annotations
