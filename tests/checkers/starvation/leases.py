@@ -12,7 +12,7 @@ from paxoskv.limits import DEFAULT_TIMEOUT
 from paxoskv.locks import Block
 from tests.checkers.simulation.contention import World
 
-from .mixes import KEY, Mix
+from .mixes import KEY, SLOWER_WITH_A_MEMBER_DOWN, Mix
 from .results import LOSES_LEASE, LOSES_WAIT, Result
 
 HOLD = 1.3
@@ -33,8 +33,10 @@ class Contender:
         if writer.kind != "holder":
             spread = mix.round_trip if mix.start_together else mix.ttl / 3
             await trio.sleep_until(begin + self._rng.uniform(0, spread))
-        # Entering `keep` is a plain write. A wait for a lock needs no more than the default.
-        timeout = max(DEFAULT_TIMEOUT, mix.advised_timeout * (mix.lease == "keep"))
+        # Entering `keep` is a plain write, whose advised timeout is only for a healthy cluster.
+        # A wait for a lock needs no more than the default.
+        for_write = mix.advised_timeout * (1 if mix.is_healthy else SLOWER_WITH_A_MEMBER_DOWN)
+        timeout = max(DEFAULT_TIMEOUT, for_write * (mix.lease == "keep"))
         async with self._world.client(host, 0, timeout=timeout) as kv:
             while True:
                 now = trio.current_time()
