@@ -24,7 +24,7 @@ LATE = "g.late"  # limited certificates may write it, and prefix watches see it
 """The key, which all processes share."""
 
 TIMEOUTS = 0.0005, 0.001, 0.003, 0.01
-"""Seconds for a write: usually enough to send it, and too few for the replies."""
+"""Seconds for a write on the fast path: usually enough to send it, but not for the replies."""
 
 
 class LateWrites(Workload):
@@ -49,9 +49,13 @@ class LateWrites(Workload):
 
     async def step(self) -> None:
         """Make a patient write, which refreshes the cached version, and then an impatient one."""
-        for kv in self.patient, self.patient.with_timeout(self._rng.choice(TIMEOUTS)):
-            self.kv = kv
-            await self.make(self._rng.choice(WRITES), LATE)
+        began, self.kv = trio.current_time(), self.patient
+        await self.make(self._rng.choice(WRITES), LATE)
+        # Between regions, a write may take two phases, and then sends its value only halfway.
+        second_half = (trio.current_time() - began) * self._rng.uniform(0.5, 1)
+        timeout = self._rng.choice([self._rng.choice(TIMEOUTS), second_half])
+        self.kv = self.patient.with_timeout(timeout)
+        await self.make(self._rng.choice(WRITES), LATE)
 
     async def _find_out(self, write: int, call: str, error: Unavailable, maybe: Entry) -> None:
         self.open = [(write, error)]
