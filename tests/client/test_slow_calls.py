@@ -34,7 +34,7 @@ def logged(caplog):
 
 async def test_a_contended_key_is_named_by_clients_and_by_its_coordinator(autojump_clock, logged):
     async def write(kv):
-        for _ in range(6):
+        for _ in range(12):  # so that no writer has finished when the coordinator counts them
             await kv.put("hot", "a secret")
         await kv.put(f"quick/{opened.index(kv)}", 1)
 
