@@ -1,4 +1,8 @@
-"""What the logs of slow keys share, in clients and in members."""
+"""What the logs of slow keys share, in clients and in members.
+
+A slow call is logged at the end of its current wait. In 30 s, each log names a key once for each
+cause, and at most ten keys.
+"""
 
 from __future__ import annotations
 

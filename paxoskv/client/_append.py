@@ -1,6 +1,9 @@
 """Writes the version after the latest one, as ``put``, ``update`` and locks do (rule R7).
 
 A ``set`` names its version, and needs none of this.
+
+An update may write nothing, for example because its function raises an error. No reply can then
+reveal a wrong guess of the latest version, so the client checks the guess by reading from a quorum.
 """
 
 from __future__ import annotations

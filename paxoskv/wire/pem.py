@@ -2,6 +2,8 @@
 
 OpenSSL decides who may connect, but :mod:`ssl` cannot list all that it has loaded. If this module
 saw a CA that OpenSSL skips, such as one that is commented out, that CA would keep its connections.
+
+A certificate whose lines are indented, or begin with ``#``, thus counts as removed.
 """
 
 from __future__ import annotations

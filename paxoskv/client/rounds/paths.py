@@ -10,6 +10,9 @@ it waits for a distant member, and so does a look-up before the write. With roun
 
 The look-up may end with the near member's reply, after 1 ms instead of 13. That *guess* is as good
 as a cached version: the write verifies either (rule R7).
+
+A client with ``fast=False`` never proposes at ballot 0. Its phase 1 still recovers what may have
+been chosen there, because other clients may use that ballot.
 """
 
 from __future__ import annotations

@@ -26,7 +26,7 @@ FATAL: Final = StoreDamaged, AssertionError, MemoryError
 error ends only the connection or the background job in which it is raised."""
 
 SLOW_SYNC: Final = 1.0  # seconds; a sync of the journal that takes this long is logged
-SLOW_SYNC_INTERVAL: Final = 60.0  # seconds after that, in which only far slower ones are
+SLOW_SYNC_INTERVAL: Final = 60.0  # seconds after that, in which only one twice as slow is
 
 
 class Trouble:

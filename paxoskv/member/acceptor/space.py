@@ -8,6 +8,8 @@ stays ready. It is the clients that hold new data back, if the other members mak
 A deletion takes space too, until its key is compacted or purged, and the tombstones of long keys
 can outgrow any reserve. So a client that deletes many keys asks for :func:`room_for_deletions`,
 which depends only on the space that is really free.
+
+A reserve other than 0 rises for a moment during a burst of long keys, to at most 2 GiB.
 """
 
 from __future__ import annotations

@@ -18,7 +18,9 @@ nothing tells which is wanted. So every such key is named, and listed as uncerta
 A damaged directory may be salvaged. It then proves nothing by what it lacks: neither that a key was
 purged, nor that the directory is an old copy.
 
-A rescue is incomplete unless one directory is known to have had all keys. These do not suffice:
+A rescue is incomplete unless one directory is known to have had all keys. That holds for one of the
+first members, and for a later one that is filled, even if it lags or is refused as an old copy.
+These do not suffice:
 
 - the directory of a removed member;
 - that of a later member that is not filled, or is too damaged to tell whether it is;

@@ -16,6 +16,8 @@ A version is chosen in one of two ways, and each leaves the entries that catch-u
 
 Promises are not logged. Catch-up itself causes promises when it settles a vote, so it would keep
 finding new entries, and never end.
+
+The newest 64 MiB are kept, which is three million entries if keys have 16 bytes.
 """
 
 from __future__ import annotations

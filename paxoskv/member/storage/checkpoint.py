@@ -4,6 +4,18 @@ Writing all dirty keys at once would stall clients. So a checkpoint writes a few
 requests are answered in between. A key is written in its current state, which may include changes
 made after the checkpoint began. That is harmless, because a replay of the journal does not repeat
 a change that the rows contain. However often a key has changed, the checkpoint writes it once.
+
+Tombstones are stored apart from live keys, so that scans skip them. They move there within 12 s if
+128 have accumulated, and otherwise at the next checkpoint.
+
+A member makes a checkpoint when a file of its journal is full, and at each start and clean stop. A
+new member also makes one before it records that it has copied all keys.
+
+A checkpoint is late if the disk is full, or RocksDB's compaction falls behind. The member then logs
+``cannot save, and tries again``, and serves until both journal files are full. It stalls clients
+for up to two seconds, then refuses them, and logs ``cannot serve``. Once the checkpoint is done, it
+logs ``serves again``, and catches up. On a copy-on-write file system, or if a copy has made the
+journal sparse (``rsync -S``), a full disk may stop the member at once.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 ``docs/storage.md`` describes the files. An acceptor that served another acceptor's store would
 break its own promises. So the store has an identity row, which must match ``acceptor.toml``.
+
+A starting member syncs its whole directory before it answers, so a fresh copy survives a power cut.
+It ignores other files beside its own.
 """
 
 from __future__ import annotations

@@ -26,6 +26,9 @@ Life cycle:
 
 After a crash, the store has the number of the last checkpointed record. The next record is always
 at the start of a file.
+
+Only the other members can notice damage to the very last record, or that both files were wiped
+(:mod:`.history`).
 """
 
 from __future__ import annotations

@@ -3,6 +3,8 @@
 A pipe, a terminal or a log driver may stall, and one driver often serves all members. So a server
 replaces ``sys.stdout`` and ``sys.stderr`` with streams that only queue their text, and one thread
 writes it, in order. That covers log records, ``click.echo`` and Python's own reports alike.
+
+While the reader stalls, the newest 2,048 lines are kept. An exit waits less than a second for it.
 """
 
 from __future__ import annotations

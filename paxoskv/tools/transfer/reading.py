@@ -2,6 +2,14 @@
 
 Thus nothing is written if any line is invalid. And the input is read only once, so it may be a
 pipe, and cannot change between the check and the writes.
+
+A file may have a BOM, UTF-16, CRLF, empty lines, objects that span several lines, and arrays of
+objects. Unknown fields are refused, and so are objects of more than 16,777,216 characters. If a key
+occurs several times, the last one counts, with a warning.
+
+In the output of ``consul kv export``, each ``value`` is base64 and becomes ``bytes``, and HTTP
+clients get the ``flags`` back. Keys of two namespaces or partitions are refused, because they would
+merge. So is a file without ``flags`` whose values look like plain text.
 """
 
 from __future__ import annotations
