@@ -20,4 +20,5 @@ rules that are known to starve somebody, and must be caught.
 ``python -m tests.checkers.starvation --seeds 300`` runs many mixes; ``--seed N`` shows one.
 ``--named`` runs each named mix with 20 seeds. ``--against COMMIT`` also runs the mixes with the
 package of that commit (:mod:`.earlier`), and lists those that did better (:mod:`.comparison`).
+:mod:`.tradeoffs` has those that are expected.
 """

@@ -21,8 +21,10 @@ from .mixes import CONTENDERS, KINDS, Mix
 from .named import MIXES
 from .results import Report
 from .run import ENOUGH_WRITES, check
+from .tradeoffs import TRADEOFFS, tradeoff_for
 
-NAMED = MIXES | {name: limit.example for name, limit in LIMITS.items()}
+EXPECTED = LIMITS | TRADEOFFS
+NAMED = MIXES | {name: each.example for name, each in EXPECTED.items()}
 
 
 @click.command()
@@ -74,7 +76,8 @@ def main(
                     options[:2] = "--against", against, f"--first={number}", f"--seeds={least}"
                     before, is_healthy = partial(earlier, mix, writes=writes), not mix.sickness
                     found = regressions(before, run, number, least, is_healthy=is_healthy)
-                    tally.note_regressions(name or title, found, options)
+                    tradeoff = tradeoff_for(mix, against, found)
+                    tally.note_regressions(name or title, [*found.values()], tradeoff, options)
             except Exception as error:
                 error.add_note(_again(options))
                 raise
@@ -114,8 +117,13 @@ class _Tally:
                 click.echo(f"an fsync of member {member} takes {1000 * seconds:.1f} ms")
             click.echo(f"{report.rate:.1f} operations a second; trace {report.digest}")
 
-    def note_regressions(self, title: str, found: list[str], options: list[str]) -> None:
-        if found:
+    def note_regressions(
+        self, title: str, found: list[str], tradeoff: str | None, options: list[str]
+    ) -> None:
+        if tradeoff:
+            click.echo(f"{title}: worse as expected ({tradeoff}); {'; '.join(found)}")
+            self._expected[tradeoff] += 1
+        elif found:
             click.echo(text := f"{title}: WORSE; {'; '.join(found)}")
             self.worse.append(f"{text}\n{_again(options)}")
 
@@ -132,10 +140,11 @@ class _Tally:
         worst = max(reports, key=lambda options: reports[options].longest)
         click.echo(f"the longest wait is {reports[worst].longest:.1f} laps, with {worst}")
         for name, count in self._expected.items():
-            click.echo(f"{count} expected failures by {name}: {LIMITS[name].cause}")
+            click.echo(f"{count} expected failures by {name}: {EXPECTED[name].cause}")
         lines = [f"{len(self.failed)} of {len(reports)} mixes have failed", *self.failed]
         if against:
-            lines += [f"{len(self.worse)} mixes are worse than with {against}", *self.worse]
+            lines += [f"{len(self.worse)} mixes are unexpectedly worse than with {against}"]
+            lines += self.worse
         click.echo("\n".join(lines))
 
 

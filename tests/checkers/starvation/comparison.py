@@ -35,13 +35,13 @@ Run = Callable[[int], Report]
 
 def regressions(
     earlier: Run, today: Run, first: int, least: int = 0, *, is_healthy: bool = True
-) -> list[str]:
-    """Describe what has become worse. The functions run the mix, with at least so many seeds."""
+) -> dict[str, str]:
+    """Describe each attribute that is worse. The functions run the mix, at least so many times."""
     pairs: list[tuple[Report, Report]] = []
     while len(pairs) < MOST_SEEDS:
         seeds = range(first + len(pairs), first + max(2 * len(pairs), least, FIRST_SEEDS))
         pairs += [(earlier(seed), today(seed)) for seed in seeds]
-        suspects = {}
+        suspects, texts = {}, {}
         # A release that gives up on some programs serves the others sooner, which is no merit.
         was_unfair = sum(_is_unfair(old) - _is_unfair(new) for old, new in pairs) > len(pairs) / 4
         for name in ["failed_calls"] if was_unfair else IS_MUCH_WORSE:
@@ -49,10 +49,11 @@ def regressions(
             share = SICK_SHARE if name == "rate" and not is_healthy else 1
             if IS_MUCH_WORSE[name](share * mean(old), mean(new)):
                 text = f"{_NAMES[name]}: {mean(new):.1f} instead of {mean(old):.1f}"
-                suspects[f"{text}, over {len(pairs)} seeds"] = _is_consistent(old, new)
+                texts[name] = f"{text}, over {len(pairs)} seeds"
+                suspects[name] = _is_consistent(old, new)
         if not suspects or (len(pairs) >= CONFIRMING_SEEDS and any(suspects.values())):
-            return [text for text, is_clear in suspects.items() if is_clear]
-    return []
+            return {name: texts[name] for name, is_clear in suspects.items() if is_clear}
+    return {}
 
 
 def _is_unfair(report: Report) -> bool:

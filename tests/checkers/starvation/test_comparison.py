@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from functools import partial
 from random import Random
 
@@ -15,6 +16,7 @@ from .comparison import regressions
 from .earlier import ROOT
 from .mixes import Writer
 from .results import STARVES, Report, Result
+from .tradeoffs import TRADEOFFS, tradeoff_for
 
 needs_history = pytest.mark.skipif(not (ROOT / ".git").exists(), reason="an sdist has no history")
 
@@ -31,7 +33,7 @@ def noisy(name: str, seed: int, rate: float = 100, longest: float = 2, failed: i
 )
 def test_a_loss_is_listed_and_a_gain_is_not(change: dict, text: str) -> None:
     good, bad = partial(noisy, "good"), partial(noisy, "bad", **change)
-    (found,) = regressions(good, bad, 0)
+    (found,) = regressions(good, bad, 0).values()
     assert text in found
     assert not regressions(bad, good, 0)
 
@@ -50,6 +52,24 @@ def test_one_bad_seed_is_no_regression() -> None:
 def test_noise_is_rarely_a_regression() -> None:
     runs = partial(noisy, "old"), partial(noisy, "new")
     assert sum(bool(regressions(*runs, 100 * first)) for first in range(500)) <= 2
+
+
+def test_a_tradeoff_excuses_no_other_figure_release_or_mix() -> None:
+    _, commit, _, _, mix = TRADEOFFS["a merged queue"]
+    worse = regressions(partial(noisy, ""), partial(noisy, "", failed=1), 0)
+    assert tradeoff_for(mix, commit, worse) == "a merged queue"
+    assert not tradeoff_for(mix, "7344f2c", worse)
+    for figures in [], ["rate"], [*worse, "longest"]:
+        assert not tradeoff_for(mix, commit, figures)
+    first, *others = mix.writers
+    for change in (
+        {"sickness": None},
+        {"sickness": replace(mix.sickness, kind="dead")},
+        {"sickness": replace(mix.sickness, member=mix.coordinators[1])},
+        {"writers": (replace(first, timeout=None), *others)},
+        {"writers": (replace(first, timeout=100), *others)},
+    ):
+        assert not tradeoff_for(replace(mix, **change), commit, worse), change
 
 
 @pytest.mark.processes
