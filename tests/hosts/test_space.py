@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 from contextlib import suppress
 from pathlib import Path
@@ -36,8 +37,12 @@ async def run_away(kv: KV, padding: int, value: bytes) -> int:
 
 
 async def get_out(kv: KV, *, purge: bool) -> None:
-    """Do what the messages say."""
-    for _ in range(20):
+    """Do what the messages say. After a compaction, each pass must delete some keys.
+
+    The number of passes depends on how much was written before the member noticed the shortage.
+    """
+    left = math.inf
+    while True:
         is_done = False
         with suppress(NoSpace):
             await kv.delete_prefix("junk/")
@@ -47,7 +52,8 @@ async def get_out(kv: KV, *, purge: bool) -> None:
             await kv.purge("junk/", enable=True)
         if is_done:
             return
-    pytest.fail("the deletion does not end")
+        before, left = left, len([entry.key async for entry in kv.scan("junk/")])
+        assert left < before, "the deletion makes no progress"
 
 
 @pytest.mark.slow
