@@ -207,7 +207,7 @@ class ServerLog(_Stream):
         self.print(text.removesuffix("\n"), logging.ERROR)
 
     def drain(self) -> None:
-        """Wait for the last lines, but at most ``EXIT_WAIT``. Call this before the exit."""
+        """Wait up to ``EXIT_WAIT`` for the queued lines, before an exit or a child's output."""
         self.flush()
         if self._writer:
             self._writer.drain()

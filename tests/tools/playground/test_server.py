@@ -24,6 +24,15 @@ from tests.tools.cli.shell import command
 
 Fetch: TypeAlias = Callable[..., Awaitable[tuple[HTTPResponse, str]]]
 
+WITH_SLOW_OUTPUT = """
+import time
+from paxoskv.tools.cli import _log, main
+
+write, _log.EXIT_WAIT = _log._write, 60
+_log._write = lambda *arguments: time.sleep(0.2) or write(*arguments)
+main()
+"""
+
 
 def request(port: int, path: str, body: Any = None, **headers: str) -> tuple[HTTPResponse, str]:
     connection = HTTPConnection("127.0.0.1", port, timeout=60)
@@ -123,21 +132,25 @@ def test_a_port_that_is_in_use_is_reported() -> None:
 @pytest.mark.processes
 @pytest.mark.parametrize("options", sample([[], ["--no-browser"]], [[]]))
 def test_the_command_serves_without_rocksdict(options: list[str], tmp_path: Path) -> None:
-    """The browser is a script that stays open, as one in a terminal does."""
+    """The browser is a script that stays open, as one in a terminal does.
+
+    It shares the command's output, and must not overtake the address, even if that is written late.
+    """
     (tmp_path / "rocksdict.py").write_text("raise ImportError('hidden')")
     browser = tmp_path / "browser"
     browser.write_text('#!/bin/sh\necho "opened $1"\nexec cat\n')
     browser.chmod(0o755)
     with subprocess.Popen(
-        [sys.executable, "-m", "paxoskv", "playground", "--port", "0", *options],
+        [sys.executable, "-c", WITH_SLOW_OUTPUT, "playground", "--port", "0", *options],
         env=os.environ | {"PYTHONPATH": str(tmp_path), "BROWSER": str(browser)},
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         text=True,
     ) as process:
         try:
-            url = re.fullmatch(r"http://127\.0\.0\.1:(\d+)/\n", process.stdout.readline())
-            assert url
+            first = process.stdout.readline()
+            url = re.fullmatch(r"http://127\.0\.0\.1:(\d+)/\n", first)
+            assert url, first
             if not options:
                 assert process.stdout.readline() == f"opened {url[0]}"
             assert "Paxos playground" in request(int(url[1]), "/")[1]
