@@ -38,6 +38,7 @@ def regressions(
 ) -> dict[str, str]:
     """Describe each attribute that is worse. The functions run the mix, at least so many times."""
     pairs: list[tuple[Report, Report]] = []
+    found: dict[str, str] = {}
     while len(pairs) < MOST_SEEDS:
         seeds = range(first + len(pairs), first + max(2 * len(pairs), least, FIRST_SEEDS))
         pairs += [(earlier(seed), today(seed)) for seed in seeds]
@@ -51,9 +52,12 @@ def regressions(
                 text = f"{_NAMES[name]}: {mean(new):.1f} instead of {mean(old):.1f}"
                 texts[name] = f"{text}, over {len(pairs)} seeds"
                 suspects[name] = _is_consistent(old, new)
-        if not suspects or (len(pairs) >= CONFIRMING_SEEDS and any(suspects.values())):
-            return {name: texts[name] for name, is_clear in suspects.items() if is_clear}
-    return {}
+        if len(pairs) >= CONFIRMING_SEEDS:
+            found |= {name: texts[name] for name, is_clear in suspects.items() if is_clear}
+        # A trade-off may excuse the first finding, so the other suspects get their seeds too.
+        if suspects.keys() <= found.keys():
+            break
+    return found
 
 
 def _is_unfair(report: Report) -> bool:

@@ -38,6 +38,13 @@ def test_a_loss_is_listed_and_a_gain_is_not(change: dict, text: str) -> None:
     assert not regressions(bad, good, 0)
 
 
+def test_a_clear_loss_does_not_hide_one_that_needs_more_seeds() -> None:
+    def today(seed: int) -> Report:
+        return noisy("", seed, rate=100 if seed % 3 else 40, failed=1)
+
+    assert {*regressions(partial(noisy, ""), today, 0)} == {"failed_calls", "rate"}
+
+
 def test_a_rate_that_came_from_starving_a_program_does_not_count() -> None:
     unfair = Report([Result(Writer("put", ()), faults={STARVES})], 500, "")
     assert not regressions(lambda _: unfair, partial(noisy, ""), 0)
