@@ -9,17 +9,20 @@ from __future__ import annotations
 
 import math
 from collections.abc import Awaitable, Callable, Iterable
+from functools import partial
 from typing import Final
 
 import trio
 
 from paxoskv._base.tasks import map_concurrently
-from paxoskv.limits import MAX_VOTE_LOG_PAGE
+from paxoskv.limits import MAX_VOTE_LOG, MAX_VOTE_LOG_PAGE
 from paxoskv.paxos.messages import AcceptorId, Instance
 from paxoskv.wire.messages import Trace, Traced
 
 START_LOG: Final = Trace(b"", 0)
 """The first request to an acceptor. The reply is a gap, and says where the log ends."""
+
+_LOG_PAGES: Final = MAX_VOTE_LOG // MAX_VOTE_LOG_PAGE
 
 
 class VoteLogReader:
@@ -32,6 +35,8 @@ class VoteLogReader:
 
     Attributes:
         votes: how many votes have been read, in all logs.
+        is_outpaced: whether a log has grown about as fast as it was read, or faster. It then
+            overflowed during a read, or that read took more pages than a log holds.
     """
 
     def __init__(
@@ -41,6 +46,7 @@ class VoteLogReader:
         on_gap: Callable[[AcceptorId], None],
     ) -> None:
         self.votes = 0
+        self.is_outpaced = False
         self._ask = ask
         self._on_votes = on_votes
         self._on_gap = on_gap
@@ -65,14 +71,23 @@ class VoteLogReader:
             await map_concurrently(self._read_log, acceptors)
             self._read_at = trio.current_time()
 
-    async def _read_log(self, acceptor: AcceptorId) -> None:
-        while True:
+    async def read_unless_outpaced(self, acceptors: Iterable[AcceptorId]) -> None:
+        """Read as :meth:`read` does, but leave the rest to that call once ``is_outpaced`` is true.
+
+        Each page takes a round trip, so a distant reader may never reach the end of a busy log.
+        """
+        await map_concurrently(partial(self._read_log, may_stop=True), acceptors)
+
+    async def _read_log(self, acceptor: AcceptorId, *, may_stop: bool = False) -> None:
+        pages = 0
+        while not (may_stop and self.is_outpaced):
             position = self._positions.get(acceptor, START_LOG)
             page = await self._ask(acceptor, position)
             if page is None:
                 return
             self.continue_after(acceptor, page)
             if page.keys is None:
+                self.is_outpaced |= pages > 0 and page.incarnation == position.incarnation
                 self._on_gap(acceptor)
                 return
             self._on_votes(page.keys)
@@ -80,3 +95,5 @@ class VoteLogReader:
             self.votes += votes
             if votes < MAX_VOTE_LOG_PAGE:
                 return
+            pages += 1
+            self.is_outpaced |= pages > _LOG_PAGES

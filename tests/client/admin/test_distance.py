@@ -79,6 +79,33 @@ async def test_r13_logs_are_read_and_heartbeats_sent_while_pages_are_copied(
         assert len(tails) == 1, "an abandoned log has restarted the full pass"
 
 
+@pytest.mark.heavy
+@pytest.mark.parametrize("log_size", [16, 100_000], ids=["overflowing", "endless"])
+async def test_r13_a_change_ends_although_the_logs_grow_faster_than_they_are_read(
+    autojump_clock, monkeypatch, log_size
+):
+    monkeypatch.setattr("paxoskv.member.acceptor._vote_log.MAX_VOTE_LOG", log_size)
+    for module in "member.acceptor._vote_log", "client.admin.vote_logs":
+        monkeypatch.setattr(f"paxoskv.{module}.MAX_VOTE_LOG_PAGE", 2)
+    written = []
+
+    async def write(kv, name):
+        while nodes.epoch("a") < 2:
+            written.append((await kv.set(f"{name} {len(written)}", 0, "value")).key)
+
+    async with lettered_cluster() as nodes:
+        for member in nodes.values():
+            member.delay = FAR
+        with trio.fail_after(120):
+            async with open_kv(at("abc")) as kv, trio.open_nursery() as nursery:
+                for name in range(4):
+                    nursery.start_soon(write, kv, name)
+                await nodes.change("abc", "d")
+        nodes.stop("abc")
+        async with open_kv(at("d")) as kv:
+            assert [entry.key async for entry in kv.scan("")] == sorted(written)
+
+
 async def test_a_few_new_keys_do_not_make_a_later_member_the_source(autojump_clock):
     async with lettered_cluster() as nodes:
         for number in range(4):

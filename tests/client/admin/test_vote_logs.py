@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from paxoskv.client.admin.vote_logs import START_LOG, VoteLogReader
-from paxoskv.limits import MAX_VOTE_LOG_PAGE
+from paxoskv.limits import MAX_VOTE_LOG, MAX_VOTE_LOG_PAGE
 from paxoskv.member.acceptor._vote_log import VoteLog
 from paxoskv.paxos.messages import AcceptorId, Instance
 from paxoskv.wire.messages import Trace, Traced
@@ -56,6 +56,17 @@ async def test_r13_a_gap_is_reported_once_and_reading_continues_after_it(logs: L
         logs.of[b"a"].add([(key, 0)])
         await logs.reader.read(logs.of)
     assert (logs.gaps, logs.found) == ([b"a"], [Instance("after", 0)])
+
+
+@pytest.mark.heavy
+@pytest.mark.parametrize("votes", [MAX_VOTE_LOG, MAX_VOTE_LOG + 1])
+async def test_a_burst_between_two_reads_does_not_outpace_the_reader(
+    logs: Logs, votes: int
+) -> None:
+    logs.of[b"a"].add([("key", 0)] * votes)
+    await logs.reader.read_unless_outpaced(logs.of)
+    assert not logs.reader.is_outpaced
+    assert (logs.reader.votes, logs.gaps) == ((0, [b"a"]) if votes > MAX_VOTE_LOG else (votes, []))
 
 
 async def test_a_log_that_gives_no_reply_keeps_its_position(logs: Logs) -> None:
