@@ -6,7 +6,9 @@ import pytest
 import trio
 
 from paxoskv import open_kv
+from paxoskv.client.admin._copier import Copier
 from paxoskv.limits import KIB, MAX_PAGE_BYTES
+from paxoskv.member.jobs.abandoned import ABANDONED_AFTER
 from paxoskv.paxos.messages import FAST, PURGES, Accept, Instance
 from paxoskv.paxos.requests import FETCH_RUNS, RUNS, SURVEY
 from tests.support.waiting import eventually
@@ -93,6 +95,13 @@ async def test_r13_a_change_ends_although_the_logs_grow_faster_than_they_are_rea
         while nodes.epoch("a") < 2:
             written.append((await kv.set(f"{name} {len(written)}", 0, "value")).key)
 
+    async def expect_heartbeats():
+        while (epoch := nodes.epoch("a")) < 2:
+            before = nodes["a"].host.copy_requests
+            await trio.sleep(ABANDONED_AFTER)
+            if epoch == nodes.epoch("a") == 1:
+                assert nodes["a"].host.copy_requests > before, "the change looks abandoned"
+
     async with lettered_cluster() as nodes:
         for member in nodes.values():
             member.delay = FAR
@@ -100,10 +109,27 @@ async def test_r13_a_change_ends_although_the_logs_grow_faster_than_they_are_rea
             async with open_kv(at("abc")) as kv, trio.open_nursery() as nursery:
                 for name in range(4):
                     nursery.start_soon(write, kv, name)
+                nursery.start_soon(expect_heartbeats)
                 await nodes.change("abc", "d")
         nodes.stop("abc")
         async with open_kv(at("d")) as kv:
             assert [entry.key async for entry in kv.scan("")] == sorted(written)
+
+
+async def test_r13_logs_that_overflow_after_the_precopy_lose_no_vote(autojump_clock, monkeypatch):
+    monkeypatch.setattr("paxoskv.member.acceptor._vote_log.MAX_VOTE_LOG", 2)
+    precopy, keys = Copier.precopy, ["x", "y", "z"]
+
+    async def precopy_and_vote(copier):
+        await precopy(copier)
+        for key in keys:
+            for letter in "abc":
+                await nodes[letter].ask(Accept(Instance(key, 0), FAST, proposal(0)))
+
+    monkeypatch.setattr(Copier, "precopy", precopy_and_vote)
+    async with lettered_cluster() as nodes:
+        await nodes.change("abc", "d")
+        assert contents(nodes["d"]).keys() >= {*keys}
 
 
 async def test_a_few_new_keys_do_not_make_a_later_member_the_source(autojump_clock):
