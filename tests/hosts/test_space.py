@@ -14,6 +14,7 @@ from bench.harness.cluster import run_command
 from paxoskv import KV, NoSpace, open_kv
 from paxoskv.limits import MIB
 from tests.member.storage.conftest import engine  # noqa: F401 - a fixture
+from tests.support.waiting import eventually
 
 from .tools import Security
 from .volumes import member_on
@@ -79,7 +80,7 @@ async def test_a_runaway_writer_leaves_room_to_get_out(
         async with open_kv([member.address], timeout=60) as kv, kv.lock("lock", ttl=60):
             written = await run_away(kv, padding, value)
             assert written * (size + 8 * padding + 500) > free * MIB / 8, "it was refused too early"
-            assert "The largest recent writers: '127.0.0.1'" in member.log()
+            await eventually(lambda: "The largest recent writers: '127.0.0.1'" in member.log())
             await acceptor.kill()
             await member.start(options=restart)
             await run_command("backup", str(tmp_path / "backup"), "--cluster", member.address)

@@ -43,9 +43,10 @@ def test_members_found_a_cluster_and_replace_themselves(site: Site) -> None:
         node.start()
         until(node.is_ready)
         assert site.members()[node.address] != before[node.address]
-        assert f"predecessor at {node.address}, acceptor {before[node.address]}" in node.log
+        replaced = f"predecessor at {node.address}, acceptor {before[node.address]}"
+        until(lambda: replaced in node.log)  # noqa: B023
         until(lambda: "\npaxoskv_replacements_total 1.0\n" in node.page("/metrics"))  # noqa: B023
-    assert "is joining, phase filling: copied" in b.log
+    until(lambda: "is joining, phase filling: copied" in b.log)
     c.process.terminate()
     assert c.process.wait(DEADLINE) == 0
     assert site.run("get", "k").json[0]["val"] == 1  # from the two replacements alone
