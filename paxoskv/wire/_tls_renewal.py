@@ -6,9 +6,6 @@ ago. So the connection is aborted, and its link reconnects and resends, as after
 
 This must not cost a working client its cluster. So a trial connection first proves that the member
 accepts the new certificate, and connections are aborted one at a time.
-
-If a member refuses the new certificate, the client logs that, and keeps its open connection with
-the previous certificate and rights.
 """
 
 from __future__ import annotations

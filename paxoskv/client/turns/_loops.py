@@ -8,9 +8,6 @@ Nothing is kept while a caller sleeps. But if it makes one ``get`` for each ``se
 can wait for the turn, and the pause begins only then. It does so once the caller has lost in that
 way. The caller's first ``set`` does not count: one that tries once and then reads the winner must
 not wait.
-
-A turn is kept for about twice the pause. If the caller pauses for 50 ms or more, the turn is passed
-on at once. A distant client allows a longer pause, of about one and a half round trips.
 """
 
 from __future__ import annotations
