@@ -8,7 +8,7 @@ from typing import Final
 
 import trio
 
-from paxoskv._base.identity import Epoch, addresses_of
+from paxoskv._base.identity import Epoch, Identity, addresses_of
 from paxoskv._primitives.advice import REPLACE_MEMBER, WHEN_READY
 from paxoskv.errors import DirectoryError, StoreError
 from paxoskv.member.acceptor.host import Host
@@ -37,15 +37,17 @@ async def report_epochs(host: Host, background: Background) -> None:
         )
     witnessed = bool(host.membership.epoch.coming)  # restarted during a reconfiguration
     removed_while_down = trio.Event()
+    latest = host.membership.epoch  # a disk failure can take the host back to an earlier one
 
     def report() -> None:
-        nonlocal witnessed
+        nonlocal witnessed, latest
         membership = host.membership
+        latest = max(latest, membership.epoch, key=lambda epoch: epoch.number)
         if not membership.is_removed:
             witnessed = True
             logger.info("the members %s", _describe(membership.epoch))
         elif witnessed:
-            logger.warning("%s", _removal_message(host))
+            logger.warning("%s", _removal_message(host.identity, latest))
         else:
             removed_while_down.set()
 
@@ -56,7 +58,7 @@ async def report_epochs(host: Host, background: Background) -> None:
     await background.removed.wait()
     with suppress(StoreError):  # on failure, it learns of its removal again at the next start
         await host.durable()
-    raise DirectoryError(_removal_message(host))
+    raise DirectoryError(_removal_message(host.identity, latest))
 
 
 def _describe(epoch: Epoch) -> str:
@@ -67,9 +69,8 @@ def _describe(epoch: Epoch) -> str:
     )
 
 
-def _removal_message(host: Host) -> str:
+def _removal_message(me: Identity, epoch: Epoch) -> str:
     """Say who has taken the place of a removed acceptor, and how to get a member back there."""
-    me, epoch = host.identity, host.membership.epoch
     removal = (
         f"this acceptor, {me.acceptor.hex()}, was removed from its cluster, whose members "
         f"{_describe(epoch)}; it serves no requests"

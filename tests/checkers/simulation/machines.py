@@ -135,6 +135,14 @@ class Machine:
         if scope.cancel_called:
             return
         listener = listener or self._network.listen(Address(self.name, self.address.port))
+        was_removed = self.host.membership.is_removed
+
+        def note_removal() -> None:
+            """The host forgets its removal if its disk fails, but exits all the same."""
+            nonlocal was_removed
+            was_removed |= self.host.membership.is_removed
+
+        self.host.on_enter[note_removal] = None
         try:
             async with trio.open_nursery() as nursery:
                 self.running = await start_member(
@@ -142,7 +150,7 @@ class Machine:
                 )
         except* DirectoryError:
             if not scope.cancel_called:
-                if not self.host.membership.is_removed:
+                if not was_removed:
                     raise
                 self.crash(power=False)
 
