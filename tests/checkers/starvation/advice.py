@@ -8,6 +8,11 @@ def timeout(writers: int, round_trip: float) -> float:
     return writers * (2 * round_trip + 0.025)
 
 
+def first_timeout(round_trip: float) -> float:
+    """Return the least timeout for a client's first write of a contended key."""
+    return 12 * round_trip
+
+
 def ttl(round_trip: float, *, is_contended: bool = False, keepers: int = 0) -> float:
     """Return the TTL for a lock or a semaphore, or for a value that so many clients keep."""
     return max(1.0, (40 if is_contended else 10) * round_trip, 3 * timeout(keepers, round_trip))

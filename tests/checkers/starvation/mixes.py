@@ -141,9 +141,17 @@ class Mix:
     @property
     def advised_timeout(self) -> float:
         """The manual's timeout, in seconds. It counts the reader that runs beside any writers."""
+        return advice.timeout(len(self.writers) + (not self.lease), self._write_round_trip)
+
+    @property
+    def advised_first_timeout(self) -> float:
+        """The same for a client's first write, which has yet to meet the other writers."""
+        return max(self.advised_timeout, advice.first_timeout(self._write_round_trip))
+
+    @property
+    def _write_round_trip(self) -> float:
         # A write waits for the slowest of several fsyncs, which takes twice their mean.
-        round_trip = self.round_trip + max(self.fsyncs.values(), default=0.0)
-        return advice.timeout(len(self.writers) + (not self.lease), round_trip)
+        return self.round_trip + max(self.fsyncs.values(), default=0.0)
 
     @property
     def ttl(self) -> float:

@@ -87,6 +87,16 @@ def test_nobody_starves_in_a_mix_that_has_defeated_a_rule(name: str, pytestconfi
     assert_fair(MIXES[name], pytestconfig.getoption("seed") or 0)
 
 
+@pytest.mark.heavy
+def test_a_distant_first_write_beside_a_lone_writer_fits_the_advised_timeout(pytestconfig) -> None:
+    """Neither queues yet, so the distant one loses several attempts before it gets a turn."""
+    writers = Writer("put", (0.04,) * 3), Writer("put", (0.0006,) * 3)
+    mix = Mix(writers, spread=0.1, has_advised_timeout=True)
+    report = check(mix, pytestconfig.getoption("seed") or 0, writes=30)
+    assert not report.faults, str(report.results[0])
+    assert report.results[0].operations
+
+
 def test_the_mixes_have_every_kind_of_writer_call_and_cluster() -> None:
     mixes = [mix for mix in map(draw, range(200)) if not mix.lease]
     writers = [each for mix in mixes for each in mix.writers if each.can_win]

@@ -32,12 +32,14 @@ class Program:
     async def run(self, host: str, begin: float) -> None:
         writer, result, lap, rng = self._writer, self._result, self._lap, self._rng
         mix, patient = self._mix, max(MAX_LAPS * lap, DEFAULT_TIMEOUT)
-        timeout = mix.advised_timeout if mix.has_advised_timeout else patient
+        first = later = writer.timeout * mix.round_trip if writer.timeout else patient
+        if mix.has_advised_timeout and not writer.timeout:
+            first, later = mix.advised_first_timeout, mix.advised_timeout
         self._open_client = partial(self._world.client, host, 0, timeout=patient)
         if mix.start_together:
             await trio.sleep_until(begin + rng.uniform(0, mix.round_trip / 25))
         async with self._open_client() as client:
-            kv = client.with_timeout(writer.timeout * mix.round_trip if writer.timeout else timeout)
+            kv = client.with_timeout(first)
             if not mix.start_together:
                 for _ in range(2):
                     await client.get(KEY)
@@ -49,6 +51,7 @@ class Program:
                     result.began += pause
                     await _pause(pause)
                 result.end_operation(trio.current_time(), lap)
+                kv = client.with_timeout(later)
                 period = lap / 2 if writer.kind == "reader" else writer.period
                 await _pause(period * rng.uniform(0.9, 1.1))
 
