@@ -11,8 +11,9 @@ from typing import Final
 
 import click
 
-from bench.duel.command import MAX_PROPOSERS, MAX_SECONDS, explained, number
+from bench.duel.command import explained
 from bench.duel.measure import measure
+from bench.duel.options import MAX_PROPOSERS, MAX_SECONDS, number
 from bench.duel.proposer import ADD
 from bench.duel.results import ETCD, Plan, Result, other_cpu_percent
 from bench.harness.progress import say

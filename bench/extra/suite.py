@@ -12,7 +12,7 @@ import click
 
 import paxoskv
 from bench import report
-from bench.duel.command import number
+from bench.duel.options import number
 from bench.harness.health import MemberError
 from bench.harness.load import ORDINARY
 from bench.harness.progress import say

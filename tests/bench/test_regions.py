@@ -12,7 +12,8 @@ from unittest import mock
 import pytest
 import trio
 
-from bench.duel.measure import ask_all, best_leader, measure_runs, open_arena
+from bench.duel.measure import best_leader, measure_runs, open_arena
+from bench.duel.processes import ask_all
 from bench.duel.results import Plan
 from bench.duel.sites import Geography
 from bench.figures import caller
