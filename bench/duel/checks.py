@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import csv
 import math
+import re
+import socket
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
+from hashlib import sha256
 from itertools import product
 from pathlib import Path
 from typing import Any, Final
@@ -13,14 +16,19 @@ from typing import Any, Final
 import click
 from click.core import ParameterSource
 
+import paxoskv
 from bench import report
 from bench.harness import simulated
 from bench.harness.progress import say
 from bench.report.provenance import MIN_RUNS
 from bench.systems.etcd import Etcd
 from paxoskv.limits import MAX_ACCEPTORS
+from paxoskv.tools.cli import _params
+from paxoskv.wire.tls import reloading_context
 
 from . import sites_file, table
+from .custom import path_of
+from .meeting import Target
 from .options import (
     DEFAULT_STRATEGIES,
     MAX_DELAY_MS,
@@ -36,13 +44,34 @@ from .sites import Geography
 MAX_DUELS: Final = 100_000
 """The most duels of one run, with their repetitions."""
 
+_OF_OWN_MEMBERS: Final = (
+    *("--acceptors", "--down", "--slow", "--delay", "--far", "--sites", "--members", "--clients"),
+    *("--simulate", "--round-trips", "--jitter", "--trace", "--docs"),
+)
+"""The options that ``--cluster`` excludes."""
 
-def checked(given: Options) -> tuple[list[Plan], Options]:
-    """Return a plan for each combination of the lists, and the options with their defaults.
+_OF_A_CLUSTER: Final = "--ca", "--cert", "--key", "--prefix", "--machines", "--name", "--wait"
+"""The options that need ``--cluster``. Their variables do not, so a local duel ignores those."""
+
+_SHARED: Final = (
+    *("machines", "proposers", "against", "work", "pause", "keys", "conflicts", "rate", "seed"),
+    "repetitions",
+)
+"""The options that must be equal on all machines, besides the strategies and the seconds."""
+
+
+def checked(given: Options) -> tuple[list[Plan], Options, Target | None]:
+    """Return a plan for each combination of the lists, the options with defaults, and the cluster.
 
     Raises:
         click.ClickException: the options do not go together, or need a program that is missing.
     """
+    context = click.get_current_context()
+    for each in context.command.params:
+        is_given = context.get_parameter_source(str(each.name)) is ParameterSource.COMMANDLINE
+        if is_given and each.opts[0] in (_OF_OWN_MEMBERS if given.cluster else _OF_A_CLUSTER):
+            verb = "excludes" if given.cluster else "needs"
+            raise click.UsageError(f"{each.opts[0]} {verb} --cluster")
     geography = _geography(given.sites, given.members, given.clients)
     options = _with_defaults(given, geography)
     _refuse_combinations(options)
@@ -55,10 +84,10 @@ def checked(given: Options) -> tuple[list[Plan], Options]:
             f"--rate {rate:g} offers more than {MAX_OPERATIONS:,} operations in a duel of "
             f"{longest:g} s; lower it, or shorten the duel"
         )
-    if not (options.simulate or options.against):
+    if not (options.simulate or options.against or options.cluster):
         strategies = _available(given.strategies)  # last, because it may build etcd's client
         plans = [replace(each, strategies=strategies) for each in plans]
-    return plans, options
+    return plans, options, _target(options) if options.cluster else None
 
 
 def _with_defaults(given: Options, geography: Geography | None) -> Options:
@@ -69,7 +98,7 @@ def _with_defaults(given: Options, geography: Geography | None) -> Options:
         acceptors=(len(geography.members),) if geography else given.acceptors,
         delay=given.delay or delay,
         repetitions=given.repetitions or (MIN_RUNS if given.docs else 1),
-        plot_file=given.plot_file or report.RESULTS / "duel.svg",
+        plot_file=given.plot_file or (None if given.cluster else report.RESULTS / "duel.svg"),
     )
 
 
@@ -111,6 +140,7 @@ def _refuse_combinations(options: Options) -> None:
         (sites and sites.resolve() in files, "an output would overwrite the file of --sites"),
         (simulate and options.seconds, "a simulated duel lasts --round-trips, not --seconds"),
         (simulate and _has_etcd(*strategies), "--simulate cannot run etcd"),
+        (options.cluster and _has_etcd(*strategies), "--cluster cannot run etcd"),
         (
             not simulate and options.round_trips,
             "--round-trips needs --simulate; a real duel has --seconds",
@@ -153,6 +183,41 @@ def _plan(options: Options, geography: Geography | None, *swept: Any) -> Plan:
         relayed=any(options.slow),
     )
     return replace(plan, seconds=trips * plan.round_trip) if plan.simulated else plan
+
+
+def _target(options: Options) -> Target:
+    """Return what ``--cluster`` and its options describe, or refuse them."""
+    host = re.sub(r"[^\w.-]", "-", socket.gethostname()) or "localhost"
+    name, prefix = host if options.name is None else options.name, options.prefix
+    if not re.fullmatch(r"[\w.-]{1,255}", name):
+        raise click.UsageError(f"--name takes letters, digits, dots and hyphens, not {name!r}")
+    if not prefix.endswith("/") or prefix.startswith(".gateway/"):
+        raise click.UsageError("--prefix must end with a slash, and lie outside .gateway/")
+    tls = options.ca_file, options.cert_file, options.key_file
+    _params.certificates(reloading_context, *tls)
+    shared = {f"--{each}": getattr(options, each) for each in _SHARED} | {
+        "--strategy": options.strategies,
+        "--seconds": options.seconds or SECONDS,
+        "the release of paxoskv": paxoskv.__version__,
+        "the duel's code": _digest([*options.strategies, options.against or ""]),
+    }
+    terms = {each: _text(value) for each, value in shared.items()}
+    addresses, files = [*map(str, options.cluster)], [str(each) for each in tls if each]
+    return Target(addresses, files, prefix, options.machines, name, options.wait, terms)
+
+
+def _text(value: object) -> str:
+    if isinstance(value, tuple):
+        return ",".join(map(_text, value)) or _text(None)
+    return "unset" if value is None else f"{value:.15g}" if isinstance(value, float) else str(value)
+
+
+def _digest(strategies: Iterable[str]) -> str:
+    """Return a short hash of this package, and of the files of a user's strategies."""
+    files = sorted(Path(__file__).parent.glob("*.py"))
+    files += [path_of(each) for each in strategies if ":" in each]
+    code = b"".join(each.read_bytes() for each in files)
+    return sha256(code.replace(b"\r\n", b"\n")).hexdigest()[:8]
 
 
 def _geography(file: Path | None, members: str | None, clients: str | None) -> Geography | None:

@@ -23,6 +23,12 @@ class StrategyError(Exception):
     """A user's function cannot be loaded, has raised, or has returned no pause."""
 
 
+def path_of(strategy: str) -> Path:
+    """Return the file of ``FILE.py:FUNCTION``."""
+    file = strategy.rpartition(":")[0]
+    return Path(os.path.expanduser(file)).absolute()  # noqa: PTH111 - Path raises for "~a.py"
+
+
 def load(strategy: str) -> BackoffFunction:
     """Run the file of ``FILE.py:FUNCTION``, and return the function.
 
@@ -30,7 +36,7 @@ def load(strategy: str) -> BackoffFunction:
         StrategyError: that has failed. The returned function raises it for its own faults too.
     """
     file, _, name = strategy.rpartition(":")
-    path = Path(os.path.expanduser(file)).absolute()  # noqa: PTH111 - Path raises for "~a.py"
+    path = path_of(strategy)
     names = vars(_run(path))
     function = names.get(name)
     if not callable(function):

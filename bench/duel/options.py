@@ -13,6 +13,7 @@ import click
 
 from bench.report.provenance import MIN_RUNS
 from paxoskv.limits import DEFAULT_TIMEOUT, MAX_ACCEPTORS
+from paxoskv.tools.cli import _params
 
 from . import table, trace
 from .custom import StrategyError, load
@@ -23,6 +24,12 @@ DEFAULT_STRATEGIES: Final = ("naive", "backoff", "fast", "queued", "set")
 
 MAX_PROPOSERS: Final = 128
 """The most proposers. Each is a process."""
+
+MAX_MACHINES: Final = 32
+"""The most ``--machines``. Each reads the tallies of all."""
+
+MAX_WAIT: Final = 86_400
+"""The longest ``--wait``, in seconds."""
 
 SECONDS: Final = 2.0
 """The default length of a real duel."""
@@ -284,6 +291,44 @@ _FILE: Final = click.Path(path_type=Path, dir_okay=False, writable=True)
     help="Proposer i stands at site i mod N of these. [default: the members' sites]",
 )
 @click.option(
+    "--cluster",
+    type=_params.ADDRESSES,
+    multiple=True,
+    callback=_params.join_lists,
+    metavar="HOST:PORT,...",
+    help="Start no members, but load and check this cluster. Its members may fail meanwhile. The "
+    "duel never reads PAXOSKV_CLUSTER.",
+)
+@_params.certificate_options(variables=True)
+@click.option(
+    "--prefix",
+    type=_params.PREFIX,
+    default="bench/",
+    show_default=True,
+    help="With --cluster, write only below this prefix, which must have no other keys. The duel "
+    "deletes its own afterwards.",
+)
+@click.option(
+    "--machines",
+    type=_Integer(1, MAX_MACHINES),
+    default=1,
+    show_default=True,
+    metavar="N",
+    help="Start the same command on N machines. They meet in the --cluster, share the --proposers, "
+    "and each prints the whole table, with a line for each machine.",
+)
+@click.option(
+    "--name", metavar="NAME", help="What the table calls this machine. [default: its host name]"
+)
+@click.option(
+    "--wait",
+    type=_Number(1, MAX_WAIT),
+    default=60,
+    show_default=True,
+    metavar="S",
+    help="With --cluster, how long to wait for another machine, or for a quorum between two duels.",
+)
+@click.option(
     "--simulate",
     is_flag=True,
     help="Run the real client and acceptors in one process, on a simulated network and clock.",
@@ -338,7 +383,7 @@ _FILE: Final = click.Path(path_type=Path, dir_okay=False, writable=True)
     type=_FILE,
     callback=_svg_file,
     metavar="FILE.svg",
-    help="Where to write the plot. [default: bench/results/duel.svg]",
+    help="Where to write the plot. [default: bench/results/duel.svg; with --cluster, nowhere]",
 )
 @click.option(
     "--trace",
@@ -384,6 +429,14 @@ class Options:
     sites: Path | None
     members: str | None
     clients: str | None
+    cluster: tuple[object, ...]
+    ca_file: Path | None
+    cert_file: Path | None
+    key_file: Path | None
+    prefix: str
+    machines: int
+    name: str | None
+    wait: float
     simulate: bool
     round_trips: int | None
     jitter: float | None

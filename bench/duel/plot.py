@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 from bench.report import Column
 
-from . import trade
+from . import timeline, trade
 from .marks import Style, marker, round_ticks
 from .results import Result, SiteResult, by_site, is_starved
 from .svg import FONT_SIZE, GREY, GRID, INK, Picture, text_width
@@ -89,7 +89,8 @@ def plot(results: Sequence[Result]) -> str:
     """Return the plot of one or more results as SVG.
 
     The x axis has the sites, or else the first option that varies. Any further one has a curve for
-    each value. If nothing varies, the plot is that of :mod:`.trade`.
+    each value. If nothing varies, the plot is that of :mod:`.trade`. Below the legend, each long
+    duel on an existing cluster has its :mod:`.timeline`.
     """
     has_counts = len({result.proposers for result in results}) > 1
     axes = [*[SITE] * bool(results[0].sites), *varying(results), *[_PROPOSERS] * has_counts]
@@ -105,7 +106,9 @@ def plot(results: Sequence[Result]) -> str:
     who = "Duelling" if has_counts else f"{results[0].proposers} duelling"
     title = f"{who} proposer{'s' * (has_counts or results[0].proposers > 1)}: {setting(results)}"
     below = legend + 24 * math.ceil(len(curves) / columns)
-    picture = Picture(title, max(_WIDTH, _LEFT + widest), below + 24 * len(notes) + 6)
+    end = below + 24 * len(notes) + 6
+    picture = Picture(title, max(_WIDTH, _LEFT + widest), end + timeline.height(results))
+    timeline.draw(picture, results, _LEFT, end, _COLUMN + _PANEL_WIDTH)
     size = min(18, int(_WIDTH / _BOLD / text_width(title, 1)))
     picture.text(_WIDTH / 2, 26, title, "middle", font_size=size, font_weight="bold")
     if not axes:

@@ -207,13 +207,20 @@ func duration(seconds float64) time.Duration {
 	return time.Duration(seconds * float64(time.Second))
 }
 
-// serveJobs serves jobs until standard input is closed.
+// serveJobs serves jobs. It ends the process when standard input is closed, even in a duel.
 func serveJobs() {
-	lines := bufio.NewScanner(os.Stdin)
-	lines.Buffer(nil, math.MaxInt32) // a job lists its arrivals
-	for lines.Scan() {
+	lines := make(chan string)
+	go func() {
+		input := bufio.NewScanner(os.Stdin)
+		input.Buffer(nil, math.MaxInt32) // a job lists its arrivals
+		for input.Scan() {
+			lines <- input.Text()
+		}
+		os.Exit(0)
+	}()
+	for line := range lines {
 		var j job
-		if err := json.Unmarshal(lines.Bytes(), &j); err != nil {
+		if err := json.Unmarshal([]byte(line), &j); err != nil {
 			fail(err)
 		}
 		client := connect(j.Addresses)
@@ -224,8 +231,7 @@ func serveJobs() {
 			}
 		}
 		fmt.Println("ready")
-		lines.Scan()
-		start, _ := strconv.ParseFloat(lines.Text(), 64)
+		start, _ := strconv.ParseFloat(<-lines, 64)
 		time.Sleep(time.Until(time.Unix(0, int64(start*1e9))))
 		t := compete(client, j, time.Unix(0, int64((start+j.WarmUp)*1e9)))
 		client.Close()

@@ -1,0 +1,100 @@
+"""The verdict on an existing cluster: whether it still has every write that it acknowledged."""
+
+from __future__ import annotations
+
+import math
+from collections import defaultdict
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import asynccontextmanager, suppress
+from typing import Final
+
+import trio
+
+from paxoskv import KV, Compacted
+from paxoskv._base.tasks import background_nursery, map_concurrently
+from paxoskv.limits import DEFAULT_KEEP, DEFAULT_TIMEOUT
+
+from .proposer import Job, Tally, own_key, parse
+from .results import DuelError, Result
+
+MAX_CANARIES: Final = 100
+"""About the most canary keys of a machine. Each leaves a tombstone."""
+
+CANARY_INTERVAL: Final = 0.25
+"""The fewest seconds between two canary writes, so that they are no load."""
+
+
+async def verify(kv: KV, jobs: Sequence[Job], tallies: Sequence[Tally]) -> int:
+    """Compare the acknowledged wins with each other and with the cluster. Return their number.
+
+    The members drop old versions, so only the newest can be read back.
+
+    Raises:
+        DuelError: a version was acknowledged twice, or is missing.
+    """
+    wins: dict[str, dict[int, int]] = defaultdict(dict)
+    for job, tally in zip(jobs, tallies, strict=True):
+        for is_private, ver, _ in tally.acknowledged:
+            key = own_key(job.key, job.proposer) if is_private else job.key
+            if ver in wins[key]:
+                both = f"proposers {wins[key][ver]} and {job.proposer}"
+                raise DuelError(f"version {ver} of {key!r} had two winners: {both}")
+            wins[key][ver] = job.proposer
+
+    async def read_back(key: str) -> None:
+        for ver in sorted(wins[key], reverse=True)[:DEFAULT_KEEP]:
+            with suppress(Compacted):  # then a later version is there
+                entry = await kv.get(key, ver)
+                found = parse(entry.val)[0] if entry and entry.val else None
+                if found != wins[key][ver]:
+                    raise DuelError(
+                        f"an acknowledged win is missing: proposer {wins[key][ver]} has won "
+                        f"version {ver} of {key!r}, but the cluster has "
+                        + ("no value there" if found is None else f"that of proposer {found}")
+                    )
+
+    await map_concurrently(read_back, wins)
+    return sum(map(len, wins.values()))
+
+
+@asynccontextmanager
+async def canaries(
+    kv: KV, prefix: str, duel: int, seconds: float
+) -> AsyncIterator[Callable[[], Awaitable[None]]]:
+    """Write one key after the other during a duel, and yield a function that reads them back.
+
+    If a cluster forgets some wins in the middle of a duel, as with a member's old disk, later
+    versions cover the gap. A canary is written only once in a duel, so its loss stays visible.
+    """
+    keys: list[str] = []
+
+    async def write() -> None:
+        while True:
+            key = f"{prefix}canary/{len(keys)}"
+            await kv.with_timeout(math.inf).put(key, duel)
+            keys.append(key)
+            await trio.sleep(max(CANARY_INTERVAL, seconds / MAX_CANARIES))
+
+    async def check() -> None:
+        for key, entry in zip(keys, await map_concurrently(kv.get, keys), strict=True):
+            if entry is None or entry.val != duel:
+                raise DuelError(
+                    f"an acknowledged write is missing: that of {key!r}. "
+                    "Has a member returned with an old copy of its disk?"
+                )
+
+    async with background_nursery() as nursery:
+        nursery.start_soon(write)
+        yield check
+
+
+def sentence(results: Sequence[Result]) -> str:
+    """Return the last line of a run that has passed. That means correct, not available."""
+    total = sum(each.verified or 0 for each in results)
+    text = f"Checked {total:,} wins: no version was won twice, and the newest were read back."
+    if late := sum(run.timeouts or 0 for each in results for run in each.runs):
+        calls = f"{late:,} call{'s' * (late > 1)}"
+        text += (
+            f" But there were timeouts: {calls} would have timed out after {DEFAULT_TIMEOUT:g} s."
+        )
+    return text
