@@ -30,7 +30,7 @@ from .processes import PROPOSER, REPLY_TIMEOUT, ask_all, let_compete, start_prop
 from .proposer import Job, Tally, tls_context
 from .results import DuelError, Plan, Result, summarize
 from .sites import Geography
-from .verdict import canaries, verify
+from .verdict import canaries, verify, verify_canaries
 
 ROUND_TRIP_READS: Final = 10
 """The quickest of so many reads is a machine's round trip to a majority."""
@@ -77,7 +77,10 @@ class Machine:
             say(f"{strategy} begins; the key's coordinator is {self._coordinator(jobs[0])}")
         pids = [os.getpid(), *(each.pid for each in processes)]
         began, before = trio.current_time(), usage([], pids)
-        async with canaries(self._kv, f"{meeting.folder}{meeting.seat}-", number, seconds) as check:
+        async with (
+            open_kv(target.addresses, timeout=math.inf, ssl_context=tls_context(target.tls)) as kv,
+            canaries(kv, f"{meeting.folder}{meeting.seat}-", number, seconds) as written,
+        ):
             replies = await let_compete(processes, proposers, seconds)
             await trio.sleep_until(began + seconds)  # a machine may have no proposer
         others = (usage([], pids) - before).others(trio.current_time() - began)
@@ -88,7 +91,7 @@ class Machine:
         tallies = [Tally(**each) for _, each in sorted(pair for one in reports for pair in one)]
         result = timeline.added(summarize(plan, jobs, tallies, max(*loads, 0.0)), tallies)
         verified = await verify(self._kv, jobs, tallies)
-        await check()
+        await verify_canaries(self._kv, written, number)
         await meeting.exchange(None, "verify")  # no machine prints a row that another refutes
         return replace(result, verified=verified, start_skew_ms=max(skews) * 1e3)
 

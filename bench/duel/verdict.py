@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import math
 from collections import defaultdict
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
 from typing import Final
 
@@ -58,10 +57,8 @@ async def verify(kv: KV, jobs: Sequence[Job], tallies: Sequence[Tally]) -> int:
 
 
 @asynccontextmanager
-async def canaries(
-    kv: KV, prefix: str, duel: int, seconds: float
-) -> AsyncIterator[Callable[[], Awaitable[None]]]:
-    """Write one key after the other during a duel, and yield a function that reads them back.
+async def canaries(kv: KV, prefix: str, duel: int, seconds: float) -> AsyncIterator[list[str]]:
+    """Write the number of a duel to one key after the other, and yield the list of those written.
 
     If a cluster forgets some wins in the middle of a duel, as with a member's old disk, later
     versions cover the gap. A canary is written only once in a duel, so its loss stays visible.
@@ -71,21 +68,27 @@ async def canaries(
     async def write() -> None:
         while True:
             key = f"{prefix}canary/{len(keys)}"
-            await kv.with_timeout(math.inf).put(key, duel)
+            await kv.put(key, duel)
             keys.append(key)
             await trio.sleep(max(CANARY_INTERVAL, seconds / MAX_CANARIES))
 
-    async def check() -> None:
-        for key, entry in zip(keys, await map_concurrently(kv.get, keys), strict=True):
-            if entry is None or entry.val != duel:
-                raise DuelError(
-                    f"an acknowledged write is missing: that of {key!r}. "
-                    "Has a member returned with an old copy of its disk?"
-                )
-
     async with background_nursery() as nursery:
         nursery.start_soon(write)
-        yield check
+        yield keys
+
+
+async def verify_canaries(kv: KV, keys: Sequence[str], duel: int) -> None:
+    """Read canaries back. Their writer cannot do that, because a client remembers its writes.
+
+    Raises:
+        DuelError: one is missing.
+    """
+    for key, entry in zip(keys, await map_concurrently(kv.get, keys), strict=True):
+        if entry is None or entry.val != duel:
+            raise DuelError(
+                f"an acknowledged write is missing: that of {key!r}. "
+                "Has a member returned with an old copy of its disk?"
+            )
 
 
 def sentence(results: Sequence[Result]) -> str:

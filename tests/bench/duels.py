@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from contextlib import suppress
 from pathlib import Path
 from xml.etree import ElementTree as ET
 
@@ -38,3 +39,13 @@ def cells(options: str) -> list[dict[str, str]]:
     assert "CPU and disk cost nothing" in note
     head, _, *body = ([cell.strip() for cell in line.split("|")[1:-1]] for line in lines)
     return [dict(zip(head, each, strict=True)) for each in body]
+
+
+def processes_with(variable: str) -> list[str]:
+    """Return the processes that were started with an environment variable; none without /proc."""
+    found = []
+    for file in Path("/proc").glob("[0-9]*/environ"):
+        with suppress(OSError):
+            if variable.encode() in file.read_bytes().split(b"\0"):
+                found.append(file.parent.name)
+    return found

@@ -8,7 +8,6 @@ import re
 import signal
 import subprocess
 import sys
-from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from itertools import combinations
@@ -41,7 +40,7 @@ from paxoskv.limits import DEFAULT_KEEP
 from paxoskv.paxos.messages import Accept, Prepare
 from tests.conftest import needs_rocksdict
 
-from .duels import ROOT, SVG, duel, texts
+from .duels import ROOT, SVG, duel, processes_with, texts
 
 HUNDRED = ",".join(map(str, range(1, 101)))
 PLAN = Plan([2], ["backoff"], acceptors=3, seconds=2.0, keys=1, delay_ms=0.0)
@@ -405,16 +404,6 @@ async def test_other_measurements_notice_a_member_that_has_failed() -> None:
 
     with pytest.raises(health.MemberError), unwrapped():  # the end of the block checks too
         await lose_a_member()
-
-
-def processes_with(variable: str) -> list[str]:
-    """Return the processes that were started with an environment variable; none without /proc."""
-    found = []
-    for file in Path("/proc").glob("[0-9]*/environ"):
-        with suppress(OSError):
-            if variable.encode() in file.read_bytes().split(b"\0"):
-                found.append(file.parent.name)
-    return found
 
 
 @pytest.mark.slow

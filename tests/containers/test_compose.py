@@ -176,6 +176,13 @@ def check_confinement(project: Project) -> None:
     assert http("127.0.0.1", project.port, "/v1/kv/app/color")[0] == 403
 
 
+def test_the_image_runs_the_duel(project: Project) -> None:
+    script = project.script("gateway python -m bench duel").replace("--seconds 30", "--seconds 5")
+    shown = run("bash", "-ec", script, env=project.environment)
+    assert "Decisions in each second" in shown
+    assert "no version was won twice" in shown.splitlines()[-1]
+
+
 def test_a_kill_a_wiped_volume_and_a_restart_of_each(project: Project, tmp_path: Path) -> None:
     check_confinement(project)
     with project.writing():

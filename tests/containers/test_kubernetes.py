@@ -246,6 +246,11 @@ def test_long_the_commands_of_the_pods_make_a_cluster(kubernetes: ControlPlane, 
         run("docker", "exec", running["kv-0"], *command.split())
         wait_for("readinessProbe", 200)
 
+        duel = block("containers.md", "exec deploy/kv-gateway").partition(" -- ")[2]
+        gateway = next(running[name] for name in pods if name.startswith("kv-gateway"))
+        shown = run("docker", "exec", gateway, "sh", "-c", duel.replace("seconds 30", "seconds 1"))
+        assert "no version was won twice" in shown
+
         run("docker", "exec", running["kv-0"], "paxoskv", "put", "k", "1", "--timeout=120")
         backup = back_up_twice(kubernetes, image, network)
         run("docker", "rm", "--force", *running.values())

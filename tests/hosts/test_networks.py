@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import signal
 import socket
 from collections.abc import Iterator
@@ -13,6 +14,7 @@ import trio
 from paxoskv import Entry, open_kv
 from paxoskv.limits import SILENCE_TIMEOUT
 from paxoskv.status import cluster_status
+from tests.bench.machines import machines
 from tests.support.waiting import eventually
 
 from .lan import ALL, CLIENT, IPS, NAMES, PORT, Lan, connected
@@ -133,3 +135,28 @@ async def test_members_that_are_cut_off_from_each_other_say_so(
     lan.open_firewall()
     await eventually(lambda: all_log("reaches the member at"), 0.1)
     assert await unreachable() == [[], [], []]
+
+
+@pytest.mark.parametrize("security", ["tls"], indirect=True)
+async def test_a_duel_from_two_hosts_outlasts_a_member_whose_link_is_cut(
+    lan: Lan, security: Security, tmp_path: Path
+) -> None:
+    await lan.start()
+    options = f"--cluster {ALL}:{PORT} --machines 2 --proposers 4 --strategy set --seconds 12"
+    options += f" --json {' '.join(security.options('client'))}"
+    async with machines(tmp_path) as hosts:
+        runs = [
+            await hosts.start(options, f"--name={each}", on=["ip", "netns", "exec", each])
+            for each in ("member0", "member1")
+        ]
+        await runs[0].says("begins")
+        run("ip", "link", "set", "member2", "down")
+        for each in runs:
+            assert "no version was won twice" in await each.ends()
+    assert runs[0].out == runs[1].out
+    result = json.loads(runs[0].out)
+    assert [site["site"] for site in result["sites"] if site["wins"]] == ["member0", "member1"]
+    assert result["down"] == 0, "all three were up at first"
+    assert sum(result["timeline"][-3:]) > 0
+    async with open_kv(lan.addresses, timeout=30, ssl_context=security.context()) as kv:
+        assert [name async for name in kv.children("")] == []
