@@ -7,7 +7,7 @@ from copy import deepcopy
 from dataclasses import replace
 from random import Random
 
-from .history import APPENDS, Attempt, Entry, Operation, Outcome
+from .history import APPENDS, WRITING, Attempt, Entry, Operation, Outcome
 
 History = list[Operation]
 Corruption = Callable[[History, Random], bool]
@@ -122,6 +122,20 @@ def any_change(history: History, rng: Random) -> bool:
             operation.began = rng.choice(times)
             operation.ended = max(operation.began + 0.5, operation.ended)
     return True
+
+
+def unexplained_write(history: History, rng: Random) -> bool:
+    """Leave out a write. If it took effect, that now looks as if another one had done so twice."""
+    writes = [each for each in history if each.call in WRITING]
+    if writes:
+        history.remove(rng.choice(writes))
+    return bool(writes)
+
+
+def another_base(history: History, rng: Random) -> bool:
+    """Let an update be computed from the value of any call."""
+    updates = [each for each in history if each.attempts]
+    return _any(rng, [(_compute, each, other.val) for each in updates for other in history])
 
 
 def _done(history: History, calls: frozenset[str] | set[str] | None = None) -> History:

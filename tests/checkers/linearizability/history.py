@@ -18,6 +18,12 @@ Event = dict[str, Any]
 APPENDS = frozenset({"put", "create", "update", "delete"})
 """The calls that write the version after the latest."""
 
+WRITING = APPENDS | {"set", "propose"}
+"""All calls that write."""
+
+TOMBSTONE = "deleted"
+"""The :func:`token_of` a tombstone. No value has it."""
+
 
 class Outcome(StrEnum):
     """How a call ended."""
@@ -203,4 +209,4 @@ def token(val: Any) -> str:
 
 def token_of(entry: Entry) -> str:
     """Return the :func:`token` of an entry's value, or another text for a tombstone."""
-    return "deleted" if entry.deleted else token(entry.val)
+    return TOMBSTONE if entry.deleted else token(entry.val)

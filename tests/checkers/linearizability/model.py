@@ -6,13 +6,14 @@ from collections.abc import Generator, Sequence
 from itertools import count
 from random import Random
 
-from .history import Entry, Event, Operation, Outcome, Recorder, operations
+from .history import APPENDS, Entry, Event, Operation, Outcome, Recorder, operations
 
 Steps = Generator[None, None, None]
 """A client at work. Between two of its steps, other clients may take theirs."""
 
 KEY = "k"
 CALLS = ["set", "propose", "get_ver", "get", "latest", "put", "update", "delete", "history"]
+MOSTLY_WRITES = [*sorted(APPENDS) * 6, *["put"] * 8, *CALLS]
 
 
 class Model:
@@ -22,12 +23,16 @@ class Model:
         rng: draws which client takes the next step, and what it calls.
         gaps: whether there are ``set``s beyond the next version.
         calls: the calls to choose from.
+        deaths: the share of the writes that fail or stay open.
     """
 
-    def __init__(self, rng: Random, gaps: bool = True, calls: Sequence[str] = CALLS) -> None:
+    def __init__(
+        self, rng: Random, gaps: bool = True, calls: Sequence[str] = CALLS, deaths: float = 0.2
+    ) -> None:
         self.rng = rng
         self.gaps = gaps
         self.calls = calls
+        self.deaths = deaths
         self.top = -1
         self.entries: dict[int, Entry] = {}
         self.events: list[Event] = []
@@ -35,15 +40,16 @@ class Model:
         self.values = count(1)
         self.late: list[Entry] = []  # may be written at any time
 
-    def run(self, clients: int, steps: int) -> list[Operation]:
-        """Return what so many clients did in so many steps, and then a reader of all versions."""
+    def run(self, clients: int, steps: int, read: float = 1.0) -> list[Operation]:
+        """Return what clients did in so many steps, and a reader of this share of the versions."""
         at_work = [self.client(f"c{number}") for number in range(clients)]
         for _ in range(steps):
             next(self.rng.choice(at_work))
             if self.late and self.rng.random() < 0.2:
                 self.write(self.late.pop())
-        for _ in self.read_all():
-            pass
+        for ver in range(self.top + 2):
+            if self.rng.random() < read:
+                self.read_version(ver)
         return operations(self.events)
 
     def recorder(self, client: str) -> Recorder:
@@ -55,18 +61,16 @@ class Model:
             call = self.rng.choice(self.calls)
             if call in {"set", "propose"}:
                 yield from self.decide(recorder, call)
-            elif call in {"put", "update", "delete"}:
+            elif call in APPENDS:
                 yield from self.append(recorder, call)
             else:
                 yield from self.read(recorder, call)
 
-    def read_all(self) -> Steps:
-        recorder = self.recorder("reader")
-        for ver in range(self.top + 2):
-            operation = recorder.invoke("get", KEY, ver=ver)
-            returned = [self.entries[ver]] if ver in self.entries else []
-            recorder.complete(operation, Outcome.OK if returned else Outcome.NONE, *returned)
-            yield
+    def read_version(self, ver: int) -> None:
+        recorder = self.recorder(f"reader{ver}")
+        operation = recorder.invoke("get", KEY, ver=ver)
+        returned = [self.entries[ver]] if ver in self.entries else []
+        recorder.complete(operation, Outcome.OK if returned else Outcome.NONE, *returned)
 
     def some_version(self) -> int:
         ahead = 3 if self.gaps else 1
@@ -101,7 +105,7 @@ class Model:
         entry = Entry(KEY, self.some_version(), self.rng.choice([next(self.values), "same"]))
         operation = recorder.invoke(call, KEY, ver=entry.ver, val=entry.val)
         yield
-        if self.rng.random() < 0.2:
+        if self.rng.random() < self.deaths:
             yield from self.die(recorder, operation, entry)
             return
         is_own = self.write(entry)
@@ -110,8 +114,8 @@ class Model:
         recorder.complete(operation, outcome, self.entries[entry.ver])
 
     def append(self, recorder: Recorder, call: str) -> Steps:
-        val = None if call == "delete" else next(self.values)
-        operation = recorder.invoke(call, KEY, val=val if call == "put" else None)
+        val = None if call == "delete" else self.rng.choice([next(self.values), "same"])
+        operation = recorder.invoke(call, KEY, val=None if call == "update" else val)
         while True:
             yield
             ver = self.top + 1
@@ -119,11 +123,14 @@ class Model:
             if call == "delete" and (below is None or below.deleted):
                 recorder.complete(operation, Outcome.NONE)
                 return
+            if call == "create" and below is not None and not below.deleted:
+                recorder.complete(operation, Outcome.TAKEN, below)
+                return
             if call == "update":
                 recorder.attempt(operation, None if below is None else below.val, val)
             yield
             entry = Entry(KEY, ver, val, deleted=call == "delete")
-            if self.rng.random() < 0.2:
+            if self.rng.random() < self.deaths:
                 yield from self.die(recorder, operation, entry)
                 return
             if ver not in self.entries:
@@ -137,11 +144,13 @@ class Model:
 
         Unless it failed, it may be written later.
         """
-        what = self.rng.choice(["failed", "maybe", "unknown", "settled"])
+        what = self.rng.choice(["failed", "maybe", "settled", *["unknown"] * 3])
         if what == "failed":
             recorder.complete(operation, Outcome.FAILED)
             return
-        if entry.ver not in self.entries and self.rng.random() < 0.6:
+        if self.rng.random() < self.deaths:  # so that a key goes on although most writers die
+            self.write(entry)
+        elif entry.ver not in self.entries and self.rng.random() < 0.6:
             self.late.append(entry)
         if what != "unknown":
             recorder.complete(operation, Outcome.UNKNOWN, entry)

@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
-from .history import APPENDS, Entry, Operation, Outcome, token, token_of
+from .history import TOMBSTONE, WRITING, Entry, Operation, Outcome, token, token_of
 
 Name = tuple[str, int]
 
@@ -84,7 +84,7 @@ class _Search:
 
 def _matters(operation: Operation) -> bool:
     """Return whether a call has told anything, or may have written something."""
-    is_write = operation.call in {"set", "propose", *APPENDS}
+    is_write = operation.call in WRITING
     if operation.call == "update" and not operation.attempts:
         return False
     may_have_written = is_write and operation.outcome is not Outcome.FAILED
@@ -118,7 +118,10 @@ def ends(operation: Operation, state: dict[int, Cell], look: Look) -> Iterator[S
         case "get":
             if _nothing(state, top):
                 yield same
-        case "put" | "update" | "delete":
+        case "create" if outcome is Outcome.TAKEN:
+            if not entries[0].deleted and top <= entries[0].ver and _shown(state, entries):
+                yield same
+        case "put" | "create" | "update" | "delete":
             yield from _ends_append(operation, state, top)
         case "settle":
             yield from _ends_settle(operation, state)
@@ -164,18 +167,18 @@ def _ends_append(operation: Operation, state: dict[int, Cell], top: int) -> Iter
         is_newer = top < ver or operation.outcome is Outcome.UNKNOWN
         if ver in state or not is_next or not is_newer:
             continue
-        base = state[ver - 1].token if ver else "deleted"
-        if _computed(operation, base) and _is_own(operation):
+        if follows(operation, state, ver) and _is_own(operation):
             name = operation.client, operation.id
             yield frozenset((state | {ver: Cell(_written(operation), name)}).items())
 
 
-def _computed(operation: Operation, base: str) -> bool:
+def follows(operation: Operation, state: dict[int, Cell], ver: int) -> bool:
     """Return whether an append can have been computed from what the version below holds."""
-    if operation.call == "delete":
-        return base != "deleted"
+    base = state[ver - 1].token if ver else TOMBSTONE
+    if operation.call in {"create", "delete"}:
+        return (base == TOMBSTONE) == (operation.call == "create")
     if operation.call == "update" and operation.attempts:
-        return token(operation.attempts[-1].base) == (token(None) if base == "deleted" else base)
+        return token(operation.attempts[-1].base) == (token(None) if base == TOMBSTONE else base)
     return True
 
 
@@ -185,8 +188,8 @@ def _is_own(operation: Operation) -> bool:
 
 def _written(operation: Operation) -> str:
     if operation.call == "delete":
-        return "deleted"
-    if operation.call == "put":
+        return TOMBSTONE
+    if operation.call in {"put", "create"}:
         return token(operation.val)
     return token(operation.attempts[-1].val)
 
@@ -210,4 +213,4 @@ def _shown(state: dict[int, Cell], entries: list[Entry]) -> bool:
 
 def _nothing(state: dict[int, Cell], top: int) -> bool:
     """Return whether the key had no version, or the latest may be a tombstone."""
-    return top < 0 or any(ver >= top and cell.token == "deleted" for ver, cell in state.items())
+    return top < 0 or any(ver >= top and cell.token == TOMBSTONE for ver, cell in state.items())

@@ -6,12 +6,13 @@ import math
 import time
 from pathlib import Path
 from random import Random
+from unittest.mock import patch
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from .corruptions import ALL, Corruption, any_change, corrupted
+from .corruptions import ALL, Corruption, another_base, any_change, corrupted, unexplained_write
 from .history import (
     Attempt,
     Entry,
@@ -22,9 +23,9 @@ from .history import (
     operations,
     read_events,
 )
-from .model import CALLS, Model
-from .search import search
-from .versions import check
+from .model import CALLS, MOSTLY_WRITES, Model
+from .search import follows, search
+from .versions import SHOWN, check
 
 SEEDS = 200
 
@@ -57,27 +58,36 @@ def test_both_reject_broken_histories(corruption: Corruption) -> None:
     assert broken > SEEDS / 10
 
 
+def is_good_but_for_what_is_missed(history: list[Operation]) -> bool:
+    """Search without the two rules that, by its docstring, the linear checker can miss."""
+
+    def may_follow(append: Operation, state, ver: int) -> bool:
+        is_open = append.outcome is Outcome.UNKNOWN
+        return (is_open and ver - 1 not in shown) or follows(append, state, ver)
+
+    def found_no_value(call: Operation) -> bool:
+        return call.call in {"get", "delete"} and call.ver is None and call.outcome is Outcome.NONE
+
+    shown = {-1} | {
+        entry.ver for each in history if each.outcome in SHOWN for entry in each.entries
+    }
+    with patch(f"{search.__module__}.follows", may_follow):
+        return search(each for each in history if not found_no_value(each))
+
+
 @pytest.mark.heavy
-@given(st.integers(0), st.booleans())
-@settings(max_examples=300)
-def test_what_an_order_allows_is_never_rejected(seed: int, gaps: bool) -> None:
+@given(st.integers(0), st.sampled_from([any_change, unexplained_write, another_base]))
+@settings(max_examples=400)
+def test_both_agree_although_few_versions_are_read(seed: int, anomaly: Corruption) -> None:
     rng = Random(seed)
-    history = corrupted(model_history(rng, gaps), any_change, rng)
-    if history is not None and search(history):
-        assert check(history) == []
-
-
-@pytest.mark.heavy
-def test_what_no_order_allows_is_hardly_ever_accepted() -> None:
-    missed = seen = 0
-    for seed in range(SEEDS * 2):
-        rng = Random(seed)
-        history = corrupted(model_history(rng, gaps=seed % 2 == 0), any_change, rng)
-        if history is not None and not search(history):
-            seen += 1
-            missed += check(history) == []
-    assert seen > SEEDS / 4
-    assert missed <= seen / 50, "only those are missed that an unseen tombstone might explain"
+    model = Model(rng, rng.random() < 0.3, MOSTLY_WRITES, deaths=0.9)
+    good = model.run(clients=3, steps=27, read=0.1)
+    assert check(good) == []
+    history = corrupted(good, anomaly, rng) or good
+    if check(history):
+        assert not search(history)
+    else:
+        assert is_good_but_for_what_is_missed(history)
 
 
 @pytest.mark.heavy
@@ -174,7 +184,8 @@ def test_nothing_while_a_delete_is_under_way(story: Story) -> None:
     story("put", (0, 1), val=1)
     story("delete", outcome=Outcome.UNKNOWN)
     story("get")
-    assert story.is_good()
+    story("get", (0, 1), at=(2.5, 3))
+    assert story.is_good(), "calls that touch are concurrent"
     story("get", (0, 1))
     assert not story.is_good(), "the tombstone was the latest already"
 
@@ -268,11 +279,36 @@ def test_a_put_of_unknown_outcome_written_twice(story: Story) -> None:
     assert not story.is_good()
 
 
+def test_an_update_that_is_applied_twice_between_two_reads(story: Story) -> None:
+    story("put", (0, 0), val=0)
+    story("update", (2, 2), base=1, val=2)
+    assert not story.is_good()
+
+
+@pytest.mark.parametrize("base", [20, 7])
+def test_an_update_of_a_version_that_nobody_has_read(story: Story, base: int) -> None:
+    story("put", (0, 10), val=10)
+    story("put", (1, 20), val=20, outcome=Outcome.UNKNOWN)
+    story("update", (2, 8), base=base, val=8)
+    assert story.is_good() == (base == 20)
+
+
+@pytest.mark.parametrize(("call", "val"), [("put", "same"), ("delete", None)])
+def test_two_open_writes_explain_two_versions(story: Story, call: str, val: object) -> None:
+    for _ in range(2):
+        story(call, val=val, outcome=Outcome.UNKNOWN)
+    for ver in 0, 2, 4:
+        story("put", (ver, ver), val=ver)
+        story("latest", (ver + 1, val))
+        assert story.is_good() == (ver < 4)
+
+
 def test_a_write_that_settle_denied(story: Story) -> None:
     story("put", (0, 5), val=5, outcome=Outcome.UNKNOWN)
-    story("put", (0, 6), val=6)
-    story("settle", ver=0)
+    story("settle", ver=0, at=(3, 3.5))
     story.history[-1].of = 0
+    assert not story.is_good(), "no other write can have taken that version"
+    story("put", (0, 6), val=6)
     assert story.is_good()
     story("settle", (0, 6), ver=0)
     story.history[-1].of = 0
