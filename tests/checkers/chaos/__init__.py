@@ -3,6 +3,7 @@
 Each seed draws its features, such as TLS, asyncio clients, locks, backups, gateways and wiped
 volumes. ``--help`` lists them, and ``--with`` and ``--without`` force one. A run checks that:
 
+- some writes and reads are acknowledged while faults are active;
 - the history is linearizable, locks are mutually exclusive, and a semaphore has at most ``n``
   holders;
 - no job is lost, has two holders, runs again after its deletion or during its retry delay, and the

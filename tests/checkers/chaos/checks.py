@@ -7,7 +7,7 @@ no false alarm.
 from __future__ import annotations
 
 import json
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from pathlib import Path
 
 import trio
@@ -17,7 +17,7 @@ from paxoskv._base.tasks import map_concurrently
 from paxoskv.client.links.link import Link
 from paxoskv.paxos.messages import Chosen, Compacted, Instance, Read
 from paxoskv.paxos.operation import VERSION
-from tests.checkers.linearizability.history import Event, Operation
+from tests.checkers.linearizability.history import WRITING, Event, Operation, Outcome
 
 from .keys import FOREIGN, UNRECORDED
 from .machines import JSON_LOG, PATIENCE, WATCHES, Acceptor, gist
@@ -26,6 +26,25 @@ from .scraper import fetch
 
 MAX_EXAMPLES = 3
 """How many keys a problem names."""
+
+MIN_CALLS = 10
+"""How many writes, and how many reads, must be acknowledged during faults."""
+
+
+def idleness(history: Iterable[Operation], faults: Sequence[tuple[float, float]]) -> list[str]:
+    """Enough writes and reads have succeeded between the beginning and the end of some fault."""
+    calls = [
+        each.call
+        for each in history
+        if each.outcome is Outcome.OK and any(began < each.ended < end for began, end in faults)
+    ]
+    kinds = {"writes": WRITING, "reads": {"get", "latest"}}
+    counts = {kind: sum(call in kinds[kind] for call in calls) for kind in kinds}
+    return [
+        f"only {count} {kind} were acknowledged during faults, so this run has checked too little"
+        for kind, count in counts.items()
+        if count < MIN_CALLS
+    ]
 
 
 def tracebacks(logs: Iterable[Path]) -> list[str]:

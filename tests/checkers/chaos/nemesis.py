@@ -46,6 +46,7 @@ class Nemesis:
 
     Attributes:
         problems: why acceptors did not start again, or were not replaced.
+        periods: when each fault of a process or of the network began and ended.
         processes: is held by the fault that kills and starts members.
         callers: is held by the fault that ends and starts clients or gateways.
     """
@@ -72,6 +73,7 @@ class Nemesis:
         self.seed = seed
         self._longest = longest
         self.problems: list[str] = []
+        self.periods: list[tuple[float, float]] = []
         self._is_due = False  # whether its time is up, so that no fault is to be repeated
         self._over = trio.Event()
 
@@ -101,6 +103,21 @@ class Nemesis:
                     await maker.has_done_all.wait()
             self._over.set()
         await self.heal()
+
+    async def go_on(self, is_idle: Callable[[], object]) -> None:
+        """Cause more faults while the clients have done too little, for at most ``PATIENCE``.
+
+        On a busy machine, one replacement of a member may take a whole run. These faults start no
+        process, so they are as short there as anywhere.
+        """
+        self._is_due, self._over = False, trio.Event()
+        async with trio.open_nursery() as nursery:
+            for maker in _Glitches(self), _Network(self):
+                nursery.start_soon(self._trouble, 0.3, maker)
+            with trio.move_on_after(PATIENCE):
+                while is_idle():  # noqa: ASYNC110 - other processes write the history
+                    await trio.sleep(1)
+            self._over.set()
 
     async def heal(self) -> None:
         """Let everything run, flow and be written."""
@@ -134,16 +151,21 @@ class Nemesis:
                 async with maker.lock:
                     if self._over.is_set() or (self._is_due and maker.has_done_all.is_set()):
                         return
-                    await self._cause(fault)
+                    await self._cause(fault, maker)
             maker.has_done_all.set()
 
-    async def _cause(self, fault: Fault) -> None:
+    async def _cause(self, fault: Fault, maker: _Trouble) -> None:
+        """Cause a fault. The busier the machine is, the longer the clients may then recover."""
         name = fault.__name__.replace("_", " ")
         self._done[name] += 1
         began = time.monotonic()
         await fault()
+        ended = time.monotonic()
         with self._log.open("a") as file:
-            file.write(f"{began:.3f} {time.monotonic():.3f} {name}\n")
+            file.write(f"{began:.3f} {ended:.3f} {name}\n")
+        if not isinstance(maker, _Certificates):  # those mostly wait
+            self.periods.append((began, ended))
+        await self.sleep(min(ended - began, self._longest) * (1 - 1 / self.cluster.slowness))
 
     def some(self, rng: Random) -> list[Acceptor]:
         """Draw some acceptors: mostly one, sometimes more, sometimes all."""

@@ -92,7 +92,7 @@ async def run(
             directories of the acceptors.
         acceptors: how many acceptors to run.
         clients: how many clients to run.
-        seconds: for how long there are faults.
+        seconds: for how long there are faults; longer if too few calls succeed during them.
         seed: decides what is done to whom.
         features: what the run combines.
         say: called with lines that tell how far the run is.
@@ -149,6 +149,8 @@ async def run(
                 if Feature.PURGES in features:
                     talk.start_soon(purges.run)
                 await nemesis.run(seconds, exhaustive=exhaustive)
+                if not nemesis.problems:
+                    await nemesis.go_on(lambda: checks.idleness(_history(scratch), nemesis.periods))
                 talk.cancel_scope.cancel()
             problems += nemesis.problems + gateways.check()
             http = gateways.clients.done
@@ -174,7 +176,7 @@ async def run(
             problems += await check_halt(cluster.acceptors, cluster.command, options)
         machines = [*cluster.made, *cluster.strays.made, *callers, *gateways.machines]
         problems[:0] = [problem for machine in machines for problem in machine.problems]
-    history = operations(read_events(sorted(scratch.glob("*.jsonl"))))
+    history = _history(scratch)
     held = holds(read_events(sorted(scratch.glob("*.holds"))))
     steps["direct reads"] = len([*read_events(scratch.glob("*.direct"))])
     steps["early Accepts"] = len([*read_events(scratch.glob("*.early"))])
@@ -189,6 +191,7 @@ async def run(
         problems += checks.tracebacks(sorted(scratch.glob("*.log")))
         problems += checks.malformed_logs(cluster.made)
         problems += check(history)
+        problems += checks.idleness(history, nemesis.periods)
         problems += check_holds(held)
         problems += check_permits(held, SEMAPHORE, PERMITS)
         problems += check_claims(jobs)
@@ -230,6 +233,10 @@ def _clients(
     return clients
 
 
+def _history(scratch: Path) -> list[Operation]:
+    return operations(read_events(sorted(scratch.glob("*.jsonl"))))
+
+
 async def _all(functions: Iterable[Callable[[], Awaitable[None]]]) -> None:
     async with trio.open_nursery() as nursery:
         for function in functions:
@@ -247,7 +254,7 @@ async def _write_permanent(scratch: Path, cluster: Cluster) -> None:
 
 async def _last_reader(scratch: Path, cluster: Cluster) -> list[str]:
     """Read all that the histories in ``scratch`` show, add a history of that, return problems."""
-    history = operations(read_events(sorted(scratch.glob("*.jsonl"))))
+    history = _history(scratch)
     problems: list[str] = []
     with append_to(scratch / "reader.jsonl") as write:
         recorder = Recorder("reader", time.monotonic, write)

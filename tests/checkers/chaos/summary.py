@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Iterator
 from itertools import pairwise
 
-from tests.checkers.linearizability.history import APPENDS, Operation, Outcome
+from tests.checkers.linearizability.history import WRITING, Operation, Outcome
 
 from .run import Result
 
@@ -43,7 +43,7 @@ def longest_gap(history: list[Operation]) -> float:
     times = sorted(
         operation.ended
         for operation in history
-        if operation.outcome is Outcome.OK and operation.call in {"set", "propose", *APPENDS}
+        if operation.outcome is Outcome.OK and operation.call in WRITING
     )
     return max((second - first for first, second in pairwise(times)), default=0.0)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import signal
+from dataclasses import replace
 from pathlib import Path
 from random import Random
 
@@ -173,6 +174,19 @@ async def test_a_dropped_connection_stays_silent_while_a_new_one_works() -> None
                 with trio.move_on_after(0.05):
                     pytest.fail(f"the client hears {await outside.receive_some()!r}")
         nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize(("call", "kind"), [("put", "writes"), ("get", "reads")])
+def test_a_run_with_too_few_calls_during_its_faults_is_found(call: str, kind: str) -> None:
+    put, get = (
+        Operation("c", 0, each, "k", 0, ended=2, outcome=Outcome.OK) for each in ("put", "get")
+    )
+    history, faults = [put, get] * checks.MIN_CALLS, [(1, 3), (5, 6)]
+    assert not checks.idleness(history, faults)
+    history.remove(last := put if call == "put" else get)
+    for useless in replace(last, ended=4), replace(last, outcome=Outcome.UNKNOWN):
+        (problem,) = checks.idleness([*history, useless], faults)
+        assert problem.startswith(f"only {checks.MIN_CALLS - 1} {kind} ")
 
 
 def test_a_backup_that_lacks_or_changes_an_acknowledged_write_is_found() -> None:
