@@ -5,12 +5,14 @@ from __future__ import annotations
 import asyncio
 import math
 import threading
+from collections.abc import AsyncIterator, Iterator
 from functools import partial
 
 import pytest
 import trio
 
 from paxoskv import Unavailable, aio, sync
+from tests.support import calls
 
 from .apis import both, close, in_asyncio, result, stop_two
 
@@ -49,31 +51,19 @@ def start(api, call):
     return outcome
 
 
-async def assert_ended_by_closing(kv, calls):
-    done, _ = await asyncio.wait(calls, timeout=0.2)  # lets them reach their waits
+async def assert_ended_by_closing(kv, waiting):
+    done, _ = await asyncio.wait(waiting, timeout=0.2)  # lets them reach their waits
     assert not done
     await close(kv)
-    ends = await asyncio.wait_for(asyncio.gather(*calls, return_exceptions=True), 30)
-    assert [*map(type, ends)] == [trio.ClosedResourceError] * len(calls)
+    ends = await asyncio.wait_for(asyncio.gather(*waiting, return_exceptions=True), 30)
+    assert [*map(type, ends)] == [trio.ClosedResourceError] * len(waiting)
 
 
-CALLS = [
-    lambda kv: kv.get("foo"),
-    lambda kv: kv.set("foo", 1, 1),
-    lambda kv: kv.put("foo", 1),
-    lambda kv: kv.update("foo", lambda _: 1),
-    lambda kv: kv.add("foo"),
-    lambda kv: kv.delete_prefix("f"),
-    lambda kv: kv.compact(),
-    lambda kv: first(kv.scan()),
-    lambda kv: first(kv.watch("foo")),
-    lambda kv: first(kv.watch_prefix("f")),
-    lambda kv: enter(kv.mirror("f")),
-    lambda kv: enter(kv.lock("lock")),
-    lambda kv: enter(kv.semaphore("pool", 2)),
-    lambda kv: enter(kv.keep("alive", 1)),
-    lambda kv: enter(kv.claim("jobs/")),
-]
+def use(name, kv):
+    started = calls.start(name, kv, "foo")
+    if hasattr(started, "__aenter__") or hasattr(started, "__enter__"):
+        return enter(started)
+    return first(started) if isinstance(started, Iterator | AsyncIterator) else started
 
 
 @both
@@ -84,7 +74,7 @@ async def test_calls_that_wait_for_a_quorum(api, paxoskv_cluster):
     stop_two(paxoskv_cluster)
     with pytest.raises(Unavailable):
         await result(kv.with_timeout(0.05).get("foo"))
-    await assert_ended_by_closing(kv, [start(api, partial(call, kv)) for call in CALLS])
+    await assert_ended_by_closing(kv, [start(api, partial(use, name, kv)) for name in calls.CALLS])
 
 
 @both
@@ -119,7 +109,8 @@ async def test_writes_that_wait_for_the_function_of_another_thread(paxoskv_clust
     kv = sync.connect(paxoskv_cluster.addresses, timeout=math.inf)
     update = start(sync, partial(kv.update, "foo", compute))
     assert entered.wait(60)
-    await assert_ended_by_closing(kv, [start(sync, partial(call, kv)) for call in CALLS[1:5]])
+    writes = partial(kv.set, "foo", 1, 1), *(partial(use, n, kv) for n in ("put", "update", "add"))
+    await assert_ended_by_closing(kv, [start(sync, write) for write in writes])
     leave.set()
     with pytest.raises(trio.ClosedResourceError):
         await update

@@ -10,23 +10,17 @@ import pytest
 from paxoskv import ProtocolError, open_kv
 from paxoskv.paxos.messages import Accept, Ballot, Commit, Instance, Proposal, ProposalId
 from paxoskv.values import encode_value
+from tests.support.calls import ON_THE_CLUSTER, calls_except
 from tests.support.network import STRANGER, network
 
 from .steps import addresses
 
 BROKEN = Instance("shop/k", 47)
-CALLS = {
-    "get": lambda kv: kv.get("k"),
-    "get_many": lambda kv: kv.get_many(["a", "k"]),
-    "history": lambda kv: kv.history("k"),
-    "update": lambda kv: kv.update("k", lambda _: 1),
-    "scan": lambda kv: anext(kv.scan()),
-    "children": lambda kv: anext(kv.children("")),
-    "watch": lambda kv: anext(kv.watch("k")),
-    "watch_prefix": lambda kv: anext(kv.watch_prefix("")),
-    "delete_prefix": lambda kv: kv.delete_prefix("k"),
-    "lock": lambda kv: kv.lock("k").__aenter__(),
-}
+ON_OTHER_VERSIONS = "set", "propose", "settle", "semaphore"
+COMPARE_NO_MEMBERS = "mirror", "claim", "purge"
+NAME_THE_FULL_KEY = ("compact",)
+CALLS = calls_except(*ON_THE_CLUSTER, *ON_OTHER_VERSIONS, *COMPARE_NO_MEMBERS, *NAME_THE_FULL_KEY)
+CALLS["get_many"] = lambda kv: kv.get_many(["a", "k"])
 
 
 def proposal(value):

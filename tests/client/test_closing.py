@@ -17,6 +17,7 @@ from paxoskv.limits import MAX_TURN_TIME
 from paxoskv.paxos.messages import FAST, Accept, Ballot, Instance, Prepare, Proposal, ProposalId
 from paxoskv.paxos.requests import READ
 from paxoskv.wire.messages import Turn
+from tests.support.calls import CALLS, enter
 from tests.support.network import ROUND_TRIP, STRANGER, Member, network
 from tests.support.waiting import eventually
 from tests.tiers import sample
@@ -92,46 +93,24 @@ async def closed_at_the_end(*, is_reachable=True):
         nursery.cancel_scope.cancel()
 
 
-async def enter(block):
-    async with block:
-        pass
-
-
-CALLS = {
-    "get": lambda kv: kv.get("foo"),
+USES = {name: partial(call, key="foo") for name, call in CALLS.items()} | {
     "get of a version": lambda kv: kv.get("foo", 0),
     "get_many": lambda kv: kv.get_many(["foo", "bar"]),
-    "history": lambda kv: kv.history("foo"),
     "set": lambda kv: kv.set("foo", 1, 1),
-    "put": lambda kv: kv.put("foo", 1),
     "update": lambda kv: kv.update("foo", lambda _: 1),
-    "add": lambda kv: kv.add("foo"),
-    "delete": lambda kv: kv.delete("foo"),
-    "delete_prefix": lambda kv: kv.delete_prefix("f"),
-    "scan": lambda kv: anext(kv.scan()),
-    "children": lambda kv: anext(kv.children("")),
-    "watch": lambda kv: anext(kv.watch("foo")),
-    "watch_prefix": lambda kv: anext(kv.watch_prefix("f")),
-    "mirror": lambda kv: enter(kv.mirror("f")),
-    "lock": lambda kv: enter(kv.lock("lock")),
-    "semaphore": lambda kv: enter(kv.semaphore("pool", 2)),
-    "keep": lambda kv: enter(kv.keep("alive", 1)),
-    "claim": lambda kv: enter(kv.claim("jobs/")),
-    "members": lambda kv: kv.members(),
     "change_members": lambda kv: kv.change_members(add=["member9:1"]),
-    "compact": lambda kv: kv.compact(),
     "purge": lambda kv: kv.purge("f", enable=True),
 }
 
 
-@pytest.mark.parametrize("name", CALLS)
+@pytest.mark.parametrize("name", USES)
 @pytest.mark.parametrize("is_reachable", [False, True], ids=["unknown cluster", "no quorum"])
 async def test_a_call_that_waits_for_the_members(autojump_clock, name, is_reachable):
     """The second call may wait behind the first one, as at the lock of a key."""
     async with closed_at_the_end(is_reachable=is_reachable) as scene:
         scene.freeze()
         for kv in scene.kv, scene.kv.namespaced("").with_timeout(math.inf):
-            scene.start(CALLS[name], kv)
+            scene.start(USES[name], kv)
         await trio.sleep(3)
 
 
@@ -171,7 +150,7 @@ async def test_a_write_that_waits_for_its_turn(autojump_clock, name, stands_by):
         await trio.sleep(0.1)
         await scene.take_turn()
         call = partial(scene.kv.set, "foo", ver + 1, 1) if name == "set" else None
-        scene.start(call or partial(CALLS[name], scene.kv))
+        scene.start(call or partial(USES[name], scene.kv))
         await trio.sleep(0.3)
 
 
@@ -287,7 +266,7 @@ async def test_a_deletion_that_asks_a_silent_member_for_room(autojump_clock):
 async def test_an_administrative_call_that_waits_for_one_member(autojump_clock, name):
     async with closed_at_the_end() as scene:
         scene.members[0].freeze()
-        scene.start(CALLS[name], scene.kv)
+        scene.start(USES[name], scene.kv)
         await trio.sleep(0.2)
 
 
@@ -377,10 +356,10 @@ async def test_loops_on_a_busy_key_at_any_moment(autojump_clock, moment):
 
     async def update():
         async with open_kv(addresses(scene.members)) as other:
-            await repeat(CALLS["update"], other)
+            await repeat(USES["update"], other)
 
     async with closed_at_the_end() as scene:
         scene.nursery.start_soon(update)
-        for call in [compare_and_set] * 3 + [CALLS[name] for name in ("add", "history", "scan")]:
+        for call in [compare_and_set] * 3 + [USES[name] for name in ("add", "history", "scan")]:
             scene.start(repeat, call, scene.kv)
         await trio.sleep(moment * 1.01 * ROUND_TRIP)

@@ -10,24 +10,14 @@ from paxoskv import ProtocolError, open_kv
 from paxoskv.member.backup.contents import KeyKind
 from paxoskv.tools.transfer.holders import kind_of
 from paxoskv.values import Encoded, encode_value
+from tests.support.calls import LEASES, ON_THE_CLUSTER, calls_except
 from tests.support.expiring import expiring
 
 DAMAGED = Encoded(b"\x81\x01\x02")  # a list that has grown after its length was written
 MARKED = Encoded(b"\x82\x67$consul")  # a list that has shrunk, with the mark of the gateway
 ADVICE = r"^'k' version 0: .* damaged: replace it with put, or delete the key"
-READS = {
-    "get": lambda kv: kv.get("k"),
-    "get_many": lambda kv: kv.get_many(["k"]),
-    "history": lambda kv: kv.history("k"),
-    "update": lambda kv: kv.update("k", lambda _: 1),
-    "modify": lambda kv: kv.modify("k", lambda _: None),
-    "add": lambda kv: kv.add("k"),
-    "create": lambda kv: kv.create("k", 1),
-    "scan": lambda kv: anext(kv.scan()),
-    "watch": lambda kv: anext(kv.watch("k")),
-    "watch_prefix": lambda kv: anext(kv.watch_prefix("")),
-    "delete_prefix": lambda kv: kv.delete_prefix("k"),
-}
+NEED_NO_VALUE = "put", "delete", "settle", "children", "compact", "purge", "mirror"
+READS = calls_except(*ON_THE_CLUSTER, *LEASES, *NEED_NO_VALUE)
 
 
 @pytest.mark.parametrize("name", READS)

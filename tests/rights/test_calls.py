@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import pickle
 from contextlib import suppress
+from functools import partial
 
 import pytest
 import trio
 
-from paxoskv import Delete, Denied, Unavailable, VersionTaken, leases, open_kv
+from paxoskv import Delete, Denied, LockTimeout, Unavailable, VersionTaken, leases, open_kv
 from paxoskv._base.rights import Rights
 from paxoskv.member.acceptor.counters import Reason
 from paxoskv.member.backup.file import Guarantee
@@ -19,6 +20,7 @@ from paxoskv.paxos.requests import PREPARE, SETTLE
 from paxoskv.status import cluster_status
 from paxoskv.values import encode_value
 from tests.member.backup.files import Recording
+from tests.support.calls import CALLS, calls_except, enter
 from tests.support.network import STRANGER
 from tests.support.waiting import eventually
 
@@ -30,53 +32,36 @@ def _leases_on_trios_clock(monkeypatch):
     monkeypatch.setattr(leases, "now", trio.current_time)
 
 
-async def enter(block):
-    async with block:
-        pass
+READS = "get", "latest", "get_many", "history", "scan", "children", "contenders"
+READS += "watch", "watch_prefix", "mirror"
+MANAGING = "compact", "purge", "change_members"
+"""Every other call must need the right to write its key."""
 
-
-READS = {
-    "get": lambda kv, key: kv.get(key),
-    "get a version": lambda kv, key: kv.get(key, 0),
-    "latest": lambda kv, key: kv.latest(key),
+USES = calls_except("members", "token_base") | {  # those need no rights
+    "get a version": partial(CALLS["get"], ver=0),
     "get_many": lambda kv, key: kv.get_many(["billing/k", key]),
-    "history": lambda kv, key: kv.history(key),
-    "scan": lambda kv, key: anext(kv.scan(key)),
-    "children": lambda kv, key: anext(kv.children(key), None),
-    "watch": lambda kv, key: anext(kv.watch(key)),
-    "watch after": lambda kv, key: anext(kv.watch(key, after=0)),
-    "watch_prefix": lambda kv, key: anext(kv.watch_prefix(key)),
-    "mirror": lambda kv, key: enter(kv.mirror(key)),
+    "watch after": partial(CALLS["watch"], after=0),
     "contenders": lambda kv, key: kv.contenders(f"{key}.lock"),
-}
-WRITES = {
-    "put": lambda kv, key: kv.put(key, 1),
-    "set": lambda kv, key: kv.set(key, 1, "second"),
+    "set": partial(CALLS["set"], ver=1, val="second"),
     "set exclusively": lambda kv, key: kv.set(f"{key}.new", 0, 1, exclusive=True),
-    "set far ahead": lambda kv, key: kv.set(key, 7, 1, exclusive=True),
-    "propose": lambda kv, key: kv.propose(key, 2, 1),
-    "create": lambda kv, key: kv.create(key, 1),
-    "update": lambda kv, key: kv.update(key, str),
-    "modify": lambda kv, key: kv.modify(key, lambda _: Delete()),
+    "set far ahead": partial(CALLS["set"], ver=7, exclusive=True),
+    "propose": partial(CALLS["propose"], ver=2),
+    "modify": partial(CALLS["modify"], function=lambda _: Delete()),
     "delete": lambda kv, key: kv.delete(f"{key}.new"),
     "add": lambda kv, key: kv.add(f"{key}.new"),
-    "delete_prefix": lambda kv, key: kv.delete_prefix(key),
     "keep": lambda kv, key: enter(kv.keep(f"{key}.new", 1)),
     "lock": lambda kv, key: enter(kv.lock(f"{key}.new")),
-    "semaphore": lambda kv, key: enter(kv.semaphore(key, 2)),
+    "claim": partial(CALLS["claim"], wait=0),
+    "purge": partial(CALLS["purge"], enable=True),
+    "change_members": partial(CALLS["change_members"], add=["elsewhere:1"]),
 }
-MANAGING = {
-    "compact": lambda kv, key: kv.compact(key),
-    "purge": lambda kv, key: kv.purge(key, enable=True),
-    "change_members": lambda kv, _: kv.change_members(add=["elsewhere:1"]),
-}
-CALLS = READS | WRITES | MANAGING
 KEYS = "billing/k", "config/k", "other/k"
 
 
-@pytest.mark.parametrize("name", CALLS)
+@pytest.mark.parametrize("name", USES)
 async def test_a_call_works_or_is_denied_at_once(autojump_clock, name):
-    allowed = KEYS[: 2 if name in READS else 1 if name in WRITES else 0]
+    call = name.split()[0]
+    allowed = KEYS[: 2 if call in READS else 0 if call in MANAGING else 1]
     async with guarded(1) as (members, admin):
         for key in KEYS:
             await admin.put(key, "first")
@@ -85,13 +70,13 @@ async def test_a_call_works_or_is_denied_at_once(autojump_clock, name):
             async with limited(members) as kv:
                 for _ in ("before the client knows its rights", "afterwards"):
                     if key in allowed:
-                        with suppress(VersionTaken):
-                            await CALLS[name](kv, key)
+                        with suppress(VersionTaken, LockTimeout):
+                            await USES[name](kv, key)
                         continue
                     with trio.fail_after(0.05), pytest.raises(Denied) as raised:
-                        await CALLS[name](kv, key)
+                        await USES[name](kv, key)
                     text = str(raised.value)
-                    assert text.split()[0].rstrip(":") == name.split()[0]
+                    assert text.split()[0].rstrip(":") == call
                     assert text.endswith("; it may write 'billing/' and read 'config/'")
                     assert key in text or name in MANAGING
         others = [(each.key, each.ver) async for each in admin.scan(after="c")]

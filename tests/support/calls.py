@@ -1,6 +1,7 @@
 """One use of each public call of the trio client, found by introspection.
 
-A new call is included by itself. If it has a new kind of parameter, add a value to ``ARGUMENTS``.
+Tests of all calls derive their cases from ``CALLS``, and name their exceptions. So a new call is
+included by itself. If it has a new kind of parameter, add a value to ``ARGUMENTS``.
 """
 
 from __future__ import annotations
@@ -13,17 +14,7 @@ from paxoskv.paxos.messages import Proposal, ProposalId
 
 VIEWS = {"namespaced", "with_timeout"}
 
-ARGUMENTS = {
-    "key": "k",
-    "keys": ["k"],
-    "name": "k",
-    "prefix": "k",
-    "ver": 0,
-    "val": 1,
-    "n": 2,
-    "function": lambda _: None,
-    "error": Unavailable("", Entry("v/k", 0, 1), Proposal(ProposalId(bytes(16), 1), b"\x01")),
-}
+ARGUMENTS = {"ver": 0, "val": 1, "n": 2, "function": lambda _: None}
 
 
 async def enter(block):
@@ -31,11 +22,16 @@ async def enter(block):
         pass
 
 
-def start(name, kv):
-    """Call a method with the arguments that it requires."""
+def start(name, kv, key="k", **given):
+    """Call a method on a key or prefix, with the given arguments and any others that it needs."""
     method = getattr(kv, name)
-    parameters = inspect.signature(method).parameters.values()
-    return method(*[ARGUMENTS[each.name] for each in parameters if each.default is each.empty])
+    maybe = Entry(kv.namespace + key, 9, 1)  # a version whose outcome no client has cached
+    error = Unavailable("", maybe, Proposal(ProposalId(bytes(16), 1), b"\x01"))
+    about = {"key": key, "keys": [key], "name": key, "prefix": key, "error": error}
+    for each in inspect.signature(method).parameters.values():
+        if each.default is each.empty or each.name in about:
+            given.setdefault(each.name, (ARGUMENTS | about)[each.name])
+    return method(**given)
 
 
 async def finish(started):
@@ -48,8 +44,8 @@ async def finish(started):
         await anext(started, None)
 
 
-async def _call(name, kv):
-    await finish(start(name, kv))
+async def _call(name, kv, key="k", **given):
+    await finish(start(name, kv, key, **given))
 
 
 CALLS = {
@@ -57,3 +53,15 @@ CALLS = {
     for name, _ in inspect.getmembers(KV, inspect.isfunction)
     if name[0] != "_" and name not in VIEWS
 }
+
+ON_THE_CLUSTER = "members", "token_base", "change_members"
+"""The calls that take no key."""
+
+LEASES = "lock", "semaphore", "keep", "claim", "contenders"
+"""The calls whose keys hold leases, and not just any value."""
+
+
+def calls_except(*names):
+    """Return ``CALLS`` without these."""
+    assert CALLS.keys() >= {*names}, "an exception names no call"
+    return {name: call for name, call in CALLS.items() if name not in names}
