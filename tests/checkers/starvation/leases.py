@@ -33,7 +33,7 @@ class Contender:
         if writer.kind != "holder":
             spread = mix.round_trip if mix.start_together else mix.ttl / 3
             await trio.sleep_until(begin + self._rng.uniform(0, spread))
-        # Entering `keep` is a plain write, whose advised timeout is only for a healthy cluster.
+        # Entering `keep` is a plain write, with the timeout that the manual advises in either case.
         # A wait for a lock needs no more than the default.
         for_write = mix.advised_timeout * (1 if mix.is_healthy else SLOWER_WITH_A_MEMBER_DOWN)
         timeout = max(DEFAULT_TIMEOUT, for_write * (mix.lease == "keep"))

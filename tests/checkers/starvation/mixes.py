@@ -51,7 +51,7 @@ _LOCAL_ROUND_TRIP = 0.001
 """What the simulation's own network and disks add to the distances."""
 
 SLOWER_WITH_A_MEMBER_DOWN = 4
-"""Writes then take both phases, reads may have to finish them, and nobody can stand by."""
+"""The manual's factor for a timeout. Writes take both phases, and reads may have to finish them."""
 
 
 @dataclass(frozen=True)
