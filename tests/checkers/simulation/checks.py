@@ -56,7 +56,7 @@ def _check(call: Operation, observer: Observer, chosen: list[Decided]) -> Iterat
         return
     elif call.call in READS and not _is_fresh(call, entry, highest, chosen):
         yield f"older than {highest}, which was chosen before it began"
-    elif call.call in APPENDS and entry is not None:
+    elif call.call in {"add", *APPENDS} and entry is not None:
         if highest.instance.ver >= entry.ver:
             yield f"not newer than {highest}, which was chosen before it began"
         yield from _check_append(call, entry, observer)

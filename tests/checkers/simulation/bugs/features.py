@@ -13,6 +13,7 @@ from paxoskv.client.rounds.driver import Rounds
 from paxoskv.member.backup.online import _SnapshotAttempt
 from paxoskv.member.jobs import settling
 from paxoskv.paxos.requests import ACCEPT, KIND
+from paxoskv.paxos.tops import Tops
 from paxoskv.tools.transfer.importing import Importer
 from tests.checkers.chaos import broken_gateway
 
@@ -64,6 +65,11 @@ def a_batch_of_additions_is_sent_again(right):
                 options = {}
 
     return broken
+
+
+@bug(Tops, "allow", Runs("resets", 4.0, seeds=30), r"^not newer than .* add\(")
+def r7_an_addition_ignores_a_reset_above_a_gap(_):
+    return lambda *_: True
 
 
 @bug(Rounds, "perform", NO_SPACE, f"{DENIED}|{STALE}")
