@@ -60,7 +60,7 @@ async def assert_ended_by_closing(kv, waiting):
 
 
 def use(name, kv):
-    started = calls.start(name, kv, "foo")
+    started = calls.start(name, kv, "foo", **{"ver": 1} if name in {"set", "propose"} else {})
     if hasattr(started, "__aenter__") or hasattr(started, "__enter__"):
         return enter(started)
     return first(started) if isinstance(started, Iterator | AsyncIterator) else started
@@ -109,7 +109,7 @@ async def test_writes_that_wait_for_the_function_of_another_thread(paxoskv_clust
     kv = sync.connect(paxoskv_cluster.addresses, timeout=math.inf)
     update = start(sync, partial(kv.update, "foo", compute))
     assert entered.wait(60)
-    writes = partial(kv.set, "foo", 1, 1), *(partial(use, n, kv) for n in ("put", "update", "add"))
+    writes = [partial(use, name, kv) for name in ("set", "put", "update", "add")]
     await assert_ended_by_closing(kv, [start(sync, write) for write in writes])
     leave.set()
     with pytest.raises(trio.ClosedResourceError):
