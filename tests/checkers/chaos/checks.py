@@ -7,6 +7,7 @@ no false alarm.
 from __future__ import annotations
 
 import json
+from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from pathlib import Path
 
@@ -33,13 +34,9 @@ MIN_CALLS = 10
 
 def idleness(history: Iterable[Operation], faults: Sequence[tuple[float, float]]) -> list[str]:
     """Enough writes and reads have succeeded between the beginning and the end of some fault."""
-    calls = [
-        each.call
-        for each in history
-        if each.outcome is Outcome.OK and any(began < each.ended < end for began, end in faults)
-    ]
-    kinds = {"writes": WRITING, "reads": {"get", "latest"}}
-    counts = {kind: sum(call in kinds[kind] for call in calls) for kind in kinds}
+    done = [each for each in history if each.outcome is Outcome.OK]
+    calls = Counter(each.call for each in done if any(a < each.ended < b for a, b in faults))
+    counts = {"writes": sum(calls[it] for it in WRITING), "reads": calls["get"] + calls["latest"]}
     return [
         f"only {count} {kind} were acknowledged during faults, so this run has checked too little"
         for kind, count in counts.items()

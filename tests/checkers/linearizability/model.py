@@ -47,9 +47,12 @@ class Model:
             next(self.rng.choice(at_work))
             if self.late and self.rng.random() < 0.2:
                 self.write(self.late.pop())
+        reader = self.recorder("reader")
         for ver in range(self.top + 2):
             if self.rng.random() < read:
-                self.read_version(ver)
+                operation = reader.invoke("get", KEY, ver=ver)
+                returned = [self.entries[ver]] if ver in self.entries else []
+                reader.complete(operation, Outcome.OK if returned else Outcome.NONE, *returned)
         return operations(self.events)
 
     def recorder(self, client: str) -> Recorder:
@@ -65,12 +68,6 @@ class Model:
                 yield from self.append(recorder, call)
             else:
                 yield from self.read(recorder, call)
-
-    def read_version(self, ver: int) -> None:
-        recorder = self.recorder(f"reader{ver}")
-        operation = recorder.invoke("get", KEY, ver=ver)
-        returned = [self.entries[ver]] if ver in self.entries else []
-        recorder.complete(operation, Outcome.OK if returned else Outcome.NONE, *returned)
 
     def some_version(self) -> int:
         ahead = 3 if self.gaps else 1
