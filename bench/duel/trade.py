@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
-from itertools import count
 from typing import Final
 
 from .marks import Style, marker, round_ticks
@@ -13,6 +12,7 @@ from .svg import GREY, GRID, Picture, text_width
 
 HEIGHT: Final = 340
 _WIDTH: Final = 760  # of the scale, and of a label to the right of it
+_EDGE: Final = 870  # where the picture ends
 _LINE: Final = 16  # the height of a label, and the width of a marker
 _MAX_LABEL: Final = 24  # characters; the legend has the whole name
 
@@ -51,13 +51,24 @@ def draw(picture: Picture, points: Sequence[tuple[Result, Style]], left: int, to
         if result.starved:
             head = (at + 16, level - 4), tip, (at + 16, level + 4)
             picture.line((at, level), tip, *head, stroke=style.colour, stroke_width=1.5)
-        start, end = at + 36, at + 36 + text_width(label)
-        rivals = [other for begin, stop, other in taken if begin < end and start < stop]
-        nearby = (level + side * offset for offset in count() for side in (-1, 1))
-        free = next(n for n in nearby if n >= top - 8 and all(abs(n - r) >= _LINE for r in rivals))
-        taken.append((start, end, free))
+        start, free = _free_place(at + 36, level, text_width(label), taken, top)
+        taken.append((start, start + text_width(label), free))
         picture.line(tip, (start - 3, free), stroke=style.colour, stroke_dasharray="1 2")
         picture.text(start, free, label, fill=style.colour)
+
+
+def _free_place(
+    left: float, level: float, width: float, taken: Sequence[tuple[float, float, float]], top: int
+) -> tuple[float, float]:
+    """Return the nearest place for a label above the axis, or a little further to the right."""
+
+    def is_free(start: float, n: float) -> bool:
+        rivals = (other for begin, stop, other in taken if begin < start + width and start < stop)
+        return top - 8 <= n <= top + HEIGHT - _LINE / 2 and all(abs(n - r) >= _LINE for r in rivals)
+
+    starts = [start for start in (left, left + _LINE) if start == left or start + width < _EDGE]
+    places = ((x, level + side * dy) for dy in range(HEIGHT) for side in (-1, 1) for x in starts)
+    return next((each for each in places if is_free(*each)), (left, level))
 
 
 def _label(result: Result) -> str:

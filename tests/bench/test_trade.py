@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from itertools import pairwise
+from itertools import combinations, pairwise
+from random import Random
 from xml.etree import ElementTree as ET
 
 import pytest
@@ -11,7 +12,7 @@ import pytest
 from bench.duel.plot import plot
 from bench.duel.proposer import Job, Tally
 from bench.duel.results import Plan, summarize
-from bench.duel.svg import FONT_SIZE
+from bench.duel.svg import FONT_SIZE, text_width
 from bench.duel.table import MEANINGS
 
 from .duels import SVG
@@ -53,3 +54,23 @@ def test_a_starved_strategy_has_the_arrow_of_a_lower_bound() -> None:
     fair, starved = plot([ONE]), plot([replace(ONE, starved=1)])
     assert ("lower bound" in fair, "lower bound" in starved) == (False, True)
     assert starved.count("<polyline") == fair.count("<polyline") + 1
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_no_label_lies_on_the_axis_or_on_another(seed: int) -> None:
+    rng = Random(seed)
+    results = [
+        replace(
+            ONE, strategy=name, decisions_per_second=rate, longest_wait_ms=rng.uniform(5e3, 1e4)
+        )
+        for name, rate in zip(
+            MEANINGS, [500, *(rng.uniform(0, 30) for _ in range(7))], strict=False
+        )
+    ]
+    svg = plot(results)
+    [axis] = [each for each in ET.fromstring(svg).iter(f"{SVG}text") if each.text == "0"]
+    placed = zip(labels(svg), MEANINGS, strict=False)
+    boxes = [(x, x + text_width(name), y) for (x, y), name in placed]
+    assert max(y for *_, y in boxes) < float(axis.get("y")) - FONT_SIZE / 2
+    for (left, right, y), (start, end, other) in combinations(boxes, 2):
+        assert right <= start or end <= left or abs(y - other) > FONT_SIZE
