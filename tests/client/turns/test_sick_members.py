@@ -10,7 +10,7 @@ import trio
 from paxoskv import Compacted, VersionTaken
 from paxoskv.client.turns.state import PATIENT, Pace, State, TurnState
 from paxoskv.limits import DEFAULT_KEEP
-from paxoskv.wire.messages import TURN, Turn
+from paxoskv.wire.messages import TURN, WATCH, Turn
 from tests.checkers.starvation.named import MIXES
 from tests.checkers.starvation.run import check
 from tests.client.steps import coordinator_of, warm
@@ -141,3 +141,45 @@ def test_a_slow_disk_that_answers_reads_costs_little_more_than_a_dead_member():
     sick = MIXES["reads hide a slow disk"]
     dead = replace(sick, sickness=replace(sick.sickness, kind="dead"))
     assert check(sick, 0, writes=400).rate > 0.7 * check(dead, 0).rate
+
+
+@pytest.mark.heavy
+async def test_sets_keep_their_rate_in_the_queue_of_another_member(autojump_clock):
+    """They may stay there after the coordinator was silent, and must follow the key there too."""
+
+    async def compete(kv):
+        ver = 0
+        while True:
+            try:
+                ver = (await kv.set("foo", ver, id(kv))).ver + 1
+                wins.append(ver)
+            except (VersionTaken, Compacted) as error:
+                ver = error.latest.ver + 1
+
+    async def rate(after):
+        await trio.sleep(after)
+        wins.clear()
+        await trio.sleep(1)
+        return len(wins)
+
+    wins = []
+    async with (
+        network() as members,
+        clients(members, [0.005] * 6) as opened,
+        trio.open_nursery() as nursery,
+    ):
+        for kv in opened:
+            place(kv, members, 0.01, 0.01, 0.01)
+            nursery.start_soon(compete, kv)
+        before = await rate(0.5)
+        for kv in opened:
+            successor = place(kv, members, 0.01, 0.01, 0.01)[1].identity.acceptor
+            kv._client._turns.contended["foo"].rivals_at = kv._client.cluster.links[successor]
+        await trio.sleep(0.5)
+        for member in members:
+            member.frames.clear()
+        assert await rate(0) > 0.87 * before > 50
+        watched = [each for each in members if any(r[0] == WATCH for r in each.requests)]
+        assert watched == [each for each in members if turns_at(each)]
+        assert [each.identity.acceptor for each in watched] == [successor]
+        nursery.cancel_scope.cancel()
