@@ -13,6 +13,8 @@ from inspect import iscoroutinefunction
 from numbers import Real
 from typing import TypeAlias
 
+from paxoskv._base.arguments import type_name
+
 BackoffFunction: TypeAlias = Callable[[int, float], float]
 """Maps the number of lost attempts, from 1, and the round-trip time to a pause; all in seconds."""
 
@@ -20,7 +22,7 @@ BackoffFunction: TypeAlias = Callable[[int, float], float]
 def check_backoff(backoff: BackoffFunction | None) -> BackoffFunction | None:
     """Return the argument of ``open_kv``, or raise ``TypeError``."""
     if backoff is not None and not callable(backoff):
-        raise TypeError(f"backoff is a function or None, not {type(backoff).__name__}")
+        raise TypeError(f"backoff is a function or None, not {type_name(backoff)}")
     if iscoroutinefunction(backoff):
         raise TypeError("backoff is a plain function, not an async one: return the seconds to wait")
     return backoff
@@ -34,7 +36,7 @@ def pause_of(backoff: BackoffFunction, lost_attempts: int, round_trip: float) ->
     """
     result: object = backoff(lost_attempts, round_trip)
     if isinstance(result, bool) or not isinstance(result, Real):
-        raise TypeError(f"backoff must return a number of seconds, not {type(result).__name__}")
+        raise TypeError(f"backoff must return a number of seconds, not {type_name(result)}")
     seconds = float(result)
     if not 0 <= seconds < math.inf:
         raise ValueError(f"backoff must return a finite number of seconds from 0 up, not {seconds}")
