@@ -21,6 +21,7 @@ import weakref
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
 from functools import partial, update_wrapper
+from inspect import CO_COROUTINE
 from types import CodeType, FrameType, MethodType
 from typing import Any, Final, TypeAlias, TypeVar, cast
 
@@ -50,12 +51,14 @@ class Statement:
     Attributes:
         frame: the id of the frame that cannot leave the statement without ending the block; None
             for an ``ExitStack``, which may be passed elsewhere.
+        is_in_coroutine: whether that frame is a coroutine, which only its event loop resumes.
         use: the use that the entry created.
         on_skip: called if the exit object is released before :meth:`done` was called.
     """
 
-    def __init__(self, key: _Key, exit_: object, frame: int | None) -> None:
-        self.frame = frame
+    def __init__(self, key: _Key, exit_: object, frame: FrameType | None) -> None:
+        self.frame = None if frame is None else id(frame)
+        self.is_in_coroutine = frame is not None and bool(frame.f_code.co_flags & CO_COROUTINE)
         self.use: Any = None
         self.on_skip: Callable[[], object] = lambda: None
         self._key = key
@@ -147,8 +150,8 @@ def _calls_for_statement(frame: FrameType) -> bool:
     return False
 
 
-def _owner(frame: FrameType) -> int:
-    """Return the id of a frame or, inside a ``@contextmanager``, of the frame entering it."""
+def _owner(frame: FrameType) -> FrameType:
+    """Return a frame or, inside a ``@contextmanager``, the frame entering it."""
     while (
         (entry := frame.f_back) is not None
         and entry.f_code.co_name in ("__enter__", "__aenter__")
@@ -157,7 +160,7 @@ def _owner(frame: FrameType) -> int:
         and _calls_for_statement(entry.f_back)
     ):
         frame = entry.f_back
-    return id(frame)
+    return frame
 
 
 class _Probe:
