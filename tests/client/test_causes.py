@@ -120,6 +120,20 @@ async def test_a_lone_client_blames_its_own_writes(autojump_clock, texts, name):
         check(await texts(kv, name, ["one"] * 100, 0.002, 0.3), "own writes")
 
 
+@pytest.mark.parametrize("fault", ["silence", "distance"])
+async def test_the_only_client_of_a_lock_blames_no_other(autojump_clock, fault):
+    async with network() as members, clients(members, [0.005]) as (kv,):
+        await warm(kv)
+        for member in members:
+            member.freeze() if fault == "silence" else member.set_distance(kv, 0.04)
+        await kv.get("a") if fault == "distance" else None
+        with pytest.raises(Unavailable) as caught:
+            async with kv.with_timeout(0.1).lock("job"):
+                pass
+    assert "other clients" not in str(caught.value)
+    assert (members[0].address if fault == "silence" else "too") in str(caught.value)
+
+
 async def test_distance_is_named_without_doubt(autojump_clock):
     async with network() as members, clients(members, [0.15]) as (kv,):
         await warm(kv)
