@@ -135,7 +135,8 @@ class _Diagram:
         trace = self._trace
         for end in trace.round_ends:
             if end.replies < trace.acceptors:
-                label = f"round cancelled: {end.replies} of {trace.acceptors} replied"
+                reason = "quorum" if 2 * end.replies > trace.acceptors else "round ends"
+                label = f"{reason}: {end.replies} of {trace.acceptors} replied"
                 yield _Event(end.time, _Lane(True, end.proposer), label, INK, "bar")
         for time, proposer, round_trips in trace.backoffs:
             label = f"backs off: {round_trips:.1f} round trips" if round_trips else "no backoff"

@@ -118,7 +118,7 @@ def plot(results: Sequence[Result]) -> str:
         _panel(picture, panel, axis, curves, left, top)
     for index, curve in enumerate(curves):
         x, y = _LEFT + index % columns * _COLUMN, legend + index // columns * 24
-        if axes:
+        if axes and axis is not SITE:
             _curve(picture, curve.style, (x, y), (x + 36, y))
         marker(picture, curve.style, x + 18, y)
         picture.text(x + _LEGEND_INDENT, y, curve.label, font_size=_LEGEND_SIZE)
@@ -156,7 +156,9 @@ def _curves(results: Sequence[Result], others: Sequence[Column]) -> list[_Curve]
         if label not in curves:
             if same := [c for c in curves.values() if c.results[0].strategy == result.strategy]:
                 dashes = f"{2 * len(same)} 3"
-                style = same[0].style._replace(corners=3 + len(same) % 4, dashes=dashes)
+                shapes = [each for each in (3, 4, 5, 6) if each != same[0].style.corners]
+                corners = shapes[(len(same) - 1) % len(shapes)]
+                style = same[0].style._replace(corners=corners, dashes=dashes)
             else:
                 style = _STYLES.get(result.strategy) or Style(*next(spare), dashes="3 3")
             curves[label] = _Curve(label, style, [])
@@ -223,7 +225,7 @@ def _panel(
                 points.append((at, y(value)))
                 if min(runs) < max(runs):
                     picture.line((at, y(min(runs))), (at, y(max(runs))), stroke=style.colour)
-        if len(points) > 1:
+        if len(points) > 1 and axis is not SITE:  # sites have no order
             _curve(picture, style, *sorted(points))
         for point in sorted([*points, *starved]):
             marker(picture, style, *point)

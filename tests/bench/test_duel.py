@@ -694,7 +694,7 @@ def test_a_trace_has_each_round_and_where_it_was_cancelled(traced: trace.Trace) 
 def test_the_diagram_says_that_what_the_proposers_learned_was_chosen(traced: trace.Trace) -> None:
     labels = texts(diagram(traced))
     assert {"proposer X", "proposer Y", "acceptor A", "acceptor C"} <= {*labels}
-    for wanted in r"Prepare v1, \d+X", r"Promise \d+Y", "round cancelled: 2 of 3 replied":
+    for wanted in r"Prepare v1, \d+X", r"Promise \d+Y", "quorum: 2 of 3 replied":
         assert any(re.fullmatch(wanted, label) for label in labels)
     learned = {f"v{each.ver} is chosen: “{'xy'[each.winner]}”" for each in traced.outcomes}
     chosen = [label for label in labels if " is chosen: " in label]

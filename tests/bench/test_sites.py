@@ -197,6 +197,15 @@ def test_a_site_that_never_wins_is_starved_and_the_rates_are_shown(repetitions: 
     assert "10,000" not in drawn
 
 
+def test_sites_are_not_joined_and_each_conflict_rate_has_its_marker() -> None:
+    options = "--sites three.csv --proposers 3 --conflicts 0,25,100 --strategy fast"
+    assert duel(f"--simulate {options} --round-trips 2 --plot out.svg").exit_code == 0
+    svg = ET.fromstring(Path("out.svg").read_text())
+    assert "2.5" not in {each.get("stroke-width") for each in svg.iter(f"{SVG}polyline")}
+    markers = [each.attrib["points"] for each in svg.iter(f"{SVG}polygon")]
+    assert len({len(points.split()) for points in markers}) == 3
+
+
 def test_a_site_without_operations_is_not_starved() -> None:
     lines = cells("--sites three.csv --proposers 3 --strategy set --round-trips 2 --rate 0.1")
     assert {(each["wins"], each["median ms"]) for each in lines} == {("0", "-")}
