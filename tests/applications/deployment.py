@@ -1,4 +1,4 @@
-"""Run an example of ``docs/applications.md`` with its command, on acceptors with TLS."""
+"""Run an example of ``docs/applications.md`` with its command, and the certificate of the setup."""
 
 from __future__ import annotations
 
@@ -17,16 +17,26 @@ from typing import Any, NamedTuple
 import trio
 
 import paxoskv
-from bench.harness.certificates import certify, make_ca
-from bench.harness.cluster import Acceptor, acceptor_processes, free_addresses
+from bench.harness.certificates import Files
+from bench.harness.cluster import Acceptor, acceptor_processes, free_addresses, run_command
 from paxoskv.wire.certificates import client_context
 from tests.programs import running
 
 from . import work
 
-PAGE = (Path(__file__).parents[2] / "docs" / "applications.md").read_text(encoding="utf-8")
-MODULES = dict(re.findall(r"^```python\n# (\S+)\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL))
-COMMANDS = dict(zip(MODULES, re.findall(r"^```sh\n(.*)", PAGE, re.MULTILINE), strict=True))
+DOCS = Path(__file__).parents[2] / "docs"
+PAGE = (DOCS / "applications.md").read_text(encoding="utf-8")
+PRINTED = dict(re.findall(r"^```python\n# (\S+)\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL))
+COMMANDS = dict(zip(PRINTED, re.findall(r"^```sh\n(.*)", PAGE, re.MULTILINE), strict=True))
+(NAMESPACE,) = re.findall(r'call `connect\(namespace="(.*?)"\)`', PAGE)
+
+
+def in_namespace(code: str) -> str:
+    """Change a program as the page says for the certificate of the setup."""
+    return code.replace(".connect()", f".connect(namespace={NAMESPACE!r})")
+
+
+MODULES = {name: in_namespace(code) for name, code in PRINTED.items()}
 
 
 class Event(NamedTuple):
@@ -40,7 +50,7 @@ class Deployment:
     """A directory with the examples, and a cluster for them.
 
     Attributes:
-        kv: a client of the test itself.
+        kv: a client of the test itself, in the namespace of the examples.
         address: where a web server shall listen.
     """
 
@@ -98,9 +108,15 @@ async def deploy(folder: Path) -> AsyncIterator[Deployment]:
         (folder / name).write_text(code)
     shutil.copy(work.__file__, folder)
     (folder / work.EVENTS).touch()
-    ca = make_ca(folder, "ca")
-    files = certify(ca, "app", address="DNS:app")
-    async with acceptor_processes(3, *certify(ca, "acceptor").options) as acceptors:
+    tls = folder / "tls"
+    setup = (DOCS / "setup.md").read_text(encoding="utf-8")
+    (for_app,) = re.findall(r"(?m)^paxoskv cert \./tls (app .*)", setup)
+    for arguments in "127.0.0.1", for_app:
+        await run_command("cert", str(tls), *shlex.split(arguments))
+    files = Files(tls / "ca.pem", tls / "app.pem", tls / "app.key")
+    member = Files(files.ca, tls / "127.0.0.1.pem", tls / "127.0.0.1.key")
+    options = *member.options, "--client-ca", str(tls / "client-ca.pem")
+    async with acceptor_processes(3, *options) as acceptors:
         addresses = [each.address for each in acceptors]
         env = {
             "PATH": os.environ["PATH"],
@@ -109,4 +125,4 @@ async def deploy(folder: Path) -> AsyncIterator[Deployment]:
             **{f"PAXOSKV_{name.upper()}": str(file) for name, file in files._asdict().items()},
         }
         async with paxoskv.open_kv(addresses, ssl_context=client_context(*files)) as kv:
-            yield Deployment(folder, acceptors, kv, env)
+            yield Deployment(folder, acceptors, kv.namespaced(NAMESPACE), env)

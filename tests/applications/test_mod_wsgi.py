@@ -16,7 +16,7 @@ from paxoskv._base.tasks import map_concurrently
 from tests.programs import running
 from tests.support.waiting import eventually
 
-from .deployment import Deployment, deploy, stop
+from .deployment import Deployment, deploy, in_namespace, stop
 
 MODULES = Path("/usr/lib/apache2/modules")
 # It embeds Debian's Python, which can load this environment's packages only in the same version.
@@ -97,7 +97,7 @@ async def apache(site: Deployment, module: str, mode: str) -> AsyncIterator[None
 @pytest.mark.parametrize("mode", MODES)
 async def test_calls_and_locks_work(site: Deployment, mode: str) -> None:
     with (site.folder / "web.py").open("a") as file:
-        file.write(LOCKS)
+        file.write(in_namespace(LOCKS))
     await site.kv.put("count", 0)
     post = partial(site.request, "POST")
     async with apache(site, "web.py", mode):
