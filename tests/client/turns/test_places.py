@@ -255,7 +255,7 @@ async def test_the_error_advises_the_timeout_that_the_checker_uses(autojump_cloc
 
 async def test_a_timeout_in_the_turn_says_so_too(autojump_clock):
     def slowly(_):
-        autojump_clock.jump(0.2)
+        autojump_clock.jump(0.15)  # less than the wait for the turn, whoever coordinates
 
     async with blocked(distance=0.095) as (kv, coordinator, _):
         await coordinator.ask(Pass("foo"))
