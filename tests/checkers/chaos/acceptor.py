@@ -1,8 +1,9 @@
-"""``python -m tests.checkers.chaos.acceptor serve ...``: the real command, with four changes.
+"""``python -m tests.checkers.chaos.acceptor serve ...``: the real command, with five changes.
 
 On SIGUSR1 it prints how many watches the acceptor holds, which the protocol does not reveal.
 From SIGUSR2 until SIGWINCH, it is short of disk space.
 Passes of catch-up are frequent, so that a short run has some.
+The timers of short ttls continue after a restart, as those of long ones do.
 And it connects from the address of its region.
 """
 
@@ -13,8 +14,10 @@ import signal
 from typing import Any
 
 from paxoskv._start import main
+from paxoskv.member.acceptor import _expiring
 from paxoskv.member.acceptor.host import Host
 from paxoskv.member.jobs import catchup
+from paxoskv.member.storage import expiry
 
 from .regions import connect_from_region
 
@@ -35,6 +38,7 @@ def handle_signals() -> None:
 
 def run() -> None:
     catchup.PASS_INTERVAL = 3.0
+    _expiring.GRACE = expiry.SAVE_INTERVAL = 0.5
     handle_signals()
     connect_from_region()
     main()

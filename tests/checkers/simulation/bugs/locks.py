@@ -6,6 +6,7 @@ from paxoskv.locks import Acquisition
 from paxoskv.locks._keep import Keeper
 from paxoskv.locks._semaphore import Permits
 from paxoskv.member.jobs.catchup import CatchUp
+from paxoskv.member.storage.expiry import ExpiryIndex
 from tests.locks.breaks import BREAKS
 from tests.support.breaks import Break, replacement
 
@@ -25,6 +26,15 @@ def _shared(name: str, violation: str, fault: str, *setup: Break) -> None:
 _shared("a restart forgets what expires", "^it never expires", "kill")
 _shared("votes of dead owners are not settled", "^it never expires", "one way", _NO_CATCH_UP)
 _shared("who joins copies the lease bytes but not the ttl", "^two holders", "stop")
+
+
+@bug(ExpiryIndex, "__init__", LOCKS.but(faults=["kill"]), "^two holders")
+def a_restart_makes_up_for_lost_running_time(right):
+    def broken(self, rows):
+        right(self, rows)
+        self.origin -= 60
+
+    return broken
 
 
 @bug(Permits, "key", APPLICATIONS, "too many holders")
