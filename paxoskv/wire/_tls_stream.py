@@ -110,7 +110,6 @@ class TLSStream(Stream):
         return [name for kind, name in certificate.get("subjectAltName", ()) if kind == "URI"]
 
     def peer_chain(self) -> list[bytes]:
-        """Return the verified certificates as DER, from the peer's own to its root CA."""
         tls: Any = self._tls
         if sys.version_info >= (3, 13):
             chain: list[bytes] = tls.get_verified_chain()

@@ -51,6 +51,7 @@ tests:
         eval_time: 15m
         exp_samples:
           - {labels: '{alertname="PaxoskvClientCertificateExpiring", severity="warning"}', value: 1}
+          - {labels: '{alertname="PaxoskvClientCertificateLastDays", severity="critical"}', value: 1}
           - {labels: '{alertname="PaxoskvClientsRefused", severity="warning", instance="bad"}', value: 1}
           - {labels: '{alertname="PaxoskvCertificateRejected", severity="warning", instance="bad"}', value: 1}
           - {labels: '{alertname="PaxoskvMemberDown", severity="warning", instance="bad"}', value: 1}
@@ -208,6 +209,22 @@ tests:
         eval_time: 5m
         exp_samples:
           - {labels: '{alertname="PaxoskvCertificateExpiring", severity="warning", instance="a"}', value: 1}
+          - {labels: '{alertname="PaxoskvCertificateLastDays", severity="critical", instance="a"}', value: 1}
+
+  - name: a queue without a purge is reported before it has ten million keys
+    interval: 1m
+    input_series:
+      - {series: 'up{job="paxoskv", instance="a"}', values: 1x60}
+      - {series: 'up{job="paxoskv", instance="b"}', values: 1x60}
+      - {series: 'paxoskv_keys{job="paxoskv", instance="a"}', values: 7980000+1200x40 5000x19}
+      - {series: 'paxoskv_keys{job="paxoskv", instance="b"}', values: 7980000+1200x40 5000x19}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 15m, exp_samples: []}
+      - expr: *firing
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="PaxoskvManyKeys", severity="warning"}', value: 1}
+      - {expr: *firing, eval_time: 45m, exp_samples: []}
 
   - name: a replacement of 40 minutes raises no critical alert
     interval: 1m

@@ -32,6 +32,25 @@ tests:
           - {labels: '{alertname="PaxoskvGatewayConnectionsNearLimit", severity="warning", instance="bad"}', value: 1}
           - {labels: '{alertname="PaxoskvGatewayCertificateExpiring", severity="warning", instance="bad"}', value: 1}
 
+  - name: the last three days of a certificate are critical, unless it is short-lived and not due
+    interval: 1d
+    input_series:
+      - {series: 'up{job="paxoskv-gateway", instance="a"}', values: 1x3}
+      - {series: 'paxoskv_gateway_ready{job="paxoskv-gateway", instance="a"}', values: 1x3}
+      - {series: 'paxoskv_certificate_expiry_timestamp_seconds{job="paxoskv-gateway", instance="a"}', values: 300000x3}
+      - {series: 'paxoskv_certificate_expiry_timestamp_seconds{job="paxoskv-gateway", instance="brief"}', values: 100000x3}
+      - {series: 'paxoskv_certificate_expires_soon{job="paxoskv-gateway", instance="brief"}', values: 0x3}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 0m
+        exp_samples:
+          - {labels: '{alertname="PaxoskvGatewayCertificateExpiring", severity="warning", instance="a"}', value: 1}
+      - expr: *firing
+        eval_time: 1d
+        exp_samples:
+          - {labels: '{alertname="PaxoskvGatewayCertificateExpiring", severity="warning", instance="a"}', value: 1}
+          - {labels: '{alertname="PaxoskvGatewayCertificateLastDays", severity="critical", instance="a"}', value: 1}
+
   - name: one gateway goes down, and then the other loses the cluster
     interval: 1m
     input_series:

@@ -6,6 +6,7 @@ import ssl
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager
 from contextvars import ContextVar
+from functools import partial
 from pathlib import Path
 from random import Random
 from typing import Any, NamedTuple
@@ -21,6 +22,7 @@ from paxoskv.member.jobs.background import Background, Job
 from paxoskv.member.jobs.settling import settle
 from paxoskv.member.server.server import Server
 from paxoskv.member.storage.keys import Memory
+from paxoskv.member.tasks import start_member
 from paxoskv.wire.stream import Stream
 from paxoskv.wire.tls import Certificates, client_context
 from tests.support.network import Member, network
@@ -113,3 +115,16 @@ async def tls_member(
     server = Server(Host(identity, Memory()), encrypt=certificates.accept)
     async with background_nursery() as nursery:
         yield TlsMember(folder, await nursery.start(server.serve, listeners), certificates, server)
+
+
+@asynccontextmanager
+async def members_with(*certificates):
+    """Run one member with real TLS for each certificate. Yield their hosts and addresses."""
+    listeners = [await trio.open_tcp_listeners(0, host="127.0.0.1") for _ in certificates]
+    identities = new_cluster([Address(*each.socket.getsockname()) for (each,) in listeners])
+    hosts = [Host(each, Memory()) for each in identities]
+    async with background_nursery() as nursery:
+        async with trio.open_nursery() as starting:
+            for host, sockets, tls in zip(hosts, listeners, certificates, strict=True):
+                starting.start_soon(partial(start_member, nursery, host, sockets, None, tls=tls))
+        yield hosts, [str(each.address) for each in identities]

@@ -19,6 +19,7 @@ from paxoskv._system import WINDOWS
 from paxoskv.entry import Entry
 from paxoskv.status import ClusterReport, MemberReport
 from paxoskv.tools.jsonvalues import jsonable
+from paxoskv.wire.certificates import describe_end, due_in_chain
 from paxoskv.wire.messages import Trusted
 
 from ._log import ServerLog
@@ -158,6 +159,11 @@ def _warn_of_problems(member: MemberReport) -> None:
         )
     if member.cannot_serve:  # it runs, so starting it would not help
         warn(f"the disk of {address} is full or failing: {status.problem}")
+    for each in due_in_chain(member.chain):
+        warn(
+            f"the certificate {each.name!r} of {address} {describe_end(each)}, after which nobody "
+            "can connect to that member; renew it"
+        )
 
 
 class _DifferentCa(NamedTuple):
