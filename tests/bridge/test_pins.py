@@ -1,0 +1,150 @@
+"""Unpickled clients, of which Dask keeps one for each task, do not each keep a thread."""
+
+from __future__ import annotations
+
+import os
+import pickle
+import threading
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from typing import Any
+
+import pytest
+import trio
+
+from paxoskv import sync
+from paxoskv._bridge import pins
+from tests.support.waiting import until
+
+from .apis import both, in_asyncio, result, using
+
+pytestmark = pytest.mark.heavy
+
+RECENT = 2
+
+
+class Worker:
+    """Unpickles objects, and keeps them as Dask does."""
+
+    def __init__(self, cluster: sync.LocalCluster, kv: sync.KV) -> None:
+        self.cluster, self.kv = cluster, kv
+        self.kept: list[Any] = []
+        kv.put("flags/a", 1)
+        self._before = {*threading.enumerate()}
+
+    def load(self, original: Any) -> Any:
+        self.kept.append(pickle.loads(pickle.dumps(original)))
+        return self.kept[-1]
+
+    def run_other_tasks(self) -> None:
+        for _ in range(RECENT + 1):
+            self.load(self.kv).get("flags/a")
+
+    def expect_threads(self, count: int) -> None:
+        def running() -> list[threading.Thread]:
+            new = {*threading.enumerate()} - self._before
+            return [each for each in new if each.name == "paxoskv"]
+
+        until(lambda: len(running()) <= count)
+        assert len(running()) == count
+
+
+@pytest.fixture
+def worker(paxoskv_cluster: sync.LocalCluster, monkeypatch: pytest.MonkeyPatch) -> Iterator[Worker]:
+    monkeypatch.setattr(pins, "MAX_RECENT", RECENT)
+    with sync.connect(paxoskv_cluster.addresses, timeout=30) as kv:
+        worker = Worker(paxoskv_cluster, kv)
+        yield worker
+        for each in worker.kept:
+            if isinstance(each, sync.KV | sync.Mirror):
+                each.close()
+        worker.kept.clear()
+
+
+@both
+@in_asyncio
+async def test_idle_copies_disconnect_and_still_work(api: Any, worker: Worker) -> None:
+    original = api.connect(worker.cluster.addresses, timeout=30).namespaced("app/")
+    copies = [worker.load(original) for _ in range(RECENT + 3)]
+    for count, kv in enumerate(copies * 2, 1):
+        async with using(kv.lock("lock")), using(kv.mirror("")):
+            assert await result(kv.add("count")) == count
+    worker.expect_threads(RECENT)
+
+
+def test_what_a_copy_is_doing_outlasts_other_tasks(worker: Worker) -> None:
+    def change(_: object) -> int:
+        worker.run_other_tasks()
+        return 2
+
+    with ExitStack() as stack:
+        held = stack.enter_context(worker.load(worker.kv).lock("lock", ttl=60))
+        mirror = stack.enter_context(worker.load(worker.kv).mirror("flags/"))
+        watch = worker.load(worker.kv).watch("flags/a", 0)
+        assert worker.load(worker.kv).update("flags/a", change).val == 2
+        worker.run_other_tasks()
+        worker.expect_threads(RECENT + 3)
+        assert watch.next(30).val == 2
+        until(lambda: mirror["flags/a"] == 2)
+        assert not held.lost
+
+
+def test_a_job_is_finished_after_other_tasks(worker: Worker) -> None:
+    worker.kv.put("jobs/1", "work")
+    kv = worker.load(worker.kv)
+    with kv.claim("jobs/"):
+        worker.run_other_tasks()
+    assert kv.rounds > 0  # the thread that deletes the job has not been replaced
+    assert worker.kv.get("jobs/1") is None
+
+
+def test_each_thread_keeps_its_last_copy(worker: Worker) -> None:
+    kv = worker.load(worker.kv)
+    with ThreadPoolExecutor(1) as thread:
+        thread.submit(kv.put, "key", 1).result()
+        worker.run_other_tasks()
+        worker.expect_threads(RECENT + 1)
+
+
+def test_a_forgotten_mirror_stops_and_then_catches_up(worker: Worker) -> None:
+    with worker.kv.mirror("flags/") as original:
+        flags = worker.load(original)
+    assert flags["flags/a"] == 1
+    worker.run_other_tasks()
+    worker.expect_threads(RECENT)
+    worker.kv.put("flags/a", 2)
+    until(lambda: flags["flags/a"] == 2)
+    worker.run_other_tasks()
+    worker.expect_threads(RECENT + 1)  # it is no leftover, so it goes on following
+
+
+def test_closing_a_copy_ends_its_own_work_alone(worker: Worker) -> None:
+    idle, closed, other = (worker.load(worker.kv) for _ in range(3))
+    idle.get("key")
+    watches = closed.watch("key"), other.watch("key")
+    worker.run_other_tasks()
+    idle.close()
+    closed.close()
+    for call in lambda: idle.get("key"), lambda: closed.get("key"), lambda: watches[0].next(30):
+        with pytest.raises(trio.ClosedResourceError):
+            call()
+    other.put("key", 1)
+    assert watches[1].next(30).val == 1
+
+
+@pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")
+def test_copies_work_in_a_forked_child(worker: Worker) -> None:
+    idle, busy = worker.load(worker.kv), worker.load(worker.kv)
+    idle.add("count")
+    with busy.lock("lock", ttl=60) as held:
+        worker.run_other_tasks()
+        if not (child := os.fork()):
+            try:
+                idle.add("count")
+                worker.run_other_tasks()
+                busy.add("count")
+            finally:
+                os._exit(0)
+        os.waitpid(child, 0)
+        assert (idle.add("count"), held.lost) == (4, False)
