@@ -38,6 +38,22 @@ def in_namespace(code: str) -> str:
 
 MODULES = {name: in_namespace(code) for name, code in PRINTED.items()}
 
+BUG = """
+import os, trio, paxoskv
+
+async def fail_on_request():
+    while not os.path.exists(f"bug-{os.getpid()}"):
+        await trio.sleep(0.05)
+    raise ZeroDivisionError("a planted bug")
+
+def with_bug(self, client, *args, right=paxoskv.KV.__init__):
+    right(self, client, *args)
+    client.watching.start(fail_on_request)
+
+paxoskv.KV.__init__ = with_bug
+"""
+"""Before an example, this lets a file named ``bug-PID`` end the client of that process."""
+
 
 class Event(NamedTuple):
     """What the module ``work`` has recorded: the number of a report or a token, and the process."""
