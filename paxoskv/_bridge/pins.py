@@ -4,8 +4,8 @@ Dask unpickles a script's client for each task, and keeps all these copies. They
 trio client, because closing a copy must end its own calls, blocks and watches, and no others. So
 each copy has its own portal, but an idle one ends, and the copy's next call starts a new one.
 
-Such a portal runs for as long as anything refers to its :class:`Pin`: a call, a block or an
-iterator that needs the portal, or this module, if the portal was used recently.
+Such a portal runs for as long as anything refers to its :class:`Pin`: a call, a block, an
+iterator or a mirror that needs the portal, or this module, if the portal was used recently.
 """
 
 from __future__ import annotations

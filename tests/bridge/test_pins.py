@@ -93,9 +93,12 @@ def test_what_a_copy_is_doing_outlasts_other_tasks(worker: Worker) -> None:
 def test_a_job_is_finished_after_other_tasks(worker: Worker) -> None:
     worker.kv.put("jobs/1", "work")
     kv = worker.load(worker.kv)
+    before = {*threading.enumerate()}
     with kv.claim("jobs/"):
+        (thread,) = [each for each in {*threading.enumerate()} - before if each.name == "paxoskv"]
         worker.run_other_tasks()
-    assert kv.rounds > 0  # the thread that deletes the job has not been replaced
+    thread.join(0.3)
+    assert thread.is_alive()  # otherwise it might have ended before it had deleted the job
     assert worker.kv.get("jobs/1") is None
 
 
@@ -107,16 +110,24 @@ def test_each_thread_keeps_its_last_copy(worker: Worker) -> None:
         worker.expect_threads(RECENT + 1)
 
 
-def test_a_forgotten_mirror_stops_and_then_catches_up(worker: Worker) -> None:
+def test_a_mirror_that_nobody_reads_follows_until_it_is_closed(worker: Worker) -> None:
     with worker.kv.mirror("flags/") as original:
         flags = worker.load(original)
-    assert flags["flags/a"] == 1
     worker.run_other_tasks()
+    worker.expect_threads(RECENT + 1)
+    flags.close()
     worker.expect_threads(RECENT)
-    worker.kv.put("flags/a", 2)
-    until(lambda: flags["flags/a"] == 2)
-    worker.run_other_tasks()
-    worker.expect_threads(RECENT + 1)  # it is no leftover, so it goes on following
+
+
+def test_the_counts_of_a_copy_continue_after_it_was_idle(worker: Worker) -> None:
+    kv = worker.load(worker.kv)
+    for number in range(3):
+        kv.put("key", number)
+        counts = kv.rounds, kv.attempts
+        worker.run_other_tasks()
+        worker.expect_threads(RECENT)
+        assert (kv.rounds, kv.attempts) == counts
+    assert kv.attempts >= 3
 
 
 def test_closing_a_copy_ends_its_own_work_alone(worker: Worker) -> None:
