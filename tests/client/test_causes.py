@@ -171,6 +171,45 @@ async def test_a_blocked_loop_is_named_alone_or_beside_members(autojump_clock, t
     check(found, "loop", *["members"] * (not texts.is_log))
 
 
+async def enter(block):
+    async with block:
+        pass
+
+
+WAITS = {
+    "put": lambda kv: kv.put("key", 2),
+    "watch": lambda kv: anext(kv.watch("new")),
+    "lock": lambda kv: enter(kv.lock("a", wait=0.5)),
+    "claim": lambda kv: enter(kv.claim("jobs/", wait=0.5)),
+}
+"""Calls that time out while they wait for something other than their own request."""
+
+
+@pytest.mark.parametrize("name", WAITS)
+@pytest.mark.parametrize("is_blocked", [True, False], ids=["blocked loop", "stopped members"])
+async def test_a_wait_that_blames_members_admits_a_blocked_loop(autojump_clock, name, is_blocked):
+    async def disturb():
+        await trio.sleep(0.002)
+        if name == "watch":  # let it read the key, and send its first poll
+            await trio.sleep(0.01 + 0.5 / 3 + 0.002)
+        if is_blocked:
+            autojump_clock.jump(5)
+        else:
+            for member in members:
+                member.stop()
+
+    async with network() as members, clients(members, [0.005], timeout=0.5) as (kv,):
+        await warm(kv)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(kv.with_timeout(99).put, "key", 1)
+            nursery.start_soon(disturb)
+            await trio.sleep(0.001)
+            with pytest.raises(Unavailable, match=members[0].address) as raised:
+                await WAITS[name](kv)
+            nursery.cancel_scope.cancel()
+    assert ("loop" in named(str(raised.value))) == is_blocked, raised.value
+
+
 async def test_the_log_costs_batched_calls_little(autojump_clock, caplog):
     async def function_calls(level):
         caplog.set_level(level)
