@@ -7,8 +7,8 @@ import gc
 import sys
 import threading
 import weakref
-from collections.abc import Callable, Iterator
-from contextlib import AsyncExitStack, ExitStack, contextmanager, suppress
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import AsyncExitStack, ExitStack, aclosing, contextmanager, nullcontext, suppress
 from typing import Any
 
 import pytest
@@ -97,6 +97,21 @@ def test_a_certain_deadlock_raises(kv: sync.KV, while_held: Any, new: Any, holde
 
     while_held([new(kv) for _ in range(holders)], second_request)
     enter(new(kv))
+
+
+@pytest.mark.parametrize("held", ["a", "b"], ids=["the same lock", "another lock"])
+def test_a_cancelled_block_does_not_wait_and_so_cannot_deadlock(
+    kv: sync.KV, while_held: Any, held: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    def second_request() -> None:
+        with pytest.raises(WaitCancelled):
+            enter(block)
+
+    block = kv.lock("a")
+    block.cancel()
+    while_held([kv.lock(held)], second_request)
+    kv.close()  # which writes any pending warning
+    assert BLOCKED not in caplog.text
 
 
 def test_a_decorated_function_raises_too(kv: sync.KV, while_held: Any) -> None:
@@ -272,6 +287,26 @@ async def test_an_entry_in_a_task_that_ends_warns_once(
                 await kv.put("work", 1)
     makes_task = entry != "await" and (entry != "wait_for" or sys.version_info < (3, 12))
     assert caplog.text.count("has ended, so a loss cancels nothing") == makes_task
+
+
+@in_asyncio
+async def test_the_warning_about_an_unfinished_generator_names_a_remedy_that_works(
+    paxoskv_cluster: LocalCluster, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def rows() -> AsyncIterator[int]:
+        async with kv.lock("table"):
+            yield 1
+
+    async def first_row(around: Any) -> int:
+        async with around(rows()) as each:
+            return await anext(each)
+
+    for around, warnings in (aclosing, 0), (nullcontext, 1):
+        async with aio.open_kv(paxoskv_cluster.addresses, timeout=30) as kv:
+            await asyncio.create_task(first_row(around))
+            async with kv.lock("table", wait=30):
+                pass
+        assert caplog.text.count("async generator, close that with contextlib.aclosing") == warnings
 
 
 @in_asyncio

@@ -43,8 +43,8 @@ async def refusal(kv: Any, name: str, own: int, wait: float) -> LockTimeout:
         ("semaphore", 2, 0, "the caller itself had all permits"),
         ("semaphore", 1, 1, "the caller and others had all permits"),
         ("semaphore", 0, 2, "others had all permits"),
-        ("claim", 2, 0, "the caller itself holds 2"),
-        ("claim", 1, 1, "the caller and others hold 2"),
+        ("claim", 2, 0, "the caller or others hold 2"),
+        ("claim", 1, 1, "the caller or others hold 2"),
         ("claim", 0, 2, "others hold 2"),
     ],
 )
@@ -67,6 +67,27 @@ async def test_the_error_names_the_holders(
     assert str(pickle.loads(pickle.dumps(error))) == str(error)
 
 
+@pytest.mark.parametrize("others", [0, 1])
+async def test_a_caller_whose_job_is_deleted_is_not_said_to_hold_the_other_jobs(
+    autojump_clock: MockClock, others: int
+) -> None:
+    async def hold(task_status: trio.TaskStatus[None]) -> None:
+        async with kv.claim("jobs/"):
+            task_status.started()
+            await trio.sleep_forever()
+
+    async with expiring() as (_, kv), trio.open_nursery() as nursery:
+        await kv.put("jobs/own", 1)
+        async with kv.claim("jobs/"):
+            await kv.delete("jobs/own")
+            for number in range(others):
+                await kv.put(f"jobs/{number}", 1)
+                await nursery.start(hold)
+            error = await refusal(kv, "claim", 0, 0)
+        nursery.cancel_scope.cancel()
+    assert str(error).endswith(f"; the caller or others hold {others}")
+
+
 @both
 @pytest.mark.parametrize(("name", "own"), [("lock", 1), ("semaphore", 2), ("claim", 1)])
 @in_asyncio
@@ -75,7 +96,8 @@ async def test_so_it_does_in_threads_and_asyncio(
 ) -> None:
     async with using(api.open_kv(paxoskv_cluster.addresses, timeout=30)) as kv:
         await result(kv.put("jobs/1", 1))
-        assert "the caller itself" in str(await refusal(kv, name, own, 0.01))
+        who = "the caller or others" if name == "claim" else "the caller itself"
+        assert who in str(await refusal(kv, name, own, 0.01))
 
 
 def test_overlapping_blocks_do_not_keep_each_other(paxoskv_cluster: LocalCluster) -> None:
