@@ -102,6 +102,13 @@ class Rows(Protocol):
             The name at which the next part starts, or None after the last part.
         """
 
+    def compaction_input(self) -> int | None:
+        """Return the bytes of the names and contents of all rows that a compaction would read.
+
+        These are the flushed rows, including the overwritten and deleted ones. None: a compaction
+        writes no more than it frees. This may run in another thread.
+        """
+
     def size(self) -> int:
         """Return how many bytes there are on disk."""
 

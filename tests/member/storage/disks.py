@@ -253,6 +253,9 @@ class Rows:
     def resume_compaction(self) -> None:
         pass
 
+    def compaction_input(self) -> int | None:
+        return None
+
     def is_compacting(self) -> bool:
         return self.backlog() is not None
 
