@@ -21,6 +21,10 @@ MAX_SESSIONS: Final = 10_000
 its lock-delay is over. A new session tries ``MAX_ATTEMPTS`` random slots, so refusals begin when
 about nine slots in ten are taken."""
 
+MAX_REMEMBERED_KEYS: Final = 16_384
+"""How many held keys a gateway remembers, to free them soon after their session has ended. The
+oldest are forgotten first, and then only a scan finds them."""
+
 MIN_SESSION_TTL: Final = 1.0
 MAX_SESSION_TTL: Final = 86_400.0
 """The range of a session's TTL, in seconds."""

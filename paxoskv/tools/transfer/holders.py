@@ -22,7 +22,7 @@ def lock_owner(entry: Entry) -> str | None:
 def holder_of(entry: Entry) -> str | None:
     """Describe who holds a key, as a lock or through the gateway; None: nobody does.
 
-    A session that has ended still counts as the holder, until a gateway reads and frees the key.
+    A session that has ended still counts as the holder, until a gateway frees the key.
     """
     if (owner := lock_owner(entry)) is not None:
         # A semaphore's waiting list looks like a lock, but its first waiter holds nothing.

@@ -16,8 +16,8 @@ volumes. ``--help`` lists them, and ``--with`` and ``--without`` force one. A ru
 - the status shows a newcomer's progress, and each line of a JSON log is one object;
 - the members finish a reconfiguration whose command was killed;
 - watches and mirrors catch up and leak nothing, and every TTL expires;
-- over HTTP, a lock never has two holders, no ``cas`` is lost, no listing is torn, and no blocking
-  query misses a change;
+- over HTTP, a lock never has two holders, no ``cas`` is lost, no listing is torn, no blocking
+  query misses a change, and the keys of ended sessions are deleted without a reader;
 - a read-only client is part of that history, and is denied every write;
 - each backup contains every write that was acknowledged before it began;
 - a repeated import writes each key once, and never replaces a value with a TTL;

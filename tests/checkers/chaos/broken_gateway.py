@@ -18,10 +18,13 @@ from paxoskv.tools.gateway import _kv_endpoints, _listings, _writes
 from paxoskv.tools.gateway._keys import KeyOperations
 from paxoskv.tools.gateway._kv_endpoints import Store
 from paxoskv.tools.gateway._listings import Listings
+from paxoskv.tools.gateway._orphans import Orphans
 from paxoskv.tools.gateway._queries import digest_index
 from paxoskv.tools.gateway._sessions import Sessions
 from paxoskv.tools.gateway.limits import HIGH_INDEX
 from tests.support.breaks import applied, replacement
+
+from .http_clients import WORKERS
 
 TWO_HOLDERS, MISSED, TORN = "two holders", "a missed change", "a torn listing"
 
@@ -50,6 +53,15 @@ async def _never(*_: object) -> bool:
     return False
 
 
+async def _idle(_: Orphans) -> None:
+    await trio.sleep_forever()
+
+
+async def _delete_all(self: Orphans, holders: Any) -> int:
+    await self._for_each(self._keys.delete, [key for key in holders if key.startswith(WORKERS)])
+    return 0
+
+
 async def _scan_once(self: Listings, selection: Any, *, is_bulk: bool) -> Any:
     while await self._free_orphans(listing := await self._scan(selection, is_bulk)):
         pass
@@ -64,6 +76,8 @@ def _high_digest_index(content: bytes) -> Callable[[int], int]:
     return lambda known: digest_index(content)(known % HIGH_INDEX) + HIGH_INDEX
 
 
+_NO_BACKGROUND = replacement(Orphans, "run", _idle)
+
 BREAKS = {
     "cas is not atomic": (replacement(KeyOperations, "put", _compare_and_then_put), "a lost cas"),
     "acquire is not atomic": (replacement(KeyOperations, "_swap", _swap_blindly), TWO_HOLDERS),
@@ -73,7 +87,12 @@ BREAKS = {
     ),
     "a session lives for one TTL": (replacement(Sessions, "create", _halve_the_life), "holders"),
     "there is no lock-delay": (replacement(Sessions, "is_delaying", _never), TWO_HOLDERS),
-    "queries ignore sessions": (replacement(Store, "ends_of", lambda *_: []), MISSED),
+    "queries ignore sessions": (
+        replacement(Store, "ends_of", lambda *_: [])._replace(needs=_NO_BACKGROUND),
+        MISSED,
+    ),
+    "only requests free keys": (_NO_BACKGROUND, "ended sessions stay"),
+    "every holder counts as ended": (replacement(Orphans, "_free", _delete_all), "living session"),
     "an index is a digest": (replacement(_kv_endpoints, "digest_index", _digest_alone), MISSED),
     "one scan is enough": (replacement(Listings, "_read", _scan_once), TORN),
     "a busy listing need not agree": (replacement(_listings, "_locks", lambda _: {}), TORN),

@@ -22,7 +22,7 @@ from .run import Report, simulate
 
 ALL_FEATURES = "calls+changes+backups+applications+rights+purges"
 
-GATEWAY_STEPS = "hold", "add", "list", "change", "poll"
+GATEWAY_STEPS = "hold", "add", "list", "change", "poll", "abandon"
 
 
 def runs(seconds: float, *works: str, **options):
