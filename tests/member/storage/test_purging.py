@@ -152,7 +152,7 @@ async def test_freeing_space_after_a_purge_trims_the_change_log():
         nursery.start_soon(host.run_maintenance)
         await trio.testing.wait_all_tasks_blocked()
         await host.ask([Reclaim()], 0)
-        await eventually(lambda: host.log.read(0) is None, 0.05)
+        await eventually(lambda: host.log.read(0) is None and host.log.end > before, 0.05)
         nursery.cancel_scope.cancel()
     assert host.log.read(before) == b"b\xff0\xff"
     assert b"a\xff0\xff" not in dict(host.acceptor.keys.rows.rows(b"")).values()
