@@ -105,8 +105,8 @@ class Rows(Protocol):
     def compaction_input(self) -> int | None:
         """Return the bytes of the names and contents of all rows that a compaction would read.
 
-        These are the flushed rows, including the overwritten and deleted ones. None: a compaction
-        writes no more than it frees. This may run in another thread.
+        These include the overwritten and deleted rows. None: a compaction writes no more than it
+        frees. This may run in another thread.
         """
 
     def size(self) -> int:
