@@ -306,5 +306,28 @@ def test_dropping_deletion_markers_leaves_history_in_place(
     assert len(before - {*store.glob("*.sst")}) < len(before) / 2
 
 
+@pytest.mark.heavy
+def test_r12_a_log_that_is_trimmed_does_not_keep_growing_on_disk(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(_rocks, "TABLE_BYTES", 32 * KIB)
+    store, kept = tmp_path / "store", 64
+    Database.create(store, [(JOURNAL, b"")])
+    with closing(Database.open(store)) as database:
+        for checkpoint in range(200):  # each adds eight blocks, trims as many, and writes keys
+            blocks = range(8 * checkpoint, 8 * checkpoint + 8)
+            keys = range(200 * checkpoint, 200 * checkpoint + 200)
+            database.write((b"c%04d" % each, bytes(4 * KIB)) for each in blocks)
+            database.write((b"c%04d" % (each - kept), None) for each in blocks if each >= kept)
+            database.write((SUMMARY + b"%04d" % (each * 7919 % 2000), bytes(100)) for each in keys)
+            database.flush()
+            while database.is_compacting():
+                time.sleep(0.001)
+        deadline = time.monotonic() + 30
+        while (size := database.footprint().size) > 1500 * KIB:  # three times the live rows
+            assert time.monotonic() < deadline, f"the tables still take {size} bytes"
+            time.sleep(0.01)
+
+
 def _names(path: Path) -> list[str]:
     return [file.name for file in path.iterdir()]
