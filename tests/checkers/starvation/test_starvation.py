@@ -140,7 +140,7 @@ def test_the_writers_queue_at_the_first_coordinator(order, monkeypatch) -> None:
         return request_turn(*arguments)
 
     monkeypatch.setattr(WriterQueues, "request_turn", noted)
-    monkeypatch.setattr(TurnState, "is_overtaken", False)  # or they might ask all members
+    monkeypatch.setattr(TurnState, "is_bypassed", False)  # or they might ask all members
     check(Mix((Writer("put", (0.01,) * 3),) * 2, coordinators=order), 0, writes=20)
     assert asked == {f"a{order[0]}"}
 

@@ -115,7 +115,7 @@ def test_a_winner_looks_only_for_a_second_queue_that_lasts(reports, looks):
         turn.become(State.IN_USE)
         for _ in range(votes):
             turn.on_second_queue()
-    assert turn.is_overtaken == looks
+    assert turn.is_bypassed == looks
 
 
 @pytest.mark.heavy
@@ -130,7 +130,7 @@ def test_a_winner_that_has_looked_in_vain_waits_twice_as_long():
     for now in range(1, 16):
         turn.on_wait_ended(now, PATIENT, Pace(0.001))
         turn.on_second_queue()
-        if turn.is_overtaken:
+        if turn.is_bypassed:
             looks.append(now)
             turn.on_asked_all(has_moved=False)
     assert looks == [3, 9, 15]
