@@ -25,7 +25,7 @@ from bench.workloads.keys import TIMEOUT
 from paxoskv import open_kv
 
 from . import caches, load
-from .verdict import DESCRIPTORS, MEMORY, STORE, Cycle
+from .verdict import DESCRIPTORS, MEMORY, STORE, Cycle, trends
 
 
 class Plan(NamedTuple):
@@ -36,16 +36,21 @@ class Plan(NamedTuple):
         new: how many keys a cycle creates.
         unfilled: as :func:`.caches.unfilled`.
         interval: the seconds between two samples.
+        periods: in how many periods something must grow, for the run to fail.
     """
 
     live: int = 200_000
     new: int = 50_000
     unfilled: Callable[[int, int], dict[str, float]] = caches.unfilled
     interval: float = 0.5
+    periods: int = 3
 
 
 async def run(plan: Plan, report: Callable[[str, Cycle], None]) -> list[Cycle]:
-    """Fill the caches, and go on for as many cycles and seconds again. Return those cycles.
+    """Fill the caches, and go on for a period of as many cycles and seconds. Return its cycles.
+
+    A burst can raise a member's memory once, because the allocator keeps what was freed. A leak
+    raises it in every period. So a period with growth is followed by another, up to a limit.
 
     ``report`` gets the progress and the samples after each cycle.
     """
@@ -55,11 +60,14 @@ async def run(plan: Plan, report: Callable[[str, Cycle], None]) -> list[Cycle]:
             last = min(unfilled, key=unfilled.get)
             cycle = await cluster.cycle()
             report(f"{cluster.created:,} keys, filling {last} from {unfilled[last]:.0%}", cycle)
-        keys, end = 2 * cluster.created, 2 * trio.current_time() - began
-        cycles = []
-        while cluster.created < keys or trio.current_time() < end:
-            cycles.append(await cluster.cycle())
-            report(f"{cluster.created:,} keys, all caches are full", cycles[-1])
+        keys, seconds = cluster.created, trio.current_time() - began
+        for period in range(1, plan.periods + 1):
+            cycles, end = [], trio.current_time() + seconds
+            while len(cycles) * plan.new < keys or trio.current_time() < end:
+                cycles.append(await cluster.cycle())
+                report(f"{cluster.created:,} keys, period {period} with full caches", cycles[-1])
+            if not any(each.grows for each in trends(cycles)):
+                break
         return cycles
 
 

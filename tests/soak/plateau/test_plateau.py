@@ -51,14 +51,15 @@ def test_new_keys_alone_do_not_fill_the_block_cache():
 
 @needs_openssl
 @pytest.mark.processes
-def test_a_run_lasts_twice_as_long_as_the_filling_and_finds_a_planted_leak(tmp_path, monkeypatch):
+def test_a_planted_leak_is_found_in_periods_as_long_as_the_filling(tmp_path, monkeypatch):
     (tmp_path / "sitecustomize.py").write_text(LEAK)
     monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)
-    plan = Plan(202, 202, lambda created, _: {"a cache": 0.5} if created < 404 else {}, 0.05)
+    plan = Plan(202, 202, lambda created, _: {"a cache": 0.5} if created < 404 else {}, 0.05, 2)
     progress = []
     cycles = trio.run(run, plan, lambda text, _: progress.append(text))
-    assert ["filling a cache" in each for each in progress] == [True] * 2 + [False] * len(cycles)
-    assert len(cycles) >= 2
+    counts = [sum(word in each for each in progress) for word in ("fill", "period 1", "period 2")]
+    assert counts[0] == 2 == min(counts)
+    assert counts[2] == len(cycles)
     growing = {(each.resource, each.process) for each in trends(cycles) if each.grows}
     clients = "trio client", "asyncio client"
     assert growing >= {(resource, each) for resource in (MEMORY, DESCRIPTORS) for each in clients}
