@@ -1,7 +1,7 @@
 """Shows that memory, descriptors and the store level off: ``python -m tests.soak.plateau``.
 
 A process that fills a bounded cache looks like one that leaks. So this check first fills all
-caches, at their real limits. It then goes on for as long again, and fails if anything keeps growing.
+caches, at their real limits. It then goes on as long again, and fails if anything keeps growing.
 
 - :mod:`.load`: the keys, and the client processes that write them
 - :mod:`.caches`: how much work fills each cache
