@@ -11,7 +11,7 @@ from random import Random
 import trio
 
 from paxoskv import Denied
-from paxoskv.limits import TURN_TIME
+from paxoskv.limits import SETTLE_INTERVAL, TURN_TIME
 from tests.checkers.chaos.backoffs import draw_backoff
 from tests.checkers.chaos.namespaces import through_namespace
 from tests.checkers.chaos.workload import CALLS, CALLS_WITH_CREATE, HOT, WRITES, Workload
@@ -37,8 +37,12 @@ CONTENDED = 2
 UNFAIR = 10
 """How many times as often one client may write a key as another one at the same distance."""
 
-SPREAD = 1.0
-"""How many seconds after the last write all acceptors must know what is chosen."""
+TRAVEL = 1.0
+"""How many seconds the few round trips may take that make a connection, or settle a version."""
+
+SPREAD = 2 * SETTLE_INTERVAL + TRAVEL
+"""How many seconds after the last write all acceptors must know what is chosen. An acceptor that
+gets no commit for a vote waits for two of its checks, and only then settles the version itself."""
 
 FAR = TURN_TIME / 5
 """From this latency on, clients get turns of different lengths, and write at different rates."""
@@ -313,7 +317,7 @@ class Clients:
                 for host in hosts:
                     nursery.start_soon(last, host)
         async with self._open(self.hosts[0], self._cluster.addresses, PATIENCE) as workload:
-            await trio.sleep(SPREAD)  # a distant acceptor hears nothing until it is connected
+            await trio.sleep(TRAVEL)  # a distant acceptor hears nothing until it is connected
             for key in self._keys + COLD:
                 for call in ("latest", "put"):
                     await workload.make(call, key)
