@@ -13,6 +13,7 @@ from paxoskv.limits import DEFAULT_KEEP, MAX_BATCH_BYTES, MAX_OPEN_ROUNDS
 from paxoskv.wire.messages import Turn
 from tests.support.network import STRANGER, network
 from tests.support.waiting import eventually
+from tests.support.winners import forget_winners
 
 LATER = DEFAULT_KEEP + 4
 """How many versions a rival writes meanwhile."""
@@ -38,10 +39,13 @@ async def serve_slowly(serve, stream):
 
 @pytest.mark.no_lag
 @pytest.mark.parametrize("name", WRITES)
-async def test_r7_a_vote_is_reported_even_if_it_waits_behind_large_values(autojump_clock, name):
+async def test_r7_a_vote_is_reported_even_if_it_waits_behind_large_values(
+    autojump_clock, monkeypatch, name
+):
     async def write():
         assert (await WRITES[name](far)).ver == 1
 
+    forget_winners(monkeypatch)  # a member that names the winner would make up for a lost vote
     async with network() as members, open_kv([members[0].address], courtesy=False) as near:
         for key in "ab":
             await near.put(key, bytes(MAX_BATCH_BYTES))
