@@ -84,7 +84,7 @@ def show_nothing(key: str, ver: int | None) -> None:
 
 def show_status(report: ClusterReport, as_json: bool) -> None:
     """Print the state of each acceptor, one per line."""
-    status, members = report
+    status, members, unused = report
     cas = {each.status.address: each.cas for each in members if each.cas is not None}
     different = [*_different_cas(cas)]
     for option, fingerprint, name, having in different:
@@ -97,6 +97,8 @@ def show_status(report: ClusterReport, as_json: bool) -> None:
         )
     if status.changing:
         warn(_CHANGING)
+    for address, why in unused:
+        warn(f"{address} leads to no member: {why}")
     for member in members:
         _warn_of_problems(member)
     if as_json or not sys.stdout.isatty():
