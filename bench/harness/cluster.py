@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 import trio
 
-from . import health
+from . import health, janitor
 
 PAXOSKV = (sys.executable, "-m", "paxoskv")
 """The command `paxoskv`, run by the current interpreter."""
@@ -155,6 +155,7 @@ async def start_acceptor(directory: Path, *options: str) -> Acceptor:
         process = await trio.lowlevel.open_process(
             [*PAXOSKV, "serve", str(directory), *options], stderr=file
         )
+    janitor.entrust(process.pid)
     try:
         with trio.fail_after(START_TIMEOUT):
             said = await _until_it_listens(process, log)
@@ -200,6 +201,7 @@ async def acceptor_processes(count: int = 3, *options: str) -> AsyncIterator[lis
     """
     acceptors: list[Acceptor] = []
     with tempfile.TemporaryDirectory() as scratch:
+        janitor.entrust(scratch)
         base = Path(scratch, "cluster")
         addresses = map(str, free_addresses(count))
         await run_command("init", str(base), *addresses)
