@@ -90,7 +90,8 @@ def plot(results: Sequence[Result]) -> str:
 
     The x axis has the sites, or else the first option that varies. Any further one has a curve for
     each value. If nothing varies, the plot is that of :mod:`.trade`. Below the legend, each long
-    duel on an existing cluster has its :mod:`.timeline`.
+    duel on an existing cluster has its :mod:`.timeline`. One such duel, from one machine, has
+    nothing to be compared with, and so has only its timeline.
     """
     has_counts = len({result.proposers for result in results}) > 1
     axes = [*[SITE] * bool(results[0].sites), *varying(results), *[_PROPOSERS] * has_counts]
@@ -106,11 +107,14 @@ def plot(results: Sequence[Result]) -> str:
     who = "Duelling" if has_counts else f"{results[0].proposers} duelling"
     title = f"{who} proposer{'s' * (has_counts or results[0].proposers > 1)}: {setting(results)}"
     below = legend + 24 * math.ceil(len(curves) / columns)
-    end = below + 24 * len(notes) + 6
+    is_alone = len(results) == 1 and not axes and timeline.height(results) > 0
+    end = _TOP // 2 if is_alone else below + 24 * len(notes) + 6
     picture = Picture(title, max(_WIDTH, _LEFT + widest), end + timeline.height(results))
     timeline.draw(picture, results, _LEFT, end, _COLUMN + _PANEL_WIDTH)
     size = min(18, int(_WIDTH / _BOLD / text_width(title, 1)))
     picture.text(_WIDTH / 2, 26, title, "middle", font_size=size, font_weight="bold")
+    if is_alone:
+        return str(picture)
     if not axes:
         trade.draw(picture, [(each.results[0], each.style) for each in curves], _LEFT, _TOP)
     for index, panel in enumerate(panels):

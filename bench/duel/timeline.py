@@ -1,4 +1,4 @@
-"""The decisions in each second of a duel on an existing cluster, and its longest pause."""
+"""The decisions in each second of a duel on an existing cluster, its pause and its absences."""
 
 from __future__ import annotations
 
@@ -20,6 +20,7 @@ MIN_SECONDS: Final = 5.0
 
 _PER_LINE: Final = 10
 _ROW, _BARS, _ABOVE = 215, 120, 45  # heights in a picture
+_LANE, _AWAY = 36, "#b7791f"  # the height and the colour of an absence
 
 
 def added(result: Result, tallies: Sequence[Tally]) -> Result:
@@ -58,18 +59,19 @@ def text(results: Sequence[Result]) -> str:
         for start in range(0, len(result.timeline), _PER_LINE):
             wins = "".join(f"{each:7,}" for each in result.timeline[start : start + _PER_LINE])
             lines.append(f"{start:5} s{wins}")
+        lines += [f"{each}." for each in result.absences]
     return "\n".join(lines)
 
 
 def height(results: Sequence[Result]) -> int:
     """Return how much of a picture :func:`draw` takes."""
-    return _ROW * len(_titled(results))
+    return sum(_ROW + _LANE * len(each.absences) for _, each in _titled(results))
 
 
 def draw(picture: Picture, results: Sequence[Result], left: int, top: int, width: int) -> None:
-    """Draw a bar for each second, before a band for the longest pause."""
-    for index, (title, result) in enumerate(_titled(results)):
-        bottom, per_second = top + index * _ROW + _ABOVE + _BARS, width / result.seconds
+    """Draw a bar for each second, before a band for the longest pause, and the absences."""
+    for title, result in _titled(results):
+        bottom, per_second = top + _ABOVE + _BARS, width / result.seconds
         size = min(15, int(width / text_width(title, 1.1)))
         picture.text(left, bottom - _BARS - 22, title, font_size=size, font_weight="bold")
         picture.add(
@@ -94,3 +96,15 @@ def draw(picture: Picture, results: Sequence[Result], left: int, top: int, width
                 picture.text(left + tick * per_second, bottom + 18, f"{tick:g}", "middle")
         label = "decisions in each second; the longest pause is red"
         picture.text(left + width / 2, bottom + 38, label, "middle", fill=GREY)
+        top += _ROW
+        for each in result.absences:
+            y = top + 10
+            times = each.went_away_at, each.came_back_at or result.seconds
+            since, until = (left + min(at, result.seconds) * per_second for at in times)
+            picture.line((since, y), (max(until, since + 1), y), stroke=_AWAY, stroke_width=6)
+            for x in (since, until)[: 1 + bool(each.came_back_at)]:
+                ends = (x, bottom - _BARS), (x, bottom + 6)  # dashed, so that a pause shows through
+                picture.line(*ends, stroke=_AWAY, stroke_width=2, stroke_dasharray="5 4")
+            x = max(min(since, left + width - text_width(str(each))), left)
+            picture.text(x, y + 14, str(each))
+            top += _LANE

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import json
-import os
 import re
 import shlex
 import shutil
 import signal
 import ssl
 from collections.abc import AsyncIterator, Sequence
+from contextlib import AsyncExitStack
 from dataclasses import replace
 from pathlib import Path
 
@@ -17,15 +17,18 @@ import pytest
 import trio
 
 import paxoskv
-from bench.duel import timeline, verdict
+from bench.duel import absences, export, timeline, verdict
+from bench.duel.measure import acceptors
 from bench.duel.meeting import PART_BYTES, Meeting, Target
 from bench.duel.plot import plot
-from bench.duel.proposer import Job, Tally
-from bench.duel.results import DuelError, Plan, Result, medians, summarize
+from bench.duel.proposer import STRATEGIES, Job, Proposer, Tally
+from bench.duel.results import Absence, DuelError, LostWriteError, Plan, Result, medians, summarize
 from bench.duel.table import Table
 from bench.harness.cluster import PAXOSKV, Acceptor, acceptor_processes, free_addresses, run_command
+from bench.harness.relay import Link
 from bench.systems.etcd import Etcd
-from paxoskv._base.tasks import map_concurrently
+from paxoskv._base.tasks import background_nursery, map_concurrently
+from paxoskv.status import AcceptorStatus, ClusterReport, ClusterStatus, report_status
 from tests.support.waiting import eventually
 
 from .duels import duel, processes_with, texts
@@ -145,6 +148,101 @@ async def test_a_canary_of_an_earlier_duel_does_not_count() -> None:
             await verdict.verify_canaries(kv, keys, 7)
 
 
+@pytest.mark.parametrize("cleaned", ["", "compacted", "purged"])
+async def test_a_deleted_canary_is_no_loss_and_hides_none(cleaned: str) -> None:
+    async with paxoskv.open_local_cluster(1) as cluster, paxoskv.open_kv(cluster.addresses) as kv:
+        async with verdict.canaries(kv, "a/", 7, seconds=1) as keys:
+            await trio.sleep(1.1)
+        assert not await verdict.verify_canaries(kv, keys, 7)
+        await kv.delete_prefix("a/")
+        if cleaned:
+            await (kv.compact() if cleaned == "compacted" else kv.purge("a/", enable=True))
+        assert await verdict.verify_canaries(kv, keys, 7)
+        with pytest.raises(DuelError, match="write is missing: that of 'b'"):
+            await verdict.verify_canaries(kv, keys | {"b": 0}, 7)
+
+
+async def test_the_tombstone_of_a_lost_canary_is_no_deletion() -> None:
+    async with paxoskv.open_local_cluster(1) as cluster, paxoskv.open_kv(cluster.addresses) as kv:
+        await kv.put("a/old", 1)
+        await kv.delete("a/old")
+        await kv.purge("a/", enable=True)
+        unused = await kv.latest("a/unused")
+        assert unused.deleted
+        earlier = await kv.put("earlier", 6)  # the canary of the duel before
+        await kv.delete("earlier")
+        for key, ver in ("a/unused", unused.ver + 1), ("earlier", 1), ("earlier", earlier.ver):
+            with pytest.raises(DuelError, match="write is missing"):
+                await verdict.verify_canaries(kv, {key: ver}, 7)
+
+
+@pytest.mark.parametrize("strategy", STRATEGIES)
+async def test_a_proposer_notes_a_deletion_and_goes_on(strategy: str) -> None:
+    call = STRATEGIES[strategy].call
+    async with paxoskv.open_local_cluster(1) as cluster, paxoskv.open_kv(cluster.addresses) as kv:
+        await kv.create("key", None)
+        proposer = Proposer(kv, "key", 0)
+        assert await call(proposer)
+        assert not proposer.saw_deletion
+        await kv.delete("key")
+        assert await call(proposer) or await call(proposer)
+    assert (proposer.saw_deletion, proposer.winners[-1]) == (True, (3, 0))
+
+
+async def test_a_key_that_has_lost_its_wins_was_not_deleted() -> None:
+    async with paxoskv.open_local_cluster(1) as cluster, paxoskv.open_kv(cluster.addresses) as kv:
+        proposer = Proposer(kv, "key", 0)
+        first = await kv.create("key", None)
+        proposer.winners.append((5, 0))
+        proposer.begin_after(paxoskv.Entry("key", 5, "0 5"))
+        assert await proposer.update()
+    assert (proposer.saw_deletion, proposer.winners[-1]) == (False, (first.ver + 1, 0))
+
+
+def test_the_last_line_repeats_all_warnings() -> None:
+    members = [
+        AcceptorStatus("a:1", "", is_ready=True),
+        AcceptorStatus("old:1", "", is_ready=None),
+        AcceptorStatus("b:1", "", is_ready=False, why_unready="it is alone"),
+        AcceptorStatus("c:1", "", "refused"),
+        AcceptorStatus("d:1", "", is_ready=True, unreachable=("a:1",)),
+        AcceptorStatus("e:1", "", is_ready=True, disk_problem="it is full"),
+    ]
+    warned = verdict.warnings(ClusterReport(ClusterStatus(members, 4), [], [("f:1", "foreign")]))
+    assert verdict.sentence([], warned).split(" Warning: ")[1:] == [
+        "f:1 leads to no member: foreign.",
+        "b:1 is not ready: it is alone.",
+        "a member is down; c:1: refused.",
+        "d:1 cannot reach a:1.",
+        "e:1 may soon refuse requests: it is full.",
+    ]
+
+
+def test_absences_are_merged_printed_and_drawn() -> None:
+    seen = [("b:1", 4.0, None), ("a:1", 0.0, 2.0), ("a:1", 0.2, 2.5), ("b:1", 4.1, 5.0)]
+    away = absences.merged(Absence(*each) for each in [*seen, ("a:1", 3.0, 3.5)])
+    steady = result_of(tally(*((ver, ver + 0.5) for ver in range(6))), tally())
+    result = medians([steady, replace(result_of(tally((1, 0.5)), tally()), absences=away), steady])
+    lines = [
+        "a:1 was away at the start, and came back at 2.5 s",
+        "a:1 went away at 3.0 s, and came back at 3.5 s",
+        "b:1 went away at 4.0 s, and stayed away",
+    ]
+    assert timeline.text([result]).splitlines()[-3:] == [f"{each}." for each in lines]
+    assert {*lines} < {*texts(plot([result]))}
+    last = {"member": "b:1", "went_away_at": 4.0, "came_back_at": None}
+    assert json.loads(export.json_line(result))["absences"][-1] == last
+    assert "absences" not in export.json_line(steady) + export.csv_text([result])
+
+
+def test_the_plot_of_one_duel_has_only_its_timeline() -> None:
+    result = result_of(tally((1, 0.5)), tally())
+    legend = "set: the default client, set from .latest"
+    assert legend not in texts(plot([result]))
+    assert legend in texts(plot([result, replace(result, strategy="queued")]))
+    assert legend in texts(plot([replace(result, seconds=4.9)]))
+
+
 def test_the_timeline_shows_the_worst_run_and_the_last_line_all_timeouts() -> None:
     steady = result_of(tally(*((ver, ver + 0.5) for ver in range(6))), tally())
     halted = result_of(tally((1, -0.2), (2, 0.1), (3, 0.9)), tally((4, 4.4), timeouts=2))
@@ -205,19 +303,118 @@ async def test_a_machine_with_other_options_is_refused_and_the_others_wait() -> 
     assert alone == "machine 2 did not arrive within 30 s (--wait)"
 
 
-async def test_a_machine_that_was_cut_off_does_not_blame_the_cluster_for_deleted_keys() -> None:
-    async def miss_a_win() -> None:
+@pytest.mark.parametrize(
+    ("kind", "said"),
+    [(DuelError, "another machine has ended the run"), (LostWriteError, "missing")],
+)
+async def test_deleted_keys_explain_all_but_a_lost_write(kind: type[DuelError], said: str) -> None:
+    async def miss_a_key() -> None:
         async with meeting.attended():
             await kv.delete_prefix(meeting.folder)  # as a machine does that has given up
-            raise DuelError("a win is missing")
+            raise kind("a key is missing")
 
     async with paxoskv.open_local_cluster(1) as cluster, paxoskv.open_kv(cluster.addresses) as kv:
         meeting = Meeting(kv, target("a", 2))
-        with pytest.raises(DuelError, match="another machine has ended the run"):
+        with pytest.raises(DuelError, match=said):
+            await miss_a_key()
+
+
+async def test_a_cluster_that_has_lost_the_meeting_has_not_deleted_it(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def miss_a_win() -> None:
+        async with meeting.attended():
+            monkeypatch.setattr(kv, "with_timeout", old.with_timeout)  # it leaves through this
+            raise DuelError("a win is missing")
+
+    async with AsyncExitStack() as stack:
+        clusters = [await stack.enter_async_context(paxoskv.open_local_cluster(1)) for _ in "ab"]
+        kv, old = [await stack.enter_async_context(paxoskv.open_kv(c.addresses)) for c in clusters]
+        for each in kv, old:  # the second is the first as it was before the meeting
+            await each.put("bench/a", 1)
+            await each.delete("bench/a")
+            await each.purge("bench/", enable=True)
+        meeting = Meeting(kv, target("a", 2))
+        with pytest.raises(DuelError, match="a win is missing"):
             await miss_a_win()
 
 
 # --- real processes ----------------------------------------------------------------------
+
+
+@pytest.mark.processes
+async def test_a_killed_member_and_a_silent_one_are_seen_to_go_and_to_return() -> None:
+    seen: list[Absence] = []
+    async with (
+        acceptor_processes(3) as members,
+        paxoskv.open_kv([members[0].address], timeout=30) as kv,
+        background_nursery() as nursery,
+    ):
+        await kv.put("a", 1)
+        nursery.start_soon(absences.watch, kv, "a", seen)
+        await trio.sleep(0.5)
+        members[1].signal(signal.SIGSTOP)
+        await members[2].kill()
+        await eventually(lambda: len(seen) == 2, 0.05)
+        assert not any(each.came_back_at for each in seen)
+        members[1].signal(signal.SIGCONT)
+        members[2] = await members[2].start_again()
+        await eventually(lambda: all(each.came_back_at for each in seen), 0.05)
+    assert sorted(each.member for each in seen) == sorted(each.address for each in members[1:])
+    assert all(0.3 < each.went_away_at < each.came_back_at for each in seen)
+
+
+@pytest.mark.processes
+async def test_a_far_address_of_another_cluster_is_named(hosts: Machines) -> None:
+    async with acceptor_processes(2) as members, acceptors(1, lambda _: Link(0.1)) as ([far], _):
+        options = f"{cluster_of(members)},{far}"
+        warning = f"{far} leads to no member: it belongs to cluster "
+        status = await trio.run_process([*PAXOSKV, "status", options], capture_stderr=True)
+        assert warning in status.stderr.decode()
+        run = await hosts.start(f"{options} {SHORT}")
+        await run.ends()
+    assert f"warning: {warning}" in run.said
+    assert f"Warning: {warning}" in run.out.splitlines()[-1]
+
+
+@pytest.mark.processes
+async def test_a_second_address_of_a_member_is_used_and_a_dead_one_is_not() -> None:
+    dead = str(free_addresses(1)[0])
+    async with acceptors(2, lambda _: Link(0.02)) as (relayed, members):
+        direct = [each.address for each in members]
+        for given in direct, direct[:1], [*relayed, *direct]:
+            assert not (await report_status(given, 30)).unused
+        [(address, why)] = (await report_status([*direct, dead], 30)).unused
+    assert address == dead
+    assert "refused" in why
+
+
+@pytest.mark.processes
+async def test_an_outage_after_the_announcement_counts(hosts: Machines) -> None:
+    async with acceptors(1, lambda _: Link(0.15)) as ([address], [member]):
+        run = await hosts.start(
+            f"--cluster {address} --proposers 2 --strategy set --seconds 5 --json"
+        )
+        await run.says("begins")
+        member.signal(signal.SIGSTOP)
+        await trio.sleep(2.5)
+        member.signal(signal.SIGCONT)
+        await run.ends()
+    result = json.loads(run.out)
+    assert result["longest_pause_ms"] > 2000
+    assert [each["member"] for each in result["absences"]] == [address]
+    assert f"{address} came back at" in run.said
+
+
+@pytest.mark.processes
+async def test_the_cluster_is_not_blamed_for_deleted_keys(hosts: Machines) -> None:
+    async with acceptor_processes(1) as members, paxoskv.open_kv([members[0].address]) as kv:
+        options = "--proposers 2 --strategy queued --pause 50 --seconds 5"
+        run = await hosts.start(f"{cluster_of(members)} {options}")
+        await run.says("begins")
+        await trio.sleep(0.5)
+        assert await kv.delete_prefix("bench/")
+        assert "were deleted during the duel, so it has no verdict" in await run.ends(1)
 
 
 @pytest.mark.processes
@@ -255,6 +452,9 @@ async def test_two_machines_with_a_limited_certificate_outlast_a_member(
     assert table.out.splitlines()[-1] == last
     assert last.startswith(f"Checked {result['verified']:,} wins")
     assert [each.name for each in tmp_path.glob("*.svg")] == ["a.svg"]
+    [absence] = result["absences"]
+    assert f"is {absence['member']}" in table.said
+    assert str(Absence(**absence)) in table.out
     assert "longest pause" in (tmp_path / "a.svg").read_text()
 
 
@@ -374,13 +574,15 @@ async def test_an_outage_shows_in_the_last_line_and_a_lasting_one_ends_the_run(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("strategy", ["set", "etcd"])
-async def test_no_proposer_outlives_a_local_duel(strategy: str, hosts: Machines) -> None:
+async def test_nothing_outlives_a_local_duel(
+    strategy: str, hosts: Machines, tmp_path: Path
+) -> None:
     if strategy == "etcd" and (missing := Etcd().missing()):
         pytest.skip(missing)
     run = await hosts.start(f"--acceptors 1 --proposers 2 --seconds 300 --strategy {strategy}")
     await run.says(" of 300 s\n")
-    pids = map(int, processes_with(run.mark))
-    proposers = {str(each) for each in pids if os.getpgid(each) != run.process.pid}
-    assert len(proposers) == 2
+    assert len(processes_with(run.mark)) == 5  # with the duel itself, and its janitor
+    assert any(each.is_dir() for each in tmp_path.iterdir())
     run.process.kill()
-    await eventually(lambda: not proposers & {*processes_with(run.mark)}, 0.05)
+    await eventually(lambda: not processes_with(run.mark), 0.05)
+    assert not any(each.is_dir() for each in tmp_path.iterdir())
