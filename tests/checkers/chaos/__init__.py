@@ -36,5 +36,6 @@ prints the result, and :mod:`.run` is all of it.
 
 ``python -m tests.checkers.chaos --seconds 60 --seed 7`` runs it, and ``--total 3600`` goes on with
 further seeds for an hour. The seed decides the features and which faults hit which processes, but
-not how the processes are scheduled, so two runs with one seed differ.
+not how the processes are scheduled, so two runs with one seed differ. With ``--down 1``, one member
+stays down during all faults, so that writes ask the pair. The summary counts the pair votes.
 """

@@ -30,6 +30,12 @@ FEATURE = click.Choice([*map(str, Feature), "all"])
 
 @click.command()
 @click.option("--acceptors", type=click.IntRange(1, 15), default=3, show_default=True)
+@click.option(
+    "--down",
+    type=click.IntRange(0),
+    default=0,
+    help="So many members stay down until all is healed. No member is replaced in such a run.",
+)
 @click.option("--clients", type=click.IntRange(1), default=3, show_default=True)
 @click.option("--seconds", type=click.FloatRange(1), default=20.0, show_default=True)
 @click.option("--seed", type=int, help="Draws the features and the faults; else a random one.")
@@ -48,6 +54,7 @@ FEATURE = click.Choice([*map(str, Feature), "all"])
 )
 def main(
     acceptors: int,
+    down: int,
     clients: int,
     seconds: float,
     seed: int | None,
@@ -60,6 +67,8 @@ def main(
 
     The seed draws the features that are not forced. A feature that is named outranks "all".
     """
+    if 2 * down >= acceptors:
+        raise click.UsageError("--down must leave a majority of --acceptors running")
     first = random.randrange(10**6) if seed is None else seed
     forced = _expand(on, but=off), _expand(off, but=on)
     try:
@@ -70,6 +79,7 @@ def main(
         [
             f"python -m tests.checkers.chaos --acceptors {acceptors} --clients {clients}",
             f"--seconds {seconds:g}",
+            *([f"--down {down}"] if down else []),
             *(f"--with {name}" for name in on),
             *(f"--without {name}" for name in off),
         ]
@@ -78,7 +88,7 @@ def main(
     failures = []
     for number in count(first):
         keep = keep_history if keep_history is None or total is None else keep_history / str(number)
-        kept = _run_seed(acceptors, clients, seconds, number, draw(number, *forced), keep)
+        kept = _run_seed(acceptors, down, clients, seconds, number, draw(number, *forced), keep)
         if kept is not None:
             failures.append(f"{command} --seed {number}  # logs in {kept}")
             click.echo(f"to repeat: {failures[-1]}")
@@ -95,13 +105,19 @@ def _expand(names: tuple[str, ...], but: tuple[str, ...]) -> list[Feature]:
 
 
 def _run_seed(
-    acceptors: int, clients: int, seconds: float, seed: int, features: Features, keep: Path | None
+    acceptors: int,
+    down: int,
+    clients: int,
+    seconds: float,
+    seed: int,
+    features: Features,
+    keep: Path | None,
 ) -> Path | None:
     """Run one seed and print the result. If it fails, return the directory with its logs."""
     click.echo(f"{acceptors} acceptors, {clients} clients, {seconds:g} s, --seed {seed}")
     click.echo(describe(features))
     scratch = Path(tempfile.mkdtemp(prefix="paxoskv-chaos-"))
-    sizes = {"acceptors": acceptors, "clients": clients, "seconds": seconds}
+    sizes = {"acceptors": acceptors, "down": down, "clients": clients, "seconds": seconds}
     has_failed = False
     try:
         result = trio.run(

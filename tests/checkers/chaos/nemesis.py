@@ -32,6 +32,10 @@ REPLACING = 15.0
 """Seconds after which clients are stopped until a member is replaced. On a busy machine, the copy
 to the newcomer may take minutes to catch up with them."""
 
+RARER = 4
+"""While members stay down, the pauses between faults are so many times longer. Almost every fault
+then takes the majority away, and at the usual rate, hardly any write would succeed."""
+
 
 class Nemesis:
     """Several troublemakers at a time: for acceptors, the network, clients, gateways, members.
@@ -43,8 +47,11 @@ class Nemesis:
         log: a file that receives when each fault began and ended, on the clock of the histories.
         seed: the seed from which it draws everything.
         longest: how many seconds a fault may last.
+        down: how many members it kills at once. Its caller starts them again in the end.
 
     Attributes:
+        dead: those members.
+        acceptors: the other members, which the faults hit.
         problems: why acceptors did not start again, or were not replaced.
         periods: when each fault of a process or of the network began and ended.
         processes: is held by the fault that kills and starts members.
@@ -61,9 +68,13 @@ class Nemesis:
         log: Path,
         seed: int,
         longest: float,
+        down: int = 0,
     ) -> None:
         self.cluster = cluster
-        self.acceptors = cluster.acceptors
+        self.dead = Random(f"{seed} down").sample(cluster.acceptors, down)
+        # If none is down, this must be the cluster's own list, which a replacement changes.
+        alive = [each for each in cluster.acceptors if each not in self.dead]
+        self.acceptors = alive if down else cluster.acceptors
         self.clients = clients
         self.gateways = gateways
         self.features = features
@@ -83,6 +94,8 @@ class Nemesis:
         If ``exhaustive``, go on until each kind of fault has happened.
         """
         self._is_due, self._over = False, trio.Event()
+        for acceptor in self.dead:
+            await acceptor.kill()
         pauses = {
             _Processes(self): 0.8,
             _Glitches(self): 0.3,
@@ -120,7 +133,7 @@ class Nemesis:
             self._over.set()
 
     async def heal(self) -> None:
-        """Let everything run, flow and be written."""
+        """Let everything run, flow and be written, except for the members that stay down."""
         for acceptor in self.cluster.made:
             acceptor.proxy.heal()
             acceptor.empty_disk()
@@ -144,6 +157,8 @@ class Nemesis:
         await trio.sleep(seconds)
 
     async def _trouble(self, pause: float, maker: _Trouble) -> None:
+        if self.dead:
+            pause *= RARER
         while True:
             # All faults in a random order, so that a short run has many kinds.
             for fault in maker.rng.sample(maker.faults, len(maker.faults)):
@@ -388,6 +403,9 @@ class _Members(_Trouble):
     def __init__(self, nemesis: Nemesis) -> None:
         super().__init__(nemesis)
         self._is_stuck = False
+        if nemesis.dead:  # the other faults wait for a majority, while they take a member away
+            self.faults.append(self.late_mount)
+            return
         self.add(Feature.RECONFIGURATION, self.replace, self.abandon_change)
         self.add(Feature.STRAYS, self.stray)
         self.faults.append(self.late_mount)

@@ -82,6 +82,7 @@ async def run(
     features: Features,
     say: Callable[[str], None],
     exhaustive: bool = False,
+    down: int = 0,
 ) -> Result:
     """Run a cluster and its clients under faults, and check what the clients were told.
 
@@ -97,6 +98,7 @@ async def run(
         features: what the run combines.
         say: called with lines that tell how far the run is.
         exhaustive: whether faults go on beyond ``seconds`` until each kind has happened.
+        down: how many members stay down from the first fault until the healing.
     """
     problems: list[str] = []
     faults: Counter[str] = Counter()
@@ -133,6 +135,7 @@ async def run(
                 log,
                 seed,
                 longest=seconds / 4,
+                down=down,
             )
             async with (
                 gateways.running(),
@@ -151,6 +154,7 @@ async def run(
                 await nemesis.run(seconds, exhaustive=exhaustive)
                 if not nemesis.problems:
                     await nemesis.go_on(lambda: checks.idleness(_history(scratch), nemesis.periods))
+                await nemesis.start(*nemesis.dead)
                 talk.cancel_scope.cancel()
             problems += nemesis.problems + gateways.check()
             http = gateways.clients.done
@@ -180,6 +184,7 @@ async def run(
     held = holds(read_events(sorted(scratch.glob("*.holds"))))
     steps["direct reads"] = len([*read_events(scratch.glob("*.direct"))])
     steps["early Accepts"] = len([*read_events(scratch.glob("*.early"))])
+    steps["pair votes"] = len([*read_events(scratch.glob("*.pairs"))])
     for each in read_events(scratch.glob("*.told")):
         steps[f"{each['call']} told of a winner"] += 1
         steps[f"{each['call']} told of their own win"] += each["has_won"]

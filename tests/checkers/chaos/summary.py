@@ -27,6 +27,7 @@ def summary(result: Result) -> Iterator[str]:
     yield f"{result.steps['direct reads']} reads were completed in the caller's thread"
     yield f"{result.steps['awaited']} versions were learned by Await"
     yield f"{result.steps['early Accepts']} writes sent an early Accept"
+    yield f"{result.steps['pair votes']} votes were cast at a pair ballot"
     for calls in "writes", "settles":
         told, won = (result.steps[f"{calls} told of {of}"] for of in ("a winner", "their own win"))
         yield f"{told} {calls} were told who has won a dropped version; {won} had won it"

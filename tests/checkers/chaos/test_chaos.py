@@ -63,6 +63,16 @@ async def test_clients_in_regions_send_early_accepts(tmp_path: Path) -> None:
     assert result.steps["early Accepts"]
 
 
+@pytest.mark.slow
+async def test_while_a_member_stays_down_the_others_vote_as_a_pair(tmp_path: Path) -> None:
+    features = frozenset({Feature.TRIO, Feature.STANDBYS, Feature.TENANTS, Feature.LOCKS})
+    sizes = {"acceptors": 3, "down": 1, "clients": 3, "seconds": 15}
+    result = await run(tmp_path, **sizes, seed=7, features=features, say=print)
+    print(*summary(result), sep="\n")
+    assert not result.problems
+    assert result.steps["pair votes"]
+
+
 @needs_openssl
 @pytest.mark.slow
 async def test_all_features_together_survive_every_fault(tmp_path: Path) -> None:
