@@ -85,14 +85,15 @@ def test_repetitions_use_consecutive_seeds_and_show_their_spread() -> None:
 
 
 def test_lists_give_a_row_for_each_combination(tmp_path: Path) -> None:
+    """A lone `update` asks no pair, so the rows show whether the member is really down."""
     file = tmp_path / "rows.csv"
-    got = rows("--proposers 1 --strategy set --acceptors 3,5 --down 0,1 --csv", file)
+    got = rows("--proposers 1 --strategy queued --acceptors 3,5 --down 0,1 --csv", file)
     figures = [(row["acceptors"], row["down"], row["decisions_per_round_trip"]) for row in got]
     assert figures == [(3, 0, 1), (3, 1, 0.5), (5, 0, 1), (5, 1, 1)]
     with file.open() as lines:
         written = [(row["down"], row["wins"]) for row in csv.DictReader(lines)]
     assert written == [("0", "20"), ("1", "10"), ("0", "20"), ("1", "20")]
-    assert {"acceptors", "set: down 0", "set: down 1"} <= {
+    assert {"acceptors", "queued: down 0", "queued: down 1"} <= {
         *texts((tmp_path / "duel.svg").read_text())
     }
 

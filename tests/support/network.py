@@ -93,7 +93,8 @@ class Member:
         self.host = Host(identity, storage, keep)
         self.serve: Callable[[trio.abc.Stream], Awaitable[object]] = Server(self.host).handle
         self._nursery = nursery
-        self._connections: set[trio.CancelScope] = set()
+        self._connections: dict[trio.CancelScope, list[bytes]] = {}  # each with its client's id
+        self._isolated: dict[bytes, float] = {}  # until when
         self._away = False
         self._awake = trio.Event()
         self._awake.set()
@@ -120,6 +121,14 @@ class Member:
         """Break all connections. Clients may connect again."""
         for connection in self._connections:
             connection.cancel()
+
+    def isolate(self, kv: KV, seconds: float) -> None:
+        """Break the connections of one client, and for so long, each new one at its greeting."""
+        me = kv._client.cluster.me
+        self._isolated[me] = trio.current_time() + seconds
+        for connection, client in self._connections.items():
+            if me in client:
+                connection.cancel()
 
     def freeze(self) -> None:
         """Let it do nothing more, as a process that was stopped. Connections stay open."""
@@ -163,7 +172,7 @@ class Member:
         inside, theirs = memory_stream_pair()
         self._nursery.start_soon(self._serve, theirs)
         connection = trio.CancelScope()
-        self._connections.add(connection)  # now, or a cut before the task runs would miss it
+        self._connections[connection] = []  # now, or a cut before the task runs would miss it
         self._nursery.start_soon(self._carry, outside, inside, connection)
         return Stream.over(ours)
 
@@ -175,11 +184,11 @@ class Member:
         """Carry data both ways until an end is closed, or the connection is cut."""
         with connection:
             async with trio.open_nursery() as nursery:
-                client: list[bytes] = []  # its id, once it has said hello
+                client = self._connections[connection]  # its id, once it has said hello
                 note = self._noter(client)
                 nursery.start_soon(self._pump, outside, inside, note, connection, client)
                 nursery.start_soon(self._pump, inside, outside, None, connection, client)
-        self._connections.remove(connection)
+        del self._connections[connection]
         for pipe in (outside, inside):
             pipe.send_stream.close()
             pipe.receive_stream.close()
@@ -219,6 +228,8 @@ class Member:
                             await trio.sleep(len(data) / self.downlink)
                     else:
                         note(data)
+                        if client and trio.current_time() < self._isolated.get(client[0], 0):
+                            break
                         coming.send_nowait((due, data))
                         if self.uplink < math.inf:
                             await trio.sleep(len(data) / self.uplink)
