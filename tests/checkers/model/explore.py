@@ -29,6 +29,7 @@ class Explored:
         ended: in how many of them all calls had returned, or could return at once.
         refused: how many different steps of clients heard that an early Accept was refused.
         named: who a reply has told some call to be the winner of its version: "own" or "rival".
+        pair_votes: how many different steps of acceptors cast a vote at a pair ballot.
         seconds: how long it took.
         complete: whether all states were seen.
         violation: what is wrong, and how it came about; or None.
@@ -38,6 +39,7 @@ class Explored:
     ended: int
     refused: int
     named: set[str]
+    pair_votes: int
     seconds: float
     complete: bool
     violation: str | None
@@ -77,7 +79,8 @@ def explore(
     took = time.monotonic() - began
     complete = violation is None and not waiting
     refused, named = system.clients.refused, system.clients.named
-    return Explored(len(came_from), ended, refused, named, took, complete, violation)
+    pair_votes = system.acceptors.pair_votes
+    return Explored(len(came_from), ended, refused, named, pair_votes, took, complete, violation)
 
 
 def _story(system: System, came_from: Mapping[State, State | None], last: State) -> Iterator[str]:
