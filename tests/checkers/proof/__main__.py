@@ -14,7 +14,7 @@ from .replay import NotInSpecError
 from .spec import STAGES
 from .stories import BREAKS, EXAMPLES, StoryError, check_example
 
-WORKS = "calls+changes", "locks+changes", "absences+changes", "calls"
+WORKS = "calls+changes", "locks+changes", "absences+changes", "calls", "calls+races+pairs"
 """What the clients of the simulations do, in turn."""
 
 

@@ -17,6 +17,7 @@ from .guesses import WRONG
 from .network import Weather
 from .observer import EARLY_REFUSALS, EARLY_VOTES
 from .operators import CHANGES
+from .pairs import PAIR_VOTES, won_by_pair
 from .power_cuts import CUT, OVERTAKEN
 from .run import Report, simulate
 
@@ -73,6 +74,22 @@ CASES = {
         runs(3.0, "calls+races+guesses", faults=[], brief=True),
         dict.fromkeys((EARLY_VOTES, EARLY_REFUSALS, WRONG), 10),
     ),
+    "pairs choose the writes of standbys, and sets": (
+        20,
+        runs(3.0, "calls+standbys+pairs", "resets+pairs", brief=True),
+        dict.fromkeys(map(won_by_pair, ("set", "put", "update", "add")), 10),
+    ),
+    "pairs choose writes while members change and keys are purged": (
+        20,
+        runs(3.0, "calls+changes+purges+standbys+pairs", brief=True),
+        [*map(won_by_pair, ("set", "put", "update", "delete")), "purged"],
+    ),
+    "a dead member alone leads to pair votes": (20, runs(3.0, "resets", brief=True), [PAIR_VOTES]),
+    "a geography alone leads to pair votes": (
+        40,
+        runs(3.0, "calls+standbys", faults=[], brief=True, geography=True),
+        [PAIR_VOTES],
+    ),
     "a geography alone leads to early Accepts": (
         20,
         runs(3.0, "claims", faults=[], brief=True, geography=True),
@@ -85,6 +102,15 @@ CASES = {
 @pytest.mark.parametrize("name", CASES)
 def test_the_runs_reach(name: str, reach: Reach) -> None:
     reach(*CASES[name])
+
+
+@pytest.mark.search
+@pytest.mark.parametrize("work", ["resets+pairs", "calls+standbys+pairs"])
+def test_most_runs_cast_pair_votes_and_the_replay_takes_them_all(work: str) -> None:
+    reports = [checked(seed, 3.0, work=work, brief=True) for seed in range(30)]
+    assert sum(each.outcomes[PAIR_VOTES] > 0 for each in reports) > len(reports) / 2
+    for each in reports:
+        assert each.steps["vote_in_pair"] >= each.outcomes[PAIR_VOTES], f"seed {each.seed}"
 
 
 def test_the_members_change_in_every_way(reach: Reach) -> None:
