@@ -39,6 +39,12 @@ from .watches import AcceptorWatches
 _REQUEST_BYTES: Final = 256  # the approximate size of a request in memory, without its value
 _UNKNOWN: Final = -1  # the rotation of a frame that is not tracked
 
+_NOTICE_CHECKS: Final = 30
+"""For how many further calls of ``old_votes``, about one a second, a frame waits for its notice.
+
+Some frames never get a notice, because their client has died, or has given up the fast path and
+proposed again. Without this limit, they would slowly fill all of ``MAX_UNCOMMITTED_BYTES``.
+"""
 
 # Indexes in a `FlatVote`.
 _ID_END: Final = 2  # the proposal id comes first: proposer and serial
@@ -80,6 +86,8 @@ class CommitTracker:
         # (key, version). Each call of `old_votes` yields `_older`, and moves `_recent` there.
         self._recent: deque[tuple[bytes | str, int]] = deque(maxlen=MAX_TRACKED_VOTES)
         self._older: deque[tuple[bytes | str, int]] = deque()
+        # For each of the last calls of `old_votes`, the frames that it has found without a notice.
+        self._overdue: deque[list[tuple[bytes, int]]] = deque()
 
     def track(self, sender: bytes, number: int, requests: list[Any]) -> None:
         """Remember the requests of a frame until its commit notice arrives. Strip their values."""
@@ -91,8 +99,12 @@ class CommitTracker:
         self._pending_bytes += _REQUEST_BYTES * len(requests)
         self._recent.append((sender, number))
         while self._pending_bytes > MAX_UNCOMMITTED_BYTES:
-            _, oldest = self._untrack(*next(iter(self._pending)))
-            self.track_votes(instances_in(oldest))
+            self._evict(*next(iter(self._pending)))
+
+    def _evict(self, sender: bytes, number: int) -> None:
+        """Stop waiting for the notice of a frame. If it still comes, it triggers a catch-up."""
+        _, requests = self._untrack(sender, number)
+        self.track_votes(instances_in(requests))
 
     def track_votes(self, instances: Iterable[tuple[str, int]]) -> None:
         """Remember votes that only a Commit will name, because they may need settling."""
@@ -173,15 +185,25 @@ class CommitTracker:
         """Yield the key and version of each vote that arrived before the previous call, once.
 
         Votes whose outcome is known are skipped. The caller may await between two items.
+
+        This also evicts the frames that have waited too long for their notices. A later call yields
+        their votes once more.
         """
         old, self._older = self._older, self._recent
         self._recent = deque(maxlen=MAX_TRACKED_VOTES)
+        overdue: list[tuple[bytes, int]] = []
+        self._overdue.append(overdue)
+        if len(self._overdue) > _NOTICE_CHECKS:
+            for frame in self._overdue.popleft():
+                self._evict(*frame)
         for sender_or_key, number in old:
             if isinstance(sender_or_key, str):
                 instances = [(sender_or_key, number)]
+            elif pending := self._pending.get((sender_or_key, number)):
+                overdue.append((sender_or_key, number))
+                instances = instances_in(pending[1])
             else:
-                _, requests = self._pending.get((sender_or_key, number), (_UNKNOWN, ()))
-                instances = instances_in(requests)
+                continue
             for name, ver in instances:
                 key = self._keys.hot.get(name)
                 if key is None or key.latest < ver:

@@ -580,6 +580,20 @@ async def test_r12_frames_that_are_remembered_have_a_limit(monkeypatch: pytest.M
         assert acceptor.host.known("foo") == -1
 
 
+@pytest.mark.parametrize(("checks", "is_remembered"), [(20, True), (40, False)])
+async def test_r12_a_frame_waits_only_so_long_for_its_notice(checks, is_remembered) -> None:
+    async with serving() as acceptor:
+        client = await acceptor.connect()
+        number = await client.send(accept("foo"))
+        await client.parts()
+        to_settle = {vote for _ in range(checks) for vote in acceptor.host.old_votes()}
+        assert to_settle == {("foo", 0)}
+        await client.send(chosen=[[number]])
+        await client.parts()
+        assert acceptor.host.known("foo") == (0 if is_remembered else -1)
+        assert acceptor.host.acceptor.missed_unknown != is_remembered
+
+
 # --- Turns ---------------------------------------------------------------------------------
 
 

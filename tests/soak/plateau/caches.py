@@ -3,10 +3,6 @@
 An entry counts in its cache with at least its key, and with its value if the cache holds values.
 So a cache is certainly full once that many bytes have gone into it, however long that has taken.
 Most are full much earlier, because they also count the overhead of an entry.
-
-One cache is not listed, because the work does not determine how fast it fills. A member remembers
-each frame of Accepts until its commit notice comes, up to ``MAX_UNCOMMITTED_BYTES``. Some frames
-never get one. On a busy machine, they may fill that cache only in the second period.
 """
 
 from __future__ import annotations

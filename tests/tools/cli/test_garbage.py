@@ -1,11 +1,13 @@
-"""When the process of an acceptor looks for garbage."""
+"""When the process of an acceptor looks for garbage, and when it returns free memory."""
 
 import gc
+import os
 import sys
 import weakref
 
 import trio
 
+from bench.harness.usage import memory
 from paxoskv.tools.cli import _garbage
 
 
@@ -36,3 +38,14 @@ async def test_r12_old_garbage_is_looked_for_only_when_there_are_too_many_object
         await trio.sleep(10)
         assert garbage(), "if that many are needed, it must not look again and again"
         nursery.cancel_scope.cancel()
+
+
+async def test_the_free_holes_of_the_heap_are_returned_to_the_system(autojump_clock):
+    size, count = 50_000, 1000  # each block is too small for a mapping of its own
+    blocks = [b"x" * size for _ in range(count)]
+    _kept = blocks[::10], blocks[-1]  # so no free space lies at the end of the heap
+    del blocks
+    before = memory(os.getpid())
+    with trio.move_on_after(15):
+        await _garbage.collect_old_objects()
+    assert memory(os.getpid()) < before - size * count / 2
