@@ -5,9 +5,9 @@ heap growth and runs full collections again and again. Each pauses for up to 0.2
 and hits all members at the same moment. So a full collection is run only when the number of objects
 has really grown.
 
-The allocator of glibc has a similar problem. Caches, tables and write buffers leave free holes in its
-heap, and by itself it returns only the end of the heap to the system. A process would thus go on
-growing long after its caches are full. So the allocator is regularly told to return the holes too.
+The allocator of glibc has another problem. Caches, tables and write buffers leave free holes in
+its heap, but by itself it returns only the end of the heap to the system. A process would thus go
+on growing long after its caches are full. So the allocator is regularly told to return the holes.
 """
 
 from __future__ import annotations

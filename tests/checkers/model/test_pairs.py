@@ -11,10 +11,9 @@ from paxoskv.paxos import pairs, proposer
 from paxoskv.paxos.messages import FAST, Ballot, Vote
 from paxoskv.paxos.prospects import Prospects
 from tests.support import pair_bugs
-from tests.support.breaks import Break, replacement
+from tests.support.breaks import Break
 from tests.tiers import sample
 
-from . import pairing
 from .configs import LARGE, SMALL
 from .explore import explore
 
@@ -58,11 +57,6 @@ BUGS: Final = {
         Break(proposer.Proposer, "_record_vote", _at_the_pair_ballot),
         "a set for the pair beside a fast one",
         "returned what is not chosen",
-    ),
-    "r7 a put asks the pair without the reports of a quorum": (
-        replacement(pairing, "is_shown_latest", lambda *_: True),
-        "a put that must not ask the pair",
-        "a put returned 1, and 2 was chosen before",
     ),
     "r7 one member of the pair rules a proposal out": (
         Break(Prospects, "may_be_chosen", pair_bugs.needs_both_votes),

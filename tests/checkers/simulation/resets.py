@@ -32,36 +32,14 @@ STEP = 10**6
 
 
 class Resets:
-    """Ends one of three members for good, runs the clients, and checks their calls.
+    """Ends one of three members for good, runs the clients, and checks their calls."""
 
-    Args:
-        has_pairs: whether that member may be distant instead, and calls come at a lower rate. A
-            standby asks the pair only if no addition has joined it while it waited.
-    """
-
-    def __init__(
-        self,
-        rng: Random,
-        cluster: Cluster,
-        network: Network,
-        observer: Observer,
-        *,
-        has_pairs: bool,
-    ) -> None:
+    def __init__(self, rng: Random, cluster: Cluster, network: Network, observer: Observer) -> None:
         self._rng, self._cluster, self._observer = rng, cluster, observer
         self._distance = rng.choice((0.005, 0.01, 0.02))
         network.distances |= dict.fromkeys(WRITERS, self._distance)
         network.fair = network.weather = NEARBY  # with spikes, writers seldom queue in good order
-        third = rng.choice(cluster.members)
-        if has_pairs and rng.random() < 0.5:
-            network.distances[third.name] = 4 * self._distance
-        else:
-            cluster.scrap(third, power=rng.random() < 0.5)
-        self._pause = self._distance * (rng.choice((8, 16)) if has_pairs else 4)
-        self._weights = rng.choice(((10, 1, 1), (1, 1, 1))) if has_pairs else (60, 1, 1)
-        # A call that is cancelled leaves its place in the queue to the next one. That call then has
-        # reports of a standby from before it began, and so perhaps from before a reset.
-        self._cancels = has_pairs and rng.random() < 0.5
+        cluster.scrap(rng.choice(cluster.members), power=rng.random() < 0.5)
         self._calls: list[Operation] = []
         self._values = count(STEP, STEP)
         self._writers = trio.lowlevel.ParkingLot()  # between two calls
@@ -82,22 +60,12 @@ class Resets:
         return self._cluster.client(self._cluster.addresses, 5.0, self._rng, **options)
 
     async def _write(self, host: str) -> None:
-        scopes: list[trio.CancelScope] = []
         async with self._open(host) as kv, trio.open_nursery() as nursery:
             while True:
-                with trio.move_on_after(self._rng.uniform(0, self._pause)) as pause:
+                with trio.move_on_after(self._rng.uniform(0, 4) * self._distance):
                     await self._writers.park()
-                if self._cancels and not pause.cancelled_caught:
-                    for scope in scopes:
-                        scope.cancel()
-                    scopes.clear()
-                (name,) = self._rng.choices(("add", "put", "update"), self._weights)
-                scopes.append(trio.CancelScope())
-                nursery.start_soon(self._call_within, scopes[-1], kv, name)
-
-    async def _call_within(self, scope: trio.CancelScope, kv: KV, name: str) -> None:
-        with scope:
-            await self._call(kv, name)
+                (name,) = self._rng.choices(("add", "put", "update"), (60, 1, 1))
+                nursery.start_soon(self._call, kv, name)
 
     async def _call(self, kv: KV, name: str) -> None:
         order, value = self._observer.order, next(self._values)

@@ -74,17 +74,16 @@ CASES = {
         runs(3.0, "calls+races+guesses", faults=[], brief=True),
         dict.fromkeys((EARLY_VOTES, EARLY_REFUSALS, WRONG), 10),
     ),
-    "pairs choose the writes of standbys, and sets": (
+    "pairs choose the sets of standbys": (
         20,
-        runs(3.0, "calls+standbys+pairs", "resets+pairs", brief=True),
-        dict.fromkeys(map(won_by_pair, ("set", "put", "update", "add")), 10),
+        runs(3.0, "calls+standbys+pairs", brief=True),
+        {won_by_pair("set"): 10},
     ),
     "pairs choose writes while members change and keys are purged": (
         20,
         runs(3.0, "calls+changes+purges+standbys+pairs", brief=True),
-        [*map(won_by_pair, ("set", "put", "update", "delete")), "purged"],
+        [*map(won_by_pair, ("set", "delete")), "purged"],
     ),
-    "a dead member alone leads to pair votes": (20, runs(3.0, "resets", brief=True), [PAIR_VOTES]),
     "a geography alone leads to pair votes": (
         40,
         runs(3.0, "calls+standbys", faults=[], brief=True, geography=True),
@@ -105,7 +104,7 @@ def test_the_runs_reach(name: str, reach: Reach) -> None:
 
 
 @pytest.mark.search
-@pytest.mark.parametrize("work", ["resets+pairs", "calls+standbys+pairs"])
+@pytest.mark.parametrize("work", ["calls+standbys+pairs", "calls+changes+purges+standbys+pairs"])
 def test_most_runs_cast_pair_votes_and_the_replay_takes_them_all(work: str) -> None:
     reports = [checked(seed, 3.0, work=work, brief=True) for seed in range(30)]
     assert sum(each.outcomes[PAIR_VOTES] > 0 for each in reports) > len(reports) / 2

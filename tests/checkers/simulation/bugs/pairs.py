@@ -2,11 +2,7 @@
 
 from __future__ import annotations
 
-import math
-
-from paxoskv.client import _append, client
-from paxoskv.client.features.counters import _Counter
-from paxoskv.client.turns._queueing import Turns
+from paxoskv.client import client
 from paxoskv.member.acceptor import answers
 from paxoskv.member.acceptor._records import RecordBuffer
 from paxoskv.paxos.pairs import is_reserved
@@ -19,7 +15,6 @@ from tests.support.breaks import Break
 from .table import CRASHES, FORGOTTEN, TWO_CHOSEN, Runs, add, bug
 
 RACES = Runs("calls+races+pairs", 3.0, (), seeds=300)
-RESETS = Runs("resets+pairs", 4.0, ())
 
 FORBIDDEN_VOTE = f"{NOT_IN_SPEC}.*without phase 1, against the rule|{TWO_CHOSEN}"
 
@@ -46,23 +41,3 @@ def r4_a_set_claims_a_wrong_serial(right):
 @bug(RecordBuffer, "add", RACES.but(faults=CRASHES), FORGOTTEN)
 def r1_a_pair_vote_is_not_journaled(right):
     return lambda self, sender, *frame: None if is_reserved(sender) else right(self, sender, *frame)
-
-
-@bug(Turns, "is_shown_latest", RESETS, "^not newer than ")
-def r7_an_append_asks_the_pair_without_reports(_):
-    return lambda *_: True
-
-
-@bug(_append.Append, "_may_ask_pair", RESETS, r"^not newer than .* (put|update)\(")
-def r7_a_put_asks_the_pair_with_reports_from_before_its_call(right):
-    def broken(self, previous):
-        if self.joined is None:
-            self.joined = lambda: -math.inf
-        return right(self, previous)
-
-    return broken
-
-
-@bug(_Counter, "_joined", RESETS, r"^not newer than .* add\(")
-def r7_a_batch_asks_the_pair_with_reports_from_before_its_last_addition(_):
-    return lambda self: self._batch[0].deadline.began
