@@ -67,7 +67,8 @@ def join(directory: Path, address: Address, client: ClientOptions) -> None:
     callback=join_lists,
     multiple=True,
     metavar="HOST:PORT",
-    help="Remove the member at this address, running or not. It can never be added again.",
+    help="Remove the member at this address, running or not. Its data directory can never serve "
+    "again, but you may add the same address with an empty directory.",
 )
 @JSON_OPTION
 @with_client
