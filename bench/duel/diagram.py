@@ -16,7 +16,7 @@ from paxoskv.wire.messages import AnyRequest, Turn
 
 from . import table
 from .svg import GREY, GRID, INK, PAPER, Picture, text_width
-from .trace import DELAY_MS, Exchange, Trace, is_round
+from .trace import DELAY_MS, Exchange, RoundEnd, Trace, is_round
 
 _COLOURS: Final = ("#0b62c4", "#86198f", "#92600a", "#0e7490")
 """The colour of each proposer, and of its messages."""
@@ -131,13 +131,28 @@ class _Diagram:
         counts = (end.replies for end in ends if end.began <= sent < end.time)
         return next(counts, self._trace.acceptors)  # otherwise the recording ended first
 
+    def _reason(self, end: RoundEnd) -> str:
+        """Say why a round has ended before all acceptors replied. Refusals make no quorum."""
+        replied = [
+            each
+            for each in self._trace.exchanges
+            if each.proposer == end.proposer and end.began <= each.sent < end.time
+            if is_round(each.request) and each.reply is not None
+        ]
+        counted = sorted(replied, key=lambda each: each.returned)[: end.replies]
+        refusals = sum(isinstance(each.reply, messages.Refusal) for each in counted)
+        if 2 * (end.replies - refusals) > self._trace.acceptors:
+            return "quorum"
+        return "refused" if refusals else "round ends"
+
     def _proposer_events(self) -> Iterator[_Event]:
         trace = self._trace
         for end in trace.round_ends:
             if end.replies < trace.acceptors:
-                reason = "quorum" if 2 * end.replies > trace.acceptors else "round ends"
+                reason = self._reason(end)
                 label = f"{reason}: {end.replies} of {trace.acceptors} replied"
-                yield _Event(end.time, _Lane(True, end.proposer), label, INK, "bar")
+                colour = _RED if reason == "refused" else INK
+                yield _Event(end.time, _Lane(True, end.proposer), label, colour, "bar")
         for time, proposer, round_trips in trace.backoffs:
             label = f"backs off: {round_trips:.1f} round trips" if round_trips else "no backoff"
             yield _Event(time, _Lane(True, proposer), label, _RED)

@@ -16,6 +16,7 @@ class Style(NamedTuple):
     corners: int
     rotation: float = 0.0
     dashes: str = "none"
+    is_hollow: bool = False
 
 
 def round_ticks(values: Sequence[float], log_from: float | None) -> list[float]:
@@ -36,4 +37,4 @@ def marker(picture: Picture, style: Style, x: float, y: float, ring: int = 0) ->
     angles = (math.tau * (style.rotation + each / style.corners) for each in range(style.corners))
     corners = ((x + radius * math.sin(angle), y - radius * math.cos(angle)) for angle in angles)
     outline = {"fill": "none", "stroke": style.colour, "stroke_width": 1.5}
-    picture.polygon(*corners, **(outline if ring else {"fill": style.colour}))
+    picture.polygon(*corners, **(outline if ring or style.is_hollow else {"fill": style.colour}))

@@ -75,6 +75,9 @@ _CUSTOM_COLOURS: Final = "#db2777", "#4338ca", "#65a30d", "#ea580c", "#78350f"
 _CUSTOM_CORNERS: Final = 16, 4, 3, 5
 """Users' strategies have dotted curves, and cycle through both lists: 20 look different."""
 
+_SHAPES: Final = (16, 0.0), (3, 0.0), (4, 0.0), (3, 0.5), (4, 0.125), (5, 0.0)
+"""The corners and the rotation of the marker for each value of a further option."""
+
 _WIDTH: Final = 880
 _PANEL_WIDTH, _PANEL_HEIGHT = 350, 200
 _LEFT, _TOP = 70, 90
@@ -151,20 +154,30 @@ def _panels(first: Result) -> list[_Panel]:
 
 
 def _curves(results: Sequence[Result], others: Sequence[Column]) -> list[_Curve]:
-    """Return a curve for each strategy, and each combination of the other options."""
+    """Return a curve for each strategy, and each combination of the other options.
+
+    If there are other options, each of their combinations has one shape for all strategies. The
+    strategies then differ in colour, and every second one has hollow markers.
+    """
     spare = zip(cycle(_CUSTOM_COLOURS), cycle(_CUSTOM_CORNERS))
+    styles: dict[str, Style] = {}
+    for name in dict.fromkeys(result.strategy for result in results):
+        style = _STYLES.get(name)
+        if style is None or (others and any(style.colour == s.colour for s in styles.values())):
+            style = Style(*next(spare), dashes="3 3")
+        styles[name] = style._replace(is_hollow=bool(others) and len(styles) % 2 == 1)
+    combinations: dict[str, int] = {}
     curves: dict[str, _Curve] = {}
     for result in results:
         values = ", ".join(f"{each.heading} {getattr(result, each.field):g}" for each in others)
         label = f"{result.strategy}: {values or meaning(result.strategy)}"
         if label not in curves:
-            if same := [c for c in curves.values() if c.results[0].strategy == result.strategy]:
-                dashes = f"{2 * len(same)} 3"
-                shapes = [each for each in (3, 4, 5, 6) if each != same[0].style.corners]
-                corners = shapes[(len(same) - 1) % len(shapes)]
-                style = same[0].style._replace(corners=corners, dashes=dashes)
-            else:
-                style = _STYLES.get(result.strategy) or Style(*next(spare), dashes="3 3")
+            style = styles[result.strategy]
+            if others:
+                number = combinations.setdefault(values, len(combinations))
+                corners, rotation = _SHAPES[number % len(_SHAPES)]
+                dashes = f"{2 * number} 3" if number else "none"
+                style = style._replace(corners=corners, rotation=rotation, dashes=dashes)
             curves[label] = _Curve(label, style, [])
         curves[label].results.append(result)
     return [*curves.values()]

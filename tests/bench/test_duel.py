@@ -37,7 +37,7 @@ from bench.systems.etcd import Etcd
 from bench.systems.paxoskv import PaxosKV
 from paxoskv._base.tasks import map_concurrently, unwrapped
 from paxoskv.limits import DEFAULT_KEEP
-from paxoskv.paxos.messages import Accept, Prepare
+from paxoskv.paxos.messages import Accept, Prepare, Refusal
 from tests.conftest import needs_rocksdict
 
 from .duels import ROOT, SVG, duel, processes_with, texts
@@ -704,6 +704,18 @@ def test_the_diagram_says_that_what_the_proposers_learned_was_chosen(traced: tra
         assert any(label.startswith(("Refusal", "Chosen")) or "; " in label for label in labels)
     no_quorum = replace(traced, exchanges=[e for e in traced.exchanges if e.acceptor == 0])
     assert not [label for label in texts(diagram(no_quorum)) if " is chosen: " in label]
+
+
+@pytest.mark.slow
+def test_the_diagram_counts_no_refusal_towards_a_quorum(traced: trace.Trace) -> None:
+    refusals = [
+        replace(each, reply=Refusal(each.request.ballot, None))
+        for each in traced.exchanges
+        if isinstance(each.request, Prepare | Accept) and each.reply is not None
+    ]
+    labels = texts(diagram(replace(traced, exchanges=refusals)))
+    assert "refused: 2 of 3 replied" in labels
+    assert "quorum: 2 of 3 replied" not in labels
 
 
 @pytest.mark.slow

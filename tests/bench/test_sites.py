@@ -198,12 +198,15 @@ def test_a_site_that_never_wins_is_starved_and_the_rates_are_shown(repetitions: 
 
 
 def test_sites_are_not_joined_and_each_conflict_rate_has_its_marker() -> None:
-    options = "--sites three.csv --proposers 3 --conflicts 0,25,100 --strategy fast"
+    options = "--sites three.csv --proposers 3 --conflicts 0,25,100 --strategy fast,queued"
     assert duel(f"--simulate {options} --round-trips 2 --plot out.svg").exit_code == 0
     svg = ET.fromstring(Path("out.svg").read_text())
     assert "2.5" not in {each.get("stroke-width") for each in svg.iter(f"{SVG}polyline")}
     markers = [each.attrib["points"] for each in svg.iter(f"{SVG}polygon")]
     assert len({len(points.split()) for points in markers}) == 3
+    corners = [len(points.split()) for points in markers[-6:]]  # of the legend
+    labels = [each for each in texts(Path("out.svg").read_text()) if ": conflicts" in each]
+    assert len({(label.split()[-1], n) for label, n in zip(labels, corners, strict=True)}) == 3
 
 
 def test_a_site_without_operations_is_not_starved() -> None:
