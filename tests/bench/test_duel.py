@@ -37,7 +37,7 @@ from bench.systems.etcd import Etcd
 from bench.systems.paxoskv import PaxosKV
 from paxoskv._base.tasks import map_concurrently, unwrapped
 from paxoskv.limits import DEFAULT_KEEP
-from paxoskv.paxos.messages import Accept, Prepare, Refusal
+from paxoskv.paxos.messages import NO_TOP, Accept, Prepare, Refusal
 from tests.conftest import needs_rocksdict
 
 from .duels import ROOT, SVG, duel, processes_with, texts
@@ -709,7 +709,7 @@ def test_the_diagram_says_that_what_the_proposers_learned_was_chosen(traced: tra
 @pytest.mark.slow
 def test_the_diagram_counts_no_refusal_towards_a_quorum(traced: trace.Trace) -> None:
     refusals = [
-        replace(each, reply=Refusal(each.request.ballot, None))
+        replace(each, reply=Refusal(each.request.ballot, None, NO_TOP))
         for each in traced.exchanges
         if isinstance(each.request, Prepare | Accept) and each.reply is not None
     ]
