@@ -1,4 +1,4 @@
-"""Writes that ask the pair: a member is down or distant, or the clients leave out any member.
+"""Writes that ask the pair: a member is down, or the clients leave out any member.
 
 A real client asks a pair only if it misses the third member, which then seldom takes part in a
 race. That choice claims to affect only speed, so in most runs chance makes it too.
@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from random import Random
 from typing import Any
+from unittest.mock import patch
 
 import trio
 
@@ -63,24 +64,33 @@ def set_apart(rng: Random, machines: list[Machine], network: Network) -> Machine
 @contextmanager
 def left_out_at_random(rng: Random, seconds: float) -> Iterator[None]:
     """For so many seconds, let clients that miss nobody ask most pairs, and name any others."""
-    missed, update_request = Pairing._missed, driver.Rounds._update_request
+    missed, third_for = Pairing._missed, Pairing.third_for
+    claimed = 0
 
-    def draw(self: Pairing, after: int) -> int | None:
-        left_out = missed(self, after)
+    def noting_the_claim(self: Pairing, call: Call, *args: Any) -> Any:
+        nonlocal claimed
+        claimed = call.after
+        return third_for(self, call, *args)
+
+    def draw(self: Pairing) -> int | None:
+        left_out = missed(self)
         if trio.current_time() >= seconds or (left_out is not None and rng.random() < 0.9):
             return left_out
-        return after % THREE if rng.random() < 0.8 else rng.randrange(THREE)
+        return claimed % THREE if claimed and rng.random() < 0.8 else rng.randrange(THREE)
 
-    def as_in_a_long_queue(self: driver.Rounds, call: Call, *args: Any) -> Any:
-        if call.after and trio.current_time() < seconds:
-            call.has_long_queue = True
-        return update_request(self, call, *args)
+    def uses_pairs(self: driver.Rounds) -> bool:
+        return self._fast_allowed and (not self.fast_path or trio.current_time() < seconds)
 
     with (
         replaced(Pairing, "_missed", draw),
-        replaced(driver.Rounds, "_update_request", as_in_a_long_queue),
+        replaced(Pairing, "third_for", noting_the_claim),
+        patch.object(driver.Rounds, "uses_pairs", property(uses_pairs, _ignore), create=True),
     ):
         yield
+
+
+def _ignore(*_: object) -> None:
+    pass
 
 
 @contextmanager

@@ -84,11 +84,7 @@ CASES = {
         runs(3.0, "calls+changes+purges+standbys+pairs", brief=True),
         [*map(won_by_pair, ("set", "delete")), "purged"],
     ),
-    "a geography alone leads to pair votes": (
-        40,
-        runs(3.0, "calls+standbys", faults=[], brief=True, geography=True),
-        [PAIR_VOTES],
-    ),
+    "faults alone lead to pair votes": (80, runs(3.0, "calls+standbys", brief=True), [PAIR_VOTES]),
     "a geography alone leads to early Accepts": (
         20,
         runs(3.0, "claims", faults=[], brief=True, geography=True),
