@@ -40,7 +40,7 @@ _REQUEST_BYTES: Final = 256  # the approximate size of a request in memory, with
 _UNKNOWN: Final = -1  # the rotation of a frame that is not tracked
 
 _NOTICE_CHECKS: Final = 30
-"""For how many further calls of ``old_votes``, about one a second, a frame waits for its notice.
+"""For how many further calls of ``old_votes`` a frame waits for its notice: about 25 seconds.
 
 Some frames never get a notice, because their client has died, or has given up the fast path and
 proposed again. Without this limit, they would slowly fill all of ``MAX_UNCOMMITTED_BYTES``.
