@@ -10,6 +10,9 @@ can outgrow any reserve. So a client that deletes many keys asks for :func:`room
 which depends only on the space that is really free.
 
 A reserve other than 0 rises for a moment during a burst of long keys, to at most 2 GiB.
+
+A fast writer can use up a reserve between two ticks of a timer. So the member also measures
+whenever its journal has taken a small share of the free space.
 """
 
 from __future__ import annotations
@@ -52,7 +55,14 @@ _DELETION_ROWS: Final = 4  # two versions, the summary of the dead key, and a ma
 _CHECKPOINT_KEYS: Final = 12 * MIB  # `compact` journals each key twice
 _PLENTY: Final = 8 * MIB  # of keys; with either engine, their deletion fits the largest reserve
 
+# RocksDB stores a new name twice, and a compaction copies both. If a burst counted fewer copies,
+# the keys of two journal files could use up the room for that compaction.
+_BURST_COPIES: Final = 4
+
 _HYSTERESIS: Final = 1.1  # by this factor, the default reserve is larger while the member is short
+
+# A byte in the journal may become 14 in the store, so about 5 % of the free space can go unnoticed.
+_MEASURED_SHARE: Final = 1 / 256
 
 
 def default_reserve(store: Footprint, keys: int, *, is_short: bool = False) -> int:
@@ -85,7 +95,8 @@ def _room_for_names(keys: Keys, store: Footprint) -> int:
 
 def _burst_reserve(keys: Keys, store: Footprint) -> int:
     """Return the least reserve: long keys can multiply the store, and more arrive meanwhile."""
-    return min(2 * _room_for_names(keys, store), MAX_RESERVE_BYTES)
+    peak = store._replace(name_copies=max(store.name_copies, _BURST_COPIES))
+    return min(2 * _room_for_names(keys, peak), MAX_RESERVE_BYTES)
 
 
 def _rounded_up(size: int) -> str:
@@ -111,6 +122,7 @@ class Space:
         self.on_change: dict[Callable[[], object], None] = {}
         self._usage = usage
         self._warned_of = 0  # the room that the latest warning of a small reserve has named
+        self._until_measure = math.inf  # the bytes that may be journaled until the next `measure`
 
     def wanted(self, keys: Keys) -> int:
         """Return the reserve that applies now, in bytes. This may raise ``StoreError``."""
@@ -120,11 +132,19 @@ class Space:
         usual = self.reserve or default_reserve(store, count, is_short=self.is_short)
         return max(usual, _burst_reserve(keys, store))
 
+    def on_write(self, keys: Keys, size: int) -> None:
+        """Count bytes that were added to the journal, and measure if they may cause a shortage."""
+        self._until_measure -= size
+        if self._until_measure < 0 and not self.is_short:
+            self.measure(keys)
+
     def measure(self, keys: Keys) -> None:
         """Compare the free space with the reserve, and announce a change."""
         try:
+            free = None if keys.rows is None else keys.rows.free()
+            self._until_measure = math.inf if free is None else _MEASURED_SHARE * free
             self._check_reserve(keys)
-            shortage = self._shortage(keys)
+            shortage = self._shortage(keys, free)
         except StoreError:  # checkpoints report a failed disk
             return
         self.shortage = shortage
@@ -160,10 +180,10 @@ class Space:
                 *(self.reserve / MIB, _rounded_up(needed)),
             )
 
-    def _shortage(self, keys: Keys) -> str:
+    def _shortage(self, keys: Keys, free: int | None) -> str:
         """Return the sizes that make the acceptor short, or ""."""
         plenty = 0 if self.reserve == 0 else max(self.reserve or 0, MAX_RESERVE_BYTES)
-        if keys.rows is None or (free := keys.rows.free()) is None or free >= plenty:
+        if keys.rows is None or free is None or free >= plenty:
             return ""
         store, wanted = keys.rows.footprint(), self.wanted(keys)
         free += store.temporary

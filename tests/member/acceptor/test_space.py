@@ -1,4 +1,4 @@
-"""The reserve of free space: its default, and the option that overrides it."""
+"""The reserve of free space: its default, the option that overrides it, and when it is checked."""
 
 from __future__ import annotations
 
@@ -10,11 +10,16 @@ import trio
 
 from bench.harness.cluster import PAXOSKV, acceptor_processes, free_addresses
 from paxoskv.limits import MIB
+from paxoskv.member.acceptor.host import Host
 from paxoskv.member.acceptor.space import default_reserve
 from paxoskv.member.storage.rows import Footprint
 from paxoskv.tools.cli._acceptor import serve
 from paxoskv.tools.cli._dev import dev
 from paxoskv.tools.cli._founding import start
+from paxoskv.wire.codec import to_array
+from paxoskv.wire.frames import requests_payload
+
+from .serving import IDENTITY, ME, SlowDisk, accept
 
 
 @pytest.mark.parametrize(("size", "manual"), [(0, 128), (1023, 1151), (1024, 2048), (9000, 2048)])
@@ -56,3 +61,42 @@ async def test_a_short_member_is_ready_and_says_that_it_is_short() -> None:
         reserve = re.search(rb"\npaxoskv_disk_reserve_bytes (.*)", metrics)
         assert float(reserve[1]) == 9999 * 2**40
         assert b"\npaxoskv_ready 1" in metrics
+
+
+def write_long_keys(host: Host, most: int) -> int:
+    """Write keys of 1,000 bytes until the host is short, and return how many that were."""
+    for count in range(most):
+        if host.space.is_short:
+            return count
+        request = to_array(accept(f"{count:01000}"), ME)
+        host.answer(ME, requests_payload(count, [request]))
+    return most
+
+
+@pytest.mark.parametrize("reserve", [None, 1])
+async def test_a_writer_that_outruns_every_timer_is_noticed_in_time(
+    disk: SlowDisk, reserve: int | None, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The host runs no timer and no checkpoint here, so only the writes can make it measure."""
+    host, disk.free = Host(IDENTITY, disk, reserve=reserve), 14 * 10**6
+    keys = host.acceptor.keys
+    monkeypatch.setattr(keys.rows, "footprint", lambda: Footprint(0, name_copies=14))
+    host.space.measure(keys)
+    assert 500 <= write_long_keys(host, 1000) < 560, "1,000 keys would fill the disk"
+
+
+async def test_unwritten_keys_leave_room_for_their_compaction(disk: SlowDisk) -> None:
+    """With RocksDB, a key of 1,000 bytes takes 2,000, and as much again during a compaction."""
+    host, disk.free = Host(IDENTITY, disk), 4 * 10**6
+    host.space.measure(host.acceptor.keys)
+    assert 4000 * write_long_keys(host, 1000) < 0.6 * disk.free
+
+
+@pytest.mark.parametrize("free", [None, 2048 * MIB])
+async def test_writes_to_a_roomy_disk_seldom_measure_it(
+    disk: SlowDisk, free: int | None, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    host, disk.free = Host(IDENTITY, disk), free
+    host.space.measure(host.acceptor.keys)
+    monkeypatch.setattr(host.space, "measure", lambda _: pytest.fail("it has measured again"))
+    assert write_long_keys(host, 1000) == 1000
