@@ -99,12 +99,8 @@ class CommitTracker:
         self._pending_bytes += _REQUEST_BYTES * len(requests)
         self._recent.append((sender, number))
         while self._pending_bytes > MAX_UNCOMMITTED_BYTES:
-            self._evict(*next(iter(self._pending)))
-
-    def _evict(self, sender: bytes, number: int) -> None:
-        """Stop waiting for the notice of a frame. If it still comes, it triggers a catch-up."""
-        _, requests = self._untrack(sender, number)
-        self.track_votes(instances_in(requests))
+            _, oldest = self._untrack(*next(iter(self._pending)))
+            self.track_votes(instances_in(oldest))
 
     def track_votes(self, instances: Iterable[tuple[str, int]]) -> None:
         """Remember votes that only a Commit will name, because they may need settling."""
@@ -186,8 +182,8 @@ class CommitTracker:
 
         Votes whose outcome is known are skipped. The caller may await between two items.
 
-        This also evicts the frames that have waited too long for their notices. A later call yields
-        their votes once more.
+        This also forgets the frames that have waited too long for their notices. An earlier call
+        has yielded their votes. If such a notice still comes, it triggers a catch-up.
         """
         old, self._older = self._older, self._recent
         self._recent = deque(maxlen=MAX_TRACKED_VOTES)
@@ -195,7 +191,7 @@ class CommitTracker:
         self._overdue.append(overdue)
         if len(self._overdue) > _NOTICE_CHECKS:
             for frame in self._overdue.popleft():
-                self._evict(*frame)
+                self._untrack(*frame)
         for sender_or_key, number in old:
             if isinstance(sender_or_key, str):
                 instances = [(sender_or_key, number)]
