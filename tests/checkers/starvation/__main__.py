@@ -16,7 +16,7 @@ from .bugs import BUGS
 from .comparison import regressions
 from .draws import draw
 from .earlier import checker_of
-from .known import LIMITS, is_rare, limit_for
+from .known import LIMITS, OPENING_DUEL, is_opening_duel, is_rare, limit_for
 from .mixes import CONTENDERS, KINDS, Mix
 from .named import MIXES
 from .results import Report
@@ -67,8 +67,11 @@ def main(
                 mix = NAMED[name] if name else draw(number)
                 run = cache(partial(today, mix, writes=writes))
             try:
-                tally.judge(title, mix, run(number), options)
-                if name in MIXES and limit_for(mix, run(number)) and not is_rare(run, numbers[0]):
+                limit = limit_for(mix, run(number))
+                if not (name or limit) and is_opening_duel(mix, run(number)):
+                    limit = OPENING_DUEL if is_rare(run, number) else None
+                tally.judge(title, mix, run(number), limit, options)
+                if name in MIXES and limit and not is_rare(run, numbers[0]):
                     click.echo(f"{title}: FAILED; this mix must meet a known limit only rarely")
                     tally.failed.append(_again(options))
                 if earlier and is_new:
@@ -99,9 +102,11 @@ class _Tally:
         self._reports: dict[str, Report] = {}
         self._expected: Counter[str] = Counter()
 
-    def judge(self, title: str, mix: Mix, report: Report, options: list[str]) -> None:
+    def judge(
+        self, title: str, mix: Mix, report: Report, limit: str | None, options: list[str]
+    ) -> None:
         self._reports[shlex.join(options)], verdict = report, "ok"
-        if limit := limit_for(mix, report):
+        if limit:
             verdict = f"failed as expected ({limit})"
             self._expected[limit] += 1
         elif report.faults:

@@ -6,6 +6,7 @@ only if they also show another fault.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 from dataclasses import replace
 from typing import NamedTuple
@@ -19,6 +20,8 @@ RARE = 7, 32
 """A named mix may meet a limit with at most so many of so many seeds."""
 
 MANY_TRIERS = 8
+
+OPENING_DUEL = "the opening duel"
 
 
 class Limit(NamedTuple):
@@ -66,7 +69,7 @@ LIMITS = {
         lambda mix: mix.has_advised_timeout and _has_remote_coordinator(mix),
         replace(_NEW_WRITERS, coordinators=(TOKYO, LONDON, WASHINGTON)),
     ),
-    "the opening duel": Limit(
+    OPENING_DUEL: Limit(
         {TIMES_OUT},
         "a client's first write does not queue, so it duels with the holder or other new clients",
         lambda mix: mix.has_advised_timeout and _has_many_new_clients(mix),
@@ -113,6 +116,18 @@ def limit_for(mix: Mix, report: Report) -> str | None:
         if report.faults and report.faults <= limit.faults and limit.applies(mix):
             return name
     return None
+
+
+def is_opening_duel(mix: Mix, report: Report) -> bool:
+    """Return whether calls have only timed out, and only before every writer had written once.
+
+    Writers that do not start together may still begin within one round trip by chance, and then
+    meet that limit too. The caller must check that this is rare, because a bug could look the same.
+    """
+    if not mix.has_advised_timeout or report.faults != {TIMES_OUT}:
+        return False
+    opened = max(each.first_ended for each in report.results)
+    return max(each.last_failed for each in report.results) < opened < math.inf
 
 
 def is_rare(run: Callable[[int], Report], first: int) -> bool:

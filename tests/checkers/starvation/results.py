@@ -25,6 +25,8 @@ class Result:
         unknown: how many writes have ended early, because their version was dropped before the
             client could learn who had won it.
         faults: what has happened to the program although the manual says that it does not.
+        first_ended: when the first operation ended.
+        last_failed: when the last operation began in which a call has failed with a fault.
     """
 
     writer: Writer
@@ -34,6 +36,8 @@ class Result:
     errors: list[str] = field(default_factory=list)
     unknown: int = 0
     faults: set[str] = field(default_factory=set)
+    first_ended: float = math.inf
+    last_failed: float = -math.inf
 
     def note_wait(self, now: float, lap: float) -> float:
         """Record for how many laps the current operation has waited, and return that."""
@@ -45,11 +49,14 @@ class Result:
 
     def end_operation(self, now: float, lap: float) -> None:
         self.note_wait(now, lap)
+        self.first_ended = min(self.first_ended, now)
         self.operations, self.began = self.operations + 1, math.inf
 
     def note_error(self, error: Exception, fault: str | None) -> None:
         self.errors.append(repr(error))
-        self.faults.update(filter(None, [fault]))
+        if fault:
+            self.faults.add(fault)
+            self.last_failed = self.began
 
     def __str__(self) -> str:
         parts = [f"{self.writer}: {self.operations} operations, at most {self.longest:.1f} laps"]

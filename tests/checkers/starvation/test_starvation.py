@@ -17,7 +17,7 @@ from tests.tiers import sample
 
 from .bugs import BUGS
 from .draws import draw
-from .known import LIMITS, limit_for
+from .known import LIMITS, is_opening_duel, limit_for
 from .mixes import APPENDS, BYSTANDERS, CALLS, CONTENDERS, KINDS, LEASES, READS_FIRST, Mix, Writer
 from .named import HERE, MIXES
 from .results import LOSES_LEASE, STARVES, TIMES_OUT, Report, Result
@@ -150,6 +150,20 @@ def test_a_known_limit_still_exists(name: str, search: Search) -> None:
     """If it does not, remove it from the table and from the manual."""
     mix = LIMITS[name].example
     search(200, lambda seed: limit_for(mix, check(mix, seed, writes=30)) == name)
+
+
+def test_only_timeouts_before_all_have_written_are_an_opening_duel() -> None:
+    mix = replace(LIMITS["the opening duel"].example, start_together=False)
+
+    def judge(failed: float, last_writer: float, *faults: str) -> bool:
+        victim = Result(mix.writers[0], faults={*faults}, first_ended=1, last_failed=failed)
+        other = Result(mix.writers[1], first_ended=last_writer)
+        return is_opening_duel(mix, Report([victim, other], 1.0, ""))
+
+    assert judge(2, 3, TIMES_OUT)
+    assert not judge(4, 3, TIMES_OUT)
+    assert not judge(2, float("inf"), TIMES_OUT)
+    assert not judge(2, 3, TIMES_OUT, STARVES)
 
 
 def test_a_known_limit_excuses_no_other_fault_and_no_other_mix() -> None:
