@@ -71,7 +71,10 @@ class Rows(Protocol):
         """Return why further writes should wait for compaction, or None if they need not."""
 
     def resume_compaction(self) -> None:
-        """Undo the ``is_damaged`` of :func:`.open_store`. If the disk fails, call it again."""
+        """Undo the ``is_damaged`` of :func:`.open_store`, and retry a compaction that has failed.
+
+        It does nothing while the disk fails or is full, so call it regularly.
+        """
 
     def is_compacting(self) -> bool:
         """Return whether so many tables await compaction that optional flushes should wait."""
