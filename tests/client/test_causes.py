@@ -222,7 +222,7 @@ async def test_the_log_costs_batched_calls_little(autojump_clock, caplog):
             sys.setprofile(None)
         return events.count("call") + events.count("c_call")
 
-    keys = [*map(str, range(300))]
+    keys = [*map(str, range(1500))]  # so many that the varying work of trio hardly counts
     async with network() as members, clients(members, [0.03]) as (kv,):
         await warm(kv)
         assert await function_calls(logging.DEBUG) < 1.05 * await function_calls(logging.INFO)

@@ -5,12 +5,16 @@ from __future__ import annotations
 import os
 import threading
 from collections import deque
+from concurrent.futures import ProcessPoolExecutor
 from contextlib import ExitStack
+from multiprocessing import get_context
 
 import pytest
 import trio
 
 from .census import leaked
+
+pytestmark = pytest.mark.processes
 
 
 def an_object(stack):
@@ -28,23 +32,37 @@ def a_thread(stack):
     stack.callback(thread.cancel)
 
 
-@pytest.mark.parametrize(
-    ("leak", "kind"),
-    [(an_object, "objects"), (a_descriptor, "descriptors"), (a_thread, "threads")],
-)
-async def test_a_leak_is_found(leak, kind):
+async def census_of_leak(leak):
     async def use(_):
         leak(stack)
 
     with ExitStack() as stack:
-        assert kind in await leaked(use, 8, trio.sleep)
+        return await leaked(use, 8, trio.sleep)
 
 
-@pytest.mark.parametrize(("limit", "expected"), [(100, []), (None, ["objects"])])
-async def test_one_string_for_each_use_is_a_leak_unless_it_has_a_limit(limit, expected):
+async def census_of_cache(limit):
     cache = deque(maxlen=limit)
 
     async def use(index):
         cache.append(f"key {index}")
 
-    assert [*await leaked(use, 64, trio.sleep)] == expected
+    return await leaked(use, 64, trio.sleep)
+
+
+def in_new_process(census, argument):
+    """The planted leaks are so small that anything which pytest frees meanwhile can hide them."""
+    with ProcessPoolExecutor(1, get_context("spawn")) as pool:
+        return pool.submit(trio.run, census, argument).result()
+
+
+@pytest.mark.parametrize(
+    ("leak", "kind"),
+    [(an_object, "objects"), (a_descriptor, "descriptors"), (a_thread, "threads")],
+)
+def test_a_leak_is_found(leak, kind):
+    assert kind in in_new_process(census_of_leak, leak)
+
+
+@pytest.mark.parametrize(("limit", "expected"), [(100, []), (None, ["objects"])])
+def test_one_string_for_each_use_is_a_leak_unless_it_has_a_limit(limit, expected):
+    assert [*in_new_process(census_of_cache, limit)] == expected
