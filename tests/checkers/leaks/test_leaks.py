@@ -10,6 +10,8 @@ from functools import partial
 import pytest
 
 from paxoskv import PaxosKVError
+from paxoskv._base.strictcbor import _MAX_CACHED_SCANS
+from paxoskv.values import decode_value, encode_value
 from tests.bridge.apis import result, using
 from tests.tiers import sizes
 
@@ -30,6 +32,13 @@ def _keep_nothing_else(monkeypatch):
     logging.disable()
     yield
     logging.disable(logging.NOTSET)
+
+
+@pytest.fixture(autouse=True)
+def _fill_the_cache_of_scans():
+    """Each lock adds an entry. Small batches would not fill the cache, and take it for a leak."""
+    for number in range(_MAX_CACHED_SCANS):
+        decode_value(encode_value([number]))
 
 
 @pytest.fixture
