@@ -1,1 +1,1 @@
-"""Measurements of paxoskv, beside other systems: ``python -m bench``."""
+"""Measurements of paxoskv, beside etcd: ``python -m bench``."""

@@ -137,6 +137,75 @@ def test_only_a_test_without_the_environment_reaches_the_shell(paxoskv_cluster, 
         assert [entry.key for entry in kv.scan()] == ["wanted"]
 
 
+SUITE_WITH_EARLY_CLIENTS = """
+import asyncio, os, time, paxoskv, pytest, trio
+
+ADDRESSES = os.environ["PAXOSKV_CLUSTER"].split(",")
+kv, aio = paxoskv.sync.connect(timeout=30), paxoskv.aio.connect(timeout=30)
+view, lock, mirror = kv.namespaced("a/"), kv.lock("lock"), kv.mirror("")
+
+async def on_trio(function):
+    async with paxoskv.open_kv(ADDRESSES[1:], timeout=30) as kv:
+        await function(kv)
+
+async def enter(block):
+    async with block:
+        pass
+
+def refuses(function, *args):
+    with pytest.raises(RuntimeError, match="import its module afresh"):
+        function(*args)
+
+@pytest.fixture(scope="session")
+def held():
+    with kv.lock("held", ttl=3) as held:
+        yield held
+
+@pytest.fixture(scope="class")
+def clean():
+    refuses(kv.delete, "before")
+    yield
+    refuses(kv.delete, "before")
+
+def test_before(held):
+    kv.put("before", 1)
+    assert kv.get("before").val == 1
+
+class TestProtected:
+    def test_calls(self, clean, paxoskv_environment):
+        refuses(kv.get, "before")
+        refuses(kv.delete_prefix, "b")
+        refuses(view.put, "view", 1)
+        refuses(lock(int))
+        refuses(lambda: [*kv.scan()])
+        refuses(mirror.get, "before")
+        refuses(asyncio.run, aio.put("aio", 1))
+        refuses(trio.run, on_trio, lambda kv: kv.put("trio", 1))
+        refuses(trio.run, on_trio, lambda kv: kv.add("trio"))
+        refuses(trio.run, on_trio, lambda kv: kv.delete_prefix("b"))
+        refuses(trio.run, on_trio, lambda kv: enter(kv.keep("trio", 1)))
+        time.sleep(1.5)  # the lock is renewed meanwhile
+
+def test_requested_late(request):
+    request.getfixturevalue("paxoskv_environment")
+    refuses(kv.put, "late", 1)
+
+def test_after(held):
+    kv.put("after", 1)
+    while "after" not in mirror:
+        mirror.wait(0.1)
+    assert not held.lost
+"""
+
+
+@pytest.mark.processes
+def test_a_client_from_before_the_test_cannot_reach_the_shell(paxoskv_cluster, tmp_path):
+    shell = {"PAXOSKV_CLUSTER": ",".join(paxoskv_cluster.addresses)}
+    run_suite(tmp_path, SUITE_WITH_EARLY_CLIENTS, shell, 4)
+    with sync.open_kv(paxoskv_cluster.addresses) as kv:
+        assert [entry.key for entry in kv.scan()] == ["after", "before"]
+
+
 SUITE_WITH_DEFAULTS = """
 import os, paxoskv, pytest
 

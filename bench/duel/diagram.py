@@ -10,7 +10,7 @@ from string import ascii_uppercase
 from typing import Final, NamedTuple, TypeAlias
 
 from paxoskv.paxos import messages
-from paxoskv.paxos.messages import FAST, Ballot, Proposal, Vote
+from paxoskv.paxos.messages import FAST, NO_TOP, Ballot, Proposal, Vote
 from paxoskv.paxos.quorums import Quorums
 from paxoskv.wire.messages import AnyRequest, Turn
 
@@ -217,8 +217,10 @@ class _Diagram:
                 )
             case _, messages.Chosen(proposal):
                 return f"Chosen: {self._value(proposal)}"
-            case _, messages.LatestChosen(ver):
-                return f"your turn, after v{ver}"
+            case request, messages.LatestChosen(ver):
+                if isinstance(request, Turn):
+                    return "your turn" if ver == NO_TOP else f"your turn, after v{ver}"
+                return "no version yet" if ver == NO_TOP else f"the latest is v{ver}"
             case _, None | messages.Noted():
                 return ""
         return type(exchange.reply).__name__

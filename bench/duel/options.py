@@ -299,7 +299,7 @@ _FILE: Final = click.Path(path_type=Path, dir_okay=False, writable=True)
     help="Start no members, but load and check this cluster. Its members may fail meanwhile. The "
     "duel never reads PAXOSKV_CLUSTER.",
 )
-@_params.certificate_options(variables=True)
+@_params.certificate_options
 @click.option(
     "--prefix",
     type=_params.PREFIX,

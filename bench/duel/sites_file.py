@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import codecs
 import csv
 import io
 import re
@@ -20,10 +19,11 @@ MAX_BYTES: Final = 1 << 20
 _NUMBER: Final = re.compile(r"(\d*[.,]?\d+(?:e[+-]?\d\d?)?) ?(?:ms)?", re.IGNORECASE)
 _THOUSANDS: Final = re.compile(r"[1-9]([.,])\d{3}")
 _GAPS: Final = frozenset({"", "-", "\N{EN DASH}", "\N{EM DASH}", "n/a"})
+_SAVE_AS_UTF8: Final = 'save the table as CSV in UTF-8, which Excel calls "CSV UTF-8"'
 
 
 class SitesError(Exception):
-    """A file is no table of round trips. The message names the cell at fault."""
+    """A file is no table of round trips. The message names the cell at fault, if there is one."""
 
 
 class _Cell(NamedTuple):
@@ -52,7 +52,7 @@ def read(path: Path, warn: Callable[[str], object] = lambda _: None) -> dict[str
     valid, but the name may be misspelled, or be that of a sum, such as "Total".
 
     Raises:
-        SitesError, OSError: the file cannot be read, or is ambiguous.
+        SitesError, OSError: the file cannot be read, is not in UTF-8, or is ambiguous.
     """
     head, *body = _rows(path)
     columns = _by_name(head[1:])
@@ -89,11 +89,12 @@ def _rows(path: Path) -> list[list[_Cell]]:
         data = file.read(MAX_BYTES + 1)
     if len(data) > MAX_BYTES:
         raise SitesError(f"the file has more than {MAX_BYTES:,} bytes")
-    is_wide = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
     try:
-        text = data.decode("utf-16" if is_wide else "utf-8-sig")
+        text = data.decode("utf-8-sig")
     except UnicodeDecodeError:
-        text = data.decode("cp1252", "replace")  # what Excel saves as plain CSV
+        raise SitesError(f"the file is not in UTF-8; {_SAVE_AS_UTF8}") from None
+    if "\0" in text:  # without a byte order mark, UTF-16 may be valid UTF-8
+        raise SitesError(f"the file has null bytes, as text in UTF-16 does; {_SAVE_AS_UTF8}")
     try:
         readings = [
             [*csv.reader(io.StringIO(text, newline=""), delimiter=each, skipinitialspace=True)]

@@ -26,6 +26,12 @@ LISTENING = "listening on "
 START_TIMEOUT = 30.0
 """Seconds that an acceptor may take to start listening."""
 
+_MEMBER_VARIABLES = {
+    f"PAXOSKV_{name}"
+    for name in ("LISTEN", "KEEP", "RESERVE", "METRICS", "CA", "CERT", "KEY", "CLIENT_CA")
+}
+"""A shell or a container may have these for a real cluster. They must not affect our acceptors."""
+
 
 class Address(NamedTuple):
     """An address on loopback. ``str(address)`` is ``HOST:PORT``."""
@@ -151,9 +157,10 @@ async def start_acceptor(directory: Path, *options: str) -> Acceptor:
     """
     # A file, not a pipe: later output is not read, and a full pipe would block the acceptor.
     log = _log_of(directory)
+    variables = {name: os.environ[name] for name in os.environ.keys() - _MEMBER_VARIABLES}
     with log.open("wb") as file:
         process = await trio.lowlevel.open_process(
-            [*PAXOSKV, "serve", str(directory), *options], stderr=file
+            [*PAXOSKV, "serve", str(directory), *options], stderr=file, env=variables
         )
     janitor.entrust(process.pid)
     try:

@@ -23,64 +23,33 @@ import trio
 
 from .usage import Usage, usage
 
-Ordinary = Literal[
-    "exclusive",
-    "scan-limit-10",
-    "watch-1",
-    "scan-10k",
-    "put-shared",
-    "scan-10k-disk",
-    "scan-limit-10-disk",
-    "put-dict",
-    "get-many-100",
-]
-"""The calls that `ordinary` makes, with one caller in each process:
+Scan = Literal["scan-10k-disk", "scan-limit-10-disk"]
+"""The scans of 10,000 keys, which another client has written twice. A process has one caller.
 
-- ``exclusive``: write a new key by compare-and-set; in etcd, by a transaction.
-- ``scan-limit-10``: read the ten keys that follow a random one of 10,000, which another client
-  wrote; in etcd, with a range request.
-- ``watch-1``: the first process writes a key now and then, and the second watches it. A sample is
-  the time from the start of a write until the watcher has its value.
-- ``scan-10k``: read all 10,000 keys. The figures are per key.
-- ``put-shared``: put to a random one of 100 keys that all callers share, so their caches are stale.
-- ``scan-10k-disk``, ``scan-limit-10-disk``: the same scans, of keys that were written twice, in
-  members that were restarted since.
-- ``put-dict``: put a nested dict of 9 KB, which changes each time, to one of 100 keys; in etcd, as
-  JSON.
-- ``get-many-100``: read 100 of the 10,000 keys, which the client has not cached; in etcd, by a
-  transaction.
+- ``scan-10k-disk``: read all of them. The figures are per key.
+- ``scan-limit-10-disk``: read the ten keys that follow a random one; in etcd, with a range request.
 """
 
-ORDINARY: tuple[Ordinary, ...] = get_args(Ordinary)
+SCANS: tuple[Scan, ...] = get_args(Scan)
 
-FROM_DISK: tuple[Ordinary, ...] = "scan-10k-disk", "scan-limit-10-disk"
-"""The calls whose keys are written twice, and are then only in the members' stores."""
-
-READING: tuple[Ordinary, ...] = "scan-10k", "scan-limit-10", "get-many-100", *FROM_DISK
-"""The calls that read the 10,000 stored keys."""
-
-Operation = Literal["set", "put", "get", "first", "overwrite", "job", "duel", "lock", Ordinary]
+Operation = Literal["set", "put", "get", "overwrite", "lock", Scan]
 """What a call does:
 
 - ``set``: write version 0 of a new key.
 - ``put``: put to a new key.
 - ``get``: read the latest version of the caller's own key, which never changes.
-- ``first``: read the latest version of a key that the client has neither read nor written.
 - ``overwrite``: put to one key that all callers share.
-- ``job``: write a new key and delete it.
-- ``duel``: write the next version of a key that all callers write, until the caller's own value is
-  chosen. Each caller has a client of its own.
 - ``lock``: wait for a lock that all callers want, hold it, and release it. Each caller is
   a process. Its sample is the time for which it held the lock, up to the call that releases it.
 """
 
-Client = Literal["", "trio", "sync", "go", "leader", "follower", "aetcd"]
+Client = Literal["", "trio", "sync", "go", "leader", "aetcd"]
 """Which client makes the calls:
 
 - "": the usual client of each system.
 - ``trio``, ``sync``: paxoskv's ``open_kv``, or its blocking wrapper.
 - ``go``: etcd's Go client, which spreads its calls over all members.
-- ``leader``, ``follower``: the same, connected only to such a member.
+- ``leader``: the same, connected only to the leader.
 - ``aetcd``: a Python client of etcd, connected to the leader.
 """
 

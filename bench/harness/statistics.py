@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import Counter, defaultdict
+from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from itertools import pairwise
@@ -26,12 +26,6 @@ def jain(shares: Sequence[float]) -> float:
     """Return Jain's index of shares: 1 if they are equal, 1/N if one of N has everything."""
     squares = sum(share * share for share in shares)
     return sum(shares) ** 2 / (len(shares) * squares) if squares else float("nan")
-
-
-def fairness(measured: Measured) -> float:
-    """Return Jain's index of how many calls each caller completed."""
-    completed = Counter(measured.by)
-    return jain([completed[caller] for caller in range(measured.callers)])
 
 
 def longest_gap(times: Iterable[float], began: float, ended: float) -> float:

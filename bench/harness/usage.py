@@ -1,4 +1,7 @@
-"""What processes have used, according to ``/proc``. On a system without it, all numbers are 0."""
+"""What processes have used, according to ``/proc``. On a system without it, all numbers are 0.
+
+:func:`memory` and :func:`disk` serve the tests that look for leaks.
+"""
 
 from __future__ import annotations
 
@@ -60,13 +63,13 @@ def cpu_time(pid: int) -> float:
     return (int(fields[11]) + int(fields[12])) * TICK if fields else 0.0
 
 
-def memory(pid: int, *, peak: bool = False) -> float:
-    """Return the anonymous resident memory of a process, or its peak resident memory, in bytes.
+def memory(pid: int) -> float:
+    """Return the anonymous resident memory of a process, in bytes.
 
-    Only the peak includes mapped files, whose pages the kernel may reclaim at any time.
+    That leaves out mapped files, whose pages the kernel may reclaim at any time.
     """
     for line in _read(f"/proc/{pid}/status").splitlines():
-        if line.startswith("VmHWM:" if peak else "RssAnon:"):
+        if line.startswith("RssAnon:"):
             return float(line.split()[1]) * 1024
     return 0.0
 

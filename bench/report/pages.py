@@ -1,4 +1,4 @@
-"""Results as Markdown: for the terminal, and as reports in ``bench/results``."""
+"""Results as Markdown: paragraphs for the documents, and reports in ``bench/results``."""
 
 from __future__ import annotations
 
@@ -27,10 +27,8 @@ def measured_on(machine: dict[str, str]) -> str:
     return paragraph(f"Measured on {sentence(machine)}; {versions(machine)}.")
 
 
-def section(
-    text: str, machine: dict[str, str], command: str, runs: int, others: float | None = None
-) -> str:
-    """Return tables with their origin. ``others`` is the CPU share of other processes, in %."""
+def section(text: str, machine: dict[str, str], command: str, runs: int, others: float) -> str:
+    """Return a table with its origin. ``others`` is the CPU share of other processes, in %."""
     return "\n\n".join([text, paragraph(source(command, runs, others)), measured_on(machine)])
 
 

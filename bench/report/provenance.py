@@ -29,10 +29,10 @@ def command_line() -> str:
     return str(click.get_current_context().meta[__name__])
 
 
-def source(command: str, runs: int, others: float | None) -> str:
+def source(command: str, runs: int, others: float) -> str:
     """Return the line under a table. ``others`` is the CPU share of other processes, in percent."""
     text = f"`{command}`: {'one run' if runs == 1 else f'medians of {runs} runs'}."
-    return f"{text} {busy_note(others or 0)}".strip()
+    return f"{text} {busy_note(others)}".strip()
 
 
 def busy_note(others: float) -> str:

@@ -28,7 +28,7 @@ import trio
 from bench.harness.certificates import CA, CERT, KEY
 from bench.harness.cluster import free_addresses
 from bench.harness.health import MemberError
-from bench.harness.load import ORDINARY, Load, Operation
+from bench.harness.load import SCANS, Client, Load
 from bench.harness.regions import Regions
 from bench.harness.relay import Link, relays
 
@@ -81,9 +81,7 @@ class EtcdCluster(Processes):
         members = [each for each, process in enumerate(self.processes) if process.poll() is None]
         if load.client in ("leader", "aetcd"):
             members = [self._leader]
-        elif load.client == "follower":
-            members = [next(each for each in members if each != self._leader)]
-        module = "aetcd_ordinary" if load.operation in ORDINARY else "aetcd_load"
+        module = "aetcd_scans" if load.operation in SCANS else "aetcd_load"
         python = [sys.executable, "-m", f"bench.peers.{module}"]
         return [
             *(python if load.client == "aetcd" else [str(BUILT)]),
@@ -190,13 +188,11 @@ class Etcd:
     """etcd, from the packages of Debian."""
 
     name = "etcd"
-    operations: frozenset[Operation] = frozenset(
-        {"put", "get", "overwrite", "job", "duel", "lock", *ORDINARY}
-    )
+    clients: tuple[Client, ...] = "", "go", "leader", "aetcd"
     has_leader = True
 
     def missing(self) -> str:
-        """Return what is missing. This builds the client if it can."""
+        """Return one line that says what to install, or "". This builds the client if it can."""
         if missing := servers_missing():
             return missing
         if _is_built():

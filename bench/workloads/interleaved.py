@@ -13,33 +13,18 @@ from dataclasses import asdict, dataclass, replace
 from itertools import count
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Any, Final, TypeAlias
+from typing import Final, TypeAlias
 
 import trio
 
 from bench.harness import certificates
-from bench.harness.load import HOLD, Client, Load, run
-from bench.harness.statistics import fairness, handoffs, summarize
+from bench.harness.load import HOLD, Load, run
+from bench.harness.statistics import handoffs, summarize
+from bench.report import Record
 from bench.systems import Cluster, System
-from bench.systems.etcd import Etcd
-from bench.systems.paxoskv import PaxosKV
 
-Record: TypeAlias = dict[str, Any]
 Emit: TypeAlias = Callable[[Record], None]
 """Receives each record as soon as it is measured."""
-
-START: Final = 1.5
-"""About how many seconds a cluster takes to start."""
-
-CONNECT: Final = 0.4
-PER_PROCESS: Final = 0.12
-"""About how many seconds a load takes to start and to end, and each of its processes adds."""
-
-CLIENTS: Final[dict[str, tuple[Client, ...]]] = {
-    "paxoskv": ("trio", "sync"),
-    "etcd": ("go", "leader", "follower", "aetcd"),
-}
-"""The clients of the systems that have several."""
 
 _names: Final = count()
 
@@ -66,12 +51,8 @@ class Conditions:
             if self.tls:
                 directory = Path(stack.enter_context(TemporaryDirectory()))
                 await trio.to_thread.run_sync(certificates.create, directory)
-            if self.tls or self.delay_ms:
-                assert isinstance(system, PaxosKV | Etcd)
-                starting = system.start(delay=self.delay_ms / 1e3, certificates=directory)
-                cluster: Cluster = await stack.enter_async_context(starting)
-            else:
-                cluster = await stack.enter_async_context(system.start())
+            starting = system.start(delay=self.delay_ms / 1e3, certificates=directory)
+            cluster = await stack.enter_async_context(starting)
             if self.down:
                 leader = await cluster.leader() if system.has_leader else 0
                 await cluster.kill(leader - 1)
@@ -88,19 +69,8 @@ class Interleaved:
     repetitions: int
     conditions: Conditions = Conditions()
 
-    @property
-    def seconds(self) -> float:
-        """About how long it takes."""
-        each = [
-            CONNECT + PER_PROCESS * load.processes + load.warm_up + load.seconds
-            for load in self.loads
-            for system in self.systems
-            if supports(system, load)
-        ]
-        return START * len(self.systems) + self.repetitions * sum(each)
-
     async def measure(self, emit: Emit) -> None:
-        """Measure each load on each system that supports it, and repeat all of this."""
+        """Measure each load on each system that has its client, and repeat all of this."""
         async with AsyncExitStack() as stack:
             clusters = [
                 (system, await stack.enter_async_context(self.conditions.start(system)))
@@ -112,7 +82,7 @@ class Interleaved:
         for _ in range(self.repetitions):
             for load in self.loads:
                 for system, cluster in clusters:
-                    if supports(system, load):
+                    if load.client in system.clients:
                         emit({"system": system.name, **await self._measure(cluster, load)})
 
     def describe(self, load: Load) -> Record:
@@ -130,19 +100,10 @@ class Interleaved:
         }
 
     async def _measure(self, cluster: Cluster, load: Load) -> Record:
-        if load.client in ("leader", "follower", "aetcd") and not self.conditions.down:
+        if load.client in ("leader", "aetcd") and not self.conditions.down:
             await cluster.leader()  # it may have changed
         measured = await run(cluster, replace(load, name=f"{self.workload}{next(_names)}"))
         cluster.check()
         if load.operation == "lock":
             measured = handoffs(measured)
-        record = self.describe(load) | summarize(measured)
-        if load.operation in ("duel", "lock"):
-            record["fairness"] = fairness(measured)
-        return record
-
-
-def supports(system: System, load: Load) -> bool:
-    """Return whether a system has the operation and the client of a load."""
-    clients = "", *CLIENTS.get(system.name, ())
-    return load.operation in system.operations and load.client in clients
+        return self.describe(load) | summarize(measured)

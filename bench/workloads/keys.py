@@ -1,4 +1,4 @@
-"""Many keys, and the callers that write or read them."""
+"""Many keys, and the callers that write or read them. The soak tests use these too."""
 
 from __future__ import annotations
 
@@ -19,17 +19,13 @@ def key(number: int) -> str:
     return f"{number * 2_654_435_761 % 2**32:08x}"  # an odd factor: all names differ
 
 
-async def for_each(
-    numbers: Iterator[int], call: Callable[[int], Awaitable[None]], callers: int = CALLERS
-) -> float:
-    """Make a call for each number, by many callers. Return how many seconds that takes."""
+async def for_each(numbers: Iterator[int], call: Callable[[int], Awaitable[None]]) -> None:
+    """Make a call for each number, by ``CALLERS`` concurrent callers."""
 
     async def caller() -> None:
         for number in numbers:
             await call(number)
 
-    began = trio.current_time()
     async with trio.open_nursery() as nursery:
-        for _ in range(callers):
+        for _ in range(CALLERS):
             nursery.start_soon(caller)
-    return trio.current_time() - began

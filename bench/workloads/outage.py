@@ -9,12 +9,11 @@ from typing import Final
 
 import trio
 
-from bench.harness.load import Load, Operation, run
+from bench.harness.load import Load, run
 from bench.harness.statistics import longest_gap, longest_wait
 from bench.systems import System
 
-from . import CONTENDED_WARM_UP, PROCESSES
-from .interleaved import CONNECT, START, Emit
+from .interleaved import Emit
 
 WRITERS: Final = 16
 """How many callers write through an outage."""
@@ -31,36 +30,17 @@ EVENTS: Final = {"kill": "SIGKILL", "stop": "SIGSTOP"}
 
 @dataclass(frozen=True)
 class Outage:
-    """A member is killed or stopped while callers write.
+    """A member is killed or stopped while callers write keys of their own.
 
     Attributes:
         system: the system.
         event: what happens: an item of ``EVENTS``.
-        operation: ``put``: each caller writes keys of its own; ``duel``: all write one key.
         member: the number of the member. In a system with a leader, it is always the leader.
     """
 
     system: System
     event: str
-    operation: Operation
     member: int
-
-    @property
-    def seconds(self) -> float:
-        """About how long it takes."""
-        return START + CONNECT + self._load.warm_up + BEFORE + AFTER
-
-    @property
-    def _load(self) -> Load:
-        if self.operation == "duel":
-            return Load("duel", WRITERS, BEFORE + AFTER, PROCESSES, CONTENDED_WARM_UP)
-        return Load(self.operation, WRITERS, BEFORE + AFTER)
-
-    @property
-    def _who(self) -> str:
-        if self.system.has_leader:
-            return "the leader"
-        return f"member {self.member + 1}" if self.operation == "duel" else "a member"
 
     async def measure(self, emit: Emit) -> None:
         """Measure it in a fresh cluster."""
@@ -74,19 +54,17 @@ class Outage:
                 happened = time.time()
                 await cluster.kill(member, signal.Signals[EVENTS[self.event]])
 
-            measured = await run(cluster, self._load, fail)
+            measured = await run(cluster, Load("put", WRITERS, BEFORE + AFTER), fail)
             cluster.check()
         completed = measured.completed
         emit(
             {
                 "workload": "failover",
                 "system": self.system.name,
-                "operation": self.operation,
                 "event": self.event,
-                "member": self._who,
+                "member": "the leader" if self.system.has_leader else "a member",
                 "gap": longest_gap(completed, happened, measured.ended) * 1e3,
                 "wait": longest_wait(measured, happened) * 1e3,
-                "before": sum(at < happened for at in completed) / BEFORE,
                 "after": sum(at > measured.ended - 1 for at in completed),
                 "errors": measured.errors,
             }

@@ -58,7 +58,7 @@ services:
     command:
       - |
         paxoskv cert /data kv-0 kv-1 kv-2 kv-3 kv-4 client --full
-        paxoskv cert /data backup --read ''
+        paxoskv cert /data backup --read-all
         cp -u ca.pem client-ca.pem kv-?.* client.* /tls
         cp -u ca.pem backup.* /backup-tls
     volumes: ["ca:/data", "tls:/tls", "backup-tls:/backup-tls"]

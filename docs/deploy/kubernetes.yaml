@@ -182,8 +182,8 @@ spec:
                   cd /backups
                   find . -maxdepth 1 -name '.paxoskv-backup-*.partial' -mtime +0 -delete
                   prune() {
-                      find . -maxdepth 1 \( -name '*.backup' -o -name '*.backup.incomplete-*' \) \
-                          -mtime +14 | while read -r old; do
+                      find . -maxdepth 1 -mtime +14 \( -name '*.backup' -o -name '*.backup.new-*' \
+                          -o -name '*.backup.incomplete-*' \) | while read -r old; do
                           if paxoskv inspect "$1" --supersedes "$old"; then rm "$old"; fi
                       done
                   }

@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import partial
 from typing import Any
 
 from paxoskv._base.naming import Message
 from paxoskv.errors import Denied, ProtocolError, Unavailable
-from paxoskv.paxos.messages import END, NO_TOP, Compacted
-from paxoskv.paxos.operation import VERSION, Done, Known, to_known, to_latest
-from paxoskv.paxos.requests import ACCEPT, FIND, Array
+from paxoskv.paxos.appender import Appender
+from paxoskv.paxos.inquirer import Inquirer
+from paxoskv.paxos.messages import END, NO_TOP, NOBODY, Compacted, Proposal
+from paxoskv.paxos.operation import VERSION, Done, Indeterminate, Known, Latest, to_known, to_latest
+from paxoskv.paxos.requests import ACCEPT, FIND, READ, Array
 
 from .rounds.call import UNFINISHED, Call, CallStatus, Deadline
 from .turns.contention import Contention, Write
@@ -51,6 +56,54 @@ async def finish(shared: Contention, call: Call) -> Done[Any] | CallStatus:
         return await shared.rounds.perform(Call(call.name, call.first, call.known, call.deadline))
 
 
+async def outcome_of_set(
+    shared: Contention, call: Call, found: Latest | Indeterminate, *, is_repeat: bool
+) -> Proposal | Compacted:
+    """Return what has become of the version of an exclusive set, whose appender has ended.
+
+    A version that is still undecided after a later one is chosen can never be the latest. So the
+    set has lost, even if an absent member has a vote that a reader may finish one day. The result
+    is then ``Compacted``, with the winner ``NOBODY``.
+
+    Args:
+        found: the appender's result.
+        is_repeat: whether the set repeats an earlier one, which may have won.
+
+    Raises:
+        Unavailable, Denied: as :func:`with_latest`.
+    """
+    assert isinstance(call.operation, Appender)
+    assert call.known is not None
+    instance, decision = call.operation.instance, call.operation.decision
+    latest = found.latest if isinstance(found, Indeterminate) else found
+    assert latest is not None, "otherwise the appender goes on"
+    if latest.ver == instance.ver:
+        return latest.proposal
+    call.newer = call.newer or to_known(*latest)
+    # A read would tell the winner to a call that has certainly lost. But if an attempt may still
+    # win, its Accepts must be stopped, and a whole quorum asked who has won a dropped version.
+    is_in_doubt = is_repeat or call.maybe is not None
+    is_unnamed = isinstance(decision, Compacted) and decision.winner is None
+    if decision is None or (is_in_doubt and is_unnamed):
+        begin = partial(Inquirer, instance, to_latest(call.known).proposal) if is_in_doubt else None
+        with _failing_as(call):
+            inquiry = Call(call.name, (READ, *instance), None, call.deadline, begin=begin)
+            done = await shared.rounds.perform(inquiry)
+        decision = done.result if isinstance(done, Done) else None
+    return decision or Compacted(*latest, latest.ver, NOBODY)
+
+
+@contextmanager
+def _failing_as(call: Call) -> Iterator[None]:
+    """Let the error of a further step say so if the proposal of ``call`` may have been chosen."""
+    try:
+        yield
+    except (Unavailable, Denied) as error:
+        if call.maybe is None:
+            raise
+        raise call.unavailable(error.args[0]) from None
+
+
 async def with_latest(shared: Contention, call: Call, dropped: Compacted) -> Compacted:
     """Return a ``Compacted`` reply, updated with the key's latest version.
 
@@ -60,12 +113,8 @@ async def with_latest(shared: Contention, call: Call, dropped: Compacted) -> Com
         Unavailable: no quorum has confirmed the latest version.
         Denied: the key may not be read any more, and the call has written nothing.
     """
-    try:
+    with _failing_as(call):
         latest = await look_up(shared, call.name, call.key, call.deadline, writes=True)
-    except (Unavailable, Denied) as error:
-        if call.maybe is None:
-            raise
-        raise call.unavailable(error.args[0]) from None  # its proposal may have been chosen
     if latest is None or latest[VERSION] < dropped.latest:
         template = "nobody else knows version {ver} of {key!r}"
         raise ProtocolError(Message(template, ver=dropped.latest, key=call.key))

@@ -24,9 +24,8 @@ from typing import Any
 from paxoskv.errors import ProtocolError
 
 from .appender import Appender
-from .exclusive_proposer import ExclusiveProposer
-from .messages import Accept, AcceptorId, Compacted, EarlyAccept, Prepare, Promise, Reply, Voted
-from .operation import WAIT_FOR_ALL, Outcome
+from .messages import Accept, AcceptorId, EarlyAccept, Prepare, Promise, Reply, Voted
+from .operation import Outcome
 from .proposer import Proposer
 
 
@@ -54,10 +53,6 @@ def receive(
     again: bool,
 ) -> Outcome[Any] | None:
     """Hand a reply to a writer that is still in phase 1; see :meth:`.Operation.receive`."""
-    awaits_voter = acceptor != request.voter and request.voter not in writer.replied
-    is_forgotten = type(reply) is Compacted and reply.winner is None
-    if awaits_voter and is_forgotten and type(writer) is ExclusiveProposer:
-        return WAIT_FOR_ALL  # this reply would end the set, and only the voter can say that it lost
     if type(reply) is Voted:
         if acceptor != request.voter:
             raise ProtocolError("an acceptor has voted although it was asked only to promise")

@@ -7,6 +7,8 @@ JSON cannot represent every value. Such a value becomes an object with a single 
 - ``{"$float": "NaN" | "Infinity" | "-Infinity"}``
 - ``{"$int": HEX}``, for integers of more than about 4200 digits
 - ``{"$map": [[KEY, VALUE], …]}``, for dicts with keys other than str
+
+The input may hold secrets, so no error of this module quotes it.
 """
 
 from __future__ import annotations
@@ -15,9 +17,10 @@ import base64
 import json
 import math
 import re
+from contextlib import suppress
 from datetime import datetime
-from reprlib import repr as shortened
-from typing import Any, Final
+from decimal import Decimal, InvalidOperation
+from typing import Any, Final, NoReturn
 
 TYPE_TAGS: Final = frozenset({"$bytes", "$datetime", "$float", "$int", "$map"})
 """The keys that tag values which JSON cannot represent."""
@@ -86,15 +89,48 @@ def from_base64(text: str) -> bytes:
     try:
         return base64.b64decode(text, validate=True)
     except ValueError:
-        raise ValueError(f"{shortened(text)} is not base64") from None
+        raise ValueError("the value is not base64") from None
+
+
+def exact_float(digits: str) -> float:
+    """Parse a number with a fraction or an exponent. This is a ``parse_float`` for :mod:`json`.
+
+    Programs print a float either as briefly as possible or with 17 digits. So neither ``0.1`` nor
+    ``0.10000000000000001`` counts as rounded, but ``0.10000000000000000001`` does.
+
+    Raises:
+        ValueError: a float would round the number, or it is too large for one.
+    """
+    number = float(digits)
+    if digits == repr(number):  # the usual case, which needs no slow comparison
+        return number
+    with suppress(InvalidOperation):  # the exponent is absurd
+        if Decimal(digits) in {Decimal(repr(number)), Decimal(f"{number:.17g}")}:
+            return number
+    raise ValueError("a float cannot hold one of the numbers; put it in double quotes, or round it")
+
+
+def unique_dict(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    """Make a dict, or raise ``ValueError``. This is an ``object_pairs_hook`` for :mod:`json`."""
+    fields = dict(pairs)
+    if len(fields) < len(pairs):
+        raise ValueError("a name occurs twice in one object; remove one of them")
+    return fields
+
+
+def refuse_constant(name: str) -> NoReturn:
+    """Raise ``ValueError`` for NaN or an infinity. This is a ``parse_constant`` for :mod:`json`."""
+    raise ValueError(f'{name} is not JSON; write {{"$float": "{name}"}}')
 
 
 def _from_tagged(tag: str, content: Any) -> Any:
     match tag, content:
         case "$bytes", str():
-            return from_base64(content)
+            with suppress(ValueError):
+                return from_base64(content)
         case "$datetime", str():
-            return datetime.fromisoformat(content)
+            with suppress(ValueError):
+                return datetime.fromisoformat(content)
         case "$float", "NaN" | "Infinity" | "-Infinity":
             return float(content)
         case "$int", str() if re.fullmatch(r"-?0x(_?[0-9a-fA-F])+\s*", content):
@@ -106,5 +142,6 @@ def _from_tagged(tag: str, content: Any) -> Any:
             if len(found := dict(pairs)) < len(pairs):
                 raise ValueError("a key occurs twice in a $map")
             return found
-        case _:
-            raise ValueError(f"{shortened(content)} is not a valid {tag}")
+    raise ValueError(
+        f'this is not a valid {tag}; for a dict with that key, write {{"$map": [["{tag}", ...]]}}'
+    )

@@ -1,10 +1,10 @@
-"""The messages between ``paxoskv bootstrap`` and a blank member. They were added in protocol 9.
+"""The messages between ``paxoskv bootstrap`` and a blank member.
 
 A *blank* member runs ``paxoskv start`` on an empty volume. It has no cluster yet, so it cannot
 greet. Nor can it send an error: a client takes any complete frame other than a greeting for a
 server of the wrong kind, and stops waiting for that server. So a blank member sends
-``BLANK_NOTICE``, a frame that lacks its last byte, and soon closes the connection. To a client of
-any release, the member looks down.
+``BLANK_NOTICE``, a frame that lacks its last byte, and soon closes the connection. To a client, the
+member looks down.
 
 ``bootstrap`` sends its hello without waiting for a greeting, which no other client does. A blank
 member then keeps the connection open, and answers each request with its :class:`Standing`.

@@ -43,7 +43,7 @@ def adds_data(key: str, previous: Proposal | None, value: bytes | None, *, is_le
     if previous is None or previous.id == PURGED.id:
         return not (is_lease and WAITING_LIST in key)  # held permits are handed off through it
     old = previous.value
-    return not (is_lease or _is_heartbeat(old, value) or any(map(_names_session, (old, value))))
+    return not (is_lease or _is_heartbeat(old, value) or any(map(names_session, (old, value))))
 
 
 def _is_heartbeat(old: bytes | None, new: bytes) -> bool:
@@ -51,7 +51,7 @@ def _is_heartbeat(old: bytes | None, new: bytes) -> bool:
     return lease is not None and lease.ttl <= MAX_HEARTBEAT_TTL and len(new) <= MAX_HEARTBEAT_BYTES
 
 
-def _names_session(value: bytes | None) -> bool:
+def names_session(value: bytes | None) -> bool:
     """Return whether a value is a lock of the gateway, held or in its lock-delay."""
     content = to_content(decode_or_none(bare(value))) if value and may_be_marked(value) else None
     return content is not None and bool(content.session or content.former)

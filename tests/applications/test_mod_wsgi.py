@@ -51,6 +51,7 @@ MODES = {
     "daemon": f"{DAEMON}\nWSGIApplicationGroup site\n{PRELOAD}",
     "main interpreter": f"{DAEMON}\nWSGIApplicationGroup %{{GLOBAL}}",
 }
+ONE_DAEMON = DAEMON.replace("processes=2", "processes=1 shutdown-timeout=30")
 
 LOCKS = """
 import asyncio
@@ -86,12 +87,12 @@ async def site(tmp_path: Path) -> AsyncIterator[Deployment]:
 
 
 @asynccontextmanager
-async def apache(site: Deployment, module: str, mode: str, build: str) -> AsyncIterator[None]:
+async def apache(site: Deployment, module: str, config: str, build: str) -> AsyncIterator[None]:
     """Serve a module for the block, and see that Apache then stops without an error."""
     if not BUILDS[build]:
         pytest.skip(f"the {build} build of mod_wsgi is not installed for this Python")
     lines = [f"LoadModule wsgi_module {BUILDS[build][0]}"]
-    lines += [f"Listen {site.address}", f"WSGIScriptAlias / {site.folder / module}", MODES[mode]]
+    lines += [f"Listen {site.address}", f"WSGIScriptAlias / {site.folder / module}", config]
     (site.folder / "apache.conf").write_text(CONFIG + "\n".join(lines))
     command = ["/usr/sbin/apache2", "-d", str(site.folder), "-f", "apache.conf", "-DFOREGROUND"]
     command = [*AS_NOBODY, *command] if os.geteuid() == 0 else command
@@ -119,7 +120,7 @@ async def test_calls_and_locks_work(site: Deployment, mode: str, build: str) -> 
         file.write(in_namespace(LOCKS + (AT_EXIT if outlives_handlers else "")))
     await site.kv.put("count", 0)
     post = partial(site.request, "POST")
-    async with apache(site, "web.py", mode, build):
+    async with apache(site, "web.py", MODES[mode], build):
         assert await post("/tickets") == (200, {"ticket": 1})
         await site.acceptors[0].kill()
         answers = await map_concurrently(post, ["/sync", "/aio"] * 10)
@@ -134,9 +135,91 @@ async def test_flags_are_followed(site: Deployment) -> None:
         assert status == 200
         return body["design"]
 
-    async with apache(site, "shop.py", "daemon", "newest"):
+    async with apache(site, "shop.py", MODES["daemon"], "newest"):
         assert await design() == "old"
         await site.kv.put("flags/new-checkout", True)
         with trio.fail_after(60):
             while await design() != "new":
                 pass
+
+
+SLOW_REQUEST = """
+import pathlib, time, mod_wsgi, paxoskv.sync
+
+kv = paxoskv.sync.connect()
+folder = pathlib.Path(__file__).parent
+
+def on_stop(*_, **__):
+    if (folder / "used").exists():
+        kv.put("stopped", True)
+    (folder / "stopping").touch()
+
+def pay():
+    (folder / "begun").touch()
+    while not (folder / "stopping").exists():
+        time.sleep(0.01)
+    time.sleep(0.5)
+    with kv.lock("paying", ttl=600):
+        kv.put("order", "paid")
+
+def app(environ, start_response):
+    if environ["PATH_INFO"] == "/use":
+        kv.get("order")
+        (folder / "used").touch()
+    elif environ["PATH_INFO"] == "/pay":
+        mod_wsgi.subscribe_shutdown(on_stop)
+        pay()
+    start_response("200 OK", [])
+    return [b"true"]
+"""
+
+
+@pytest.mark.parametrize(
+    ("first", "build"), [("/use", "newest"), ("/", "newest"), ("/use", "Debian")]
+)
+async def test_a_deploy_lets_running_requests_finish(
+    site: Deployment, first: str, build: str
+) -> None:
+    async def pay() -> None:
+        assert await site.request("POST", "/pay") == (200, True)
+
+    (script := site.folder / "pay.py").write_text(in_namespace(SLOW_REQUEST))
+    async with apache(site, script.name, ONE_DAEMON, build), trio.open_nursery() as nursery:
+        assert await site.request("GET", first) == (200, True)
+        nursery.start_soon(pay)
+        await eventually((site.folder / "begun").exists, 0.05)
+        os.utime(script, (0, 0))
+        assert await site.request("GET", "/") == (200, True)  # this restarts the daemon
+    assert (await site.kv.get("order")).val == "paid"
+    assert await site.kv.contenders("paying") == []
+    assert bool(await site.kv.get("stopped")) == (first == "/use")
+
+
+ENDLESS_REQUEST = """
+import time, paxoskv.sync, paxoskv._bridge.portal, trio
+
+paxoskv._bridge.portal.REQUESTS_TIMEOUT = 0.5
+kv = paxoskv.sync.connect()
+
+def app(environ, start_response):
+    try:
+        while environ["PATH_INFO"] == "/poll":
+            kv.add("polls")
+            time.sleep(0.05)
+    except trio.ClosedResourceError:
+        pass
+    start_response("200 OK", [])
+    return [b"true"]
+"""
+
+
+async def test_the_wait_for_running_requests_is_limited(site: Deployment) -> None:
+    async def poll() -> None:
+        assert await site.request("GET", "/poll") == (200, True)
+
+    (script := site.folder / "poll.py").write_text(in_namespace(ENDLESS_REQUEST))
+    async with apache(site, script.name, ONE_DAEMON, "newest"), trio.open_nursery() as nursery:
+        nursery.start_soon(poll)
+        await anext(site.kv.watch("polls"))
+        os.utime(script, (0, 0))
+        assert await site.request("GET", "/") == (200, True)

@@ -202,7 +202,7 @@ async def test_a_key_that_has_lost_its_wins_was_not_deleted() -> None:
 def test_the_last_line_repeats_all_warnings() -> None:
     members = [
         AcceptorStatus("a:1", "", is_ready=True),
-        AcceptorStatus("old:1", "", is_ready=None),
+        AcceptorStatus("silent:1", "", is_ready=None),
         AcceptorStatus("b:1", "", is_ready=False, why_unready="it is alone"),
         AcceptorStatus("c:1", "", "refused"),
         AcceptorStatus("d:1", "", is_ready=True, unreachable=("a:1",)),
@@ -462,7 +462,7 @@ async def test_two_machines_with_a_limited_certificate_outlast_a_member(
 async def test_all_strategies_run_under_a_purged_prefix_and_spare_other_keys(
     hosts: Machines,
 ) -> None:
-    strategies = "naive,backoff,fast,queued,queued-set,set,set-exclusive,get-set,get-set-exclusive"
+    strategies = "naive,backoff,fast,queued,queued-set,set,get-set"
     async with acceptor_processes(1) as members, paxoskv.open_kv([members[0].address]) as kv:
         await kv.put("bench/duel-mine/x", 1)
         refused = await hosts.start(f"{cluster_of(members)} {SHORT}")

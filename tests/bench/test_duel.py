@@ -12,6 +12,7 @@ from dataclasses import replace
 from functools import partial
 from itertools import combinations
 from pathlib import Path
+from unittest.mock import AsyncMock
 from xml.etree import ElementTree as ET
 
 import pytest
@@ -38,6 +39,7 @@ from bench.systems.paxoskv import PaxosKV
 from paxoskv._base.tasks import map_concurrently, unwrapped
 from paxoskv.limits import DEFAULT_KEEP
 from paxoskv.paxos.messages import NO_TOP, Accept, Prepare, Refusal
+from paxoskv.wire.messages import Turn
 from tests.conftest import needs_rocksdict
 
 from .duels import ROOT, SVG, duel, processes_with, texts
@@ -71,10 +73,7 @@ async def test_a_loser_does_not_read_and_jumps_over_compacted_versions() -> None
     assert loser.winners == [(1, 0), (3 * DEFAULT_KEEP + 1, 0), (3 * DEFAULT_KEEP + 2, 1)]
 
 
-@pytest.mark.parametrize(
-    ("strategy", "losses"),
-    [("queued-set", 5), ("set", 1), ("set-exclusive", 1), ("get-set", 0), ("get-set-exclusive", 0)],
-)
+@pytest.mark.parametrize(("strategy", "losses"), [("queued-set", 5), ("set", 1), ("get-set", 0)])
 async def test_how_a_loop_of_sets_catches_up(strategy: str, losses: int) -> None:
     how = STRATEGIES[strategy]
     async with paxoskv.open_local_cluster(1) as cluster, how.open(cluster.addresses) as kv:
@@ -105,13 +104,27 @@ async def test_a_racer_skips_the_versions_that_another_client_has_written(
     assert behind.winners[-2:] == [(9, 0), (10, 1)]
 
 
-@pytest.mark.parametrize("strategy", ["set", "set-exclusive", "get-set", "get-set-exclusive"])
-async def test_only_the_exclusive_loops_tell_equal_values_apart(strategy: str) -> None:
+@pytest.mark.parametrize("strategy", ["set", "get-set"])
+async def test_a_loop_of_sets_tells_equal_values_apart(strategy: str) -> None:
     how = STRATEGIES[strategy]
     async with paxoskv.open_local_cluster(1) as cluster, how.open(cluster.addresses) as kv:
         await kv.get("key")
         wins = await map_concurrently(how.call, [Proposer(kv, "key", 0) for _ in range(2)])
-    assert sum(wins) == (1 if strategy.endswith("exclusive") else 2)
+    assert sum(wins) == 1
+
+
+async def test_a_proposer_whose_outcome_is_lost_goes_on_from_the_latest_version(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async with paxoskv.open_local_cluster(1) as cluster, paxoskv.open_kv(cluster.addresses) as kv:
+        ahead, behind = Proposer(kv, "key", 0), Proposer(kv, "key", 1)
+        for _ in range(5):
+            assert await ahead.set()
+        with monkeypatch.context() as patch:
+            patch.setattr(paxoskv.KV, "set", AsyncMock(side_effect=paxoskv.OutcomeLost))
+            assert not await behind.set()
+        assert await behind.set()
+    assert behind.winners == [(5, 0), (6, 1)]
 
 
 @pytest.mark.parametrize(("strategy", "immediate"), [("naive", True), ("backoff", False)])
@@ -634,7 +647,7 @@ async def test_a_fault_of_the_function_is_not_taken_for_a_lost_version() -> None
     class InDoubt:
         """A client whose backoff function has failed after an Accept was sent."""
 
-        async def set(self, *_: object, exclusive: bool) -> None:
+        async def set(self, *_: object) -> None:
             raise paxoskv.Unavailable("it may be written") from StrategyError("the fault")
 
     with pytest.raises(StrategyError, match="the fault"):
@@ -704,6 +717,15 @@ def test_the_diagram_says_that_what_the_proposers_learned_was_chosen(traced: tra
         assert any(label.startswith(("Refusal", "Chosen")) or "; " in label for label in labels)
     no_quorum = replace(traced, exchanges=[e for e in traced.exchanges if e.acceptor == 0])
     assert not [label for label in texts(diagram(no_quorum)) if " is chosen: " in label]
+
+
+@pytest.mark.slow
+def test_the_diagram_of_set_shows_only_real_turns_and_versions() -> None:
+    of_set = trio.run(trace.record, "set", 2, 3)
+    labels = texts(diagram(of_set))
+    assert not [label for label in labels if "v-" in label]
+    turns = [each for each in of_set.exchanges if isinstance(each.request, Turn)]
+    assert 0 < sum(label.startswith("your turn") for label in labels) <= len(turns)
 
 
 @pytest.mark.slow

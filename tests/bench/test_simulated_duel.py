@@ -41,8 +41,8 @@ def _own_path(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.parametrize(
     ("strategy", "rounds"),
     [
-        *((each, 2) for each in ("naive", "backoff", "get-set", "get-set-exclusive")),
-        *((each, 1) for each in ("fast", "queued", "set", "set-exclusive")),
+        *((each, 2) for each in ("naive", "backoff", "get-set")),
+        *((each, 1) for each in ("fast", "queued", "set")),
     ],
 )
 def test_what_a_decision_costs_alone(strategy: str, rounds: int) -> None:

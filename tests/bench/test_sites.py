@@ -117,8 +117,8 @@ def test_names_stay_text() -> None:
     [
         (",a,é f\na,0,12.5\né f,13,0", "utf-8"),
         ("ms;a;é f\r\na;;12,5\r\né f;13;\r\n", "utf-8-sig"),
-        ("sep=;\n;a;é f\na;-;12,5 ms\né f;13;-\n", "cp1252"),
-        ("\ta\té f\r\na\t\t12,500\r\né f\t13,0\r\n", "utf-16"),
+        ("sep=;\n;a;é f\na;-;12,5 ms\né f;13;-\n", "utf-8"),
+        ("\ta\té f\r\na\t\t12,500\r\né f\t13,0\r\n", "utf-8-sig"),
         ('A title,,,\n,,,\n,a,é f,\n\né f,13,,\n a ,,"12,5",\n,,,\nA note\n', "utf-8"),
         (",,a,é f\r,a,,1.25E+01\r,e\u0301  f,13\r", "utf-8"),
     ],
@@ -126,6 +126,27 @@ def test_names_stay_text() -> None:
 def test_a_table_is_read_as_a_spreadsheet_saves_it(text: str, encoding: str) -> None:
     Path("t.csv").write_bytes(text.encode(encoding))
     assert read(Path("t.csv")) == {"a": {"a": 0, "é f": 12.5}, "é f": {"a": 13, "é f": 0}}
+
+
+@pytest.mark.parametrize(
+    ("name", "encoding", "cause"),
+    [
+        ("Zürich", "cp1252", "is not in UTF-8"),
+        ("Москва", "cp1251", "is not in UTF-8"),
+        ("東京", "shift_jis", "is not in UTF-8"),
+        ("Paris", "utf-16", "is not in UTF-8"),
+        ("Zürich", "utf-16-le", "is not in UTF-8"),
+        ("Paris", "utf-16-le", "has null bytes"),
+        ("Москва", "utf-16-be", "has null bytes"),
+        ("Paris", "utf-32-le", "has null bytes"),
+    ],
+)
+def test_another_encoding_is_refused_with_the_way_out(name: str, encoding: str, cause: str) -> None:
+    Path("t.csv").write_bytes(f",a,{name}\na,,9\n{name},9,\n".encode(encoding))
+    done = duel("--simulate --sites t.csv --proposers 1 --strategy set --round-trips 1")
+    assert (done.exit_code, done.stdout) == (2, "")
+    assert f"--sites t.csv: the file {cause}" in done.stderr
+    assert 'Excel calls "CSV UTF-8"' in done.stderr
 
 
 @pytest.mark.parametrize(

@@ -6,7 +6,7 @@ import asyncio
 import inspect
 import threading
 from collections.abc import AsyncIterator, Callable, Coroutine
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from functools import wraps
 from random import Random
 from typing import Any
@@ -89,3 +89,8 @@ BLOCKS = {
     "restore": lambda kv, ttl: kv.keep("foo", 1, ttl=ttl, restore=True),
     "claim": lambda kv, ttl: kv.claim("jobs/", ttl=ttl),
 }
+
+
+async def pass_on(stack: AsyncExitStack, block: Any) -> Any:
+    """Enter a block in a coroutine of the program's own, as an async fixture does."""
+    return await stack.enter_async_context(block)

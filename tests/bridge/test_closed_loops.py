@@ -13,7 +13,7 @@ import pytest
 from paxoskv import aio, leases, sync
 from paxoskv._bridge import portal
 
-from .apis import BLOCKS
+from .apis import BLOCKS, pass_on
 
 TTL = 2
 WARNING = "the event loop was closed"
@@ -104,7 +104,7 @@ def test_a_lock_whose_block_has_not_begun_is_released_at_once(kv, other):
 
 def test_a_lock_that_a_finished_task_has_passed_on_stays(kv, caplog):
     stack = AsyncExitStack()
-    asyncio.run(stack.enter_async_context(kv.lock("foo", ttl=600)))
+    asyncio.run(pass_on(stack, kv.lock("foo", ttl=600)))
     time.sleep(10 * portal.POLL_INTERVAL)
     asyncio.run(stack.aclose())
     assert WARNING not in caplog.text

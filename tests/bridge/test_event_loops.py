@@ -8,7 +8,15 @@ import sys
 import threading
 import weakref
 from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import AsyncExitStack, ExitStack, aclosing, contextmanager, nullcontext, suppress
+from contextlib import (
+    AsyncExitStack,
+    ExitStack,
+    aclosing,
+    asynccontextmanager,
+    contextmanager,
+    nullcontext,
+    suppress,
+)
 from typing import Any
 
 import pytest
@@ -18,7 +26,7 @@ from paxoskv import LeaseLost, LockTimeout, WaitCancelled, aio, sync
 from paxoskv.sync import LocalCluster
 from tests.support.waiting import until
 
-from .apis import BLOCKS, in_asyncio
+from .apis import BLOCKS, in_asyncio, pass_on
 
 pytestmark = pytest.mark.timeout(60)
 
@@ -267,6 +275,7 @@ ENTRIES = {
     "gather": asyncio.gather,
     "shield": asyncio.shield,
     "create_task": asyncio.create_task,
+    "gather of wait_for": lambda entry: asyncio.gather(asyncio.wait_for(entry, 30)),
     "await": lambda entry: entry,
 }
 
@@ -276,17 +285,71 @@ ENTRIES = {
     [*[(entry, "lock") for entry in ENTRIES], *[("gather", block) for block in [*BLOCKS][1:]]],
 )
 @in_asyncio
-async def test_an_entry_in_a_task_that_ends_warns_once(
-    paxoskv_cluster: LocalCluster, entry: str, block: str, caplog: pytest.LogCaptureFixture
+async def test_a_task_that_ends_with_the_entry_is_refused(
+    paxoskv_cluster: LocalCluster, entry: str, block: str
+) -> None:
+    @asynccontextmanager
+    async def wrapped() -> AsyncIterator[None]:
+        async with BLOCKS[block](kv, LONG):
+            yield
+
+    makes_task = entry != "await" and (entry != "wait_for" or sys.version_info < (3, 12))
+    async with aio.open_kv(paxoskv_cluster.addresses, timeout=30) as kv:
+        for manager in BLOCKS[block](kv, LONG), wrapped():
+            await kv.put("jobs/1", 1)
+            refused = pytest.raises(RuntimeError, match="without wait_for, gather")
+            async with AsyncExitStack() as stack:
+                with refused if makes_task else nullcontext():
+                    await ENTRIES[entry](stack.enter_async_context(manager))
+                assert ([each.key async for each in kv.scan()] == ["jobs/1"]) == makes_task
+
+
+@in_asyncio
+async def test_a_block_that_ends_within_the_entry_of_a_resource_is_not_refused(
+    paxoskv_cluster: LocalCluster,
+) -> None:
+    class Database:
+        async def __aenter__(self) -> None:
+            async with kv.lock("migration"):
+                await kv.add("migrations")
+
+        async def __aexit__(self, *_: object) -> None:
+            pass
+
+    async with aio.open_kv(paxoskv_cluster.addresses, timeout=30) as kv, AsyncExitStack() as stack:
+        await asyncio.gather(*[stack.enter_async_context(Database()) for _ in range(2)])
+        assert (await kv.get("migrations")).val == 2
+
+
+@in_asyncio
+async def test_a_task_that_does_the_work_itself_is_not_refused(
+    paxoskv_cluster: LocalCluster,
+) -> None:
+    @asynccontextmanager
+    async def locked() -> AsyncIterator[None]:
+        async with kv.lock("a"):
+            yield
+
+    async with aio.open_kv(paxoskv_cluster.addresses, timeout=30) as kv:
+        for decorator in kv.lock("a"), locked():
+
+            @decorator
+            async def work() -> list[str]:
+                return await kv.contenders("a")
+
+            assert await asyncio.create_task(asyncio.wait_for(work(), 30))
+
+
+@in_asyncio
+async def test_a_task_that_passes_a_block_on_warns_once(
+    paxoskv_cluster: LocalCluster, caplog: pytest.LogCaptureFixture
 ) -> None:
     async with aio.open_kv(paxoskv_cluster.addresses, timeout=30) as kv:
         for _ in range(2):
-            await kv.put("jobs/1", 1)
             async with AsyncExitStack() as stack:
-                await ENTRIES[entry](stack.enter_async_context(BLOCKS[block](kv, LONG)))
+                await asyncio.create_task(pass_on(stack, kv.lock("a")))
                 await kv.put("work", 1)
-    makes_task = entry != "await" and (entry != "wait_for" or sys.version_info < (3, 12))
-    assert caplog.text.count("has ended, so a loss cancels nothing") == makes_task
+    assert caplog.text.count("has ended, so a loss cancels nothing") == 1
 
 
 @in_asyncio
@@ -313,7 +376,7 @@ async def test_the_warning_about_an_unfinished_generator_names_a_remedy_that_wor
 async def test_its_loss_cancels_no_other_task(paxoskv_cluster: LocalCluster) -> None:
     async with aio.open_kv(paxoskv_cluster.addresses, timeout=30) as kv:
         stack = AsyncExitStack()
-        (held,) = await asyncio.gather(stack.enter_async_context(kv.lock("a", ttl=1.5)))
+        (held,) = await asyncio.gather(pass_on(stack, kv.lock("a", ttl=1.5)))
         await kv.delete("a")
         assert await held.wait_lost(30)
         await kv.put("b", 1)

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import os
 import pickle
+import subprocess
+import sys
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -22,6 +24,7 @@ from .apis import both, in_asyncio, result, using
 pytestmark = pytest.mark.heavy
 
 RECENT = 2
+REGULARS = 4
 
 
 class Worker:
@@ -41,18 +44,19 @@ class Worker:
         for _ in range(RECENT + 1):
             self.load(self.kv).get("flags/a")
 
-    def expect_threads(self, count: int) -> None:
-        def running() -> list[threading.Thread]:
-            new = {*threading.enumerate()} - self._before
-            return [each for each in new if each.name == "paxoskv"]
+    def threads(self) -> set[threading.Thread]:
+        return {each for each in threading.enumerate() if each.name == "paxoskv"} - self._before
 
-        until(lambda: len(running()) <= count)
-        assert len(running()) == count
+    def expect_threads(self, count: int) -> None:
+        until(lambda: len(self.threads()) <= count)
+        assert len(self.threads()) == count
 
 
 @pytest.fixture
 def worker(paxoskv_cluster: sync.LocalCluster, monkeypatch: pytest.MonkeyPatch) -> Iterator[Worker]:
     monkeypatch.setattr(pins, "MAX_RECENT", RECENT)
+    monkeypatch.setattr(pins, "MAX_REGULARS", 0)
+    monkeypatch.setattr(pins, "_regulars", {})
     with sync.connect(paxoskv_cluster.addresses, timeout=30) as kv:
         worker = Worker(paxoskv_cluster, kv)
         yield worker
@@ -71,6 +75,52 @@ async def test_idle_copies_disconnect_and_still_work(api: Any, worker: Worker) -
         async with using(kv.lock("lock")), using(kv.mirror("")):
             assert await result(kv.add("count")) == count
     worker.expect_threads(RECENT)
+
+
+@pytest.mark.parametrize("tenants", [RECENT + 1, RECENT + REGULARS])
+def test_copies_that_are_used_in_turn_stay_connected(
+    worker: Worker, monkeypatch: pytest.MonkeyPatch, tenants: int
+) -> None:
+    monkeypatch.setattr(pins, "MAX_REGULARS", REGULARS)
+    copies = [worker.load(worker.kv) for _ in range(tenants)]
+    for kv in copies * 3:
+        kv.add("count")
+    worker.expect_threads(tenants)
+    threads = worker.threads()
+    for kv in copies * 2:
+        kv.add("count")
+    assert worker.threads() == threads
+
+
+def test_copies_that_have_reconnected_are_limited_and_leave_when_they_are_idle(
+    worker: Worker, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(pins, "MAX_REGULARS", REGULARS)
+    for _ in range(3):
+        for kv in [worker.load(worker.kv) for _ in range(RECENT + REGULARS)] * 2:
+            kv.add("count")
+        worker.expect_threads(RECENT + REGULARS)
+    monkeypatch.setattr(pins, "REGULAR_IDLE_TIME", 0)
+    for _ in range(3):
+        worker.run_other_tasks()
+        worker.expect_threads(RECENT)
+
+
+KEPT_UNTIL_THE_END = """
+import pickle, sys, threading, time, paxoskv.sync
+
+def beat():  # a daemon thread keeps the globals until Python clears each module
+    time.sleep(100)
+
+threading.Thread(target=beat, daemon=True).start()
+kv = pickle.loads(pickle.dumps(paxoskv.sync.connect(sys.argv[1:], timeout=30)))
+kv.add("count")
+"""
+
+
+def test_a_process_with_a_copy_ends_silently(paxoskv_cluster: sync.LocalCluster) -> None:
+    command = [sys.executable, "-c", KEPT_UNTIL_THE_END, *paxoskv_cluster.addresses]
+    assert subprocess.check_output(command, stderr=subprocess.STDOUT) == b""
 
 
 def test_what_a_copy_is_doing_outlasts_other_tasks(worker: Worker) -> None:

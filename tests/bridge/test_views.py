@@ -43,7 +43,7 @@ async def test_a_view_ends_with_its_client_but_not_the_reverse(
     api: Any, paxoskv_cluster: sync.LocalCluster
 ) -> None:
     original = api.connect(paxoskv_cluster.addresses, namespace="t/", timeout=30)
-    views = original.namespaced("a/"), original.namespaced("a").namespaced("/")
+    views = original.namespaced("a/"), original.namespaced("").namespaced("a/")
     kv, view, other = pickle.loads(pickle.dumps((original, *views)))
     async with using(view):
         await result(view.put("k", 1))
@@ -61,7 +61,7 @@ def test_arguments_are_checked_without_connecting(
     api: Any, paxoskv_cluster: sync.LocalCluster
 ) -> None:
     threads = {*threading.enumerate()}
-    view = api.connect(paxoskv_cluster.addresses).namespaced("x" * (MAX_KEY_BYTES - 3))
+    view = api.connect(paxoskv_cluster.addresses).namespaced("/" * (MAX_KEY_BYTES - 3))
     for call, *rest in ([view.lock], [view.keep, 1], [view.semaphore, 1]):
         call("a", *rest)
         with pytest.raises(TooLarge):
@@ -102,7 +102,7 @@ async def test_a_timeout_survives_namespaces_and_pickles(
     made = (
         original.with_timeout(0.05),
         original.with_timeout(0.05).namespaced("a/"),
-        original.namespaced("a").with_timeout(9).namespaced("/").with_timeout(0.05),
+        original.namespaced("a/").with_timeout(9).namespaced("").with_timeout(0.05),
     )
     kv, *views = pickle.loads(pickle.dumps((original, *made)))
     assert [each.namespace for each in views] == ["t/", "t/a/", "t/a/"]

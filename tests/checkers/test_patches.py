@@ -22,12 +22,14 @@ from tests.support.breaks import Break, applied, find_error, replacement
 
 from .chaos import broken_member
 from .model import breaks as model
+from .model import set_breaks
 from .simulation.bugs.table import BUGS
 from .starvation import bugs as starvation
 
 TABLES = {
     "paxos": paxos.BREAKS,
     "model": model.BREAKS,
+    "sets": set_breaks.BREAKS,
     "locks": locks.BREAKS,
     "purges": purge_bugs.BUGS,
     "histories": test_histories.BREAKS,

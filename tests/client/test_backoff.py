@@ -22,23 +22,23 @@ from .steps import addresses, warm
 from .together import together
 
 WRITES = {
-    "set": lambda kv: kv.set("foo", 0, 1),
-    "exclusive": lambda kv: kv.set("foo", 0, 1, exclusive=True),
-    "put": lambda kv: kv.put("foo", 1),
-    "update": lambda kv: kv.update("foo", lambda _: 1),
-    "add": lambda kv: kv.add("foo"),
-    "view": lambda kv: kv.namespaced("f").set("oo", 0, 1),
+    "set": lambda kv: kv.set("f/oo", 0, 1, exclusive=False),
+    "exclusive": lambda kv: kv.set("f/oo", 0, 1),
+    "put": lambda kv: kv.put("f/oo", 1),
+    "update": lambda kv: kv.update("f/oo", lambda _: 1),
+    "add": lambda kv: kv.add("f/oo"),
+    "view": lambda kv: kv.namespaced("f/").set("oo", 0, 1),
 }
 
 
 async def outbid(members: list[Member], n: int) -> None:
     for member in members:
-        await member.ask(Prepare(Instance("foo", 0), Ballot(n, STRANGER)))
+        await member.ask(Prepare(Instance("f/oo", 0), Ballot(n, STRANGER)))
 
 
 @asynccontextmanager
 async def opposed(backoff: Any, **options: Any) -> AsyncIterator[tuple[KV, list[Member]]]:
-    """Yield a client whose first ballot for version 0 of "foo" is refused."""
+    """Yield a client whose first ballot for version 0 of "f/oo" is refused."""
     async with network() as members, open_kv(addresses(members), backoff=backoff, **options) as kv:
         await warm(kv)
         await outbid(members, 100)
@@ -58,7 +58,7 @@ async def test_the_function_gives_the_pause_after_each_lost_ballot(
             await trio.sleep(1)
             await outbid(members, 200)
         assert trio.current_time() - began == pytest.approx(3, abs=10 * ROUND_TRIP)
-        assert await kv.get("foo") == Entry("foo", 0, 1)
+        assert await kv.get("f/oo") == Entry("f/oo", 0, 1)
     round_trip = pytest.approx(ROUND_TRIP, rel=0.5)
     assert [call.args for call in backoff.mock_calls] == [(1, round_trip), (2, round_trip)]
 
@@ -66,7 +66,7 @@ async def test_the_function_gives_the_pause_after_each_lost_ballot(
 async def test_the_timeout_ends_the_pause(autojump_clock: MockClock) -> None:
     async with opposed(lambda *_: 1e9, timeout=2) as (kv, _):
         with trio.fail_after(2.01), pytest.raises(Unavailable, match="its backoff function"):
-            await kv.set("foo", 0, 1)
+            await kv.set("f/oo", 0, 1)
 
 
 @pytest.mark.parametrize(
@@ -83,13 +83,13 @@ async def test_a_broken_function_fails_only_its_call(
 ) -> None:
     async def fail() -> None:
         with pytest.raises(error):
-            await kv.set("foo", 0, 1)
+            await kv.set("f/oo", 0, 1)
 
     async with opposed(Mock(side_effect=[result, 0]), fast=False) as (kv, _):
         rounds = kv.rounds
         await together(fail, partial(kv.set, "bar", 0, 1))
         assert kv.rounds == rounds + 2, "the two calls must share a round"
-        assert await kv.set("foo", 0, 2) == Entry("foo", 0, 2)
+        assert await kv.set("f/oo", 0, 2) == Entry("f/oo", 0, 2)
 
 
 @pytest.mark.parametrize("write", WRITES)
@@ -105,7 +105,7 @@ async def test_r11_a_write_that_may_be_chosen_can_be_settled(
             await WRITES[write](kv)
         assert isinstance(caught.value.__cause__, EOFError)
         assert await kv.settle(caught.value)
-        assert await kv.get("foo") == Entry("foo", 0, 1)
+        assert await kv.get("f/oo") == Entry("f/oo", 0, 1)
 
 
 async def test_additions_that_share_a_write_fail_together(autojump_clock: MockClock) -> None:
@@ -115,14 +115,14 @@ async def test_additions_that_share_a_write_fail_together(autojump_clock: MockCl
 
     async def fail() -> None:
         with pytest.raises(UncopyableError):
-            await kv.add("foo")
+            await kv.add("f/oo")
 
     async with opposed(Mock(side_effect=[UncopyableError(code=1), 0])) as (kv, _):
         await together(fail, fail)
-        assert await kv.add("foo") == 1
+        assert await kv.add("f/oo") == 1
 
 
-@pytest.mark.parametrize("lease", [lambda kv: kv.lock("foo"), lambda kv: kv.keep("foo", 1)])
+@pytest.mark.parametrize("lease", [lambda kv: kv.lock("f/oo"), lambda kv: kv.keep("f/oo", 1)])
 async def test_leases_keep_the_built_in_pause(autojump_clock: MockClock, lease: Any) -> None:
     backoff = Mock(return_value=0)
     async with opposed(backoff) as (kv, _), lease(kv):
@@ -138,8 +138,8 @@ async def test_reads_and_waits_for_a_slow_member_keep_the_built_in_pause(
         members[2].freeze()
         await kv.set("bar", 0, 1)
         left = Proposal(ProposalId(STRANGER, 1), encode_value("left"))
-        await members[0].ask(Accept(Instance("foo", 0), Ballot(100, STRANGER), left))
-        assert await kv.get("foo") == Entry("foo", 0, "left")
+        await members[0].ask(Accept(Instance("f/oo", 0), Ballot(100, STRANGER), left))
+        assert await kv.get("f/oo") == Entry("f/oo", 0, "left")
     backoff.assert_not_called()
 
 

@@ -18,8 +18,8 @@ KEYS = "a", "b", "c", "d"
 WRITES = {
     "put": lambda kv, key, val: kv.put(key, val),
     "create": lambda kv, key, val: kv.create(key, val),
-    "set": lambda kv, key, val: kv.set(key, 0, val),
-    "exclusive": lambda kv, key, val: kv.set(key, 0, val, exclusive=True),
+    "set": lambda kv, key, val: kv.set(key, 0, val, exclusive=False),
+    "exclusive": lambda kv, key, val: kv.set(key, 0, val),
     "propose": lambda kv, key, val: kv.propose(key, 0, val),
 }
 UPDATES = {

@@ -352,7 +352,7 @@ async def test_loops_on_a_busy_key_at_any_moment(autojump_clock, moment):
     async def compare_and_set(kv):
         seen = await kv.get("foo")
         await trio.lowlevel.checkpoint()
-        await kv.set("foo", seen.ver + 1, 1, exclusive=True)
+        await kv.set("foo", seen.ver + 1, 1)
 
     async def update():
         async with open_kv(addresses(scene.members)) as other:

@@ -16,7 +16,7 @@ from tests.support.expiring import expiring
 DAMAGED = Encoded(b"\x81\x01\x02")  # a list that has grown after its length was written
 MARKED = Encoded(b"\x82\x67$consul")  # a list that has shrunk, with the mark of the gateway
 ADVICE = r"^'k' version 0: .* damaged: replace it with put, or delete the key"
-NEED_NO_VALUE = "put", "delete", "settle", "children", "compact", "purge", "mirror"
+NEED_NO_VALUE = "put", "delete", "delete_prefix", "settle", "children", "compact", "purge", "mirror"
 READS = calls_except(*ON_THE_CLUSTER, *LEASES, *NEED_NO_VALUE)
 
 
@@ -33,6 +33,8 @@ async def test_put_and_delete_repair_a_key(autojump_clock):
     async with expiring() as (members, writer), open_kv([members[0].address]) as kv:
         await writer.put("a", DAMAGED)
         await writer.put("b", DAMAGED, ttl=60)
+        await writer.put("c/k", DAMAGED)
+        assert await kv.delete_prefix("c/") == 1
         repaired = await kv.put("a", 1)
         assert (await kv.delete("b")).deleted
         assert [entry async for entry in writer.scan()] == [repaired]

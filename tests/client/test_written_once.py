@@ -21,7 +21,7 @@ LATER = DEFAULT_KEEP + 4
 WRITES = {
     "put": lambda kv: kv.put("n", 1000),
     "update": lambda kv: kv.update("n", lambda n: n + 1000),
-    "exclusive set": lambda kv: kv.set("n", 1, 1000, exclusive=True),
+    "exclusive set": lambda kv: kv.set("n", 1, 1000),
 }
 
 

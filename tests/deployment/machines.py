@@ -73,8 +73,7 @@ class Machines:
                     (self._folder / name / "tls").mkdir(parents=True, exist_ok=True)
                     for file in *shared, f"tls/{name}.pem", f"tls/{name}.key":
                         shutil.copy(self._folder / YOURS / file, self._folder / name / file)
-                    log = self.start(name, everywhere + script.replace("kv-0", name))
-                    assert "WITHOUT TLS" not in log
+                    self.start(name, everywhere + script.replace("kv-0", name))
 
 
 @contextmanager

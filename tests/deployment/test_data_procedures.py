@@ -20,7 +20,7 @@ pytestmark = pytest.mark.skipif(bool(OBSTACLE), reason=f"no namespaces: {OBSTACL
 def machines(tmp_path: Path) -> Iterator[Machines]:
     """A new cluster that accepts the limited certificate ``backup``."""
     with powered(tmp_path) as machines:
-        machines.run(YOURS, "paxoskv cert ./tls backup --read ''")
+        machines.run(YOURS, "paxoskv cert ./tls backup --read-all")
         machines.follow(re.sub(r"--from \S+", "", printed("docs/backup.md", "bootstrap --from")))
         yield machines
 

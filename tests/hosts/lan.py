@@ -71,10 +71,9 @@ class Lan:
         for member, name in enumerate(NAMES):
             serve = ["serve", f"{self._folder}/cluster/{member + 1}", "--listen", f"0.0.0.0:{PORT}"]
             command = ["ip", "netns", "exec", f"member{member}", *COMMAND, *serve]
+            options = self._security.options(name, ALL) or ["--insecure"]
             with (self._folder / f"{member}.log").open("w") as log:
-                process = subprocess.Popen(
-                    [*command, *self._security.options(name, ALL)], stderr=log
-                )
+                process = subprocess.Popen([*command, *options], stderr=log)
             self._cleanup.enter_context(process)
             self._cleanup.callback(process.kill)
             self.processes.append(process)

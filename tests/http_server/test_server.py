@@ -131,7 +131,7 @@ async def test_a_request_with_the_headers_of_the_last_is_still_one_of_its_own() 
         *[(too_large, b"10 bytes\n")] * 2,
         *[(chunked, b"\r\n\r\n"), (b"1\r\ng\r\n0\r\n\r\n", b"<g>")] * 2,
         *[(head("GET /e") + head("GET /f"), b"<h /f {}>")] * 2,
-        (head("GET /\x7f"), b"plain HTTP/1\n"),
+        (head("GET /\x7f"), b"Windows file\n"),
     ]
     async with open_site() as site:
         stream = await site.send(b"")

@@ -14,9 +14,6 @@ from tests.support.network import Member
 
 SOON = 2 * EXPIRY_INTERVAL
 
-OTHER, ANOTHER = b"a" * 16, b"b" * 16
-"""Ids of contenders, as earlier releases make them."""
-
 
 @asynccontextmanager
 async def clients(members: list[Member], n: int) -> AsyncIterator[list[KV]]:

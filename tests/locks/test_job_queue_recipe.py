@@ -13,6 +13,7 @@ from trio.testing import MockClock
 from paxoskv import KV, NoSpace
 from paxoskv.limits import MAX_KEY_BYTES
 from tests.support.expiring import expiring
+from tests.support.queues import OTHER
 from tests.support.recipes import recipe
 
 from .jobs import delay
@@ -55,13 +56,13 @@ async def test_a_job_that_is_put_again_while_it_runs_is_done_again(
     ("key", "val", "ttl"),
     [
         ("b", math.nan, None),
-        ("b", [bytes(16)], None),
+        ("b", [OTHER], None),
         ("lock/a", "job", 100),
         ("a#lock", None, None),
         ("a#lock", "job", 100),
         ("a#lock", ["job"], 100),
         ("a#lock", [], 100),
-        ("a#lock", [bytes(16)], None),
+        ("a#lock", [OTHER], None),
     ],
 )
 async def test_an_unusual_job_is_done_once(

@@ -1,4 +1,4 @@
-"""What is chosen, and what calls may return: agreement, and the rules R6 to R9."""
+"""What is chosen, and what calls may return: agreement, and the rules R6 to R11."""
 
 from __future__ import annotations
 
@@ -25,6 +25,7 @@ from .calls import (
     Update,
     User,
     Wish,
+    Writer,
 )
 from .frames import Cast
 
@@ -85,7 +86,8 @@ def known_before(wish: Wish, found: Chosen) -> int:
     """
     if isinstance(wish, Get):
         return int(wish.ver in found)
-    return 0 if isinstance(wish, Set | Move) else max(found, default=-1) + 1
+    is_free = isinstance(wish, Set | Move) and not isinstance(wish, Exclusive)
+    return 0 if is_free else max(found, default=-1) + 1
 
 
 def check_result(user: User, found: Chosen) -> None:
@@ -94,17 +96,51 @@ def check_result(user: User, found: Chosen) -> None:
     Raises:
         Violation: it must not return that.
     """
+    if isinstance(user, Writer):
+        _check_writer(user, found)
+    else:
+        _check_other(user, found)
+
+
+def _check_writer(user: Writer, found: Chosen) -> None:
+    ver, result = user.write.ver, user.result
+    if isinstance(result, Indeterminate):
+        return
+    if isinstance(result, Latest) and found.get(ver) != result.proposal:
+        raise Violation("a call returned what is not chosen")
+    if isinstance(result, Compacted):
+        _check_compacted(ver, result, found)
+    if user.is_skipped and (user.was_chosen or max(found, default=-1) <= ver):
+        raise Violation("R11: a version is said to be skipped, and is not")
+    if not user.has_won:
+        won = found.get(ver)
+        has_won = won and won.value == user.tag and won.id.serial <= user.last_serial
+        if has_won and not user.was_heard and not user.is_written_off:
+            if isinstance(result, Denied):
+                raise Violation("R7: a call said that nothing was written, and it was")
+            raise Violation("R11: a set was told that it has lost, and it won")
+    elif result.proposal.value != user.tag:
+        raise Violation("R11: a set took the value of another for its own")
+    elif user.was_heard:
+        raise Violation("R11: two calls are told of one win")
+    elif ver < user.lowest:
+        raise Violation(f"R7: a set has won {ver}, and {user.lowest - 1} was chosen before")
+
+
+def _check_compacted(ver: int, result: Compacted, found: Chosen) -> None:
+    if found.get(result.latest) != result.proposal or result.latest <= ver:
+        raise Violation("R9: a call was told a latest version that is none")
+
+
+def _check_other(user: User, found: Chosen) -> None:
     match user.wish, user.result:
         case Move(), None:
             pass
         case _, Denied():
             if _has_written(user, found):
                 raise Violation("R7: a call said that nothing was written, and it was")
-        case (Set() | Get()) as wish, Compacted(latest, proposal):
-            if found.get(latest) != proposal or latest <= wish.ver:
-                raise Violation("R9: a call was told a latest version that is none")
-            if isinstance(wish, Exclusive) and _has_written(user, found):
-                raise Violation("R11: an exclusive set was told that it came too late, and it won")
+        case (Set() | Get()) as wish, Compacted() as dropped:
+            _check_compacted(wish.ver, dropped, found)
         case ((Get() | Find() | Replace()), None):
             if user.before:
                 raise Violation("R6: a read found nothing, though something was chosen before")

@@ -185,7 +185,7 @@ def test_no_early_accept_follows_a_quorum_of_promises():
 
 
 @pytest.mark.parametrize("who", [B, C])
-def test_an_empty_promise_of_an_older_voter_or_of_another_acceptor_ends_phase_1(who):
+def test_an_empty_promise_of_the_voter_or_of_another_acceptor_ends_phase_1(who):
     write = Write.early()
     accept = write.hear(who)
     assert accept == Accept(INSTANCE, write.ballot, OWN)

@@ -218,18 +218,19 @@ async def test_a_write_that_has_not_left_the_client_is_denied(autojump_clock):
 
 
 @pytest.mark.parametrize("remembers", [False, True])
+@pytest.mark.parametrize(("exclusive", "step"), [(False, "read"), (True, "write")])
 async def test_a_set_that_may_be_chosen_is_not_denied_while_it_looks_up_the_latest(
-    autojump_clock, monkeypatch, remembers
+    autojump_clock, monkeypatch, remembers, exclusive, step
 ):
     """``Denied`` would say that nothing was written."""
 
     async def set_():
         if remembers:
-            assert (await kv.set("old/k", 0, "chosen")).val == "chosen"
+            assert (await kv.set("old/k", 0, "chosen", exclusive=exclusive)).val == "chosen"
             return
         forget_winners(monkeypatch)
-        with pytest.raises(Unavailable, match="may not read") as raised:
-            await kv.set("old/k", 0, "chosen")
+        with pytest.raises(Unavailable, match=f"may not {step}") as raised:
+            await kv.set("old/k", 0, "chosen", exclusive=exclusive)
         assert raised.value.maybe.val == "chosen"
 
     certificate = Certificate(WIDE)

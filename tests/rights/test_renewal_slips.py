@@ -17,8 +17,6 @@ from tests.tools.cli.shell import command
 
 from .clusters import tls_member
 
-WARNING = "is a new full certificate"
-
 
 def cert(folder, *arguments):
     done = command("cert", str(folder), *arguments)
@@ -34,23 +32,27 @@ def delete(folder, pattern):
 @pytest.fixture
 def tls(tmp_path):
     folder = tmp_path / "tls"
-    assert WARNING not in cert(folder, "127.0.0.1", "admin")
-    assert WARNING not in cert(folder, "billing", "--write", "billing/")
+    cert(folder, "127.0.0.1", "admin")
+    cert(folder, "billing", "--write", "billing/")
     return folder
 
 
 @pytest.mark.parametrize("deleted", ["nothing", "billing.*", "client-ca.*", "*ca.*"])
-def test_only_a_new_full_certificate_is_warned_of(tls, deleted):
+@pytest.mark.parametrize("name", ["biling", "billing.pem"])
+def test_a_new_full_certificate_needs_the_option(tls, deleted, name):
     delete(tls, deleted)
-    error = cert(tls, "admin", "biling", "billing.pem")
-    assert re.findall(rf"([^/]*)\.pem {WARNING}", error) == ["biling", "billing.pem"]
+    before = {each: each.read_bytes() for each in tls.iterdir()}
+    done = command("cert", str(tls), "admin", name)
+    assert (done.code, f"{name}.pem would be a new full" in done.error) == (2, True)
+    assert {each: each.read_bytes() for each in tls.iterdir()} == before
+    cert(tls, "admin")
     assert not cert(tls, "kv-3", "admin", "--full")
 
 
 @needs_openssl
 def test_a_certificate_from_an_unknown_ca_is_not_taken_for_a_full_one(tls):
     certify(make_ca(tls, "team"), "bare")
-    assert WARNING in cert(tls, "bare")
+    assert command("cert", str(tls), "bare").code == 2
 
 
 @needs_openssl
@@ -70,7 +72,7 @@ def test_a_renewal_keeps_the_hosts_that_another_tool_has_named(tmp_path, name, a
     ("arguments", "code", "message"),
     [
         (["billing", "--full"], 6, "is a limited certificate"),
-        (["--full", "--read", ""], 2, "give either"),
+        (["--full", "--read-all"], 2, "give either"),
         (["damaged"], 6, "rights are unknown"),
     ],
 )
@@ -104,9 +106,9 @@ def steps(heading: str) -> list[str]:
 @pytest.mark.processes
 def test_the_manual_renews_every_certificate_and_makes_no_other(tls, tmp_path):
     renew, _ = steps("Renew a certificate")
-    cert(tls, "night shift", "cache", "--read", "")
+    cert(tls, "night shift", "cache", "--read-all")
     before = {file.name: file.read_text() for file in tls.glob("*.pem")}
-    assert WARNING not in run(f"PATH={Path(sys.executable).parent}:$PATH\n{renew}", tmp_path)
+    run(f"PATH={Path(sys.executable).parent}:$PATH\n{renew}", tmp_path)
     after = {file.name: file.read_text() for file in tls.glob("*.pem")}
     assert after.keys() == before.keys()
     assert {name for name in after if after[name] == before[name]} == {"ca.pem", "client-ca.pem"}
@@ -115,13 +117,13 @@ def test_the_manual_renews_every_certificate_and_makes_no_other(tls, tmp_path):
 @pytest.mark.processes
 async def test_the_manual_revokes_a_limited_certificate(tls, tmp_path):
     trust_both, trust_new, add_team = steps("Revoke a certificate")
-    cert(tls, "app", "backup", "--read", "")
+    cert(tls, "app", "backup", "--read-all")
     run(f"cp tls/* .\n{add_team}cp teams/search/search.* .", tmp_path)
     run("for file in billing.*; do cp $file stolen-$file; done", tmp_path)
     async with tls_member(tmp_path) as member:
         for step in trust_both, "cp tls/billing.* .", trust_new:
             assert await writable(member, "stolen-billing") == ["billing/k"]
-            assert WARNING not in run(step, tmp_path)
+            run(step, tmp_path)
             member.certificates.reload()
             for name in "billing", "search":
                 assert await writable(member, name) == [f"{name}/k"], step
@@ -134,7 +136,7 @@ async def test_the_manual_revokes_a_limited_certificate(tls, tmp_path):
 async def test_the_manual_replaces_both_cas(tls, tmp_path):
     """``tmp_path`` has the files that the member and its clients use."""
     make, trust_both, trust_new = steps("Replace the CA")
-    cert(tls, "night shift", "--read", "")
+    cert(tls, "night shift", "--read-all")
     cert(tmp_path / "teams/search", "search", "--write", "search/")
     rights = {
         "admin": ["billing/k", "search/k", "k"],
@@ -151,7 +153,7 @@ async def test_the_manual_replaces_both_cas(tls, tmp_path):
     hand_out = [f"cp new/'{name}'.* ." for name in ("billing", "127.0.0.1", "admin", "night shift")]
     async with tls_member(tmp_path) as member:
         for step in make, trust_both, *hand_out, trust_new:
-            assert WARNING not in run(f"PATH={Path(sys.executable).parent}:$PATH\n{step}", tmp_path)
+            run(f"PATH={Path(sys.executable).parent}:$PATH\n{step}", tmp_path)
             member.certificates.reload()
             assert {name: await writable(member, name) for name in rights} == rights, step
         cert(tls, "billing")  # later renewals come from the new CA

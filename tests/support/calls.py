@@ -28,6 +28,8 @@ def start(name, kv, key="k", **given):
     maybe = Entry(kv.namespace + key, 9, 1)  # a version whose outcome no client has cached
     error = Unavailable("", maybe, Proposal(ProposalId(bytes(16), 1), b"\x01"))
     about = {"key": key, "keys": [key], "name": key, "prefix": key, "error": error}
+    if name == "update":  # its function must return a value
+        given.setdefault("function", lambda _: 1)
     for each in inspect.signature(method).parameters.values():
         if each.default is each.empty or each.name in about:
             given.setdefault(each.name, (ARGUMENTS | about)[each.name])

@@ -32,7 +32,7 @@ const pauseAfterError = 20 * time.Millisecond
 
 var (
 	addresses = flag.String("addresses", "", "comma-separated client URLs")
-	operation = flag.String("operation", "put", "put, get, overwrite, job, duel, lock or propose")
+	operation = flag.String("operation", "put", "put, get, lock or propose")
 	callers   = flag.Int("callers", 1, "concurrent callers")
 	seconds   = flag.Float64("seconds", 1, "how long")
 	size      = flag.Int("size", 100, "bytes of a value")
@@ -45,16 +45,15 @@ var errNothing = errors.New("the key that is read has no value")
 
 // A caller makes one call after the other.
 type caller struct {
-	client   *clientv3.Client
-	own      string
-	number   int
-	revision int64 // of the key of a duel, as this caller knows it; -1: it does not
-	samples  []float64
-	errors   int
+	client  *clientv3.Client
+	own     string
+	number  int
+	samples []float64
+	errors  int
 }
 
-// call makes one call. That of a duel is an attempt, and may lose.
-func (c *caller) call(ctx context.Context, number int, value string) (done bool, err error) {
+// call makes one call.
+func (c *caller) call(ctx context.Context, number int, value string) (err error) {
 	switch *operation {
 	case "put":
 		_, err = c.client.Put(ctx, fmt.Sprintf("%s-%d", c.own, number), value)
@@ -63,46 +62,10 @@ func (c *caller) call(ctx context.Context, number int, value string) (done bool,
 		if got, err = c.client.Get(ctx, c.own); err == nil && len(got.Kvs) == 0 {
 			err = errNothing
 		}
-	case "overwrite":
-		_, err = c.client.Put(ctx, "shared", value)
-	case "job":
-		key := fmt.Sprintf("%s-%d", c.own, number)
-		if _, err = c.client.Put(ctx, key, value); err == nil {
-			_, err = c.client.Delete(ctx, key)
-		}
-	case "duel":
-		return c.attempt(ctx, value)
+	default:
+		fail(fmt.Errorf("this client has no operation %q", *operation))
 	}
-	return err == nil, err
-}
-
-// attempt writes if the key is still at the revision that this caller knows. If not, the caller
-// learns the revision.
-func (c *caller) attempt(ctx context.Context, value string) (bool, error) {
-	if c.revision < 0 {
-		got, err := c.client.Get(ctx, "duel")
-		if err != nil {
-			return false, err
-		}
-		c.revision = 0
-		if len(got.Kvs) > 0 {
-			c.revision = got.Kvs[0].ModRevision
-		}
-	}
-	done, err := c.client.Txn(ctx).
-		If(clientv3.Compare(clientv3.ModRevision("duel"), "=", c.revision)).
-		Then(clientv3.OpPut("duel", value)).
-		Else(clientv3.OpGet("duel")).Commit()
-	if err != nil {
-		c.revision = -1
-		return false, err
-	}
-	if done.Succeeded {
-		c.revision = done.Header.Revision
-	} else if kvs := done.Responses[0].GetResponseRange().Kvs; len(kvs) > 0 {
-		c.revision = kvs[0].ModRevision
-	}
-	return done.Succeeded, nil
+	return err
 }
 
 // work makes calls until the end.
@@ -110,13 +73,11 @@ func (c *caller) work(end time.Time, value string) {
 	began := time.Now()
 	for number := 0; time.Now().Before(end); {
 		ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
-		done, err := c.call(ctx, number, value)
+		err := c.call(ctx, number, value)
 		cancel()
 		if err != nil {
 			c.errors++
 			time.Sleep(pauseAfterError)
-		}
-		if !done {
 			continue
 		}
 		began = c.sample(began)
@@ -186,23 +147,13 @@ func main() {
 		serveJobs()
 		return
 	}
-	list := strings.Split(*addresses, ",")
 	value := strings.Repeat("v", *size)
-	shared := connect(list)
+	shared := connect(strings.Split(*addresses, ","))
 	all := make([]*caller, *callers)
 	for i := range all {
-		all[i] = &caller{client: shared, own: fmt.Sprintf("%s-%d", *name, i), number: i, revision: -1}
-		if *operation == "duel" {
-			all[i].client = connect(list)
-		}
+		all[i] = &caller{client: shared, own: fmt.Sprintf("%s-%d", *name, i), number: i}
 		ctx, cancel := context.WithTimeout(context.Background(), connectTimeout)
-		var err error
-		if *operation == "job" { // it must leave no live key under its prefix
-			_, err = all[i].client.Get(ctx, all[i].own)
-		} else {
-			_, err = all[i].client.Put(ctx, all[i].own, value)
-		}
-		if err != nil {
+		if _, err := shared.Put(ctx, all[i].own, value); err != nil {
 			fail(err)
 		}
 		cancel()

@@ -11,7 +11,7 @@ from paxoskv.errors import ProtocolError
 from paxoskv.limits import MAX_GREETING_BYTES
 from paxoskv.wire.founding import BLANK_NOTICE
 from paxoskv.wire.frames import FrameBuffer
-from paxoskv.wire.greeting import LIMITED_NOTICE, UPGRADE_NOTICE, Greeting, decode_greeting
+from paxoskv.wire.greeting import PREAMBLES, Greeting, decode_greeting
 from paxoskv.wire.stream import Stream
 from paxoskv.wire.tls import refusal
 
@@ -55,7 +55,7 @@ async def receive_greeting(stream: Stream) -> Greeting:
         except ProtocolError:  # the data does not begin with the length of a greeting
             raise ProtocolError("it does not greet as a paxoskv acceptor") from None
         for payload in payloads:
-            if payload in (UPGRADE_NOTICE, LIMITED_NOTICE):
+            if payload in PREAMBLES:
                 continue
             greeting = decode_greeting(payload)
             if buffer:

@@ -116,8 +116,8 @@ class LoadedState:
         """If the store has no key, make catch-up compare all keys instead of trusting the logs.
 
         The change logs omit the versions that every member has voted for. But an empty store may
-        have replaced the store that voted, and members of releases without attestations cannot
-        expose that. The decision is stored in the cursors, so it survives a crash during catch-up.
+        have replaced the store that voted, and no member that could expose that may be
+        reachable. The decision is stored in the cursors, so it survives a crash during catch-up.
         """
         assert self.keys.log is not None
         count, _ = self.keys.statistics()

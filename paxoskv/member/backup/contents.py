@@ -56,6 +56,15 @@ def count_keys(
     return Counter({KeyKind(kind) if kind else None: number for kind, number in counts.items()})
 
 
+def is_ahead(reader: BackupReader, other: BackupReader) -> bool:
+    """Read two whole backups, and return whether the first has a later version of any key."""
+    with open_table() as table:
+        for each, mark in (other, None), (reader, b""):  # of equal versions, the first one stays
+            for batch in each.batches():
+                table.add((key, ver, mark) for key, ver, _ in batch)
+        return b"" in table.count_values()
+
+
 @contextmanager
 def live_entries(reader: BackupReader, prefix: str) -> Iterator[Iterator[Entry]]:
     """Read a backup to its end, and yield what a scan of a prefix would find after a restore."""

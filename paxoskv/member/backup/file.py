@@ -6,15 +6,12 @@ before it, so a reader can trust a block before it has seen the rest, and detect
 
 from __future__ import annotations
 
-import os
 import re
-import tempfile
 import time
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from enum import StrEnum
 from hashlib import sha256
-from itertools import count
 from pathlib import Path
 from typing import IO, Any, Final, NamedTuple, TypeAlias
 
@@ -22,10 +19,7 @@ from paxoskv._base.arguments import check_key
 from paxoskv._base.strictcbor import NO_TAGS, decode_one, encode_one
 from paxoskv.errors import PaxosKVError, ProtocolError, TooLarge
 from paxoskv.limits import KIB, MAX_ENCODED_VALUE_BYTES, MAX_VERSION, MIB
-from paxoskv.member.storage.files import sync_directory
 from paxoskv.wire.fields import identifier, integer
-
-from .token_base import is_restored
 
 FORMAT: Final = 1
 """The version of the file format."""
@@ -100,33 +94,21 @@ def now() -> int:
     return round(time.time() * 1e6)
 
 
-class _Earlier(NamedTuple):
-    """The backup that a new one is to replace."""
-
-    header: Header
-    has_entries: bool
-
-
 class BackupWriter:
     """Writes a backup to a seekable file. All methods may raise ``OSError``.
-
-    Args:
-        file: the open file.
-        replaces: the earlier backup that this one is to replace, if there is one.
 
     Attributes:
         lacks_keys: the caller sets this if keys may be missing. The file then has a mark that says
             so, and replaces no other.
-        protects_entries: whether the earlier backup has entries that an empty rescue must spare.
         guarantee: what :meth:`finish` was given.
-        path: where :func:`writing` has put the finished file.
+        path: where :func:`.writing` has put the finished file.
+        why_kept: why :func:`.writing` has kept the earlier backup instead of replacing it, if so.
     """
 
-    def __init__(self, file: IO[bytes], replaces: _Earlier | None = None) -> None:
+    def __init__(self, file: IO[bytes]) -> None:
         self.path, self.guarantee = Path(), Guarantee.ACKNOWLEDGED
         self._file = file
-        self._replaces, self.protects_entries = replaces, bool(replaces and replaces.has_entries)
-        self._cluster = b""
+        self.why_kept: str | None = None
         self._reset()
 
     def _reset(self) -> None:
@@ -137,16 +119,7 @@ class BackupWriter:
         self._entries = self._uncertain = 0
 
     def begin(self, cluster: bytes, token_base: int) -> None:
-        """Begin the backup of a cluster. Whatever was written before is discarded.
-
-        Raises:
-            BackupError: this backup would replace the backup of an unrelated cluster.
-        """
-        self._cluster = cluster
-        earlier = self._replaces
-        # A cluster that was restored after the earlier backup may replace it, despite its new id.
-        if earlier and not (is_restored(token_base) and token_base > earlier.header.created):
-            self._check_same_cluster(earlier.header)
+        """Begin the backup of a cluster. Whatever was written before is discarded."""
         self._reset()
         self._file.seek(0)
         self._file.truncate()
@@ -164,34 +137,13 @@ class BackupWriter:
         self._buffer("uncertain", key, 4 * len(key))
 
     def finish(self, guarantee: Guarantee) -> BackupSummary:
-        """End the backup. Without this call, the file counts as truncated.
-
-        Raises:
-            BackupError: this backup is empty, and would replace another cluster's backup that has
-                entries.
-        """
-        if self._replaces and self._replaces.has_entries and not self._entries:
-            # A restored cluster without any key was probably restored from the wrong file.
-            self._check_same_cluster(self._replaces.header)
+        """End the backup. Without this call, the file counts as truncated."""
         self._flush()
         if self.lacks_keys:  # earlier releases read an empty list, but never write one
             self._write_block("uncertain", [])
         self._write_block("end", guarantee.value, self._entries, self._uncertain)
         self.guarantee = guarantee
         return BackupSummary(guarantee, self._entries, self._uncertain, self.lacks_keys)
-
-    def _check_same_cluster(self, earlier: Header) -> None:
-        """Keep a nightly job from overwriting the last backup of a lost cluster.
-
-        A new, empty cluster may have taken the lost cluster's addresses, and the job would then
-        replace the only copy of the data with an empty backup.
-        """
-        if self._cluster != earlier.cluster:
-            raise BackupError(
-                f"the file is a backup of cluster {earlier.cluster.hex()}, not of "
-                f"{self._cluster.hex()}, and is unchanged; give another file name, or delete it "
-                "first"
-            )
 
     def _buffer(self, kind: str, item: object, size: int) -> None:
         self._items[kind].append(item)
@@ -368,87 +320,8 @@ def reading(path: Path) -> Iterator[BackupReader]:
         yield BackupReader(file, str(path))
 
 
-def _earlier_backup(path: Path) -> _Earlier | None:
-    """Describe the backup at ``path``. Return None if there is none, or its header is unreadable.
-
-    Raises:
-        BackupError: ``path`` is neither a backup nor an empty file, and must not be replaced.
-        OSError: the file cannot be read.
-    """
-    if not path.exists():
-        return None
-    if not path.is_file():
-        raise BackupError(
-            f"{path} is not a regular file; give the name of a file to write, or - for standard "
-            "output"
-        )
+def begins_like_backup(path: Path) -> bool:
+    """Return whether a file is a backup of any format, or the truncated beginning of one."""
     with path.open("rb") as file:
         line = file.readline(_MAX_MAGIC_BYTES)
-        if not (_ANY_MAGIC.fullmatch(line) or (_MAGIC % FORMAT).startswith(line)):
-            raise BackupError(
-                f"{path} is not a paxoskv backup, and is unchanged; give another file name, or "
-                "delete it first"
-            )
-        file.seek(0)
-        try:
-            reader = BackupReader(file, str(path))
-        except BackupError:
-            return None
-        with suppress(BackupError):
-            return _Earlier(reader.header, any(reader.batches()))
-        return _Earlier(reader.header, has_entries=False)
-
-
-def is_online_backup(path: Path) -> bool:
-    """Return whether a file is a complete backup that was made of a running cluster."""
-    if not os.path.isfile(path):  # noqa: PTH113 - `Path.is_file` may raise
-        return False
-    try:
-        with reading(path) as reader:
-            return reader.verify().guarantee is not Guarantee.SURVIVORS
-    except BackupError:
-        return False
-
-
-@contextmanager
-def writing(path: Path) -> Iterator[BackupWriter]:
-    """Yield a writer for a new file that only its owner may read.
-
-    If the ``with`` block succeeds, the file is durable and atomically replaces ``path``. Otherwise
-    ``path`` is unchanged, and no temporary file is left behind. A backup that lacks keys
-    replaces nothing, and is named ``path.incomplete-N``. Only that of survivors takes a free
-    ``path``: no nightly job makes it, and scripts look for it there.
-
-    Raises:
-        BackupError: the file cannot be written, or what is at ``path`` is not a backup.
-    """
-    try:
-        target = Path(os.path.realpath(path))  # preserve a symbolic link
-        earlier = _earlier_backup(path)
-        descriptor, name = tempfile.mkstemp(".partial", ".paxoskv-backup-", target.parent)
-        try:
-            with open(descriptor, "wb") as file:  # noqa: PTH123 - a descriptor, not a path
-                yield (writer := BackupWriter(file, earlier))
-                file.flush()
-                os.fsync(descriptor)
-            sync_directory(target.parent)  # on macOS, only this flushes the drive's cache
-            writer.path, numbers = path, count(1)
-            is_reserved = writer.guarantee is not Guarantee.SURVIVORS
-            while writer.lacks_keys and (
-                is_reserved or (target.exists() and target.stat().st_size)
-            ):
-                writer.path = target = Path(f"{os.path.realpath(path)}.incomplete-{next(numbers)}")
-                is_reserved = False
-            Path(name).replace(target)
-        except BaseException:
-            with suppress(OSError):
-                Path(name).unlink()
-            raise
-    except OSError as error:
-        raise BackupError(
-            f"cannot write {path}: {error.strerror}; an earlier file of that name is unchanged"
-        ) from None
-    try:
-        sync_directory(target.parent)
-    except OSError as error:
-        raise BackupError(f"{path} is written, but may not be on disk: {error.strerror}") from None
+    return bool(_ANY_MAGIC.fullmatch(line)) or (_MAGIC % FORMAT).startswith(line)

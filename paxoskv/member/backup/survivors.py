@@ -24,8 +24,7 @@ These do not suffice:
 
 - the directory of a removed member;
 - that of a later member that is not filled, or is too damaged to tell whether it is;
-- that of a member that has never stored a key, if the directories or the backup that the rescue
-  would replace suggest that there were keys. ``--force`` disregards that backup.
+- that of a member that has never stored a key, if the directories suggest that there were keys.
 """
 
 from __future__ import annotations
@@ -171,8 +170,8 @@ def back_up_directories(
         keys = _unpurged(streams, survivors, has_old_copy=has_old_copy)
         _merge(_readable(keys, damages, writer), writer, has_old_copy=has_old_copy)
         # The unused output of `init` is filled too. It counts only if the cluster may be as empty.
-        had_keys = writer.protects_entries or has_old_copy
-        had_keys |= not all(each.is_empty and each.is_complete for each in survivors.values())
+        had_keys = not all(each.is_empty and each.is_complete for each in survivors.values())
+        had_keys |= has_old_copy
         filled = [each for each in survivors.values() if each.is_complete]
         complete = [each.damage for each in filled if not (each.is_empty and had_keys)]
         writer.lacks_keys |= report_gaps(damages, complete)

@@ -17,8 +17,7 @@ FORMAT: Final = 1
 """The version of the layout of a data directory."""
 
 SQLITE_FORMAT: Final = 2
-"""The version of a directory whose store is SQLite. Release 0.4.0 knows only RocksDB: it refuses
-this number, whereas with ``FORMAT`` it would report the store as lost."""
+"""The version of a directory whose store is SQLite."""
 
 IDENTITY_FILE: Final = "acceptor.toml"
 

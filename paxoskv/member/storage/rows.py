@@ -17,6 +17,9 @@ SQLITE_FLUSHED: Final = "flushed"
 NOT_COMPACTED: Final = "a damaged store is not compacted; see docs/storage.md#damage-or-a-torn-end"
 """Why a member that has found damage frees no space, and lets tables pile up."""
 
+_ROW_OVERHEAD: Final = 13  # bytes: three lengths, a sequence number, and bits of the Bloom filter
+_BLOCK_BYTES, _BLOCK_OVERHEAD = 4096, 32  # RocksDB's default; its checksum, and its index entry
+
 Row = tuple[bytes, bytes]
 """The name and the content of a row."""
 
@@ -106,10 +109,10 @@ class Rows(Protocol):
         """
 
     def compaction_input(self) -> int | None:
-        """Return the bytes of the names and contents of all rows that a compaction would read.
+        """Return the bytes that a compaction would read: the :func:`table_bytes` of all rows.
 
         These include the overwritten and deleted rows. None: a compaction writes no more than it
-        frees. This may run in another thread.
+        frees.
         """
 
     def size(self) -> int:
@@ -129,6 +132,21 @@ class Rows(Protocol):
 
     def close(self) -> None:
         """Close the store."""
+
+
+def table_bytes(row: Row, previous: bytes) -> int:
+    """Estimate the size of a row in a table of RocksDB, after the row with the name ``previous``.
+
+    A table omits the start that a name shares with the previous one, except in every 16th row and
+    at the start of a block. For small values, that is much of the row. The estimate is right to a
+    few per cent; if names share many hundreds of bytes, it may be a tenth too low.
+    """
+    name, data = row
+    length = min(len(name), len(previous))
+    difference = int.from_bytes(name[:length]) ^ int.from_bytes(previous[:length])
+    shared = length - (difference.bit_length() + 7) // 8
+    size = _ROW_OVERHEAD + len(name) + len(data) - shared * 15 // 16
+    return size + min(size, _BLOCK_BYTES) * (_BLOCK_OVERHEAD + 2 * shared) // _BLOCK_BYTES
 
 
 def no_store(path: Path) -> DirectoryError:

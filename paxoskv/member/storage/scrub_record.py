@@ -1,8 +1,8 @@
 """What a member remembers across restarts about the health of its store.
 
-The record is one small file beside the store, which earlier releases ignore. Its *name* says
-whether damage was found: a rename cannot be torn, and needs no room on a full disk. Its content
-says how far scrubbing has got, and is not synced: if it is torn, the pass only begins again.
+The record is one small file beside the store. Its *name* says whether damage was found: a rename
+cannot be torn, and needs no room on a full disk. Its content says how far scrubbing has got, and is
+not synced: if it is torn, the pass only begins again.
 """
 
 from __future__ import annotations

@@ -22,18 +22,19 @@ from paxoskv._base.identity import Address
 from paxoskv._primitives.advice import CHECK_RESCUE
 from paxoskv._system import SIGHUP, resource
 from paxoskv.errors import Unavailable
-from paxoskv.member.backup.contents import KeyKind, count_keys
+from paxoskv.member.backup.contents import KeyKind, count_keys, is_ahead
 from paxoskv.member.backup.file import (
     BackupError,
     BackupReader,
     BackupSummary,
     BackupWriter,
-    is_online_backup,
+    Guarantee,
+    open_file,
     reading,
-    writing,
 )
 from paxoskv.member.backup.online import back_up
 from paxoskv.member.backup.restore import as_text, restore
+from paxoskv.member.backup.saving import writing
 from paxoskv.member.backup.streams import send, temporary_file
 from paxoskv.member.backup.survivors import back_up_directories
 from paxoskv.member.backup.table import TableError
@@ -45,7 +46,7 @@ from ._init import MEMBERS_ARGUMENT, check_directory_comes_first, show_directori
 from ._output import count, discard_output, note, show_result, warn
 from ._params import JSON_OPTION
 from ._process import check_rocksdb
-from ._restoring import describe_guarantee, open_backup, report_restore
+from ._restoring import describe_guarantee, open_backup, open_seekable, report_restore
 
 _REPAIR: Final = "Repair the keys named above: see docs/troubleshooting.md#a-key-cannot-be-read"
 
@@ -75,7 +76,7 @@ def _file_to_write(_: click.Context, __: click.Parameter, name: str) -> Path | N
     metavar="DIRECTORY",
     help="Read this stopped member's directory instead of a running cluster. Repeatable.",
 )
-@click.option("--force", is_flag=True, help="With --from: also replace an online backup.")
+@click.option("--force", is_flag=True, help="Also replace a backup that is not superseded.")
 @click.option(
     "--skip-damaged",
     is_flag=True,
@@ -91,10 +92,12 @@ def backup(
 ) -> None:
     """Save the latest version of every key to FILE.
 
-    Clients may keep writing, and a minority of the members may be down. If FILE exists, it must be
-    an earlier backup of this cluster, and is replaced only by a complete one. To restore it, use
+    Clients may keep writing, and a minority of the members may be down. To restore the backup, use
     `paxoskv bootstrap --from`. If the members disagree on a key, all other keys go to
     FILE.incomplete-N, and the exit code is 6.
+
+    An existing FILE is replaced only if the new backup supersedes it: see `paxoskv inspect --help`.
+    Otherwise the new one goes to FILE.new-N, and the exit code is 6.
 
     FILE may be -, for standard output, unless that is a terminal. Nothing is written there until
     the backup is complete, so TMPDIR needs room for it.
@@ -125,13 +128,16 @@ def backup(
             copy.seek(0)
             _report("standard output", summary, BackupReader(copy, "the temporary file"), note)
     else:
-        with job:
-            _check_target(file, directories, force=force)
-            with writing(file) as writer:
-                writer.protects_entries &= not force
-                summary = save(writer)
+        _check_outside(file, directories)
+        with job, writing(file, partial(_why_not_replaced, force=force)) as writer:
+            summary = save(writer)
         with reading(writer.path) as reader:
             _report(click.format_filename(writer.path), summary, reader, click.echo)
+    if writer.why_kept:
+        raise BackupError(
+            f"{file} was kept: {writer.why_kept}. The new backup is {writer.path}. If the old one "
+            "is no longer needed, delete it, or give --force"
+        )
     if summary.lacks_keys and not directories:
         raise BackupError(f"{writer.path} is incomplete, and has replaced no backup. {_REPAIR}")
     if summary.lacks_keys:
@@ -166,9 +172,6 @@ def _report(
         warn(f"the backup is {state}, but its keys were not counted: {error}")
         return
     show(f"{report} {_key_counts(_live(keys), keys[None])}")
-    if not keys[KeyKind.DATA]:
-        only = ", except locks and others that expire" if _live(keys) else ""
-        warn(f"{name} has no live key{only}; if that is a mistake, keep your earlier backups")
 
 
 def _live(keys: Counter[KeyKind | None]) -> int:
@@ -202,16 +205,15 @@ def _back_up(
         ) from None
 
 
-def _check_target(file: Path, directories: tuple[Path, ...], *, force: bool) -> None:
-    """Check that a backup of directories harms neither them nor a better backup."""
+def _check_outside(file: Path, directories: tuple[Path, ...]) -> None:
     for directory in directories:
         if file.resolve().is_relative_to(directory.resolve()):
             raise click.UsageError(f"{file} is inside {directory}, which must stay untouched")
-    if directories and not force and is_online_backup(file):
-        raise BackupError(
-            f"{file} is an online backup, which may have writes that these directories lack, "
-            "and is unchanged; give another file name, or --force to replace it"
-        )
+
+
+def _why_not_replaced(old: Path, new: Path, *, force: bool) -> str | None:
+    with open_file(new) as file:
+        return None if force else _why_still_needed(old, file, "the new backup")
 
 
 @click.command()
@@ -233,15 +235,18 @@ def inspect(file: Path, old: Path | None, as_json: bool) -> None:
 
     BACKUP supersedes OLD if it is a later and complete backup of the same cluster, with at least
     half as many live keys. Locks, other keys that expire, and the gateway's tokens do not count.
+    One that was made with --from supersedes only another such backup, whose versions it all has.
     """
     if old == Path("-") and not old.exists():
         raise click.UsageError("--supersedes cannot read standard input; give the file of OLD")
+    if old is not None:
+        with as_long_job(signal.SIGINT), open_seekable(file) as (new, name):
+            reason = _why_still_needed(old, new, name)
+        if reason:
+            note(f"keep {click.format_filename(old)}: {reason}")
+            raise click.exceptions.Exit(EXIT_NOT_FOUND)
+        return
     with as_long_job(signal.SIGINT), open_backup(file) as reader:
-        if old is not None:
-            if reason := _why_still_needed(old, reader):
-                note(f"keep {click.format_filename(old)}: {reason}")
-                raise click.exceptions.Exit(EXIT_NOT_FOUND)
-            return
         keys, summary = count_keys(reader, kind_of), reader.verify()
     cluster, created = reader.header.cluster.hex(), reader.header.created
     fields = {
@@ -261,8 +266,13 @@ def inspect(file: Path, old: Path | None, as_json: bool) -> None:
     show_result(fields, text, as_json)
 
 
-def _why_still_needed(old: Path, new: BackupReader) -> str | None:
-    """Return why an old backup must not be deleted in favour of a new one, or None if it may be."""
+def _why_still_needed(old: Path, file: IO[bytes], name: str) -> str | None:
+    """Return why an old backup must not be deleted in favour of a new one, or None if it may be.
+
+    Args:
+        file, name: the new backup, which must be seekable, and its name in messages.
+    """
+    new = BackupReader(file, name)
     with reading(old) as reader:
         if reader.header.cluster != new.header.cluster:
             return "it is a backup of another cluster"
@@ -276,6 +286,13 @@ def _why_still_needed(old: Path, new: BackupReader) -> str | None:
         return f"it has {lasting} without expiry, and the newer backup has {after[KeyKind.DATA]}"
     if _live(before) and not _live(after):
         return "the newer backup has no live key"
+    if new.verify().guarantee is Guarantee.SURVIVORS:  # its time does not tell the age of its keys
+        if reader.verify().guarantee is not Guarantee.SURVIVORS:
+            return "it is an online backup, which may have writes that the directories lack"
+        file.seek(0)
+        with reading(old) as again:
+            if is_ahead(again, BackupReader(file, name)):
+                return "it has versions that the newer backup lacks"
     return None
 
 
@@ -290,8 +307,7 @@ def restore_(file: Path, directory: Path, addresses: tuple[Address, ...]) -> Non
     or none. Values, versions, deletions and TTLs come back. Fencing tokens continue above all
     earlier ones, provided that this machine's clock is right. FILE may be -, for standard input.
 
-    First stop the old cluster for good, and wait for the longest TTL of its locks. The directories
-    do not record that the old cluster had TLS, so give each member its certificates again.
+    First stop the old cluster for good, and wait for the longest TTL of its locks.
 
     If this is killed, delete the `.NAME.init-*` that it leaves beside or in DIRECTORY.
     """

@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING
 import click
 
 from paxoskv._base.gateway_keys import TOKENS
-from paxoskv._base.rights import Rights, to_rights
+from paxoskv._base.rights import NO_RIGHTS, Rights, to_rights
 from paxoskv.errors import PaxosKVError
 
 from ._output import note, warn
-from ._params import PREFIX, doubt_about
+from ._params import doubt_about, with_rights
 
 if TYPE_CHECKING:
     from ._authority import Authority
@@ -21,28 +21,9 @@ if TYPE_CHECKING:
 @click.command()
 @click.argument("directory", type=click.Path(path_type=Path))
 @click.argument("names", nargs=-1, required=True, metavar="NAME...")
-@click.option(
-    "--read",
-    type=PREFIX,
-    multiple=True,
-    metavar="PREFIX",
-    help="Allow reading the keys with this prefix. Repeatable; '' means all keys.",
-)
-@click.option(
-    "--write",
-    type=PREFIX,
-    multiple=True,
-    metavar="PREFIX",
-    help="Allow reading, writing and locking the keys with this prefix. Repeatable.",
-)
+@with_rights
 @click.option("--full", is_flag=True, help="Confirm that the certificates are to have all rights.")
-def cert(
-    directory: Path,
-    names: tuple[str, ...],
-    read: tuple[str, ...],
-    write: tuple[str, ...],
-    full: bool,
-) -> None:
+def cert(directory: Path, names: tuple[str, ...], rights: Rights, full: bool) -> None:
     """Make or renew TLS certificates, under a CA of your own.
 
     Writes NAME.pem and NAME.key to DIRECTORY for each NAME: the host name or IP address of a
@@ -52,15 +33,14 @@ def cert(
     The first run also makes the CA, ca.pem and ca.key, which is valid for ten years and is never
     replaced. Keep ca.key secret: every certificate that it signs has full access to the cluster.
 
-    With --read or --write, a certificate is limited to those rights, and a renewal keeps them. It
-    is signed by a second CA, client-ca.pem, which the members need as --client-ca. A prefix is
-    plain text: `app` also covers `apple`, so end it with a slash.
+    With --read, --write, --read-all or --write-all, a certificate is limited to those rights, and a
+    renewal keeps them. It is signed by a second CA, client-ca.pem, which the members need as
+    --client-ca. A prefix is plain text: `app` also covers `apple`, so end it with a slash.
 
-    A mistyped name would get all rights. So once DIRECTORY has a client CA or a limited
-    certificate, a new full certificate draws a warning, unless you give --full.
+    Once DIRECTORY has a client CA or a limited certificate, a new full certificate needs --full.
     """
-    if full and (read or write):
-        raise click.UsageError("--full grants all rights; give either that, or --read and --write")
+    if full and rights != NO_RIGHTS:
+        raise click.UsageError("--full grants all rights; give either that, or limited rights")
     try:
         from ._authority import CA, CLIENT_CA, locked, subject_alternative_name
     except ImportError as error:
@@ -71,7 +51,7 @@ def cert(
         ) from None
     try:
         hosts = {name: subject_alternative_name(name) for name in names}
-        given = to_rights(Rights(read, write).uris()) if read or write else None
+        given = None if rights == NO_RIGHTS else to_rights(rights.uris())
     except ValueError as error:
         raise click.UsageError(str(error)) from None
     for name in map(str.lower, names):  # some file systems ignore case
@@ -81,17 +61,17 @@ def cert(
             )
     with locked(directory):
         granted = {name: _rights_for(directory / f"{name}.pem", given, full=full) for name in hosts}
-        signers = {name: CA if rights is None else CLIENT_CA for name, rights in granted.items()}
-        authorities = _open_authorities(directory, {*signers.values()})
         if not full:
-            _warn_of_new_full(directory, [name for name in hosts if granted[name] is None])
-        for name, rights in granted.items():
-            expiry = authorities[signers[name]].issue(name, hosts[name], rights)
+            _refuse_new_full(directory, [name for name in hosts if granted[name] is None])
+        signers = {name: CA if limits is None else CLIENT_CA for name, limits in granted.items()}
+        authorities = _open_authorities(directory, {*signers.values()})
+        for name, limits in granted.items():
+            expiry = authorities[signers[name]].issue(name, hosts[name], limits)
             click.echo(
                 f"{directory / name}.pem  valid until {expiry:%Y-%m-%d}  "
-                f"{'it has all rights (a full certificate)' if rights is None else rights}"
+                f"{'it has all rights (a full certificate)' if limits is None else limits}"
             )
-    _warn_of_prefixes(read, write)
+    _warn_of_prefixes(rights)
 
 
 def _open_authorities(directory: Path, needed: set[str]) -> dict[str, Authority]:
@@ -126,8 +106,8 @@ def _rights_for(file: Path, given: Rights | None, *, full: bool) -> Rights | Non
         if given is None and not uses_rights(file.parent):
             return None
         raise PaxosKVError(
-            f"{file} is damaged, so its rights are unknown; delete it to make a new certificate, "
-            "which has all rights unless you give --read or --write"
+            f"{file} is damaged, so its rights are unknown; delete it, and make a new certificate "
+            "with --read, --write or --full"
         ) from None
     if before is None and given is not None:
         raise PaxosKVError(
@@ -142,8 +122,8 @@ def _rights_for(file: Path, given: Rights | None, *, full: bool) -> Rights | Non
     return before if given is None else given
 
 
-def _warn_of_new_full(directory: Path, names: list[str]) -> None:
-    """Warn of each name that is about to gain all rights, where others have limited ones."""
+def _refuse_new_full(directory: Path, names: list[str]) -> None:
+    """Raise a usage error if a name would gain all rights, where others have limited ones."""
     from ._authority import CA, is_issued_by, uses_rights
 
     if not uses_rights(directory):
@@ -151,21 +131,17 @@ def _warn_of_new_full(directory: Path, names: list[str]) -> None:
     for name in names:
         file = directory / f"{name}.pem"
         if not (file.exists() and is_issued_by(file, CA)):
-            warn(
-                f"{file} is a new full certificate, with all rights. If you meant a limited one, "
-                "delete it and its key, and check the name or give --read or --write; otherwise "
-                "give --full to avoid this warning"
+            raise click.UsageError(
+                f"{file} would be a new full certificate, so nothing was changed; check the name, "
+                "or give --read or --write for a limited certificate, or --full for all rights"
             )
 
 
-def _warn_of_prefixes(read: tuple[str, ...], write: tuple[str, ...]) -> None:
-    for option, prefixes in (("--read", read), ("--write", write)):
-        for prefix in prefixes:
+def _warn_of_prefixes(rights: Rights) -> None:
+    for option, prefixes in (("--read", rights.read), ("--write", rights.write)):
+        for prefix in filter(None, prefixes):
             doubt = doubt_about(prefix, option)
             if option == "--write" and (TOKENS.startswith(prefix) or prefix.startswith(TOKENS)):
-                covered = f"covers {TOKENS}" if prefix else "grants every key"
-                doubt = f"{covered}, so this certificate can make tokens for the gateway"
-            elif not prefix and write:  # without --write, --read '' is normal for backups
-                doubt = "grants every key; was a variable unset?"
+                doubt = f"covers {TOKENS}, so this certificate can make tokens for the gateway"
             if doubt:
                 warn(f"{option} {prefix!r} {doubt}")

@@ -13,8 +13,6 @@ from paxoskv.member.storage.creation import init_cluster
 from ._params import ADDRESSES, join_lists
 from ._process import check_rocksdb
 
-SERVE_WITH_TLS: Final = "Without --ca, --cert and --key, `serve` admits anybody."
-
 MEMBERS_ARGUMENT: Final = click.argument(
     "addresses",
     type=ADDRESSES,
@@ -63,4 +61,4 @@ def show_directories(paths: list[Path], addresses: tuple[Address, ...]) -> None:
     """Print the data directories of a new cluster, and what to do next."""
     for path, address in zip(paths, addresses, strict=True):
         click.echo(f"{path}  for the acceptor at {address}")
-    click.echo(f"Next: run `paxoskv serve DIRECTORY` on each of them. {SERVE_WITH_TLS}", err=True)
+    click.echo("Next: run `paxoskv serve DIRECTORY` on each of them.", err=True)

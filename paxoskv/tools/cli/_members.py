@@ -13,7 +13,6 @@ from paxoskv.client.client import Client
 from paxoskv.member.storage.creation import init_newcomer
 
 from ._client import ClientOptions, with_client
-from ._init import SERVE_WITH_TLS
 from ._output import show_members, warn
 from ._params import ADDRESS, ADDRESSES, JSON_OPTION, join_lists
 from ._process import check_rocksdb
@@ -46,8 +45,7 @@ def join(directory: Path, address: Address, client: ClientOptions) -> None:
     click.echo(f"{directory.absolute()}  for the acceptor at {address}")
     remove = f" --remove {address}" if address in epoch.all_members.values() else ""
     click.echo(
-        f"Next: run `paxoskv serve {directory}`, and `paxoskv members --add {address}{remove}`. "
-        f"{SERVE_WITH_TLS}",
+        f"Next: run `paxoskv serve {directory}`, and `paxoskv members --add {address}{remove}`.",
         err=True,
     )
 

@@ -32,7 +32,7 @@ _CONTROL: Final = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f]")  # all but tab an
 def show_entry(entry: Entry, as_json: bool) -> None:
     """Print an entry on standard output."""
     if as_json or not sys.stdout.isatty():
-        fields = {"key": entry.key, "ver": entry.ver, "val": jsonable(entry.val)}
+        fields = {"key": entry.key, "ver": entry.ver, "val": jsonable(entry.val, exact=True)}
         if entry.deleted:
             fields["deleted"] = True
         if entry.ttl is not None:
@@ -40,7 +40,7 @@ def show_entry(entry: Entry, as_json: bool) -> None:
         click.echo(_dump(fields))
     else:
         key = click.style(_dump(entry.key) if _needs_quotes(entry.key) else entry.key, bold=True)
-        shown = "is deleted" if entry.deleted else f"= {_dump(jsonable(entry.val))}"
+        shown = "is deleted" if entry.deleted else f"= {_dump(jsonable(entry.val, exact=True))}"
         if entry.ttl is not None:
             shown += f", with a ttl of {entry.ttl:g} s"
         click.echo(f"{key} version {entry.ver} {shown}")
@@ -70,10 +70,9 @@ def show_result(fields: dict[str, Any], text: str, as_json: bool, *, dry_run: bo
 
 def show_raw(value: Any) -> None:
     """Print text or bytes verbatim, and anything else as JSON, without a trailing newline."""
-    if not isinstance(value, bytes):
-        text = value if isinstance(value, str) else json.dumps(jsonable(value), ensure_ascii=False)
-        value = text.encode()
-    click.echo(value, nl=False)
+    if not isinstance(value, str | bytes):
+        value = json.dumps(jsonable(value, exact=True), ensure_ascii=False)
+    click.echo(value.encode() if isinstance(value, str) else value, nl=False)
 
 
 def show_nothing(key: str, ver: int | None) -> None:

@@ -23,7 +23,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 from time import monotonic
-from typing import Final, NoReturn
+from typing import Any, Final, NoReturn
 
 
 def _named(names: str) -> frozenset[int]:
@@ -44,6 +44,7 @@ _COPY_LIFETIME: Final = 1.0
 """Seconds that a copy waits for the same signal from ``lock``. Without this limit, a signal that
 was sent to the descendants alone would cancel an unrelated one, days later."""
 
+_GROUP_POLL_INTERVAL: Final = 0.5  # seconds between the witness's looks at the command's group
 _MAX_COPIES: Final = 4096
 _WITNESS_NAME: Final = b"witness"
 _PR_SET_NAME: Final = 15
@@ -87,9 +88,7 @@ class Relay:
         self.socket, self._other_end = socket.socketpair()
         self._witness = os.fork()
         if not self._witness:
-            _witness(self._other_end, [self.socket.fileno(), *private])
-        self._command, self._left_group_at = command, -math.inf
-        self._is_distinct = bool(_arguments())  # whether the witness can take a name of its own
+            _witness(self._other_end, command, [self.socket.fileno(), *private])
         # The time and the number of each signal that has arrived at `lock`, and at the witness.
         self._waiting: list[tuple[float, int]] = []  # none stays for longer than the delay
         self._copies = deque[tuple[float, int]](maxlen=_MAX_COPIES)
@@ -109,7 +108,9 @@ class Relay:
 
     def due(self) -> Iterator[int]:
         """Yield the signals to forward now. Each copy cancels one signal."""
-        self._read_copies()
+        with suppress(BlockingIOError):
+            numbers = self.socket.recv(_MAX_COPIES, socket.MSG_DONTWAIT)
+            self._copies.extend((monotonic(), each) for each in numbers)
         while self.delay() <= 0:
             arrived, number = self._waiting.pop(0)
             oldest = arrived - _COPY_LIFETIME
@@ -117,21 +118,6 @@ class Relay:
                 self._copies.remove((times[0], number))
             else:
                 yield number
-
-    def _read_copies(self) -> None:
-        numbers = b""
-        with suppress(BlockingIOError):
-            numbers = self.socket.recv(_MAX_COPIES, socket.MSG_DONTWAIT)
-        # A command such as `timeout` leaves the process group, and then misses the group's signals.
-        # So the witness leaves too, and what it may still have got from the group does not count.
-        with suppress(OSError):  # either process has exited
-            if os.getpgid(self._command) != os.getpgrp() == os.getpgid(self._witness):
-                self._left_group_at = monotonic()
-                os.setpgid(self._witness, 0)
-        for number in numbers if monotonic() > self._left_group_at + _COPY_LIFETIME else ():
-            # `pkill paxoskv` misses the command, but hits a witness that has the name of `lock`.
-            if self._is_distinct or (number in _OF_TERMINAL and _in_foreground()):
-                self._copies.append((monotonic(), number))
 
     def close(self) -> None:
         """End the witness."""
@@ -141,21 +127,34 @@ class Relay:
                 os.waitpid(self._witness, 0)
 
 
-def _witness(guard: socket.socket, private: list[int]) -> NoReturn:
-    """Send the guard the number of each signal, until the guard is gone."""
+def _witness(guard: socket.socket, command: int, private: list[int]) -> NoReturn:
+    """Send the guard the number of each signal that the command has got too, while it runs."""
     try:
         if addresses := _arguments():  # as setproctitle does
             ctypes.memset(addresses.start, 0, len(addresses))
             ctypes.memmove(addresses.start, _WITNESS_NAME, len(_WITNESS_NAME))
             ctypes.CDLL(None).prctl(_PR_SET_NAME, _WITNESS_NAME, 0, 0, 0)
-        guard.setblocking(False)
-        signal.set_wakeup_fd(guard.fileno(), warn_on_full_buffer=False)  # this does the sending
+        reader, writer = os.pipe()
+        os.set_blocking(writer, False)
+        signal.set_wakeup_fd(writer, warn_on_full_buffer=False)
         for number in CATCHABLE:
             signal.signal(number, lambda *_: None)
         signal.pthread_sigmask(signal.SIG_SETMASK, [])
         for descriptor in private:
             os.close(descriptor)
-        select.select([guard], [], [])
+        group, left_at = os.getpgrp(), -math.inf
+        sources: list[Any] = [guard, reader]
+        while guard not in (ready := select.select(sources, [], [], _GROUP_POLL_INTERVAL)[0]):
+            numbers = os.read(reader, _MAX_COPIES) if ready else b""
+            # A command such as `timeout` leaves the process group, and then misses its signals.
+            # So the witness leaves too, and what it may still have got there does not count.
+            if os.getpgid(command) != group == os.getpgrp():
+                left_at = monotonic()
+                os.setpgid(0, 0)
+            for number in numbers if monotonic() > left_at + _COPY_LIFETIME else ():
+                # `pkill paxoskv` misses the command, but hits a witness with the name of `lock`.
+                if addresses or (number in _OF_TERMINAL and _in_foreground()):
+                    guard.send(bytes([number]))
     finally:
         os._exit(0)
 

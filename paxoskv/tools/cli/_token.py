@@ -13,13 +13,14 @@ import click
 
 from paxoskv._base.gateway_keys import RESERVED, is_reserved
 from paxoskv._base.naming import naming
+from paxoskv._base.rights import NO_RIGHTS, Rights
 from paxoskv.kv import KV
 from paxoskv.tools.gateway.limits import MAX_NAME_CHARACTERS
 
 from ._client import ClientOptions, with_client
 from ._exits import EXIT_NOT_FOUND
 from ._output import count, note, warn
-from ._params import JSON_OPTION, PREFIX, doubt_about
+from ._params import JSON_OPTION, doubt_about, with_rights
 
 if TYPE_CHECKING:
     from paxoskv.tools.gateway.tokens import Token
@@ -38,55 +39,40 @@ def _check_name(_ctx: click.Context, _param: click.Parameter, name: str) -> str:
     return name
 
 
-def _check_prefixes(
-    _ctx: click.Context, param: click.Parameter, prefixes: tuple[str, ...]
-) -> tuple[str, ...]:
+def _check_prefixes(option: str, prefixes: tuple[str, ...]) -> None:
     if any(map(is_reserved, prefixes)):
-        raise click.BadParameter(f"the keys that begin with {RESERVED} are the gateway's own")
+        raise click.BadParameter(
+            f"the keys that begin with {RESERVED} are the gateway's own", param_hint=[option]
+        )
     for prefix in prefixes:
-        doubt = doubt_about(prefix, param.opts[0])
-        if not prefix:
-            doubt = "grants every key; if a variable was unset, use `paxoskv token revoke`"
-        elif prefix.startswith("/"):
+        doubt = doubt_about(prefix, option)
+        if prefix.startswith("/"):
             doubt = "begins with a slash, but the key at /v1/kv/a/b is a/b"
         if doubt:
-            warn(f"{param.opts[0]} {prefix!r} {doubt}")
-    return prefixes
+            warn(f"{option} {prefix!r} {doubt}")
 
 
 @token.command()
 @click.argument("name", callback=_check_name)
-@click.option(
-    "--read",
-    type=PREFIX,
-    multiple=True,
-    callback=_check_prefixes,
-    metavar="PREFIX",
-    help="Allow reading the keys with this prefix. Repeatable; '' means all keys.",
-)
-@click.option(
-    "--write",
-    type=PREFIX,
-    multiple=True,
-    callback=_check_prefixes,
-    metavar="PREFIX",
-    help="Allow reading, writing and locking the keys with this prefix, and sessions. Repeatable.",
-)
+@with_rights
 @with_client
-def add(name: str, read: tuple[str, ...], write: tuple[str, ...], client: ClientOptions) -> None:
+def add(name: str, rights: Rights, client: ClientOptions) -> None:
     """Make a token, and print its secret.
 
     The cluster keeps only a hash, so the secret cannot be shown again. A prefix is plain text:
-    `app` also covers `apple`, so end it with a slash.
+    `app` also covers `apple`, so end it with a slash. A token that may write may also use sessions.
 
-    Repeating a NAME adds another secret, which shares the sessions of the earlier ones. Without
-    --read and --write, the new secret gets the rights of the newest one.
+    Repeating a NAME adds another secret, which shares the sessions of the earlier ones. Unless you
+    name rights, the new secret gets those of the newest one.
     """
     from paxoskv.tools.gateway.tokens import add_token
 
+    _check_prefixes("--read", rights.read)
+    _check_prefixes("--write", rights.write)
+
     async def run(kv: KV) -> str:
-        if read or write:
-            return await add_token(kv, name, read, write)
+        if rights != NO_RIGHTS:
+            return await add_token(kv, name, rights.read, rights.write)
         earlier = await _named(kv, name)
         if not earlier:
             raise click.UsageError("a new token needs --read PREFIX or --write PREFIX")

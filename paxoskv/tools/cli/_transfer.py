@@ -19,6 +19,7 @@ from paxoskv._base.naming import name_call
 from paxoskv.errors import Denied, Unavailable
 from paxoskv.kv import KV
 from paxoskv.member.backup.contents import live_entries
+from paxoskv.member.backup.file import now
 from paxoskv.member.backup.table import Table, open_table
 from paxoskv.tools.transfer.exporting import exporting, mark_incomplete
 from paxoskv.tools.transfer.importing import Importer, KeyOutcome
@@ -75,6 +76,10 @@ def export(prefix: str, backup: Path | None, client: ClientOptions) -> None:
     TTL. Locks are left out, and so are the gateway's sessions and tokens. Values of `keep` are
     exported, with their TTL. An export of a running cluster is not a snapshot; for one, export a
     backup.
+
+    With --from, the age of the backup is taken off each TTL, and values that have expired since are
+    left out and counted. If a value has a TTL and this machine's clock is behind the time of the
+    backup, it exits with 6.
     """
     check_one_source(client, "BACKUP", has_from=backup is not None)
 
@@ -94,11 +99,13 @@ def export(prefix: str, backup: Path | None, client: ClientOptions) -> None:
         else:
             with open_backup(backup) as reader, live_entries(reader, prefix) as entries:
                 for entry in entries:
-                    exporter.add(entry)
+                    exporter.add(entry, (now() - reader.header.created) / 1e6)
             if reader.verify().lacks_keys:
                 warn("the backup is incomplete: it lacks keys that could not be read")
     if exporter.reserved:
         note(f"left out {count(exporter.reserved, 'key')} of the gateway, under {RESERVED!r}")
+    if exporter.expired:
+        note(f"left out {count(exporter.expired, 'value')} whose TTL has run out since the backup")
     if not exporter.written:
         warn("there is no key to export" + (f" with the prefix {prefix!r}" if prefix else ""))
 
@@ -113,9 +120,10 @@ def import_(file: str, missing: bool, dry_run: bool, client: ClientOptions, as_j
     """Write the keys in FILE, each as its next version.
 
     FILE is the output of `paxoskv export` or of `consul kv export`; - means standard input. All of
-    it is checked before the first write. Equal values are not written again. A key that is a lock,
-    or has another value with a TTL, is never overwritten; each such key is reported. If the import
-    is interrupted, run it again.
+    it is checked before the first write. If a line is invalid, or has a number that a float would
+    round, it writes nothing, and exits with 6. Equal values are not written again. A key that is a
+    lock, or has a value with a TTL, is never overwritten; each such key that differs is reported.
+    If the import is interrupted, run it again.
 
     \b
     To undo a deletion:

@@ -7,7 +7,7 @@ A listing, its index and its limits cover only the keys that the token may read.
 from __future__ import annotations
 
 from base64 import b64decode, b64encode
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass
 from functools import partial
 from http import HTTPStatus
@@ -19,12 +19,14 @@ import trio
 from paxoskv._base.arguments import check_key, check_prefix
 from paxoskv._base.gateway_keys import RESERVED, is_reserved
 from paxoskv._http import Response
+from paxoskv.kv import KV
 from paxoskv.limits import MAX_PAGE_KEYS
 
+from ._deletion import RecursiveDelete
 from ._formats import JSON, ApiCall, as_json, encode, to_fields, to_number, with_index
 from ._keys import KeyOperations, Version
 from ._listings import Listing, Listings, Selection, holders_of
-from ._misspelled import MisspelledView, cleaned, is_claim, require_empty
+from ._misspelled import MisspelledView, check_claim, cleaned, require_empty
 from ._queries import Snapshot, View, digest_index
 from ._refusals import bad_request, denied, failed, too_large, unsupported
 from ._session_endpoints import is_session_id, own_session
@@ -49,6 +51,7 @@ _NO_PAGE: Final = (("Content-Security-Policy", "sandbox"),)
 class Store(NamedTuple):
     """The operations that the endpoints use."""
 
+    kv: KV
     keys: KeyOperations
     listings: Listings
     sessions: Sessions
@@ -67,7 +70,7 @@ class Store(NamedTuple):
 def view(store: Store, call: ApiCall, key: str) -> View:
     """Check the rights of a GET, and return the view of the key or prefix that it asks for."""
     query = call.request.query
-    if not is_listing(query):
+    if "keys" not in query and "recurse" not in query:
         _check_access(call.token, key, write=False)
         return _key_view(store, call.token, key, raw="raw" in query)
     prefixes = call.token.readable(check_prefix(key, "prefix"))
@@ -76,11 +79,6 @@ def view(store: Store, call: ApiCall, key: str) -> View:
     asked = _PrefixView(store, key, selection, separator)
     intended = _intended_prefix(store, call.token, key)
     return MisspelledView(asked, intended) if intended else asked
-
-
-def is_listing(query: Mapping[str, str]) -> bool:
-    """Return whether the parameters of a GET ask for a prefix."""
-    return "keys" in query or "recurse" in query
 
 
 def _key_view(store: Store, token: Token, key: str, *, raw: bool = False) -> View:
@@ -150,7 +148,7 @@ class _PrefixView:
     separator: str
 
     async def read(self, share: Share, previous: Snapshot | None) -> Snapshot:
-        keys, listings, _ = self.store
+        _, keys, listings, _ = self.store
         listing = await listings.read(self.selection, share)
         versions = {key: each.ver for key, each in listing.items()}
         if previous and previous.state == versions:
@@ -208,8 +206,7 @@ async def put(store: Store, call: ApiCall, key: str) -> Response:
             return session
         raise failed(f'invalid session "{query["acquire"]}"')  # Patroni reads this
 
-    if is_claim(key, query):
-        await _refuse_if_misspelled(store, call, key)
+    check_claim(key, query)
     async with call.slot():
         if "acquire" in query:
             written = await keys.acquire(key, value, flags, read_session)
@@ -239,8 +236,8 @@ async def delete(store: Store, call: ApiCall, key: str) -> Response:
         raise bad_request("Conflicting flags: give only one of cas and recurse")
     if not call.token.may_write(check_prefix(key, "prefix")):
         raise denied("the token may not write all keys with this prefix")
-    has_deleted = await store.listings.delete(key, call.share, call.check_token)
-    if not has_deleted and (intended := _intended_prefix(store, call.token, key)):
+    deleted = await RecursiveDelete(store.kv, store.keys, key).serve(call.share, call.check_token)
+    if not deleted and (intended := _intended_prefix(store, call.token, key)):
         await require_empty(intended, call.share)
     return _TRUE
 

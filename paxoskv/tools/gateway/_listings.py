@@ -1,4 +1,4 @@
-"""Operations on all keys with a prefix. They never touch the gateway's own keys.
+"""Listings of the keys with a prefix. They never show the gateway's own keys.
 
 A scan reads each key at another moment, but Consul's listings are snapshots, and its semaphore
 (``consul lock -n``) relies on that. Each contender first acquires a key of its own under the
@@ -37,16 +37,13 @@ from typing import Final, NamedTuple, TypeAlias, TypeVar
 
 import trio
 
-from paxoskv._base.gateway_keys import is_hidden, is_reserved
+from paxoskv._base.gateway_keys import is_reserved
 from paxoskv._base.tasks import map_concurrently
-from paxoskv.client.features.room import DeletionRoom, how_to_go_on
-from paxoskv.entry import Entry
-from paxoskv.errors import NoSpace
 from paxoskv.kv import KV
 from paxoskv.limits import MAX_PAGE_BYTES, MAX_PAGE_KEYS
 
 from ._keys import KeyOperations, Version, to_version
-from ._refusals import contended, failed, too_large
+from ._refusals import contended, too_large
 from ._sessions import Sessions
 from ._shares import Share
 from .limits import LISTING_TIMEOUT, MAX_LISTING_BYTES, MAX_LISTING_KEYS
@@ -79,7 +76,7 @@ class _BulkyError(Exception):
 
 
 class Listings:
-    """Lists, watches and deletes the keys with a prefix."""
+    """Lists and watches the keys with a prefix."""
 
     def __init__(self, kv: KV, keys: KeyOperations, sessions: Sessions) -> None:
         self._kv = kv
@@ -159,43 +156,6 @@ class Listings:
         async for entry in self._kv.watch_prefix(prefix, known):
             if not is_reserved(entry.key):
                 return
-
-    async def delete(
-        self, prefix: str, share: Share, check_token: Callable[[], Awaitable[object]]
-    ) -> bool:
-        """Delete the keys with a prefix, a batch at a time, and return whether there were any.
-
-        This is not atomic. ``check_token`` is called before each batch, and may raise.
-        """
-        entries, room = self._kv.scan(prefix), DeletionRoom(self._kv._client, prefix)
-        deleted = 0
-
-        async def delete_batch() -> bool:
-            nonlocal deleted
-            batch: list[Entry] = []
-            while len(batch) < _BATCH and (entry := await anext(entries, None)):
-                batch.append(entry)
-            keys = [e.key for e in batch if not is_reserved(e.key) and not is_hidden(e.val)]
-            await check_token()
-            # A certificate for only a part of the prefix must delete nothing.
-            rights = self._kv._client.cluster.rights
-            if rights is not None and not prefix.startswith(rights.write):
-                raise rights.denial("delete", prefix, write=True)
-            while keys:
-                try:
-                    fitting = await room.take(keys, deleted)
-                except NoSpace as error:  # its text names members, so only the log may show it
-                    raise failed(f"too little disk space, {how_to_go_on(deleted)}") from error
-                await map_concurrently(self._keys.delete, keys[:fitting])
-                keys, deleted = keys[fitting:], deleted + fitting
-            return len(batch) == _BATCH
-
-        async with share.slot:
-            has_more = await delete_batch()
-        while has_more:
-            async with share.bulk_slot:
-                has_more = await delete_batch()
-        return deleted > 0
 
 
 def holders_of(listing: Listing) -> list[str]:

@@ -5,13 +5,10 @@ that without knowing. The gateway must not redirect: ``/app/port`` is a key of i
 ``DELETE /v1/kv//?recurse`` would delete everything. But a plain 404 would let the program run on
 its defaults, or save an empty backup.
 
-So a request that **finds nothing, where the cleaned path has keys**, gets 400. So does a write that
-would take a second lock beside the cleaned key: see :func:`is_claim`. Every other request means
-what it says, and a plain PUT still creates ``/app/port``. Only keys that the token may read count,
-so the 400 reveals nothing.
-
-For example, if only ``a/b`` exists, a GET or an ``acquire`` of ``a//b`` or ``/a/b`` gets 400, and
-so does ``cas=0`` of ``a//b``. But ``cas=0`` of ``/a/b``, or a plain PUT of either, creates the key.
+So a request that **finds nothing, where the cleaned path has keys**, gets 400. Only keys that the
+token may read count, so the 400 reveals nothing. A PUT with ``acquire`` or ``cas`` always gets 400:
+see :func:`check_claim`. Every other request means what it says, so a plain PUT creates
+``/app/port``. The key of a transaction is no path, and Consul does not clean it either.
 """
 
 from __future__ import annotations
@@ -39,14 +36,17 @@ def cleaned(key: str) -> str:
     return "/".join([*folders, name])
 
 
-def is_claim(key: str, query: Mapping[str, str]) -> bool:
-    """Return whether a PUT must not create a key if the key's cleaned form exists.
+def check_claim(key: str, query: Mapping[str, str]) -> None:
+    """Raise ``HttpError`` if a PUT with ``acquire`` or ``cas`` has a path that needs cleaning.
 
-    The success of an ``acquire`` or a ``cas`` tells a client that it has won against all others.
-    That is false if it says ``app//lock``, and the others say ``app/lock``. The exception is a
-    ``cas`` of a key that merely begins with a slash: programs create ``/x`` beside ``x`` that way.
+    Its success would tell the client that it has won against all others. That is false if it says
+    ``app//lock``, and the others say ``app/lock``, even if they come only later.
     """
-    return "acquire" in query or ("cas" in query and key != f"/{cleaned(key)}")
+    if ("acquire" in query or "cas" in query) and cleaned(key) != key:
+        raise bad_request(
+            "with acquire or cas, a path must have no doubled slash or dot segment, because "
+            f"paxoskv does not redirect as Consul does; use the key {cleaned(key)!r}"
+        )
 
 
 def check_endpoint(path: str) -> None:

@@ -7,11 +7,14 @@ gateway looks for orphans in two ways:
 - It remembers the held keys that it has seen, and **checks their sessions** every few seconds.
   That finds most orphans soon, however many keys the cluster has.
 - It **scans all keys** that its certificate may write, at its start and then again and again, a
-  page at a time. That finds the orphans of gateways that have stopped, or run an earlier release.
+  page at a time. That finds the orphans of gateways that have stopped.
 
 Both only suggest keys. :meth:`.KeyOperations.read` frees them as it does for a request: it reads
 the key and its session again, and writes only the next version. So a key that was acquired or
 rewritten meanwhile is safe, and any number of gateways may do this at once.
+
+Only a value that names its own key is freed. One that names no key, as gateways up to 0.15.0 store
+them, cannot be told from a program's copy, and so waits for a request.
 """
 
 from __future__ import annotations
@@ -20,12 +23,13 @@ import logging
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
+from functools import partial
 from itertools import islice
 from typing import Final, NoReturn
 
 import trio
 
-from paxoskv._base.gateway_keys import holder, is_reserved, may_be_marked
+from paxoskv._base.gateway_keys import is_reserved, may_be_marked, to_content
 from paxoskv._base.tasks import map_concurrently
 from paxoskv._http import HttpError
 from paxoskv.client.features.room import DeletionRoom
@@ -34,7 +38,7 @@ from paxoskv.kv import KV
 from paxoskv.paxos.operation import VALUE, Known
 from paxoskv.values import decode_or_none
 
-from ._keys import KeyOperations
+from ._keys import KeyOperations, certain_holder
 from ._sessions import Sessions
 
 logger: Final = logging.getLogger("paxoskv.gateway")
@@ -96,7 +100,7 @@ class Orphans:
                     page, after = await self._client.page(prefix, after, live=True)
                 except Unavailable:  # if each outage ended the scan, it might never reach the end
                     continue
-                held = {key: id_ for key, latest in page.items() if (id_ := _holder_in(latest))}
+                held = {key: id_ for key in page if (id_ := _holder_in(key, page[key]))}
                 for key, id_ in held.items():  # its session may end long before the next scan
                     self._keys.remember(key, id_)
                 pages += 1 - await self._free(held) / max(len(page), 1)
@@ -118,12 +122,13 @@ class Orphans:
                 orphans.extend(keys_of[id_])
 
         await self._for_each(check, keys_of)
+        free = partial(self._keys.read, is_requested=False)
         # Tombstones take space, so very many orphans could fill a disk that is nearly full.
         room, freed = DeletionRoom(self._client, ""), 0
         with self._tolerating_errors():
             while freed < len(orphans):
                 fitting = await room.take(orphans[freed : freed + _BATCH], freed)
-                await self._for_each(self._keys.read, orphans[freed : freed + fitting])
+                await self._for_each(free, orphans[freed : freed + fitting])
                 freed += fitting
         return freed
 
@@ -154,6 +159,7 @@ class Orphans:
                 logger.warning("cannot free the keys of ended sessions for now: %s", why)
 
 
-def _holder_in(latest: Known | ProtocolError) -> str | None:
+def _holder_in(key: str, latest: Known | ProtocolError) -> str:
     value = None if isinstance(latest, ProtocolError) else latest[VALUE]
-    return holder(decode_or_none(value)) if value and may_be_marked(value) else None
+    content = to_content(decode_or_none(value)) if value and may_be_marked(value) else None
+    return certain_holder(key, content)

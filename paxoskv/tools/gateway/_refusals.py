@@ -21,6 +21,11 @@ def denied(why: str) -> HttpError:
     return HttpError(HTTPStatus.FORBIDDEN, f"Permission denied: {why}")
 
 
+def conflict(why: str) -> HttpError:
+    """The state of the key forbids the request."""
+    return HttpError(HTTPStatus.CONFLICT, why)
+
+
 def too_large(what: str, limit: str) -> HttpError:
     """Something exceeds its limit. OpenTofu looks for the words "too large"."""
     status = HTTPStatus.REQUEST_ENTITY_TOO_LARGE

@@ -46,7 +46,7 @@ MAX_PACED_QUERIES: Final = 16_384
 """How many different queries a gateway remembers, to recognize such repetitions."""
 
 HIGH_INDEX: Final = 2**50
-"""The index of a listing is below this, and ``--high-indexes`` adds it to the indexes of keys."""
+"""The index of a listing is below this, and that of a key is above it."""
 
 MAX_CONNECTIONS: Final = 16_384
 """The most open connections. To accept another, the gateway closes the one idle for longest."""

@@ -231,7 +231,7 @@ LESSONS: Final = {
 
 UNLISTED: Final = {
     "intact": INTACT,
-    "conflict": Lesson("A conflict", _CONFLICT, values=("6", "7")),  # for links from 0.4.0
+    "conflict": Lesson("A conflict", _CONFLICT, values=("6", "7")),
 }
 """Lessons that a URL may name, but that the menu does not offer."""
 

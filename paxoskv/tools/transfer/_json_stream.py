@@ -9,14 +9,12 @@ from __future__ import annotations
 import codecs
 import io
 import json
-import math
 import re
 from collections.abc import Iterator
-from decimal import Decimal, InvalidOperation
-from reprlib import repr as shortened
 from typing import IO, Any, Final, NamedTuple, NoReturn
 
 from paxoskv.limits import KIB, MIB
+from paxoskv.tools.jsonvalues import exact_float, refuse_constant, unique_dict
 
 MAX_OBJECT_LENGTH: Final = 16 * MIB
 """The most characters in one object. The largest value can take 14 times its size as JSON."""
@@ -36,13 +34,11 @@ class JsonObject(NamedTuple):
         fields: the object.
         line: the number of the line on which it begins, from 1.
         in_array: whether it is an element of an array.
-        rounded: the digits of its first number that a float cannot represent, or "".
     """
 
     fields: dict[str, Any]
     line: int
     in_array: bool
-    rounded: str
 
 
 class LineError(Exception):
@@ -79,7 +75,7 @@ class _UnreadText:
     def __init__(self, file: IO[bytes]) -> None:
         self._file = file
         self._parser = json.JSONDecoder(
-            object_pairs_hook=_to_dict, parse_float=self._to_float, parse_constant=_refuse_constant
+            object_pairs_hook=unique_dict, parse_float=exact_float, parse_constant=refuse_constant
         )
         start = file.read(max(_READ_BYTES, _ENCODING_BYTES))
         # Undecodable bytes are let through, to be reported when their line is known.
@@ -88,7 +84,6 @@ class _UnreadText:
         self._text = ""
         self._at = 0  # the index in the text of the next character
         self._line = 1  # the line of that character
-        self._rounded = ""  # see `JsonObject`
         self._append(start)
 
     def peek(self) -> str:
@@ -107,18 +102,16 @@ class _UnreadText:
         return found
 
     def refuse(self, expected: str) -> NoReturn:
-        """Raise a ``LineError`` that says what was expected here, and what was found instead."""
+        """Raise a ``LineError`` that says what was expected here. It quotes one character."""
         if not self.peek():
             raise LineError(self._line, f"the file ends before {expected}; is it truncated?")
-        found, _, _ = self._text[self._at : self._at + 40].partition("\n")
-        raise LineError(self._line, f"expected {expected}, but found {found!a}")
+        raise LineError(self._line, f"expected {expected}, but found {self.peek()!a}")
 
     def read_object(self, *, in_array: bool) -> JsonObject:
         """Consume the next object."""
         if self.peek() != "{":
             self.refuse("a JSON object")
         while True:
-            self._rounded = ""
             try:
                 fields, end = self._parser.raw_decode(self._text, self._at)
                 break
@@ -133,17 +126,9 @@ class _UnreadText:
         if undecodable := _UNDECODABLE.search(self._text, self._at, end):
             self._advance(undecodable.start())
             raise LineError(self._line, "it is not UTF-8; save the file as UTF-8")
-        item = JsonObject(fields, self._line, in_array, self._rounded)
+        item = JsonObject(fields, self._line, in_array)
         self._advance(end)
         return item
-
-    def _to_float(self, digits: str) -> float:
-        number = float(digits)
-        if math.isinf(number):
-            raise ValueError(f"{shortened(digits)} is too large for a float")
-        if not self._rounded and digits != repr(number) and _is_rounded(digits, number):
-            self._rounded = digits
-        return number
 
     def _read_rest(self, error: json.JSONDecodeError, *, in_array: bool) -> None:
         """Read on if the end of the buffer may have caused a parse error, or else raise it."""
@@ -183,26 +168,3 @@ class _UnreadText:
             before = error.object[: error.start].decode(error.encoding, "replace")
             line = self._line + (self._text[self._at :] + before).count("\n")
             raise LineError(line, f"it is not {error.encoding.upper()}: {error.reason}") from None
-
-
-def _to_dict(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    fields = dict(pairs)
-    if len(fields) < len(pairs):
-        raise ValueError("a name occurs twice in one object")
-    return fields
-
-
-def _is_rounded(digits: str, number: float) -> bool:
-    """Return whether the float has lost some of the digits.
-
-    Programs print a float either as briefly as possible or with 17 digits. So neither ``0.1`` nor
-    ``0.10000000000000001`` counts as rounded, but ``0.10000000000000000001`` does.
-    """
-    try:
-        return Decimal(digits) not in {Decimal(repr(number)), Decimal(f"{number:.17g}")}
-    except InvalidOperation:  # the exponent is absurd
-        return True
-
-
-def _refuse_constant(name: str) -> NoReturn:
-    raise ValueError(f'{name} is not JSON; write {{"$float": "{name}"}}')

@@ -11,7 +11,7 @@ from paxoskv.entry import Entry
 from paxoskv.leases import lease_of, leased
 from paxoskv.locks import is_queue, owner_of, to_waiters
 from paxoskv.member.backup.contents import KeyKind
-from paxoskv.values import decode_or_none, encode_value
+from paxoskv.values import encode_value
 
 
 def lock_owner(entry: Entry) -> str | None:
@@ -27,16 +27,15 @@ def holder_of(entry: Entry) -> str | None:
     if (owner := lock_owner(entry)) is not None:
         # A semaphore's waiting list looks like a lock, but its first waiter holds nothing.
         return None if to_waiters(leased(encode_value(entry.val), entry.ttl)) else repr(owner)
-    session = gateway_keys.holder(entry.val)
-    return None if session is None else f"the gateway's session {session!r}"
+    content = gateway_keys.to_content(entry.val)
+    session = content and content.at(entry.key).session
+    return f"the gateway's session {session!r}" if session else None
 
 
 def kind_of(key: str, value: bytes) -> KeyKind:
     """Return what a key with an encoded value is for."""
     if gateway_keys.is_reserved(key):
         return KeyKind.INTERNAL
-    if lease_of(value) or (
-        gateway_keys.may_be_marked(value) and gateway_keys.holder(decode_or_none(value))
-    ):
+    if lease_of(value) or gateway_keys.is_held(key, value):
         return KeyKind.TRANSIENT
     return KeyKind.DATA

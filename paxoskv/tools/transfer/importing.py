@@ -44,7 +44,7 @@ class KeyOutcome(StrEnum):
     """The key had another value, and is written."""
 
     UNCHANGED = "unchanged"
-    """The key has an equal value, with an equal ttl."""
+    """The key has an equal value, with an equal ttl. With ``missing``, the ttls may differ."""
 
     SKIPPED = "skipped"
     """The key must not be written."""
@@ -146,7 +146,12 @@ class Importer:
         if alike(value, latest[VALUE]):
             return _Decision(KeyOutcome.UNCHANGED)
         if old.ttl is not None:
-            return _Decision(KeyOutcome.SKIPPED, reason="it has another value with a TTL")
+            if bare(value) != bare(latest[VALUE]):
+                return _Decision(KeyOutcome.SKIPPED, reason="it has another value with a TTL")
+            # The export of a backup has shorter TTLs, so this is usual when a deletion is undone.
+            if self._missing:
+                return _Decision(KeyOutcome.UNCHANGED)
+            return _Decision(KeyOutcome.SKIPPED, reason="it has an equal value with another TTL")
         if self._missing:
             return _Decision(KeyOutcome.SKIPPED, reason="it has another value")
         return _Decision(KeyOutcome.REPLACED, value)

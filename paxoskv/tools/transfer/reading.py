@@ -4,12 +4,12 @@ Thus nothing is written if any line is invalid. And the input is read only once,
 pipe, and cannot change between the check and the writes.
 
 A file may have a BOM, UTF-16, CRLF, empty lines, objects that span several lines, and arrays of
-objects. Unknown fields are refused, and so are objects of more than 16,777,216 characters. If a key
-occurs several times, the last one counts, with a warning.
+objects. Unknown fields are refused, and so are objects of more than 16,777,216 characters, and
+numbers that a float would round. If a key occurs several times, the last one counts.
 
 In the output of ``consul kv export``, each ``value`` is base64 and becomes ``bytes``, and HTTP
 clients get the ``flags`` back. Keys of two namespaces or partitions are refused, because they would
-merge. So is a file without ``flags`` whose values look like plain text.
+merge. So is a value without ``flags`` that looks like plain text.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ def read_input(
         report: is called with each progress report.
 
     Returns:
-        Warnings about values that may not be stored as they were meant. Each kind occurs once.
+        Warnings about Consul's namespace and partition, which are not imported.
 
     Raises:
         InputError: the file is invalid, or cannot be read.
@@ -60,12 +60,11 @@ def read_input(
     parser = _Parser()
     try:
         table.add(_entries(file, parser, report))
-        parser.check_is_base64()
     except LineError as error:
         raise InputError(f"nothing was imported: {name}, {error}") from None
     except OSError as error:
         raise InputError(f"cannot read {name}: {error.strerror}") from None
-    return [f"{name}, {each}" for each in parser.warnings.values()]
+    return [f"{name}: {each}" for each in parser.warnings]
 
 
 def _entries(
@@ -88,16 +87,12 @@ class _Parser:
     """Interprets the objects of one file.
 
     Attributes:
-        warnings: for each kind of warning, its first occurrence.
+        warnings: see :func:`read_input`.
     """
 
     def __init__(self) -> None:
-        self.warnings: dict[str, str] = {}
+        self.warnings: list[str] = []
         self._scopes: dict[str, object] = {}  # the namespace and partition of the first object
-        # For `check_is_base64`: among the values without flags, the first that looks like plain
-        # text, and whether any ends with base64's padding.
-        self._text_like: JsonObject | None = None
-        self._has_padding = False
 
     def parse(self, item: JsonObject) -> tuple[Any, Any, Any]:
         """Return the key, the value and the ttl in an object, all unchecked."""
@@ -110,71 +105,50 @@ class _Parser:
         if "value" in fields and (item.in_array or "flags" in fields):
             _check_fields(fields, "value", _CONSUL_FIELDS)
             self._check_scope(item)
-            return fields["key"], self._consul_value(item), None
+            return fields["key"], _consul_value(fields), None
         _check_fields(fields, "val", _FIELDS)
-        if digits := item.rounded:
-            rounded = f"the number {shortened(digits)} is rounded to {float(digits)}"
-            self._warn("rounded", item, f"{rounded}; to keep all digits, put them in quotes")
         val = from_jsonable(fields["val"])
         if not gateway_keys.is_hidden(val):  # the output of `scan` still has the holders
             val = gateway_keys.without_holder(val)
         return fields["key"], val, fields.get("ttl")
 
-    def check_is_base64(self) -> None:
-        """Raise ``LineError`` if the file seems to have plain text where base64 belongs.
-
-        Words such as "8080", "true" and "prod" happen to be valid base64, and would be imported as
-        binary garbage. A file of real base64 may have such values too, but usually also has
-        one that ends with "=". So the check needs the whole file.
-        """
-        if self._text_like and not self._has_padding:
-            raise LineError(self._text_like.line, _not_base64(self._text_like.fields["value"]))
-
-    def _warn(self, kind: str, item: JsonObject, text: str) -> None:
-        self.warnings.setdefault(kind, f"line {item.line} and maybe later ones: {text}")
-
     def _check_scope(self, item: JsonObject) -> None:
         """Keep the keys of two of Consul's namespaces or partitions from being merged."""
         for field in "namespace", "partition":
             scope = item.fields.get(field) or "default"
+            if scope != "default" and field not in self._scopes:
+                self.warnings.append(f"the {field} {shortened(scope)} is not part of the keys")
             if scope != (first := self._scopes.setdefault(field, scope)):
                 raise ValueError(
                     f"the {field} {shortened(scope)} would be merged with {shortened(first)}; "
                     f"export each {field} alone, and give its keys a prefix"
                 )
-            if scope != "default":
-                self._warn(field, item, f"the {field} {shortened(scope)} is not part of the keys")
-
-    def _consul_value(self, item: JsonObject) -> Any:
-        value, flags = item.fields["value"], item.fields.get("flags", 0)
-        if not isinstance(value, str | None):
-            raise TypeError(f'the "value" of a Consul export is base64, not {shortened(value)}')
-        if type(flags) is not int:
-            raise TypeError(f"flags are an integer, not {shortened(flags)}")
-        text = (value or "").replace("\r", "").replace("\n", "")  # many encoders wrap lines
-        if text and "flags" not in item.fields:  # Consul always writes flags
-            try:
-                data = from_base64(text)
-            except ValueError:
-                raise _not_base64(value) from None
-            self._has_padding |= text.endswith("=")
-            if not (self._text_like or _is_text(data)):
-                self._text_like = item
-            self._warn("base64", item, '"value" is decoded from base64; for text, write "val"')
-        return gateway_keys.with_flags(from_base64(text), flags)
 
 
-def _not_base64(value: object) -> ValueError:
-    return ValueError(
-        f'{shortened(value)} looks like plain text, but "value" is base64; write "val" for text, '
-        'or add "flags":0 for base64'
-    )
+def _consul_value(fields: dict[str, Any]) -> Any:
+    value, flags = fields["value"], fields.get("flags", 0)
+    if not isinstance(value, str | None):
+        raise TypeError('the "value" of a Consul export is base64; write "val" for other values')
+    if type(flags) is not int:
+        raise TypeError(f"flags are an integer, not {shortened(flags)}")
+    text = (value or "").replace("\r", "").replace("\n", "")  # many encoders wrap lines
+    if "flags" not in fields and not _is_evidently_base64(text):  # Consul always writes flags
+        raise ValueError(
+            'the value looks like plain text, but "value" is base64; write "val" for text, or add '
+            '"flags":0 for base64'
+        )
+    return gateway_keys.with_flags(from_base64(text), flags)
 
 
-def _is_text(data: bytes) -> bool:
+def _is_evidently_base64(text: str) -> bool:
+    """Return whether a text has base64's padding, or is the base64 of another text.
+
+    Words such as "8080" and "true" happen to be valid base64, and would become binary garbage.
+    """
     try:
-        return "".join(data.decode().split()).isprintable()
-    except UnicodeDecodeError:
+        data = from_base64(text)
+        return text.endswith("=") or "".join(data.decode().split()).isprintable()
+    except ValueError:
         return False
 
 

@@ -107,9 +107,10 @@ async def by_hand(c):
 # The first word of a name is the public call.
 WRITES = {
     "set": lambda c: compare_and_set(c, lambda ver: c.kv.set("k", ver, MINE)),
-    "set in a slow loop": lambda c: compare_and_set(
-        c, lambda ver: c.kv.set("k", ver, MINE, exclusive=True), 0.004
+    "set that is not exclusive": lambda c: compare_and_set(
+        c, lambda ver: c.kv.set("k", ver, MINE, exclusive=False)
     ),
+    "set in a slow loop": lambda c: compare_and_set(c, lambda ver: c.kv.set("k", ver, MINE), 0.004),
     "put": lambda c: c.kv.put("k", MINE),
     "update": lambda c: c.kv.update("k", lambda old: old + MINE),
     "modify": lambda c: c.kv.modify("k", lambda old: Put(old.val + MINE)),

@@ -11,6 +11,7 @@ volumes. ``--help`` lists them, and ``--with`` and ``--without`` force one. A ru
 - `VersionTaken.latest` is chosen, and a broken backoff function leaves no unreported write;
 - distant writers of a busy key learn each other's versions by Await, and are part of that history;
 - a write or a `settle` whose version is dropped gets the right answer from the winner it is told;
+- at most one call wins a version, and one repeat of a `set` hears of an earlier attempt's win;
 - no process exits unexpectedly, and an old copy of a member's directory is refused;
 - a member leaves alone a volume that is mounted over its directory;
 - the status shows a newcomer's progress, and each line of a JSON log is one object;
@@ -27,10 +28,11 @@ volumes. ``--help`` lists them, and ``--with`` and ``--without`` force one. A ru
 
 :mod:`.features` is what a run combines. :mod:`.proxy` is the network, with the distances between
 :mod:`.regions`, and :mod:`.machines` the processes: an :mod:`.acceptor` or a :mod:`.client`.
-:mod:`.workload` is what a client calls, with :mod:`.late_writes`,
+:mod:`.workload` is what a client calls, with :mod:`.late_writes` and :mod:`.repeats`,
 :mod:`.holder` what it holds, :mod:`.watcher` what it watches; :mod:`.adapters` gives it the sync or
 the asyncio API. :mod:`.cluster` replaces members, and :mod:`.strays` is another cluster.
 :mod:`.gateways` serve the :mod:`.http_clients`, who must notice a :mod:`.broken_gateway`.
+:mod:`.broken_member` and :mod:`.broken_client` have further bugs that a run must find.
 :mod:`.nemesis` causes the faults, :mod:`.checks` is what must hold afterwards, :mod:`.summary`
 prints the result, and :mod:`.run` is all of it.
 

@@ -2,7 +2,8 @@
 
 Each call is made as a user of that client would make it: in a thread, or in a task of asyncio.
 Cancelling it cancels the task. A thread cannot be cancelled, so its call is abandoned and goes on;
-only its wait for a lock is given up.
+only its wait for a lock is given up. But a cancelled write of one version waits for the end of its
+thread or task, and returns any result: the client must know of each win that its caller misses.
 """
 
 from __future__ import annotations
@@ -43,7 +44,7 @@ def opener(api: Feature, rng: Random) -> Opener:
 
 
 class _AbortedError(Exception):
-    """Ends a block of the runtime whose block on trio has not succeeded."""
+    """Ends a block or call of the runtime whose counterpart on trio has not succeeded."""
 
 
 class _Threads:
@@ -58,6 +59,9 @@ class _Threads:
     @staticmethod
     def connected(*args: Any, **kwargs: Any) -> Any:
         return closing(sync.connect(*args, **kwargs))
+
+    def begin(self, function: Callable[[], Any]) -> tuple[Future[Any], Callable[[], object]]:
+        return self.call(function), lambda: None
 
     def hold(self, manager: Any, entered: Future[Any], leave: Future[bool]) -> Future[None]:
         def block() -> None:
@@ -88,6 +92,26 @@ class _Tasks:
             return await function()
 
         return asyncio.run_coroutine_threadsafe(task(), self._loop)
+
+    def begin(self, function: Callable[[], Any]) -> tuple[Future[Any], Callable[[], object]]:
+        """Return a future that ends only with the call's task, and a function that cancels that."""
+        scope: Future[asyncio.Timeout] = Future()
+
+        async def task() -> Any:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(None) as timeout:
+                    scope.set_result(timeout)
+                    return await function()
+            raise _AbortedError
+
+        def expire() -> None:
+            with suppress(RuntimeError):  # the task has ended
+                scope.result().reschedule(0)
+
+        def cancel(_: Future[asyncio.Timeout]) -> None:
+            self._loop.call_soon_threadsafe(expire)
+
+        return self.call(task), lambda: scope.add_done_callback(cancel)
 
     def hold(self, manager: Any, entered: Future[Any], leave: Future[bool]) -> Future[None]:
         async def block() -> None:
@@ -138,6 +162,8 @@ class _Adapter:
                 return _adapted_block(runtime, method(*args, **kwargs))
             if name in {"scan", "watch", "watch_prefix"}:
                 return _Entries(runtime, method(*args, **kwargs))
+            if name in {"set", "delete"}:
+                return _call_to_its_end(runtime, partial(method, *args, **kwargs))
             return _call(runtime, partial(method, *args, **kwargs))
 
         return call
@@ -197,6 +223,19 @@ async def _call(runtime: _Threads | _Tasks, function: Callable[[], Any]) -> Any:
         return future.result()
     finally:
         future.cancel()
+
+
+async def _call_to_its_end(runtime: _Threads | _Tasks, function: Callable[[], Any]) -> Any:
+    future, cancel = runtime.begin(function)
+    try:
+        await _first_of(future)
+    except trio.Cancelled:
+        cancel()
+        with trio.CancelScope(shield=True):
+            await _first_of(future)
+        if isinstance(future.exception(), _AbortedError):
+            raise
+    return future.result()
 
 
 @asynccontextmanager

@@ -1,6 +1,6 @@
-"""Writes that time out on purpose, and are settled only after a rival has dropped their version.
+"""Writes that time out on purpose, and are repeated or settled once their version is dropped.
 
-The answer of ``settle`` then rests on the winner that members name. So does the next write, whose
+The answer then rests on the winner that members name. So does the next write, whose
 cached version is dropped too. All calls are part of the history.
 """
 
@@ -13,12 +13,12 @@ from typing import Any, cast
 
 import trio
 
-from paxoskv import KV, Entry, Unavailable
+from paxoskv import KV, Unavailable
 from paxoskv.paxos.messages import Compacted
 from paxoskv.paxos.proposer import Proposer
 from tests.checkers.linearizability.history import Recorder
 
-from .workload import COMPACT_PATIENCE, SETTLE_TRIES, WRITES, Workload
+from .workload import COMPACT_PATIENCE, SETTLE_TRIES, WRITES, Repeat, Workload
 
 LATE = "g.late"  # limited certificates may write it, and prefix watches see it
 """The key, which all processes share."""
@@ -57,18 +57,24 @@ class LateWrites(Workload):
         self.kv = self.patient.with_timeout(timeout)
         await self.make(self._rng.choice(WRITES), LATE)
 
-    async def _find_out(self, write: int, call: str, error: Unavailable, maybe: Entry) -> None:
+    async def _find_out(self, write: int, error: Unavailable, repeat: Repeat | None) -> None:
         self.open = [(write, error)]
         await self.rival.make("latest", LATE)  # so that the history shows the true winner
         for _ in range(self._rng.randint(1, 2)):
             await self.rival.put(LATE)
         with trio.move_on_after(COMPACT_PATIENCE), suppress(Unavailable, *self.tolerated):
             await self.rival.kv.compact(LATE)
-        self.kv, self._is_settling = self.patient, True
+        self.kv = self.patient
+        if repeat and self._rng.random() < 0.7:
+            await repeat()
+        self._is_settling = True
         for _ in range(SETTLE_TRIES):
-            if await self.settle():
+            if not self.open or await self.settle():
                 break
         self._is_settling = False
+
+    def _session(self) -> str:
+        return self._name  # `kv` is always a view of the same client
 
     def _listen(self) -> None:
         """Record each winner that a proposer of this process is told, for any key."""

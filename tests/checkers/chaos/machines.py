@@ -35,6 +35,7 @@ JSON_LOG = "--log-format=json"
 UNAVAILABLE, REFUSED = 4, 6
 """Exit codes."""
 
+CLIENT_COMMAND = ["tests.checkers.chaos.client"]
 COMMAND = ["tests.checkers.chaos.acceptor"]
 """What runs an acceptor. A test may replace it with one that has a planted bug."""
 
@@ -332,7 +333,7 @@ class Client(Machine):
         spec = self._spec._replace(name=name, seed=seed, slowness=slowness)
         self._starts += 1
         self._is_closing = False
-        await self._open(["tests.checkers.chaos.client", json.dumps(spec)])
+        await self._open([*CLIENT_COMMAND, json.dumps(spec)])
         await self._until(lambda: f"{READY}\n".encode() in self.said)
 
     async def finish(self, patience: float = PATIENCE) -> None:

@@ -1,8 +1,8 @@
 """Sends some calls of a workload through a client with a namespace.
 
-With the namespace "g", a call for "gaps" becomes one for "aps", and "g" is put back before each
-key that it returns. So the history has full keys, and is checked together with the calls that
-other clients make for the same keys without a namespace.
+With the namespace "g.", a call for "g.gaps" becomes one for "gaps", and "g." is put back before
+each key that it returns. So the history has full keys, and is checked together with the calls
+that other clients make for the same keys without a namespace.
 """
 
 from __future__ import annotations
@@ -38,18 +38,26 @@ class _Router:
             if not is_inside or kwargs.get("after"):
                 return getattr(self._whole, name)(key, *args, **kwargs)
             result = getattr(self._namespaced, name)(short, *args, **kwargs)
-            return _Entries(result, self._result) if name in ITERATORS else self._result(result)
+            return (
+                _Entries(result, self._result) if name in ITERATORS else self._result(result, name)
+            )
 
         return call if name in CALLS | ITERATORS else getattr(self._whole, name)
 
     async def settle(self, error: Unavailable) -> bool:
-        """Let the client without a namespace settle every write, by its original error."""
+        """Let the client without a namespace settle a write, by its original error.
+
+        But a set goes to the client that has made it, which alone knows of its repeats.
+        """
+        original = getattr(error, "original", error)
         try:
-            return await self._whole.settle(getattr(error, "original", error))
+            if getattr(error, "setter", None) is self._namespaced:
+                return await self._result(self._namespaced.settle(original))
+            return await self._whole.settle(original)
         except Unavailable:
             raise error from None
 
-    async def _result(self, call: Awaitable[Any]) -> Any:
+    async def _result(self, call: Awaitable[Any], name: str = "") -> Any:
         try:
             return self._in_full(await call)
         except VersionTaken as error:
@@ -61,6 +69,8 @@ class _Router:
             plain = error.proposal and Proposal(*error.proposal)
             full = Unavailable(error.reason, self._in_full(error.maybe), plain)
             vars(full)["original"] = error
+            if name in {"set", "delete"}:
+                vars(full)["setter"] = self._namespaced
             raise full from None
 
     def _in_full(self, result: Any) -> Any:

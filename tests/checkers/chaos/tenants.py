@@ -146,11 +146,12 @@ class Tenants:
             await trio.sleep(self._rng.uniform(0.0, 0.005))
             await kv.put(TREE[-1], "leased", ttl=TTL)
 
+        delete = partial(kv.delete_prefix, "tree/", include_ttl=False)
         await map_concurrently(lambda key: kv.put(key, "plain"), TREE)
         if (names := [each async for each in kv.children("tree/")]) != ["tree/a/", "tree/b"]:
             self._violated(f"children has yielded {names}")
         began = trio.current_time()
-        await map_concurrently(lambda step: step(), [lease, lambda: kv.delete_prefix("tree/")])
+        await map_concurrently(lambda step: step(), [lease, delete])
         left = [entry.val async for entry in kv.scan("tree/")]
         may_have_expired = trio.current_time() > began + 0.9 * TTL
         if left != ["leased"] and (left or not may_have_expired):
@@ -164,8 +165,8 @@ class Tenants:
                 await kv.add("cache/hits", ttl=TTL)
                 if (hits := await kv.get("cache/hits")) and hits.ttl != TTL:
                     self._violated(f"add has not given its ttl to {hits}")
-                await kv.delete_prefix("cache/", include_ttl=True)
+                await kv.delete_prefix("cache/")
                 left = [entry.key async for entry in kv.scan("cache/")]
                 if left != ["cache/lock"] and not held.lost:
-                    self._violated(f"include_ttl has left {left}, and not just the lock")
+                    self._violated(f"delete_prefix has left {left}, and not just the lock")
                 self._done["caches cleared"] += 1

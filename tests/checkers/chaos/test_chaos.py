@@ -10,7 +10,7 @@ import pytest
 
 from tests.conftest import needs_openssl
 
-from . import broken_gateway, broken_member, gateways, machines
+from . import broken_client, broken_gateway, broken_member, gateways, machines
 from .features import APIS, Feature, draw
 from .keys import SEMAPHORE
 from .run import run
@@ -135,6 +135,21 @@ async def test_a_broken_member_is_found(
     result = await run(tmp_path, **sizes, seed=2, features=features, say=print, exhaustive=True)
     print(*result.problems, sep="\n")
     assert any(broken_member.BUGS[name].wrong in each for each in result.problems)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", broken_client.BUGS)
+async def test_a_broken_client_is_found(
+    name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(machines, "CLIENT_COMMAND", [broken_client.__name__, name])
+    features = frozenset({Feature.TRIO})
+    result = await run(
+        tmp_path, acceptors=3, clients=2, seconds=10, seed=3, features=features, say=print
+    )
+    print(len(result.problems), *result.problems[:10], sep="\n")
+    _, wrong = broken_client.BUGS[name]
+    assert any(wrong in each for each in result.problems)
 
 
 def test_seeds_draw_each_feature_on_and_off() -> None:

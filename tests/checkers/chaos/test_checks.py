@@ -83,7 +83,7 @@ async def test_a_client_that_is_stuck_or_meets_an_unexpected_error_is_found(tmp_
             assert [each.partition(",")[0] for each in client.problems] == [
                 "c still waits for its last calls"
             ]
-            for key in ("hot", "warm", "gaps", "gone"):
+            for key in ("hot", "warm", "g.gaps", "g.gone"):
                 await kv.set(key, 2**53 - 1, "last")  # from now on, a put raises TooLarge
             await client.start(seed=0, slowness=1)
             with trio.fail_after(PATIENCE):

@@ -8,20 +8,21 @@ from __future__ import annotations
 import math
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from itertools import count
 from random import Random
 from typing import Any
 
 import trio
 
-from paxoskv import KV, Compacted, Denied, Entry, Unavailable, VersionTaken
+from paxoskv import KV, Compacted, Denied, Entry, OutcomeLost, Unavailable, VersionTaken
 from tests.checkers.linearizability.history import Outcome, Recorder
 
 from .backoffs import BackoffError
 from .keys import UNRECORDED
 
-HOT = ["hot", "warm", "gaps", "gone"]
-"""The keys that are used all the time. ``gaps`` also gets sets beyond its next version."""
+HOT = ["hot", "warm", "g.gaps", "g.gone"]
+"""The keys that are used all the time. ``g.gaps`` also gets sets beyond its next version."""
 
 SAME = ["same", 1, True, None]
 """Values that several clients write, so that an equal value need not be the client's own."""
@@ -44,6 +45,15 @@ WRITES = "put", "update", "update", "set"
 CANCELLED = 0.03
 """How many of the calls are cancelled early."""
 
+SETS_CANCELLED = 5
+"""How many times as often an exclusive set is cancelled, so that enough wins go unreported."""
+
+TWINS = 0.2
+"""How many of the exclusive sets are made twice, by two tasks at once or one after the other."""
+
+TOMBSTONE = object()
+"""In place of a value, it turns a set into ``delete(key, ver)``."""
+
 COMPACT_PATIENCE = 2.0
 """After so many seconds, a compaction is cancelled."""
 
@@ -58,6 +68,8 @@ SETTLE_TRIES = 5
 
 LatestChosen = Entry | list[Entry] | None
 """What a call returns."""
+
+Repeat = Callable[[], Awaitable[object]]
 
 
 class Workload:
@@ -85,8 +97,8 @@ class Workload:
     kv: KV
     tolerated: tuple[type[Exception], ...] = ()
     denials: tuple[type[Denied], ...] = ()
-    exclusive = 0.3
-    gaps: Sequence[str] = ("gaps",)
+    exclusive = 0.7
+    gaps: Sequence[str] = ("g.gaps",)
     after = ""
 
     def __init__(
@@ -106,6 +118,8 @@ class Workload:
         self._calls = calls
         self.cancelled = cancelled
         self._steps = count()
+        self._sessions = 0
+        self._session_of: KV | None = None
         self._known: dict[str, int] = {}  # by key, the highest version that it was shown
 
     async def step(self) -> None:
@@ -159,7 +173,7 @@ class Workload:
             return value
 
         operation = self._recorder.invoke("update", key)
-        return await self._end(operation, "update", lambda: self.kv.update(key, function))
+        return await self._end(operation, lambda: self.kv.update(key, function), self.cancelled)
 
     async def _decide_until_won(self, call: str, key: str) -> None:
         """Write a version. After a loss, perhaps go on with the next, or after the latest.
@@ -172,8 +186,10 @@ class Workload:
                 await self.make("latest", key)
                 ver = self._known.get(key, -1) + 1
             value = self._value()
-            exclusive = call == "set" and value not in SAME and self._rng.random() < self.exclusive
-            has_won = await self._decide(call, key, ver, value, exclusive=exclusive)
+            if call == "set" and self._rng.random() < self.exclusive:
+                has_won = await self._compete(key, ver, value)
+            else:
+                has_won = await self._decide(call, key, ver, value)
             if has_won or self._known.get(key, -1) < ver:
                 return
             ver = self._rng.choice((ver, self._known[key], self._known[key])) + 1
@@ -187,19 +203,60 @@ class Workload:
         self._recorder.complete(read, Outcome.OK, latest)
         self._known[latest.key] = max(latest.ver, self._known.get(latest.key, -1))
 
-    async def _decide(
-        self, call: str, key: str, ver: int, value: Any, *, exclusive: bool = False
-    ) -> bool:
-        make = self.kv.set if call == "set" else self.kv.propose
-        if exclusive:
-            make = self._set_exclusively
-        return await self._call(call, key, lambda: make(key, ver, value), ver=ver, val=value)
+    async def _decide(self, call: str, key: str, ver: int, value: Any) -> bool:
+        """Make a ``propose``, or a set that is not exclusive."""
+        make = partial(self.kv.set, exclusive=False) if call == "set" else self.kv.propose
+        operation = self._recorder.invoke(call, key, ver=ver, val=value)
+        repeat = partial(self._decide, call, key, ver, value)
+        return await self._end(operation, lambda: make(key, ver, value), self.cancelled, repeat)
 
-    async def _set_exclusively(self, key: str, ver: int, value: Any) -> Entry:
-        try:
-            return await self.kv.set(key, ver, value, exclusive=True)
-        except Compacted as error:  # recorded as a failure, so that the value must never appear
-            raise Unavailable(str(error)) from None
+    async def _compete(self, key: str, ver: int, value: Any) -> bool:
+        """Make an exclusive set or delete, and perhaps an equal one, which must not win too."""
+        rng, wins = self._rng, []
+        value = TOMBSTONE if rng.random() < 0.1 else value
+
+        async def attempt() -> None:
+            wins.append(await self._win(key, ver, value))
+
+        if rng.random() < TWINS:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(attempt)
+                if rng.random() < 0.5:
+                    nursery.start_soon(attempt)
+        await attempt()
+        return any(wins)
+
+    async def _win(self, key: str, ver: int, value: Any) -> bool:
+        """Make one attempt of an exclusive write. A repeat may follow, in this task or another."""
+        deletes = value is TOMBSTONE
+
+        async def write() -> Entry:
+            if not deletes:
+                return await self.kv.set(key, ver, value)
+            if (entry := await self.kv.delete(key, ver)) is None:
+                tombstone = Entry(key, ver, None, deleted=True)
+                raise VersionTaken(tombstone, tombstone)
+            return entry
+
+        async def repeat() -> None:
+            if self._rng.random() < 0.5:
+                await self._win(key, ver, value)
+            else:
+                async with trio.open_nursery() as nursery:
+                    for _ in range(self._rng.choice((1, 1, 1, 2))):
+                        nursery.start_soon(self._win, key, ver, value)
+
+        given = {"deletes": True} if deletes else {"val": value}
+        operation = self._recorder.invoke(
+            "set", key, ver=ver, exclusive=True, session=self._session(), **given
+        )
+        return await self._end(operation, write, min(SETS_CANCELLED * self.cancelled, 0.4), repeat)
+
+    def _session(self) -> str:
+        """Return a name for the present ``kv``. A client knows only of its own attempts."""
+        if self._session_of is not self.kv:
+            self._session_of, self._sessions = self.kv, self._sessions + 1
+        return f"{self._name}/{self._sessions}"
 
     async def _get_many(self, keys: list[str]) -> None:
         """Record a ``get`` of each key, which lasts as long as the whole call."""
@@ -241,22 +298,28 @@ class Workload:
         cancel: bool = True,
         **given: Any,
     ) -> bool:
-        return await self._end(self._recorder.invoke(call, key, **given), call, make, cancel)
+        operation = self._recorder.invoke(call, key, **given)
+        return await self._end(operation, make, self.cancelled * cancel)
 
     async def _end(
         self,
         operation: int,
-        call: str,
         make: Callable[[], Awaitable[LatestChosen]],
-        cancel: bool = True,
+        cancelled: float,
+        repeat: Repeat | None = None,
     ) -> bool:
-        """Make a call, and record how it ended. Return whether it succeeded."""
+        """Make a call, and record how it ended. Return whether it succeeded.
+
+        Args:
+            cancelled: the probability that it is cancelled early.
+            repeat: makes the call again, if that is safe.
+        """
         returned: list[Entry] = []
         outcome = Outcome.UNKNOWN
         unavailable: Unavailable | None = None
-        early = cancel and self._rng.random() < self.cancelled
+        early = self._rng.random() < cancelled
         limit = self._rng.expovariate(100) if early else math.inf
-        with trio.move_on_after(limit), suppress(*self.tolerated):
+        with trio.move_on_after(limit) as scope, suppress(OutcomeLost, *self.tolerated):
             try:
                 found = await make()
             except VersionTaken as error:
@@ -281,20 +344,22 @@ class Workload:
                 self._recorder.complete(operation, Outcome.FAILED)
             else:
                 self._recorder.complete(operation, Outcome.UNKNOWN, unavailable.maybe)
-                await self._find_out(operation, call, unavailable, unavailable.maybe)
+                await self._find_out(operation, unavailable, repeat)
             return False
         self._recorder.complete(operation, outcome, *returned)
         for entry in returned:
             self._known[entry.key] = max(entry.ver, self._known.get(entry.key, -1))
+        if scope.cancelled_caught and repeat and self._rng.random() < 0.8:
+            await repeat()
         return outcome is Outcome.OK
 
-    async def _find_out(self, write: int, call: str, error: Unavailable, maybe: Entry) -> None:
-        """Leave a write of unknown outcome alone, repeat it, or settle it."""
+    async def _find_out(self, write: int, error: Unavailable, repeat: Repeat | None) -> None:
+        """Leave a write of unknown outcome alone, repeat it, settle it, or do both."""
         self.open.append((write, error))
-        what = self._rng.choice(["leave", "repeat", "settle", "settle", "settle"])
-        if what == "repeat" and call in {"set", "propose"}:
-            await self._decide(call, maybe.key, maybe.ver, maybe.val)
-        elif what == "settle":
+        what = self._rng.choice(["leave", "repeat", "both", "settle", "settle"])
+        if what in {"repeat", "both"} and repeat:
+            await repeat()
+        if what in {"settle", "both"}:
             for _ in range(SETTLE_TRIES):
                 if not self.open or await self.settle():
                     return
@@ -304,7 +369,9 @@ class Workload:
         write, error = self.open.pop()
         maybe = error.maybe
         assert maybe is not None
-        operation = self._recorder.invoke("settle", maybe.key, ver=maybe.ver, of=write)
+        operation = self._recorder.invoke(
+            "settle", maybe.key, ver=maybe.ver, of=write, session=self._session()
+        )
         try:
             if await self.kv.settle(error):
                 self._recorder.complete(operation, Outcome.OK, maybe)
@@ -312,6 +379,8 @@ class Workload:
                 self._recorder.complete(operation, Outcome.NONE)
         except Compacted as compacted:
             self._recorder.complete(operation, Outcome.COMPACTED, compacted.latest)
+        except OutcomeLost:
+            self._recorder.complete(operation, Outcome.UNKNOWN)
         except Unavailable as again:
             self._recorder.complete(operation, Outcome.UNKNOWN)
             self.open.append((write, again))

@@ -36,6 +36,13 @@ class Outcome(StrEnum):
     FAILED = "failed"  # certainly nothing was written
 
 
+SHOWN = frozenset({Outcome.OK, Outcome.TAKEN, Outcome.COMPACTED})
+"""The outcomes whose entries are chosen."""
+
+Name = tuple[str, int | None]
+"""The client and the id of an operation."""
+
+
 class LatestChosen(Protocol):
     """What a client is told of a version of a key."""
 
@@ -79,6 +86,9 @@ class Operation:
         key: the key; the prefix of a ``scan``.
         ver, val: its arguments, if it has such.
         of: for a ``settle``, the id of the write that it is about.
+        exclusive: whether a ``set`` succeeds only by its own proposal, or an earlier attempt's.
+        deletes: whether a ``set`` is a ``delete(key, ver)``.
+        session: which of the client's ``KV`` objects has made an exclusive set or a settle.
         after, limit: the arguments of a ``scan``.
         began, ended: when it did; ``ended`` is infinite if the client never recorded that.
         attempts: those of an ``update``, in order. Only the last can have been written.
@@ -100,10 +110,14 @@ class Operation:
     attempts: list[Attempt] = field(default_factory=list)
     outcome: Outcome = Outcome.UNKNOWN
     entries: list[Entry] = field(default_factory=list)
+    exclusive: bool = False
+    deletes: bool = False
+    session: str = ""
 
     def __str__(self) -> str:
         ver = "" if self.ver is None else f", {self.ver}"
         val = f", {self.val!r}" if self.call in {"set", "propose", "put", "create"} else ""
+        val = (", deleted" if self.deletes else val) + ", exclusive" * self.exclusive
         returned = ", ".join(
             f"{'' if each.key == self.key else each.key + ':'}{each.ver}="
             f"{'deleted' if each.deleted else repr(each.val)}"
@@ -138,7 +152,7 @@ class Recorder:
         Args:
             call: the name of the call.
             key: the key, or the prefix of a ``scan``.
-            arguments: ``ver``, ``val``, ``of``, ``after`` or ``limit``; see :class:`Operation`.
+            arguments: such as ``ver``, ``val`` and ``of``; see :class:`Operation`.
         """
         operation = next(self._ids)
         self._event("invoke", operation, call=call, key=key, **arguments)
@@ -200,6 +214,15 @@ def operations(events: Iterable[Event]) -> list[Operation]:
             case _:
                 raise ValueError(f"an event of kind {kind!r}")
     return sorted(found.values(), key=lambda operation: operation.began)
+
+
+def name_of(operation: Operation) -> Name:
+    return operation.client, operation.id
+
+
+def own_token(write: Operation) -> str:
+    """Return the :func:`token_of` the entry that a write with a given value proposes."""
+    return TOMBSTONE if write.deletes else token(write.val)
 
 
 def token(val: Any) -> str:

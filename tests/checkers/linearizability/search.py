@@ -2,6 +2,7 @@
 
 This is the algorithm of Wing and Gong, with Lowe's memory of the states that were tried. It takes
 exponential time, so it is for small histories, and there it checks the linear checker.
+It knows no exclusive sets.
 
 The specification is that of :mod:`.versions`, as a state machine. A call *looks* at the versions
 that exist as early as it can, and *ends* later, in one step. Versions that it did not find must be
@@ -199,6 +200,8 @@ def _ends_settle(operation: Operation, state: dict[int, Cell]) -> Iterator[State
     name = operation.client, operation.of
     cell = state.get(-1 if operation.ver is None else operation.ver)
     is_decided = cell is not None and (cell.writer == name) == (operation.outcome is Outcome.OK)
+    if cell is None and operation.outcome is Outcome.NONE:  # the key may have skipped the version
+        is_decided = max(state, default=-1) > (operation.ver or 0)
     is_dropped = operation.outcome is Outcome.COMPACTED
     is_asked = is_dropped or all(entry.ver == operation.ver for entry in operation.entries)
     if (is_decided or is_dropped) and is_asked and _shown(state, operation.entries):

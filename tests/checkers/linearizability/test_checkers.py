@@ -14,6 +14,7 @@ from hypothesis import strategies as st
 
 from .corruptions import ALL, Corruption, another_base, any_change, corrupted, unexplained_write
 from .history import (
+    SHOWN,
     Attempt,
     Entry,
     Operation,
@@ -25,7 +26,8 @@ from .history import (
 )
 from .model import CALLS, MOSTLY_WRITES, Model
 from .search import follows, search
-from .versions import SHOWN, check
+from .versions import check
+from .wins import Wins, is_denial
 
 SEEDS = 200
 
@@ -59,7 +61,7 @@ def test_both_reject_broken_histories(corruption: Corruption) -> None:
 
 
 def is_good_but_for_what_is_missed(history: list[Operation]) -> bool:
-    """Search without the two rules that, by its docstring, the linear checker can miss."""
+    """Search without the three rules that, by its docstring, the linear checker can miss."""
 
     def may_follow(append: Operation, state, ver: int) -> bool:
         is_open = append.outcome is Outcome.UNKNOWN
@@ -71,6 +73,8 @@ def is_good_but_for_what_is_missed(history: list[Operation]) -> bool:
     shown = {-1} | {
         entry.ver for each in history if each.outcome in SHOWN for entry in each.entries
     }
+    wins = Wins(history)
+    history = [each for each in history if not (is_denial(each) and wins.may_be_skipped(each.ver))]
     with patch(f"{search.__module__}.follows", may_follow):
         return search(each for each in history if not found_no_value(each))
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import Any, Final
 
+from paxoskv.paxos.append_proposer import AppendProposer
 from paxoskv.paxos.appender import Appender
 from paxoskv.paxos.messages import Accept, AcceptorId, Compacted, Reply, Voted
 from paxoskv.paxos.proposer import Proposer
@@ -29,9 +30,9 @@ def _r8_an_entry_comes_from_a_vote(right: Any) -> Any:
     return broken
 
 
-@_replaces(Proposer, "_on_compacted")
+@_replaces(AppendProposer, "_on_compacted")
 def _r11_a_missing_entry_rules_a_proposal_out(right: Any) -> Any:
-    def broken(self: Proposer, reply: Compacted) -> Any:
+    def broken(self: AppendProposer, reply: Compacted) -> Any:
         self.prospects.is_beaten = True
         return right(self, reply)
 

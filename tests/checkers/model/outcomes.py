@@ -6,19 +6,16 @@ The other checks allow any write to end with an unknown outcome.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 from paxoskv.paxos.appender import Appender
 from paxoskv.paxos.messages import AcceptorId, Compacted, ProposalId, Reply
 from paxoskv.paxos.operation import Indeterminate, Latest
 from paxoskv.paxos.proposer import Proposer
 from paxoskv.paxos.round import BatchedCall, Round
-from tests.paxos.calls import Client, Put, Update, User
+from tests.paxos.calls import Client, Exclusive, Put, Update, User
 from tests.paxos.rules import Violation
-
-DISTRUSTFUL: Final = 5, 7
-"""With so many acceptors, a minority at ballot 0 can get a put chosen below a later version. So a
-put that learns of its win may still have to leave it to ``settle`` (rule R7)."""
+from tests.paxos.setting import DISTRUSTFUL
 
 
 class Told(NamedTuple):
@@ -60,7 +57,7 @@ def check_told(told: Told, acceptors: int) -> None:
     """
     user, call, has_won = told
     if has_won:
-        may_distrust = isinstance(user.wish, Put | Update) and acceptors in DISTRUSTFUL
+        may_distrust = isinstance(user.wish, Put | Update | Exclusive) and acceptors in DISTRUSTFUL
         is_known = isinstance(user.result, Latest) or may_distrust
     else:
         has_ended = call.request is None and not isinstance(user.result, Indeterminate)

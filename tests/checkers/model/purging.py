@@ -8,7 +8,7 @@ chosen freely here.
   makes a plain ``set`` of the next one, at ballot 0 or with both phases. A reader gets its two
   replies at any two times. The coordinator may stop for ever at any point, or abort its step.
 - A member applies a decision's Purge only if it is frozen for that range. It may do so in slices,
-  and so have purged the key long before it thaws. A member of 0.6.0 applies it in any case.
+  and so have purged the key long before it thaws.
 - Members crash. With all safeguards, a restarted member has all that it has ever told anybody, so a
   crash is a pause.
 - Members are replaced, one or two at a time. The handover reads two old members and teaches two

@@ -1,4 +1,7 @@
-"""A client that settles each write whose outcome is unknown, as `KV.settle` does."""
+"""A client that settles each write whose outcome is unknown, as the library does its own.
+
+It proposes the write again without a look-up. `KV.settle` is in `tests.paxos.setting`.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +11,8 @@ from paxoskv.paxos.messages import Compacted
 from paxoskv.paxos.operation import Indeterminate, Latest
 from paxoskv.paxos.proposer import Proposer
 from paxoskv.paxos.round import BatchedCall
-from tests.paxos.calls import Client, Denied, Result, Set, User
+from tests.paxos.calls import Denied, Result, Set, User
+from tests.paxos.setting import SettingClient
 
 
 class Settling(User):
@@ -20,13 +24,13 @@ class Settling(User):
     __slots__ = ()
 
 
-class SettlingClient(Client):
+class SettlingClient(SettingClient):
     """A client whose program settles once, at once."""
 
     def _end(self, user: User, result: Result) -> None:
         if isinstance(user, Settling) or not isinstance(result, Indeterminate):
             return super()._end(user, result)
-        self.cancel(user)
+        self._remove(user)
         writer = user.call.operation
         proposer = Proposer(writer.instance, writer.maybe, self.quorums, self._ballots)
         self._operate(call := BatchedCall(()), proposer)

@@ -2,7 +2,7 @@
 
 The observer knows when each proposal was chosen: when the last vote of its quorum was told. A
 history of calls shows that only once a call has returned the proposal. So these checks of the rules
-R6 and R7 are stricter than those of a history.
+R6, R7 and R11 are stricter than those of a history.
 """
 
 from __future__ import annotations
@@ -24,6 +24,9 @@ from .observer import Decided, Observer
 
 READS = {"get", "latest"}
 
+BELOW = "it has won below"
+"""How the violation begins if a set or a settle revives a version that the key has skipped."""
+
 
 def check_calls(calls: list[Operation], observer: Observer) -> Iterator[str]:
     """Yield all that is wrong with the calls, for people."""
@@ -33,6 +36,46 @@ def check_calls(calls: list[Operation], observer: Observer) -> Iterator[str]:
     for call in calls:
         for problem in _check(call, observer, by_key.get(call.key, [])):
             yield f"{problem}: {call}"
+    decisive = [each for each in calls if each.exclusive or each.call == "settle"]
+    for call in decisive:
+        if later := _revived_below(call, decisive, observer, by_key.get(call.key, [])):
+            yield f"{BELOW} {later}, which was chosen before it began: {call}"
+
+
+def in_order(observer: Observer) -> dict[str, set[int]]:
+    """Return, by key, the versions that were chosen before all higher ones."""
+    found: dict[str, set[int]] = {}
+    tops: dict[str, int] = {}
+    for key, ver in sorted(observer.chosen, key=lambda each: observer.chosen[each].order):
+        if ver > tops.get(key, -1):
+            tops[key] = ver
+            found.setdefault(key, set()).add(ver)
+    return found
+
+
+def _revived_below(
+    call: Operation, calls: list[Operation], observer: Observer, chosen: list[Decided]
+) -> Decided | None:
+    """Return a later version that should have kept an exclusive set or a settle from winning.
+
+    The call may report, or finish, a write that was under way before it began.
+    """
+    won = observer.chosen.get(Instance(call.key, call.ver))
+    if won is None or call.outcome is not Outcome.OK or won.order < call.began:
+        return None
+    later = [each for each in chosen if each.instance > won.instance and each.order < call.began]
+    if not later:
+        return None
+    first = min(later, key=lambda each: each.order)
+    # It may hear of the win of a concurrent call that has rightly proposed.
+    began = min(
+        each.began
+        for each in calls
+        if (each.client, each.key, each.ver) == (call.client, call.key, call.ver)
+        and each.ended > call.began
+    )
+    is_late = first.order < began < observer.under_way_since(won)
+    return first if is_late else None
 
 
 def _check(call: Operation, observer: Observer, chosen: list[Decided]) -> Iterator[str]:

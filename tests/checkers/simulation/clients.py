@@ -125,7 +125,7 @@ class Clients:
         self._cluster = cluster
         self._network = network
         self._pause = seconds / AIM * sum(AT_ONCE) / len(AT_ONCE)  # between two such moments
-        self._keys = rng.choice((["gaps"], ["hot"], ["gaps", "hot"], HOT))
+        self._keys = rng.choice((["g.gaps"], ["hot"], ["g.gaps", "hot"], HOT))
         self._timeout = rng.choice((0.05, 0.5, 2.0, 5.0, 5.0, math.inf)) + network.farthest
         self._life = rng.choice((4.0, 15.0, 100.0))  # how long a client lives on average
         self._tasks = rng.choice((2, 5, 10))  # of one client
@@ -134,7 +134,7 @@ class Clients:
         if not any(weights.values()):
             weights = CALLS
         if races:
-            weights, self._keys = RACE_CALLS, rng.choice((["gaps"], ["gaps", "hot"], ["hot"]))
+            weights, self._keys = RACE_CALLS, rng.choice((["g.gaps"], ["g.gaps", "hot"], ["hot"]))
         if creates:
             added = "create", "delete", "get_many"
             weights = weights | {call: CALLS_WITH_CREATE[call] for call in added}
@@ -146,7 +146,7 @@ class Clients:
         for workload in self._workloads.values():
             workload.denials = (Denied,) if refused else ()
             if races:
-                workload.exclusive, workload.gaps = 0.8, ["gaps", *COLD]
+                workload.exclusive, workload.gaps = 0.8, ["g.gaps", *COLD]
         self._over = trio.Event()
         self._idle = trio.lowlevel.ParkingLot()  # tasks between two calls
         self._focus = self._keys  # what calls are about at the moment
@@ -278,7 +278,7 @@ class Clients:
             if not self._has_namespace or self._rng.random() < 0.3:
                 yield workload
                 return
-            namespace = self._keys[0][0]
+            namespace = "g."
             async with self._cluster.client(addresses, 1.0, rng, namespace, **options) as other:
                 view = other.with_timeout(timeout)
                 workload.kv = through_namespace(workload.kv, view, namespace)

@@ -26,8 +26,8 @@ from .processes import HERE, Processes
 SIZES = 3, 5
 """How many members there may be."""
 
-CALLS = "put", "update", "add", "create", "set"
-"""The writes that must learn their outcome. The set is exclusive."""
+CALLS = "put", "update", "add", "create", "set", "count"
+"""The writes that must learn their outcome. A count is a loop of ``get`` and repeated ``set``."""
 
 PAIRS = 3
 """How many visits there are at a time, each with hosts of its own."""
@@ -99,7 +99,8 @@ class Interruptions:
     async def _visit(self, visitor: Writer, rival: Writer) -> None:
         """Interrupt one write. Its key is new, so neither client knows of a contention."""
         rng, key, call = self._rng, next(self._keys), self._rng.choice(CALLS)
-        calls = {"add": ["add"], "create": ["create", "delete"]}.get(call, ["put", "update", "set"])
+        special = {"add": ["add"], "count": ["count"], "create": ["create", "delete"]}
+        calls = special.get(call, ["put", "update", "set"])
         enough = max(self._cluster.keep) + 2  # versions to drop the visitor's
         loses_notice = rng.choice((0, 1, None, None, None))  # after which of the rival's writes
 
@@ -118,6 +119,8 @@ class Interruptions:
         async with trio.open_nursery() as nursery:
             if self._minority and rng.random() < 0.5:
                 nursery.start_soon(self._cut_off, rng.choice((visitor, rival)).host)
+            for _ in range(rng.randrange(3) if call == "count" else 0):  # these make equal sets
+                nursery.start_soon(visitor.write, call, key)
             if fault == self._forget:
                 await fault(visitor.host)
                 nursery.start_soon(visitor.write, call, key)

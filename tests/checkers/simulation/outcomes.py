@@ -2,33 +2,41 @@
 
 from __future__ import annotations
 
+import math
 from collections import Counter, defaultdict
+from contextlib import suppress
 from itertools import count
 from random import Random
 from typing import Any
 
-from paxoskv import KV, Compacted, Entry, Unavailable, VersionTaken
+import trio
+
+from paxoskv import KV, Compacted, Entry, OutcomeLost, Unavailable, VersionTaken
 from paxoskv.values import decode_value
 from tests.checkers.linearizability.history import Outcome, Recorder
+from tests.support.tasks import in_new_task
 
 from .clients import PATIENCE
 from .observer import Observer
 from .processes import HERE
 
-UNKNOWN = "settle cannot tell the outcome"
+UNKNOWN = "nobody can tell the outcome"
 UNTRUE = "the writers were told"
 """How the two violations begin."""
 
 SETTLED = "settled writes"
 """Counts the writes that learned their outcome only from ``settle``."""
 
+REPEATED = "repeated sets"
+"""Counts the attempts of a set that follow a timeout or a cancellation."""
+
 
 class Outcomes:
-    """What the writers of a run were told. No two writes of a key have the same value."""
+    """What the writers of a run were told. No two writes of a key have the same string."""
 
     def __init__(self, observer: Observer, counts: Counter[str]) -> None:
         self._observer = observer
-        self._counts = counts
+        self.counts = counts
         self._values: dict[str, list[str]] = defaultdict(list)
         self._totals: Counter[str] = Counter()
 
@@ -41,12 +49,16 @@ class Outcomes:
 
     async def settle(self, kv: KV, call: str, error: Unavailable) -> bool | None:
         """Return whether a write has taken effect. None, if that stays unknown, ends the run."""
-        self._counts[SETTLED] += 1
+        self.counts[SETTLED] += 1
         try:
             return await kv.with_timeout(PATIENCE).settle(error)
-        except (Compacted, Unavailable) as last:
-            self._observer.violated(f"{UNKNOWN} of {HERE.get()}'s {call}: {error}; then {last!r}")
+        except (Compacted, OutcomeLost, Unavailable) as last:
+            self.on_unknown(call, f"{error}; then {last!r}")
             return None
+
+    def on_unknown(self, call: str, why: str) -> None:
+        """End the run, because the outcome of a write stays unknown."""
+        self._observer.violated(f"{UNKNOWN} of {HERE.get()}'s {call}: {why}")
 
     def check(self) -> None:
         """Check that exactly the writes are chosen whose writers were told so, each once."""
@@ -66,9 +78,9 @@ class Outcomes:
 
 
 class Writer:
-    """A client that settles each write of unknown outcome at once.
+    """A client that settles or repeats each write of unknown outcome at once.
 
-    Its calls are recorded, except those of ``add``, which a history does not know.
+    Its calls are recorded, except those that count, which the totals check.
     """
 
     def __init__(
@@ -82,10 +94,13 @@ class Writer:
         self._steps = count()
 
     async def write(self, call: str, key: str) -> None:
-        """Make a put, update, add, create, delete or exclusive set."""
+        """Make a put, update, add, create, delete or set, or count with a loop of sets."""
         here = HERE.set(self.host)
         try:
-            await (self._add(key) if call == "add" else self._write(call, key))
+            if call == "count":
+                await self._count(key)
+            else:
+                await (self._add(key) if call == "add" else self._write(call, key))
         finally:
             HERE.reset(here)
 
@@ -98,6 +113,33 @@ class Writer:
                 return
         self._outcomes.on_written(key, amount)
 
+    async def _count(self, key: str) -> None:
+        """Add one as a user's loop does. All writers of a version propose the same value."""
+        while True:
+            try:
+                seen = await self._kv.get(key)
+                await self._insist(key, *(seen.ver + 1, seen.val + 1) if seen else (0, 1))
+            except (VersionTaken, Compacted, Unavailable):  # only the `get` can time out
+                continue
+            except OutcomeLost as error:
+                self._outcomes.on_unknown("set", str(error))
+            else:
+                self._outcomes.on_written(key, 1)
+            return
+
+    async def _insist(self, key: str, ver: int, value: int) -> None:
+        """Repeat a set until it has an answer. Some attempts are cancelled, or have a new task."""
+        rng = self._rng
+        while True:
+            limit = rng.expovariate(rng.choice((5, 100))) if rng.random() < 0.2 else math.inf
+            with trio.move_on_after(limit), suppress(Unavailable):
+                if rng.random() < 0.5:
+                    await in_new_task(self._kv.set, key, ver, value)
+                else:
+                    await self._kv.set(key, ver, value)
+                return
+            self._outcomes.counts[REPEATED] += 1
+
     async def _write(self, call: str, key: str) -> None:
         kv, recorder, value = self._kv, self._recorder, f"{self.host} {next(self._steps)}"
         given: dict[str, Any] = {} if call in {"update", "delete"} else {"val": value}
@@ -106,7 +148,7 @@ class Writer:
                 latest = await kv.latest(key)
             except Unavailable:
                 return
-            given["ver"] = 0 if latest is None else latest.ver + 1
+            given |= {"ver": 0 if latest is None else latest.ver + 1, "exclusive": True}
         operation = recorder.invoke(call, key, **given)
 
         def replace(base: Any) -> str:
@@ -118,7 +160,7 @@ class Writer:
             "update": lambda: kv.update(key, replace),
             "create": lambda: kv.create(key, value),
             "delete": lambda: kv.delete(key),
-            "set": lambda: kv.set(key, given["ver"], value, exclusive=True),
+            "set": lambda: kv.set(key, given["ver"], value),
         }
         try:
             entry: Entry | None = await calls[call]()

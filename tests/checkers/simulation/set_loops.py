@@ -47,7 +47,7 @@ async def duel(
     distances: Sequence[float],
     seconds: float,
     *,
-    exclusive: bool = False,
+    exclusive: bool = True,
     **options: Any,
 ) -> Duel:
     """Let a client at each distance run a loop.

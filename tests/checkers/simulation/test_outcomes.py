@@ -11,7 +11,7 @@ from tests.tiers import sample
 
 from .conftest import Reach
 from .observer import LOST, WON
-from .outcomes import SETTLED, UNKNOWN
+from .outcomes import REPEATED, SETTLED, UNKNOWN
 from .run import Report, simulate
 from .tables import EMPTY, FULL, TINY
 
@@ -32,7 +32,7 @@ def test_each_interrupted_write_learns_its_outcome(seed: int) -> None:
 
 
 def test_a_few_runs_reach_each_fault_and_each_outcome(reach: Reach) -> None:
-    wanted = dict.fromkeys(("pause", "reset", "forget", WON, LOST, SETTLED), 3)
+    wanted = dict.fromkeys(("pause", "reset", "forget", WON, LOST, SETTLED, REPEATED), 3)
     reach(30, lambda seed: interrupted(seed, FULL), wanted)
 
 

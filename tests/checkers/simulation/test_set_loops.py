@@ -18,7 +18,7 @@ SHARES = {"latest": 0.8, "entry": 0.8, "get": 0.3}
 
 
 @cache
-def among_equals(loop: str, *, exclusive: bool = False) -> Duel:
+def among_equals(loop: str, *, exclusive: bool = True) -> Duel:
     """Let 12 clients compete: more versions are written during a wait than the members keep."""
     loops, distances = [loop] * 12, [FAR] * 12
     return run(0, partial(duel, loops=loops, distances=distances, seconds=6, exclusive=exclusive))

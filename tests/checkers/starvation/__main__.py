@@ -34,7 +34,7 @@ NAMED = MIXES | {name: each.example for name, each in EXPECTED.items()}
 @click.option("--named", is_flag=True, help="Run each named mix with each seed, not random mixes.")
 @click.option("--mix", "only", type=click.Choice([*NAMED]), metavar="NAME", help="Run only this.")
 @click.option("--writes", default=ENOUGH_WRITES, help="A mix may end after so many writes.")
-@click.option("--bug", type=click.Choice([*BUGS]), help="Use the rule of this release.")
+@click.option("--bug", type=click.Choice([*BUGS]), help="Plant this wrong rule.")
 @click.option("--on", metavar="COMMIT", help="Check the package of this commit, not today's.")
 @click.option("--against", metavar="COMMIT", help="Also list the mixes that did better there.")
 def main(

@@ -1,6 +1,6 @@
 """Faults that the checker finds, and that the manual's page on regions states as limits.
 
-Such mixes are still drawn, reported, and compared with earlier releases. But they fail the check
+Such mixes are still drawn, reported, and compared with the last release. But they fail the check
 only if they also show another fault.
 """
 

@@ -211,7 +211,7 @@ def test_a_seed_repeats_exactly_in_another_process() -> None:
     assert check(draw(23), 23).digest in shown
 
 
-VICTIMS = dict.fromkeys(BUGS, READS_FIRST) | {"0.8.0": APPENDS, "0.11.0": KINDS}
+VICTIMS = dict.fromkeys(BUGS, READS_FIRST) | {"overtaking": APPENDS, "no-kept-place": KINDS}
 
 
 def victims(bug: str, mix: Mix, seed: int) -> list[str]:
@@ -225,17 +225,17 @@ def victims(bug: str, mix: Mix, seed: int) -> list[str]:
 @pytest.mark.parametrize(
     ("bug", "name"),
     [
-        ("0.7.0", "a sleeper"),
-        ("0.8.0", "a near poller"),
-        ("0.9.0", "two reads"),
+        ("no-read-in-turn", "a sleeper"),
+        ("overtaking", "a near poller"),
+        ("no-kept-turn", "two reads"),
     ],
 )
-def test_an_earlier_rule_starves_its_known_victim(bug: str, name: str) -> None:
+def test_a_wrong_rule_starves_its_known_victim(bug: str, name: str) -> None:
     assert victims(bug, MIXES[name], 0)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("bug", BUGS)
-def test_random_mixes_find_an_earlier_rule(bug: str, search: Search) -> None:
-    seeds = range(3, 1000, 5) if bug == "0.11.0" else range(150)
+def test_random_mixes_find_a_wrong_rule(bug: str, search: Search) -> None:
+    seeds = range(3, 1000, 5) if bug == "no-kept-place" else range(150)
     search(len(seeds), lambda index: victims(bug, draw(seeds[index]), seeds[index]))

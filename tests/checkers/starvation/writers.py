@@ -8,9 +8,11 @@ from contextlib import suppress
 from functools import partial
 from random import Random
 from typing import Any
+from zlib import crc32
 
 import trio
 
+import paxoskv
 from paxoskv import KV, Compacted, Unavailable, VersionTaken
 from paxoskv.limits import DEFAULT_TIMEOUT
 from tests.checkers.simulation.contention import World
@@ -18,6 +20,9 @@ from tests.support.tasks import in_new_task
 
 from .mixes import KEY, Mix
 from .results import MAX_LAPS, TIMES_OUT, Result
+
+OUTCOME_LOST = getattr(paxoskv, "OutcomeLost", ())
+"""For ``except``. The checker also runs other releases, which may lack that error."""
 
 
 class Program:
@@ -35,6 +40,7 @@ class Program:
         first = later = writer.timeout * mix.round_trip if writer.timeout else patient
         if mix.has_advised_timeout and not writer.timeout:
             first, later = mix.advised_first_timeout, mix.advised_timeout
+        self._value = crc32(host.encode())  # its own, so that no release lets two programs win
         self._open_client = partial(self._world.client, host, 0, timeout=patient)
         if mix.start_together:
             await trio.sleep_until(begin + rng.uniform(0, mix.round_trip / 25))
@@ -66,6 +72,9 @@ class Program:
             if self._writer.kind == "reading-sleeper":
                 with suppress(Unavailable):  # it is a bystander
                     await kv.get(KEY)
+        except OUTCOME_LOST:
+            self._result.unknown += 1
+            self._ver += 1
         except (Unavailable, trio.TooSlowError) as error:
             if isinstance(error, Unavailable) and "not done within" not in str(error):
                 self._result.unknown += 1
@@ -90,7 +99,7 @@ class Program:
                 for _ in range(0 if kind in ("latest", "blind-sleeper") else self._writer.reads):
                     self._ver = (await self._call(kv.get)).ver + 1
                 await _pause(self._writer.work * self._rng.uniform(0.5, 1))
-                await self._call(partial(kv.set, exclusive=True), self._ver, 1)
+                await self._call(kv.set, self._ver, self._value)
                 self._ver += 1
 
     async def _call(self, method: Callable[..., Awaitable[Any]], *args: object) -> Any:

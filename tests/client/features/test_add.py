@@ -157,7 +157,7 @@ async def test_each_caller_can_settle_an_unknown_outcome(
 ) -> None:
     async with expiring() as (members, kv), open_kv([members[1].address]) as other:
         await kv.add("a/n")
-        calls = [(kv, "a/n"), (kv.namespaced("a/"), "n"), (kv.namespaced("a"), "/n")]
+        calls = [(kv, "a/n"), (kv.namespaced("a/"), "n"), (kv.namespaced("a/").namespaced(""), "n")]
         for each in members[1:]:
             each.cut_off = True
         errors = await map_concurrently(lambda call: failure(*call), calls)

@@ -2,19 +2,23 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import Iterable
+from contextlib import AsyncExitStack
+from functools import partial
 from random import Random
 
 import pytest
 import trio
 from trio.testing import MockClock
 
-from paxoskv import KV, Entry, Unavailable, open_kv
+from paxoskv import KV, Unavailable, leases, open_kv
 from paxoskv._base.gateway_keys import TOKENS, Content, with_flags
 from paxoskv._base.tasks import map_concurrently
+from paxoskv.client.client import Client
 from paxoskv.client.features.deletion import BATCH_KEYS
 from paxoskv.limits import DEFAULT_KEEP, MAX_KEY_BYTES
 from tests.support.expiring import expiring
+from tests.support.queues import OTHER
 
 HELD = Content(b"x", locks=1, session="s").to_value()
 HIDDEN = Content(former="s").to_value()
@@ -50,7 +54,7 @@ async def test_what_a_program_may_hold_is_not_deleted(autojump_clock: MockClock)
         assert await keys_of(kv) == ["a/held", "a/hidden", "a/kept", "a/lock"]
 
 
-async def test_include_ttl_deletes_what_expires_but_no_lock(autojump_clock, caplog) -> None:
+async def test_what_expires_is_deleted_but_no_lock(autojump_clock, caplog) -> None:
     async def hold() -> None:
         async with kv.semaphore(".pool", 2), kv.semaphore(".pool", 2):
             await kv.semaphore(".pool", 2).__aenter__()
@@ -62,24 +66,48 @@ async def test_include_ttl_deletes_what_expires_but_no_lock(autojump_clock, capl
             await kv.put(key, val, ttl=60)
         protected = await keys_of(kv)
         assert ".pool#waiters-2" in protected
-        assert (await kv.delete_prefix("."), caplog.messages) == (0, [])
-        for key, val in {".none": None, ".empty": [], ".list": [b"x"]}.items():
+        for key, val in {".none": None, ".empty": [], ".uuids": [bytes(16)] * 2}.items():
             await kv.put(key, val, ttl=60)
-        assert await kv.delete_prefix(".") == 0
-        await kv.put(".permanent", [bytes(16)])
-        assert await kv.delete_prefix(".", include_ttl=True) == 4
+        await kv.put(".permanent", [OTHER])
+        assert await kv.delete_prefix(".", include_ttl=False) == 1
+        assert await kv.delete_prefix(".") == 3
         assert await keys_of(kv) == protected
         with pytest.raises(TypeError, match="include_ttl is True or False"):
             await kv.delete_prefix(".", include_ttl="no")
         nursery.cancel_scope.cancel()
-    (warning,) = caplog.messages
-    assert "'.' has skipped 3 values with a ttl" in warning
-    assert "include_ttl=True" in warning
+    assert caplog.messages == []
 
 
-async def test_include_ttl_deletes_a_kept_value(autojump_clock) -> None:
-    async with expiring() as (_, kv), kv.keep("a/kept", 1, restore=True):
-        assert await kv.delete_prefix("a/", include_ttl=True) == 1
+async def test_a_kept_value_stays_through_renewals_and_changes(autojump_clock: MockClock) -> None:
+    async with expiring() as (members, kv), open_kv([members[0].address]) as other:
+        async with kv.keep("a/kept", 1, ttl=3) as held:
+            assert held.until - leases.now() <= 3
+            for step in partial(trio.sleep, 0), partial(trio.sleep, 10), partial(held.set, 2):
+                await step()
+                assert await other.delete_prefix("a/") == 0
+        await kv.put("a/kept", 2, ttl=3)
+        assert await other.delete_prefix("a/") == 1
+
+
+async def test_a_copy_of_a_held_value_and_a_damaged_value_are_deleted(autojump_clock) -> None:
+    async with expiring() as (_, kv):
+        for key in "a/held", "a/copy":
+            await kv.put(key, Content(b"x", session="s", key="a/held").to_value())
+        await kv._client.decide("set", "a/damaged", 0, b"\x1c")
+        assert await kv.namespaced("a/").delete_prefix("") == 2
+        assert await keys_of(kv) == ["a/held"]
+
+
+async def test_values_that_expire_are_not_read_again(autojump_clock: MockClock) -> None:
+    async def rounds(prefix: str, ttl: float | None) -> int:
+        await map_concurrently(lambda n: kv.put(f"{prefix}{n}", n, ttl=ttl), range(20))
+        await trio.sleep(1)
+        async with open_kv([members[0].address]) as other:
+            assert await other.delete_prefix(prefix) == 20
+            return other.rounds
+
+    async with expiring() as (members, kv):
+        assert await rounds("a/", 60) == await rounds("b/", None)
 
 
 async def test_a_deletion_judges_by_the_full_key(autojump_clock: MockClock) -> None:
@@ -87,33 +115,43 @@ async def test_a_deletion_judges_by_the_full_key(autojump_clock: MockClock) -> N
         await put_all(kv, [TOKENS + "x", ".gate", "a/", f"a/{TOKENS}x"])
         with pytest.raises(ValueError, match="would delete every key"):
             await kv.namespaced("").delete_prefix("")
-        assert await kv.namespaced(".g").delete_prefix("") == 1
+        assert await kv.namespaced(".").delete_prefix("") == 1
         assert await kv.namespaced("a/").delete_prefix("") == 1
         assert await keys_of(kv) == [TOKENS + "x", "a/"]
 
 
-@pytest.mark.parametrize("writes", [1, 2 * DEFAULT_KEEP])
+@pytest.mark.parametrize("writes", [0, 2 * DEFAULT_KEEP])
 async def test_a_key_that_changes_after_the_scan_is_judged_again(
-    autojump_clock: MockClock, writes: int, monkeypatch: pytest.MonkeyPatch, caplog
+    autojump_clock: MockClock, writes: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def racing_scan(prefix: str) -> AsyncIterator[Entry]:
-        async for entry in KV.scan(kv, prefix):
-            yield entry
-        for _ in range(writes):
-            await other.put("a/data", 2)
-            await other.put("a/held", HELD)
-            await other.put("a/ttl", 2, ttl=60)
+    page, keys = Client.page, ["a/data", "a/held", "a/kept", "a/lock", "a/ttl"]
 
-    async with expiring() as (members, kv), open_kv([members[0].address]) as other:
-        await put_all(kv, ["a/data", "a/held", "a/ttl"])
-        monkeypatch.setattr(kv, "scan", racing_scan)
-        assert await kv.delete_prefix("a/") == 1
-        assert await keys_of(other) == ["a/held", "a/ttl"]
-    assert "skipped 1 value with a ttl" in caplog.text
+    async def racing_page(*arguments, **options):
+        found = await page(*arguments, **options)
+        monkeypatch.setattr(Client, "page", page)
+        for _ in range(writes):
+            await map_concurrently(lambda key: other.put(key, 2), keys)
+        await other.put("a/data", 2)
+        await other.put("a/held", HELD)
+        await other.put("a/ttl", 2, ttl=60)
+        await other.delete("a/lock")
+        await stack.enter_async_context(other.lock("a/lock"))
+        await stack.enter_async_context(other.keep("a/kept", 1))
+        return found
+
+    async with (
+        expiring() as (members, kv),
+        open_kv([members[0].address]) as other,
+        AsyncExitStack() as stack,
+    ):
+        await put_all(kv, keys)
+        monkeypatch.setattr(Client, "page", racing_page)
+        assert await kv.delete_prefix("a/") == 2
+        assert await keys_of(other) == ["a/held", "a/kept", "a/lock"]
 
 
 @pytest.mark.heavy
-@pytest.mark.parametrize("namespace", ["", "é/", "x" * (MAX_KEY_BYTES - 25)], ids=len)
+@pytest.mark.parametrize("namespace", ["", "é/", "/" * (MAX_KEY_BYTES - 25)], ids=len)
 async def test_children_are_the_keys_up_to_the_separator(
     autojump_clock: MockClock, namespace: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -58,7 +58,7 @@ async def test_how_many_round_trips_calls_take(autojump_clock: MockClock) -> Non
             (partial(kv.put, "new", 1), 1),  # the last unknown key was new, so this one may be, too
             (partial(kv.update, "newer", str), 2),  # but an update must not bet
             (partial(kv.set, "set", 7, 1), 1),
-            (partial(kv.set, "set", 7, 1), 0),  # what is chosen never changes
+            (partial(kv.propose, "set", 7, 1), 0),  # what is chosen never changes
             (partial(other.put, "its", 1), 2),
             *[(partial(other.put, "its", 2), 1)] * 5,
             (partial(kv.put, "its", 3), 3),  # a lost bet, and a look-up: the top is only a vote

@@ -102,7 +102,7 @@ async def update(kv):
 
 async def get_and_set(kv):
     seen = await kv.get("foo")
-    await kv.set("foo", seen.ver + 1, seen.val + 1, exclusive=True)
+    await kv.set("foo", seen.ver + 1, seen.val + 1)
 
 
 async def outcomes(opened, write, seconds):

@@ -27,14 +27,14 @@ from .distant import clients
 
 
 @asynccontextmanager
-async def blocked(distance=0.0):
-    """Yield a client that must queue for "foo" behind a stranger's long turn, and the members."""
+async def blocked(distance=0.0, key="foo"):
+    """Yield a client that must queue for a key behind a stranger's long turn, and the members."""
     async with network() as members, clients(members, [distance]) as (kv,):
         await warm(kv)
-        coordinator = coordinator_of(members, "foo")
-        await kv.put("foo", 0)
-        await coordinator.ask(Turn("foo", round(1000 * MAX_TURN_TIME)))
-        await kv.put("foo", 1)  # the votes say that others wait
+        coordinator = coordinator_of(members, key)
+        await kv.put(key, 0)
+        await coordinator.ask(Turn(key, round(1000 * MAX_TURN_TIME)))
+        await kv.put(key, 1)  # the votes say that others wait
         await trio.sleep(2 * distance + ROUND_TRIP)  # for its Pass
         coordinator.frames.clear()
         yield kv, coordinator, members
@@ -57,7 +57,7 @@ async def cancelled(write, kv, seconds):
 WRITES = {
     "put": lambda kv: kv.put("foo", 2),
     "update": lambda kv: kv.update("foo", lambda old: old + 1),
-    "set": lambda kv: kv.set("foo", 2, 2, exclusive=True),
+    "set": lambda kv: kv.set("foo", 2, 2),
 }
 
 
@@ -256,11 +256,12 @@ async def test_the_error_advises_the_timeout_that_the_checker_uses(autojump_cloc
 async def test_a_timeout_in_the_turn_says_so_too(autojump_clock):
     def slowly(_):
         autojump_clock.jump(0.15)  # less than the wait for the turn, whoever coordinates
+        return 2
 
-    async with blocked(distance=0.095) as (kv, coordinator, _):
-        await coordinator.ask(Pass("foo"))
+    async with blocked(distance=0.095, key="f/oo") as (kv, coordinator, _):
+        await coordinator.ask(Pass("f/oo"))
         with pytest.raises(Unavailable, match=ADVICE) as caught:
-            await kv.namespaced("f").with_timeout(0.5).update("oo", slowly)
+            await kv.namespaced("f/").with_timeout(0.5).update("oo", slowly)
         assert caught.value.maybe.key == "oo"
         assert "'oo'" in str(caught.value)
 

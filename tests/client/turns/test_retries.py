@@ -49,7 +49,7 @@ async def compete(seconds, writers, pauses, work=0.0):
                 await trio.sleep(work * rng.uniform(0.8, 1.2))
                 attempts[number] += 1
                 try:
-                    await kv.set("foo", seen.ver + 1, seen.val + 1, exclusive=True)
+                    await kv.set("foo", seen.ver + 1, seen.val + 1)
                 except (VersionTaken, Compacted):
                     continue
                 wins[number] += 1
@@ -87,7 +87,7 @@ async def test_a_loop_that_does_not_pause_wins_beside_busy_writers(
         for _ in range(reads):
             seen = await each_read(kv.get, "foo")
         with suppress(VersionTaken, Compacted):
-            return await kv.set("foo", seen.ver + 1, seen.val + 1, exclusive=True)
+            return await kv.set("foo", seen.ver + 1, seen.val + 1)
 
     async with network() as members, trio.open_nursery() as nursery:
         for number in range(2):

@@ -98,7 +98,7 @@ async def test_a_set_of_a_dropped_version_notices_writes_during_its_turn(autojum
         ver = 0
         for _ in range(4):
             with pytest.raises(Compacted):
-                await kv.set("foo", ver, 1, exclusive=True)
+                await kv.set("foo", ver, 1)
             ver += 2  # as a loop does that skips to a version, which is dropped while it waits
         nursery.cancel_scope.cancel()
         assert all(map(turns_at, members)), "it looks for the queue of its rival"

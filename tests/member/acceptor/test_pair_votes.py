@@ -1,4 +1,4 @@
-"""When a member votes at a pair ballot, and how it journals that vote for earlier releases."""
+"""When a member votes at a pair ballot, and how it journals that vote."""
 
 from __future__ import annotations
 
@@ -216,7 +216,7 @@ async def test_r1_the_reply_to_a_pair_vote_waits_for_the_disk():
     assert answer.needs_sync
 
 
-async def test_r1_the_journal_has_only_requests_that_earlier_releases_replay():
+async def test_r1_the_journal_has_what_a_request_for_a_pair_vote_has_meant():
     host = member(previous())
     await host.durable()
     ask(host, *MIXED_FRAME, number=2, chosen=[[1]])

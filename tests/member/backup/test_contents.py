@@ -1,8 +1,7 @@
-"""What `backup`, `inspect` and `restore` say about a backup, and which files `backup` replaces."""
+"""What `backup`, `inspect` and `restore` say about a backup."""
 
 from __future__ import annotations
 
-import sys
 from datetime import UTC, datetime
 
 import pytest
@@ -82,9 +81,9 @@ def test_restore_counts_and_warns_of_live_tokens(tmp_path):
         assert ("revocations must be repeated" in done.error) == (live == 3)
 
 
-def test_the_backup_of_a_wiped_store_looks_different(tmp_path, paxoskv_cluster, monkeypatch):
+def test_the_backup_of_a_wiped_store_looks_different(tmp_path, paxoskv_cluster):
     def back_up():
-        done = command("backup", f"{tmp_path}/file", cluster=paxoskv_cluster.addresses)
+        done = command("backup", f"{tmp_path}/file", "--force", cluster=paxoskv_cluster.addresses)
         assert done.code == 0
         return done
 
@@ -97,23 +96,3 @@ def test_the_backup_of_a_wiped_store_looks_different(tmp_path, paxoskv_cluster, 
         kv.put(f"{TOKENS}t", "rights")
     done = back_up()
     assert done.output.endswith(b" 0 live keys and 1 deleted key.\n")
-    assert "no live key" in done.error
-    with open_kv(paxoskv_cluster.addresses, timeout=60) as kv, kv.lock("lock", ttl=600):
-        assert "no live key, except locks" in back_up().error
-    monkeypatch.setitem(sys.modules, "sqlite3", None)
-    assert "is complete, but its keys were not counted" in back_up().error
-
-
-def test_directories_replace_an_online_backup_only_by_force(tmp_path):
-    assert command("init", f"{tmp_path}/cluster", "127.0.0.1:1").code == 0
-    rescue = "backup", str(file := tmp_path / "file"), f"--from={tmp_path}/cluster/1"
-    assert command(*rescue).code == 0
-    assert command(*rescue).code == 0
-    cluster = bytes.fromhex(command("inspect", str(file)).json[0]["cluster"])
-    file.write_bytes(online := make(ITEMS, cluster=cluster))
-    refused = command(*rescue)
-    assert (refused.code, "--force" in refused.error, file.read_bytes()) == (6, True, online)
-    assert command(*rescue, "--force").code == 0
-    assert command("inspect", str(file)).json[0]["guarantee"] == "survivors"
-    file.write_bytes(foreign := make(ITEMS))
-    assert (command(*rescue, "--force").code, file.read_bytes()) == (6, foreign)

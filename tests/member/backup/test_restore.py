@@ -92,7 +92,7 @@ async def test_everything_comes_back_and_tokens_never_go_back(tmp_path):
         assert await kv.get("large") == Entry("large", 0, large)
         assert await kv.put("gone", "back") == Entry("gone", 2, "back")
         assert [(await kv.get(key)).ttl for key in ("lasting", "held")] == [3600, 3600]
-        await run("backup", file, "--timeout", 60, cluster=first)
+        await run("backup", file, "--force", "--timeout", 60, cluster=first)
         tokens.append(await token(first, "not in the backup"))
         await run("join", tmp_path / "joined", *joined, "--timeout", 60, cluster=first)
         async with serving(tmp_path / "joined"):

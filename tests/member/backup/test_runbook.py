@@ -46,12 +46,13 @@ def test_the_nightly_job_makes_room_on_a_full_disk(tmp_path, paxoskv_cluster, jo
     older, old = first.rename(tmp_path / "older.backup"), tmp_path / "old.backup"
     assert command("backup", str(old), cluster=addresses).code == 0
     (incomplete := tmp_path / "old.backup.incomplete-1").write_bytes(older.read_bytes())
-    for time, file in enumerate([incomplete, older, old]):
+    (second := tmp_path / "old.backup.new-1").write_bytes(older.read_bytes())
+    for time, file in enumerate([incomplete, second, older, old]):
         os.utime(file, (time, time))
     shown = run(FULL_UNTIL_PRUNED + job(addresses[0]), tmp_path)
     assert "keep old.backup" in shown, "the last backup stays until there is a new one"
     (kept,) = tmp_path.iterdir()
-    assert kept not in (incomplete, older, old)
+    assert kept not in (incomplete, second, older, old)
 
 
 @pytest.mark.slow

@@ -142,8 +142,8 @@ async def test_a_deleted_key_stays_deleted_or_is_said_to_be_back(tmp_path, unrea
     unreadable[:] = [records.register_name(records.registers_prefix("gone"), 1)]
     assert (rescue(file, a, b).code, saved(file)["gone"]) == (0, (1, None))
     unreadable[:] = [records.summary_name("gone", dead=True)]
-    done = rescue(file, a, b)
-    assert (done.code, saved(file)["gone"]) == (0, (0, value("gone")))
+    done = rescue(other := tmp_path / "other", a, b)
+    assert (done.code, saved(other)["gone"]) == (0, (0, value("gone")))
     assert "deleted keys from the first, to the last: they may have their values" in done.error
 
 

@@ -74,4 +74,4 @@ async def test_an_empty_directory_counts_only_if_the_cluster_may_be_empty(tmp_pa
         assert is_complete(path) == (path == used)
     assert "is an old copy" in rescue("-", used).error
     await deliver(unused[1], Purge("j/", "j0", 2, ()))
-    assert (rescue(file, unused[1]).code, saved(file)) == (0, {})
+    assert is_complete(unused[1])

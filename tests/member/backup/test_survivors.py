@@ -128,7 +128,6 @@ def test_what_cannot_be_used_leaves_the_earlier_backup(tmp_path):
             ([a, foreign], "belong to different clusters"),
             ([a, b], "in use by another process"),
             ([tmp_path / "old"], "with a --from of its own"),
-            ([foreign], "the file is a backup of cluster"),
             ([a, damaged], f"{damaged / 'store'}"),
         ]:
             done = back_up(file, *directories)

@@ -118,7 +118,7 @@ def test_wrong_options(site: Site, node: Node) -> None:
     node.kill()
     node.start(*options)
     assert_healthy(site)
-    assert not re.search("--cluster|WITHOUT TLS", node.log)
+    assert "--cluster" not in node.log
 
 
 @pytest.mark.slow
@@ -336,7 +336,6 @@ def test_a_corrected_cluster(site: Site, node: Node, paxoskv_cluster) -> None:
     node.start(
         "--cluster", paxoskv_cluster.addresses[0], PAXOSKV_CA="", PAXOSKV_CERT="", PAXOSKV_KEY=""
     )
-    says(node, "WARNING serves WITHOUT TLS.*PAXOSKV_CA, PAXOSKV_CERT, PAXOSKV_KEY")
     says(node, "does not list")
     node.kill()
     assert START_OVER in refusal(node)

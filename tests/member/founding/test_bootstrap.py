@@ -289,7 +289,7 @@ async def test_members_that_miss_the_launch_learn_it_from_the_others(tmp_path: P
 
 
 async def test_a_blank_member_sends_a_client_no_whole_frame(tmp_path: Path) -> None:
-    """Clients of all releases give up on a server that sends anything but a greeting."""
+    """Clients give up on a server that sends anything but a greeting."""
     async with blanks_in(tmp_path, 0) as blanks:
         async with await trio.open_tcp_stream(*blanks.addresses[0]) as stream:
             data = b"".join([each async for each in stream])

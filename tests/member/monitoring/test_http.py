@@ -43,11 +43,11 @@ async def address(nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch) -> Asy
         (b"GET / HTTP/1.1\r\n\r\n", 404, b"try /fine, /broken\n"),
         (b"POST /fine HTTP/1.1\r\n\r\n", 405, b"HEAD\n"),
         (b"GET /broken HTTP/1.1\r\n\r\n", 500, b"log\n"),
-        (b"hello \xff\r\n\r\n", 400, b"HTTP/1\n"),
+        (b"hello \xff\r\n\r\n", 400, b"file\n"),
         (b"\x16\x03\x01", 400, b"HTTP/1\n"),
         (b"GET http://example:9331/fine HTTP/1.1\r\nHost: other\r\n\r\n", 200, b"fine"),
         (b"\r\nGET /fine HTTP/1.1\r\nHost: example\r\n\r\n", 200, b"fine"),
-        pytest.param(b"GET /%s b HTTP/1.1\r\n\r\n" % (b"a" * 16000), 400, b"HTTP/1\n", id="space"),
+        pytest.param(b"GET /%s b HTTP/1.1\r\n\r\n" % (b"a" * 16000), 400, b"file\n", id="space"),
         pytest.param(b"GET /".ljust(MAX_HEAD_BYTES, b"a"), 431, b"bytes\n", id="endless"),
         pytest.param(
             b"GET /fine HTTP/1.1\r\nA: %s\r\n\r\n" % (b"a" * 20000), 431, b"\n", id="long"

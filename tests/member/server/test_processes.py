@@ -46,10 +46,10 @@ async def test_calls_fail_without_a_quorum_and_work_again_once_it_is_back() -> N
             await kv.set("foo", 0, 5)
             for acceptor in acceptors[:2]:
                 acceptor.signal(signal.SIGSTOP)
-            for ver in (1, 2, 3, 4):  # long enough for the links to be given up
+            for _ in range(4):  # long enough for the links to be given up
                 began = time.monotonic()
                 with pytest.raises(paxoskv.Unavailable) as caught:
-                    await kv.set("foo", ver, 5)
+                    await kv.set("foo", 1, 5)
                 assert 0.9 < time.monotonic() - began < 3.0
                 assert addresses[0] in str(caught.value)
                 assert addresses[1] in str(caught.value)

@@ -212,11 +212,10 @@ def test_the_certificate_must_name_the_address_and_not_where_it_listens(
     assert sorted(directory.iterdir()) == before, "it is not marked as served"
 
 
-async def test_without_tls_an_acceptor_says_so_and_survives_sighup(
+async def test_without_tls_an_acceptor_survives_sighup(
     member: Files, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setenv("PAXOSKV_CA", str(member.ca))
+    monkeypatch.setenv("PAXOSKV_CA", str(member.ca))  # the harness must not pass it on
     async with acceptor_processes(1, "--memory") as (acceptor,):
-        assert "WITHOUT TLS, to anybody: only clients read PAXOSKV_CA;" in log(acceptor)
         await hang_up(acceptor, "ignores SIGHUP")
         assert await acceptor.end() == 0

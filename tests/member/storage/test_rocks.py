@@ -13,6 +13,7 @@ import time
 from collections.abc import Iterator
 from contextlib import closing, suppress
 from pathlib import Path
+from random import Random
 from unittest.mock import Mock
 
 import pytest
@@ -23,6 +24,7 @@ from paxoskv.limits import KIB
 from paxoskv.member.storage import _rocks, files
 from paxoskv.member.storage._rocks import Database
 from paxoskv.member.storage.records import DEAD, JOURNAL, REGISTER, SUMMARY
+from paxoskv.member.storage.rows import table_bytes
 from tests.support.waiting import eventually
 
 
@@ -93,6 +95,7 @@ _WRITER = """
 import sys
 from itertools import count
 from pathlib import Path
+from random import Random
 from paxoskv.member.storage import _rocks
 
 _rocks.WRITE_BUFFER_BYTES = 1 << 16  # so that it writes many tables without being asked to
@@ -242,6 +245,7 @@ def test_a_table_that_stays_unreadable_is_damage(
 _WITHOUT_COMPACTION = """
 import os, sys
 from pathlib import Path
+from random import Random
 from rocksdict import Env
 from paxoskv.member.storage._rocks import Database
 
@@ -331,3 +335,42 @@ def test_r12_a_log_that_is_trimmed_does_not_keep_growing_on_disk(
 
 def _names(path: Path) -> list[str]:
     return [file.name for file in path.iterdir()]
+
+
+@pytest.mark.parametrize(
+    ("prefix", "random", "value"),
+    [
+        (5, 0, 30),
+        (5, 32, 30),
+        (60, 0, 30),
+        (200, 0, 30),
+        (5, 1000, 30),
+        (20, 0, 900),
+        (1000, 0, 9000),
+    ],
+)
+def test_a_store_without_garbage_has_the_estimated_size(
+    database: Database, prefix: int, random: int, value: int
+) -> None:
+    """Otherwise each purge would rewrite the store, or none would see a tenth of garbage."""
+    rng, count = Random(0), 300 * KIB // (20 + random + value)
+    names = sorted(b"r" * prefix + rng.randbytes(random) + b"%d" % each for each in range(count))
+    database.write((name, bytes(value)) for name in names)
+    database.flush()
+    estimate = sum(map(table_bytes, [(name, bytes(value)) for name in names], [b"", *names]))
+    assert estimate == pytest.approx(database.compaction_input(), rel=0.04)
+
+
+def test_the_input_of_a_compaction_is_known_without_reading_a_table(
+    path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """rocksdict would keep the GIL while it read, and so stop the member even from a thread."""
+    monkeypatch.setattr(_rocks, "MAX_OPEN_TABLES", 20)
+    with closing(Database.open(path, is_damaged=True)) as database:  # so none is compacted
+        for number in range(25):
+            database.write([(b"%d" % number, b"value")])
+            database.flush()
+        size = sum(table.stat().st_size for table in path.glob("*.sst"))
+        for table in path.glob("*.sst"):
+            table.write_bytes(b"")
+        assert database.compaction_input() == size

@@ -1,18 +1,16 @@
-"""`paxoskv delete --prefix`."""
+"""`paxoskv delete`."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import AsyncIterator
-from functools import partial
 
 import pytest
-import trio
 
 import paxoskv
-from paxoskv import KV, Entry
 from paxoskv._base.gateway_keys import SESSIONS, TOKENS, Content
+from paxoskv.client.client import Client
 from paxoskv.sync import LocalCluster, open_kv
+from tests.support.queues import OTHER
 
 from .shell import command
 
@@ -58,19 +56,22 @@ def test_an_empty_or_ambiguous_prefix_is_refused(cluster: list[str]) -> None:
 def test_keys_that_change_after_the_scan(
     cluster: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    scan = KV.scan
+    page = Client.page
 
-    async def racing_scan(kv: KV, prefix: str) -> AsyncIterator[Entry]:
-        async for entry in scan(kv, prefix):
-            await kv.put(entry.key, "renewed")
-            if entry.key == "a/0":
-                await kv.delete(entry.key)
-            yield entry
+    async def racing_page(*arguments, **options):
+        found = await page(*arguments, **options)
+        async with paxoskv.open_kv(cluster) as kv:
+            for key in KEYS:
+                await kv.put(key, "renewed")
+            await kv.delete("a/0")
+            await kv.put("a/1", [OTHER], ttl=600)
+        return found
 
     with monkeypatch.context() as patch:
-        patch.setattr(KV, "scan", racing_scan)
-        assert command("delete", "--prefix", "a/", cluster=cluster).json[0]["deleted"] == 6
-    assert keys(cluster) == ["a", "a0"]
+        patch.setattr(Client, "page", racing_page)
+        done = command("delete", "--prefix", "a/", cluster=cluster)
+    assert (done.json[0]["deleted"], "left 1 key that" in done.error) == (5, True)
+    assert keys(cluster) == ["a", "a/1", "a0"]
 
 
 def test_an_outage_says_how_to_finish() -> None:
@@ -87,57 +88,20 @@ def test_a_dry_run_names_the_keys_and_deletes_nothing(cluster: list[str]) -> Non
     assert len(keys(cluster)) == 9
 
 
-@pytest.mark.real_time
-async def test_a_permit_is_called_a_lock_and_a_waiting_list_is_not(
-    paxoskv_cluster: LocalCluster,
-) -> None:
-    addresses = paxoskv_cluster.addresses
-    async with paxoskv.open_kv(addresses) as kv, trio.open_nursery() as nursery:
-
-        async def use(owner: str) -> None:
-            async with kv.semaphore("a/s", 1, ttl=600, owner=owner):
-                await trio.sleep_forever()
-
-        for owner, key in ("holder", "a/s/0"), ("waiter", "a/s#waiters-1"):
-            nursery.start_soon(use, owner)
-            await anext(kv.watch(key))
-        preview = partial(command, "delete", "--prefix", "a/", "--dry-run", cluster=addresses)
-        async with kv.lock("a/s#waiters-2", ttl=600, owner="namesake"):
-            done = await trio.to_thread.run_sync(preview)
-        nursery.cancel_scope.cancel()
-    assert done.error.splitlines() == [
-        "would delete 'a/s#waiters-1'",
-        "would delete 'a/s#waiters-2', a lock held by 'namesake'",
-        "would delete 'a/s/0', a lock held by 'holder'",
-    ]
-
-
-def test_held_locks_are_named_even_if_taken_after_the_scan(
-    cluster: list[str], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    scan = KV.scan
+def test_what_running_programs_hold_remains_and_is_counted(cluster: list[str]) -> None:
     with open_kv(cluster) as kv:
-        with kv.lock("a/lock", ttl=600, owner="me"):
-            queue = kv.get("a/lock").val
-        kv.put("a/lock", queue, ttl=600)
-        kv.put("a/session", Content(b"", locks=1, session="s1").to_value())
-
-    async def racing_scan(kv: KV, prefix: str) -> AsyncIterator[Entry]:
-        async for entry in scan(kv, prefix):
-            if entry.key == "a/0":
-                await kv.put(entry.key, queue, ttl=600)
-            yield entry
-
-    dry = command("delete", "--prefix", "a/", "--dry-run", cluster=cluster)
-    assert "'a/lock', a lock held by 'me'" in dry.error
-    monkeypatch.setattr(KV, "scan", racing_scan)
-    done = command("delete", "--prefix", "a/", cluster=cluster)
-    assert done.json[0]["deleted"] == 9
-    assert sorted(re.findall("deleting '(.*)', a lock", done.error)) == [
-        "a/0",
-        "a/lock",
-        "a/session",
-    ]
+        kv.put("b/cache", 1, ttl=600)
+        kv.put("b/job", 1)
+        kv.put("b/session", Content(b"", locks=1, session="s1").to_value())
+        with kv.claim("b/job"), kv.keep("b/kept", 1), kv.lock("b/lock"), kv.semaphore("b/s", 1):
+            dry = command("delete", "--prefix", "b/", "--dry-run", cluster=cluster)
+            done = command("delete", "--prefix", "b/", cluster=cluster)
+            left = [entry.key for entry in kv.scan("b/")]
+    assert left == ["b/job#lock", "b/kept", "b/lock", "b/s/0", "b/session"]
+    assert (done.code, done.json[0]["deleted"], dry.json[0]["deleted"]) == (0, 2, 2)
+    assert re.findall("would delete '(.*)'", dry.error) == ["b/cache", "b/job"]
+    assert "would leave 5 keys" in dry.error
+    assert "left 5 keys" in done.error
 
 
 def test_the_keys_of_the_gateway_remain(cluster: list[str]) -> None:
@@ -146,5 +110,14 @@ def test_the_keys_of_the_gateway_remain(cluster: list[str]) -> None:
         for key in (".a", *own, ".z"):
             kv.put(key, 0)
     done = command("delete", "--prefix", ".", cluster=cluster)
-    assert (done.json[0]["deleted"], done.error.count("left alone")) == (2, 1)
+    assert (done.json[0]["deleted"], "left 2 keys that" in done.error) == (2, True)
     assert keys(cluster)[:3] == [*own, "a"]
+
+
+def test_put_refuses_a_held_lock_and_delete_frees_it_by_its_name(cluster: list[str]) -> None:
+    with open_kv(cluster) as kv:
+        kv.put("lock", [OTHER], ttl=600)
+    refused = command("put", "lock", "null", cluster=cluster)
+    assert (refused.code, "'lock' is a lock that is in use" in refused.error) == (6, True)
+    assert command("delete", "lock", cluster=cluster).code == 0
+    assert "lock" not in keys(cluster)

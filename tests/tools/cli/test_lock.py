@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import os
 import pty
+import shlex
 import signal
 import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -73,6 +75,8 @@ def test_the_exit_code_is_that_of_the_command(lock: Lock) -> None:
     for command, code, output in (
         ("echo $PAXOSKV_TOKEN; exit 7", 7, "0\n"),
         ("kill -KILL $$", 137, ""),
+        ("exit 130", 130, ""),
+        ("kill -INT $$", -signal.SIGINT, ""),
         ("exec not-there", 127, None),
     ):
         process = lock("--", "sh", "-c", command)
@@ -84,6 +88,48 @@ def test_the_exit_code_is_that_of_the_command(lock: Lock) -> None:
         "paxoskv: cannot run not-there: No such file or directory\n"
     )
     assert process.returncode == 127
+
+
+@pytest.mark.parametrize(
+    "before",
+    [
+        "foo --owner ada",
+        "foo --owner ada --",
+        "--owner ada foo",
+        "--owner=ada foo --",
+        "--wait 60 --owner ada -- foo",
+    ],
+)
+def test_all_words_of_the_command_are_its_own(
+    paxoskv_cluster: sync.LocalCluster, before: str
+) -> None:
+    words = ["--owner", "eve", "--ttl=x", "-h", "--unknown", "--", "", "--wait"]
+    paxoskv = [sys.executable, "-m", "paxoskv"]
+    script = f'{shlex.join(paxoskv)} contenders foo; printf "%s\\n" "$@"'
+    shown = subprocess.check_output(
+        [*paxoskv, "lock", *before.split(), "sh", "-c", script, "sh", *words],
+        env=os.environ | {"PAXOSKV_CLUSTER": ",".join(paxoskv_cluster.addresses)},
+        text=True,
+    )
+    assert shown.splitlines() == ['{"owner":"ada","holds":true}', *words]
+
+
+@pytest.mark.parametrize("words", [["foo", "--tll", "5", "true"], ["foo", "--owner", "true"]])
+def test_a_mistake_before_the_command_is_a_usage_error(words: list[str]) -> None:
+    assert shell.command("lock", *words, cluster=["127.0.0.1:1"]).code == 2
+
+
+def test_the_shell_runs_a_script_that_names_no_interpreter(
+    lock: Lock, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "bin").mkdir()
+    (script := tmp_path / "bin/report").write_text('echo "$# $1"; exit 7\n')
+    assert lock("bin/report").wait(20) == 126
+    script.chmod(0o755)
+    monkeypatch.setenv("PATH", str(script.parent), prepend=os.pathsep)
+    for name in "bin/report", "report":
+        process = lock(name, "two words")
+        assert (process.communicate(timeout=20)[0], process.returncode) == ("1 two words\n", 7)
 
 
 def test_others_wait_or_give_up(lock: Lock, tmp_path: Path) -> None:
@@ -125,6 +171,22 @@ def test_the_command_is_dead_before_another_has_the_lock(
         assert holder.wait(20) == 6
     elif fault == "cut off":
         assert "the lock 'foo' was lost" in holder.communicate(timeout=20)[0]
+
+
+@pytest.mark.parametrize("number", [signal.SIGSTOP, signal.SIGKILL], ids=["stopped", "killed"])
+def test_a_signal_to_the_job_ends_the_work_that_has_left_its_group(
+    paxoskv_cluster: sync.LocalCluster, lock: Lock, tmp_path: Path, number: int
+) -> None:
+    holder = lock("--ttl=10", "timeout", "60", "sh", "-c", FAMILY)
+    work = family(tmp_path)
+    os.killpg(holder.pid, number)
+    with sync.open_kv(paxoskv_cluster.addresses) as kv, kv.lock("foo", wait=40):
+        survivors = [*filter(alive, work)]
+    if survivors:
+        os.killpg(work[0], signal.SIGKILL)
+    with suppress(ProcessLookupError):
+        os.killpg(holder.pid, signal.SIGKILL)
+    assert not survivors
 
 
 def test_signals_end_the_wait_or_go_to_the_command(
@@ -228,15 +290,23 @@ with open("log", "w", buffering=1) as log:
 """
 
 
+AS_ON_MACOS = """
+import paxoskv._start, paxoskv.tools.cli._signals as signals
+signals._arguments = lambda: range(0)  # the witness keeps the name of `lock`
+paxoskv._start.main()
+"""
+
+
+@pytest.mark.parametrize("start", [["-m", "paxoskv"], ["-c", AS_ON_MACOS]], ids=["here", "macOS"])
 def test_in_a_terminal_each_sigint_reaches_the_command_once(
-    paxoskv_cluster: sync.LocalCluster, tmp_path: Path
+    paxoskv_cluster: sync.LocalCluster, tmp_path: Path, start: list[str]
 ) -> None:
     def interrupts() -> int:
         return len((tmp_path / "log").read_text().splitlines())
 
     terminal, theirs = pty.openpty()
     with_terminal = "import os, sys; os.login_tty(0); os.execv(sys.executable, sys.argv[1:])"
-    command = [sys.executable, "-c", with_terminal, sys.executable, "-m", "paxoskv", "lock", "foo"]
+    command = [sys.executable, "-c", with_terminal, sys.executable, *start, "lock", "foo"]
     command += ["--cluster", paxoskv_cluster.addresses[0], "--", sys.executable, "-c"]
     process = subprocess.Popen([*command, COUNT_INTERRUPTS], cwd=tmp_path, stdin=theirs)
     try:

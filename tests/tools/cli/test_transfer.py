@@ -6,6 +6,7 @@ import signal
 import socket
 import subprocess
 import sys
+import time
 from contextlib import ExitStack
 
 import pytest
@@ -53,20 +54,70 @@ def test_a_mistaken_deletion_is_undone_from_a_backup(kv, run, tmp_path):
     kv.put("config/bytes", b"\xff", ttl=600)
     kv.put("config/newer", "old")
     kv.put("other", 0)
-    before = run("export", "config/").output
     run("backup", tmp_path / "file")
     run("delete", "--prefix", "config/")
     kv.put("config/newer", "new")
     exported = run("export", "config/", "--from", tmp_path / "file").output
-    assert exported == before
     done = run("import", "-", "--missing", given=exported)
     assert done.json == counts(created=2, skipped=1)
     assert "skipped 'config/newer'" in done.error
     assert [*kv.scan("config/")] == [
-        Entry("config/bytes", 2, b"\xff", ttl=600),
+        Entry("config/bytes", 2, b"\xff", ttl=pytest.approx(570, abs=30)),
         Entry("config/newer", 2, "new"),
         Entry("config/none", 2, None),
     ]
+
+
+@pytest.fixture
+def back_up(run, tmp_path, monkeypatch):
+    def back_up(*, seconds_ago):
+        then = time.time() - seconds_ago
+        with monkeypatch.context() as patch:
+            patch.setattr(time, "time", lambda: then)
+            run("backup", tmp_path / "file")
+        return tmp_path / "file"
+
+    return back_up
+
+
+def test_an_undo_gives_no_value_more_time_than_it_can_have_left(kv, run, back_up):
+    for key, ttl in {
+        "code": 600,
+        "other code": 900,
+        "lost": 3600,
+        "live": 3600,
+        "set": None,
+    }.items():
+        kv.put(key, 1, ttl=ttl)
+    exported = run("export", "--from", back_up(seconds_ago=1000))
+    assert exported.error == "left out 2 values whose TTL has run out since the backup\n"
+    for key in "code", "other code", "lost", "set":
+        kv.delete(key)
+    done = run("import", "-", "--missing", given=exported.output)
+    assert (done.json, done.error) == (counts(created=2, unchanged=1), "")
+    ttls = {entry.key: entry.ttl for entry in kv.scan()}
+    assert ttls == {"live": 3600, "lost": pytest.approx(2570, abs=30), "set": None}
+    done = run("import", "-", given=exported.output)
+    assert done.error == "skipped 'live': it has an equal value with another TTL\n"
+
+
+def test_a_clock_behind_the_backup_exports_only_prefixes_without_a_ttl(kv, run, back_up):
+    kv.put("codes/1", 1, ttl=600)
+    kv.put("settings/1", 1)
+    file = back_up(seconds_ago=-1000)
+    done = run("export", "--from", file, code=6)
+    assert done.output == INCOMPLETE
+    assert "correct the clock" in done.error
+    assert len(run("export", "settings/", "--from", file).json) == 1
+
+
+def test_a_number_that_would_be_rounded_stops_an_import_before_its_first_write(kv, run):
+    file = lines({"a": 1}) + b'{"key":"b","val":[%b]}'
+    done = run("import", "-", given=file % b"1.234567890123456789", code=6)
+    assert "nothing was imported: standard input, line 2: a float cannot hold" in done.error
+    assert values(kv) == {}
+    run("import", "-", given=file % b'"1.234567890123456789"')
+    assert values(kv) == {"a": 1, "b": ["1.234567890123456789"]}
 
 
 def test_a_dry_run_counts_as_the_import_does_and_a_second_import_writes_nothing(kv, run):
@@ -100,6 +151,14 @@ def test_locks_stay_out_of_an_export_and_survive_an_import(kv, run):
         scanned = run("scan").output
     assert run("import", "-", given=scanned).json == counts(unchanged=2, skipped=2)
     assert kv.get("lock") is None
+
+
+def test_a_copy_of_a_held_key_is_data_for_an_import(kv, run):
+    held = Content(b"leader", locks=1, session="s1", key="held").to_value()
+    for key in "held", "copy":
+        kv.put(key, held)
+    done = run("import", "-", given=lines({"held": 1, "copy": 1}))
+    assert (done.json, kv.get("copy").val) == (counts(replaced=1, skipped=1), 1)
 
 
 def test_what_the_gateway_stores(kv, run):
@@ -197,8 +256,8 @@ def test_an_import_ends_on_sigterm_and_says_if_it_may_have_written(is_writing):
 def test_an_export_that_is_terminated_does_not_look_complete(
     paxoskv_cluster, kv, run, tmp_path, monkeypatch, from_backup
 ):
-    def add_and_terminate(exporter, entry):
-        add(exporter, entry)
+    def add_and_terminate(*args):
+        add(*args)
         signal.raise_signal(signal.SIGTERM)
 
     def die(*_):

@@ -258,3 +258,18 @@ def test_a_reload_does_not_cost_the_command_its_background_processes(
     assert process.wait(20) == 0
     assert [each for each in family if Path(f"/proc/{each}").exists()] == [background]
     os.kill(background, signal.SIGKILL)
+
+
+@pytest.mark.parametrize("name", ["HUP", "INT"])  # as under nohup, and after `&` in a script
+def test_an_ignored_signal_does_not_cost_the_command_its_background_processes(
+    lock: list[str], start: Start, name: str
+) -> None:
+    ignoring = "sh", "-c", f'trap "" {name}; exec "$@"', "sh"
+    process = start(
+        *ignoring, *lock, "sh", "-c", 'trap "exit 0" USR1; sleep 60 >&- & echo $!; wait'
+    )
+    background = int(line(process))
+    os.killpg(process.pid, signal.Signals[f"SIG{name}"])
+    process.send_signal(signal.SIGUSR1)
+    assert process.wait(20) == 0
+    os.kill(background, signal.SIGKILL)  # this raises if it is gone

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
@@ -21,18 +22,34 @@ def test_json_if_it_is_json(paxoskv_cluster: LocalCluster) -> None:
         "-5": -5,
         '{"a": [1, null, "b"]}': {"a": [1, None, "b"]},
         "1.5": 1.5,
-        "[1.10]": [1.1],
+        "1.0": 1.0,
+        "1e-3": 0.001,
+        "0.00001": 0.00001,
+        "[1.10, 1E3, 0.10000000000000001]": [1.1, 1000.0, 0.1],
+        '"1.10"': "1.10",
         '{"$bytes": 1, "more": 2}': {"$bytes": 1, "more": 2},
         "7" + "0" * 5000: 7 * 10**5000,
         "plain text": "plain text",
         "[draft] a title": "[draft] a title",
         "# hosts\n[web]\nport = 80": "# hosts\n[web]\nport = 80",
+        "-----BEGIN CERTIFICATE-----": "-----BEGIN CERTIFICATE-----",
+        "- an item": "- an item",
         "5 apples": "5 apples",
         "NaN": "NaN",
-        "1e400": float("inf"),
-        "123e456": "123e456",
-        "1e23456789\n": "1e23456789\n",
-        "": "",
+        "1e999abc": "1e999abc",
+        "3.14159265358979323846 is pi": "3.14159265358979323846 is pi",
+        **{
+            text: text
+            for text in (
+                "[web]\nports = [80]",
+                "[[servers]]\nport = 80",
+                "[2001:db8::1]:80",
+                "[2020-01-02 10:00] started",
+                "{{ greeting }}, {{ name }}",
+                "{3f2504e0-4f89} and more",
+                '#!/bin/sh\n[ "$1" ] && date',
+            )
+        },
         "值 😀": "值 😀",
         "x" * (2**17 - 10): "x" * (2**17 - 10),
     }
@@ -46,107 +63,116 @@ def test_json_if_it_is_json(paxoskv_cluster: LocalCluster) -> None:
 
 @pytest.mark.heavy
 @pytest.mark.parametrize(
-    ("text", "value", "warning"),
+    ("text", "said"),
     [
-        ("1.10", 1.1, "1.10 is a number, and becomes 1.1; for the text, add --string"),
-        ("12e400", float("inf"), "becomes Infinity"),
-        ("1234e56", 1234e56, "becomes 1.234e+59"),
-        ("[1e999]", [float("inf")], "1e999 is a number, and becomes Infinity"),
-        ('[1e999, {"$int": "0x1"}]', [float("inf"), {"$int": "0x1"}], "1e999 is a number"),
-        ("[1e999,]", None, "this is text, not valid JSON"),
-        ('{"port": 8080,}', None, "this is text, not valid JSON"),
-        ('{"ratio": NaN}', None, "NaN is not JSON"),
-        ("{'a': 1}", None, "this is text"),
-        ('{"a": 1', None, "this is text"),
-        ("\ufeff{}", None, "this is text"),
-        ("\ufeff5", None, "this is text"),
-        ('// web\n/* two\nlines */ {"port": 80}', None, "this is text"),
-        ("# ports\n[80, 443]", None, "this is text"),
-        ("7e400", float("inf"), "becomes Infinity"),
-        ("True", None, "True is text; JSON has true"),
-        ('{"a": 1, "a": 2}', {"a": 2}, "a key occurs twice"),
-        ('{"$bytes": "AP8="}', {"$bytes": "AP8="}, "$bytes has a meaning in output only"),
+        *[(text, "may be a version") for text in ("1.10", "52817e4", "1234e56\n", "123e456")],
+        ("1767225600.123456789", "line 1: a float cannot hold"),
+        ('{"a": [1.5,\n{"b": 52817.00000000000000001}]}', "line 2: a float cannot hold"),
+        ("[1e999]", "a float cannot hold"),
+        ("[1e-999]", "a float cannot hold"),
+        *[
+            (text, "looks like JSON, but is invalid")
+            for text in (
+                '{"port": 52817,}',
+                "{'a': 1}",
+                "{port: 52817}",
+                "[{a:b},{a:c}]",
+                "[a b]",
+                '{\\"a\\": 1}',
+                '{"a": 1',
+                '{"a',
+                "{",
+                "[1, 2",
+                "[[1], [2],]",
+                '{"a": 1}\n{"a": 2}',
+                '// web\n/* two\nlines */ {"port": 80}',
+                '{ # web\n"port": 80}',
+                "# ports\n[80, 443]",
+            )
+        ],
+        ('{"ratio": NaN}', 'write {"$float": "NaN"}'),
+        ("False", "true, false and null"),
+        ('{"a": 1, "a": 2}', "occurs twice"),
+        ('{"$datetime": "52817"}', '{"$map": [["$datetime", ...]]}'),
+        ("", "it is empty"),
+        ("\n", "it is empty"),
     ],
 )
-def test_a_warning_if_it_is_rarely_meant_so(
-    paxoskv_cluster: LocalCluster, text: str, value: object, warning: str
+def test_what_may_be_meant_otherwise_is_refused(
+    paxoskv_cluster: LocalCluster, text: str, said: str
 ) -> None:
     def put(*args: str) -> Done:
         return command("put", "foo", *args, cluster=paxoskv_cluster.addresses, given=text.encode())
 
     for ver, where in enumerate(([text], ["--file", "-"])):
         done = put(*where)
-        assert done.code == 0
-        assert warning in done.error
-        assert done.error.count("\n") == 1
-        assert latest(paxoskv_cluster) == (ver, text if value is None else value)
-    for ver, where in enumerate(([text, "--string"], ["--string", "--file", "-"]), 2):
-        assert put(*where).error == ""
+        assert (done.code, done.output) == (2, b"")
+        assert said in done.error
+        assert "52817" not in done.error
+        assert done.error.endswith("as text, add --string\n")
+        assert put(*where, "--string").error == ""
         assert latest(paxoskv_cluster) == (ver, text)
 
 
 @pytest.mark.heavy
-@pytest.mark.parametrize(
-    ("text", "warning"),
-    [
-        ("-", "for standard input, write --file - instead"),
-        ("--stdin", "--stdin is not an option of this command"),
-        ("--fiel=x.json", "is written as the value"),
-        ("-h", "see --help"),
-        ("\u2014json", "is not an option"),
-        ("-----BEGIN CERTIFICATE-----", ""),
-        ("- an item", ""),
-    ],
-)
-def test_a_value_may_look_like_an_option(
-    paxoskv_cluster: LocalCluster, text: str, warning: str
+@pytest.mark.parametrize("text", ["-", "--stdin", "--fiel=x.json", "-h", "\u2014json"])
+def test_a_value_that_looks_like_an_option_is_refused(
+    paxoskv_cluster: LocalCluster, text: str
 ) -> None:
     cluster = paxoskv_cluster.addresses
-    for ver, args in enumerate((["put", "foo"], ["set", "foo", "1"], ["propose", "foo", "2"])):
+    writes = ["create", "foo"], ["put", "foo"], ["set", "foo", "2"], ["propose", "foo", "3"]
+    for ver, args in enumerate(writes):
         done = command(*args, text, cluster=cluster, given=b"never read")
-        assert done.code == 0
-        assert warning in done.error if warning else not done.error
+        assert done.code == 2
+        assert ("write --file -" if text == "-" else "looks like an option") in done.error
+        assert command(*args, text, "--string", cluster=cluster).error == ""
         assert latest(paxoskv_cluster) == (ver, text)
     assert command("put", "foo", "--", text, cluster=cluster).error == ""
-    assert latest(paxoskv_cluster) == (3, text)
-    assert text == "-" or command("put", "foo", text, "--string", cluster=cluster).error == ""
+    assert latest(paxoskv_cluster) == (4, text)
 
 
-@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "utf-32-be", "cp1252"])
-def test_a_warning_for_json_in_another_encoding(
-    paxoskv_cluster: LocalCluster, encoding: str
-) -> None:
-    cluster, data = paxoskv_cluster.addresses, '{"city": "Zürich"}'.encode(encoding)
-    done = command("put", "foo", "--file", "-", cluster=cluster, given=data)
-    assert (done.code, done.error.count("\n")) == (0, 1)
-    assert "save it as UTF-8" in done.error
-    assert latest(paxoskv_cluster) == (0, data)
+def test_no_refusal_repeats_the_words_of_a_value() -> None:
+    for words in ["-Xq7rT2"], ["correct", "Xq7rT2"], ["--", "Xq7rT2", "--string"]:
+        done = command("put", *NOBODY, "foo", *words)
+        assert done.code == 2
+        assert "Xq7rT2" not in done.error
 
 
-@pytest.mark.parametrize(
-    ("data", "options", "warns"),
-    [
-        ("plain text".encode("utf-16"), [], True),  # with a byte order mark
-        (b"\xff\x00\xfe\x00", [], False),  # binary, but valid UTF-16
-        (b"\x89PNG\r\n", [], False),
-        ("[1]".encode("utf-16-le"), ["--string"], False),
-    ],
-)
-def test_an_encoding_is_named_only_if_it_is_evident(
-    paxoskv_cluster: LocalCluster, data: bytes, options: list[str], warns: bool
-) -> None:
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-le", "utf-32-be"])
+def test_json_as_windows_saves_it(paxoskv_cluster: LocalCluster, encoding: str) -> None:
+    def put(text: str) -> Done:
+        given = text.encode(encoding)
+        return command("put", "foo", "--file", "-", cluster=paxoskv_cluster.addresses, given=given)
+
+    assert put('{"city": "Zürich"}\r\n').error == ""
+    for text in '{"city": "Zürich",}', "[0.12345678901234567891]", "1.10", "False\r\n", "":
+        assert put(text).code == 2
+    assert latest(paxoskv_cluster) == (0, {"city": "Zürich"})
+
+
+def test_bytes_are_stored_unless_they_look_like_json(paxoskv_cluster: LocalCluster) -> None:
+    def put(data: bytes) -> Done:
+        return command("put", "foo", "--file", "-", cluster=paxoskv_cluster.addresses, given=data)
+
+    assert "is not UTF-8; save it so" in put('{"city": "Zürich"}'.encode("cp1252")).error
+    files = "text".encode("utf-16"), b"\xff\0\xfe\0", b"\x89PNG\r\n", b'{"\xff\x01', b"[\xff]"
+    for ver, data in enumerate(files):
+        assert put(data).error == ""
+        assert latest(paxoskv_cluster) == (ver, data)
+    for data in (49).to_bytes(2), (49).to_bytes(4, "little"), (123).to_bytes(4):
+        assert put(data).error == ""
+        assert command("get", "foo", "--raw", cluster=paxoskv_cluster.addresses).output == data
+
+
+def test_what_get_prints_is_stored_as_the_same_value(paxoskv_cluster: LocalCluster) -> None:
     cluster = paxoskv_cluster.addresses
-    done = command("put", "foo", "--file", "-", *options, cluster=cluster, given=data)
-    assert done.code == 0
-    assert "is in UTF-16" in done.error if warns else not done.error
-
-
-def test_a_warning_for_an_empty_file(paxoskv_cluster: LocalCluster, tmp_path: Path) -> None:
-    (tmp_path / "empty").touch()
-    put = "put", "foo", "--file", str(tmp_path / "empty")
-    assert "is empty" in command(*put, cluster=paxoskv_cluster.addresses).error
-    assert latest(paxoskv_cluster) == (0, "")
-    assert command(*put, "--string", cluster=paxoskv_cluster.addresses).error == ""
+    tagged = [b"\xff", float("inf"), datetime(2020, 1, 2, tzinfo=UTC), {1: 2}, {"$bytes": "AP8="}]
+    for ver, value in enumerate((1e16, 1e-7, 100.0, 0.1 + 0.2, 2**20_000, tagged)):
+        with open_kv(cluster) as kv:
+            kv.put("source", value)
+        printed = command("get", "source", "--raw", cluster=cluster).output
+        assert command("put", "foo", "--file", "-", cluster=cluster, given=printed).error == ""
+        assert latest(paxoskv_cluster) == (ver, value)
 
 
 def test_the_largest_value_goes_in_and_out(paxoskv_cluster: LocalCluster, tmp_path: Path) -> None:

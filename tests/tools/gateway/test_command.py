@@ -63,7 +63,6 @@ def test_https_with_a_reload_and_a_clean_stop(
     secret = command("token", "add", "app", "--write", "a", cluster=cluster).output.decode().strip()
     token = {"X-Consul-Token": secret}
     options = f"--listen 127.0.0.1:0 --https-cert {cert} --https-key {key} --cluster {cluster[0]}"
-    options += " --high-indexes"
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
         systemd.bind(notify := str(tmp_path / "n"))
         with running("gateway", *options.split(), NOTIFY_SOCKET=notify) as process:

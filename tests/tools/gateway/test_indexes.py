@@ -1,4 +1,4 @@
-"""The indexes of keys and of listings, and ``--high-indexes``."""
+"""The indexes of keys and of listings."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def test_no_index_of_a_client_takes_a_listing_out_of_its_range() -> None:
 
 
 async def test_a_watcher_that_skips_keys_with_a_low_index_sees_every_change() -> None:
-    async with open_site(high_indexes=True) as site:
+    async with open_site() as site:
         index = HIGH - 3 * 2**32  # so that it wraps around
         for number in range(6):
             key = f"p/{number % 2}"
@@ -44,36 +44,29 @@ async def test_a_watcher_that_skips_keys_with_a_low_index_sees_every_change() ->
         assert index < 5 * 2**32
 
 
-async def test_locks_and_conditions_survive_the_switch_to_high_indexes() -> None:
+async def test_a_condition_may_have_an_index_that_was_not_raised() -> None:
     async with open_site() as site:
-        low, session = site.http, await site.http.session(Behavior="delete", TTL="1h")
-        await low.does(f"PUT kv/lock?acquire={session}")
+        http = site.http
         for key in "abcd" * 2:
-            await low.does(f"PUT kv/{key}")
-        _, high = await site.start(site.kv, high_indexes=True)
-
-        assert await high.holder("lock") == session
-        assert await high.does(f"PUT session/renew/{session}")
-        assert not await high.does(f"PUT kv/lock?acquire={await high.session()}")
-        assert (await high("GET kv/lock?index=2")).index == HIGH + 2
-        assert (await high("GET kv/missing")).index == HIGH + 1
+            await http.does(f"PUT kv/{key}")
+        assert (await http("GET kv/a?index=3")).index == HIGH + 3
+        assert (await http("GET kv/missing")).index == HIGH + 1
 
         for outdated in (0, 2, HIGH, HIGH + 2, 2 * HIGH + 3):
-            assert not await high.does(f"PUT kv/a?cas={outdated}")
-            assert not await high.does(f"DELETE kv/a?cas={outdated}")
-        assert not await low.does(f"PUT kv/a?cas={HIGH + 3}")
-        assert [await high.does("PUT kv/a?cas=3") for _ in range(2)] == [True, False]
-        assert await high.does(f"PUT kv/b?cas={HIGH + 3}")
-        assert await high.does("DELETE kv/c?cas=3")
-        done = await high.does("PUT txn", [{"KV": {"Verb": "cas", "Key": "d", "Index": 3}}])
+            assert not await http.does(f"PUT kv/a?cas={outdated}")
+            assert not await http.does(f"DELETE kv/a?cas={outdated}")
+        assert [await http.does("PUT kv/a?cas=3") for _ in range(2)] == [True, False]
+        assert await http.does(f"PUT kv/b?cas={HIGH + 3}")
+        assert await http.does("DELETE kv/c?cas=3")
+        done = await http.does("PUT txn", [{"KV": {"Verb": "cas", "Key": "d", "Index": 3}}])
         assert done["Results"][0]["KV"]["ModifyIndex"] == HIGH + 4
 
 
 async def test_a_high_index_is_never_taken_for_one_from_before() -> None:
-    async with open_site(high_indexes=True) as site:
+    async with open_site() as site:
         await site.kv.put("a", b"")
         outdated = (await site.http("GET kv/a")).index
-        await site.kv.set("a", HIGH, b"")  # without the flag, this version has that index
+        await site.kv.set("a", HIGH, b"")  # without the raise, this version has that index
         assert not await site.http.does(f"PUT kv/a?cas={outdated}")
 
 
@@ -90,22 +83,13 @@ class WithBase:
         return getattr(self._kv, name)
 
 
-@pytest.mark.parametrize(
-    ("base", "high_indexes", "first", "warnings"),
-    [(0, False, 2, 1), (0, True, HIGH + 2, 0), (9, False, 11, 0), (9, True, 11, 0)],
-)
-async def test_the_flag_and_its_warning_concern_only_the_token_base_0(
-    base: int, high_indexes: bool, first: int, warnings: int, caplog: pytest.LogCaptureFixture
-) -> None:
+@pytest.mark.parametrize(("base", "first"), [(0, HIGH + 2), (HIGH + 9, HIGH + 11)])
+async def test_only_the_token_base_0_is_raised(base: int, first: int) -> None:
     async with open_site() as site:
-        _, http = await site.start(WithBase(site.kv, base), high_indexes=high_indexes)
+        _, http = await site.start(WithBase(site.kv, base))
         await http.does("PUT kv/a")
         assert (await http("GET kv/a?index=1")).index == first
         assert (await http("GET kv/?recurse")).json[0]["ModifyIndex"] == first
-        assert "--high-indexes" not in caplog.text
-        for index in (1, 2):
-            await http(f"GET kv/?recurse&index={index}")
-        assert caplog.text.count("--high-indexes") == warnings
         assert await http.does("PUT kv/a?cas=2") == (not base)
 
 

@@ -25,7 +25,9 @@ async def test_a_key_over_http_is_the_same_key_in_python() -> None:
         await http.does(f"PUT kv/f?flags={gateway_keys.MAX_FLAGS}", b"x")
         assert (await kv.get("f")).val == gateway_keys.with_flags(b"x", gateway_keys.MAX_FLAGS)
         pair = {"LockIndex": 0, "Key": "f", "Flags": gateway_keys.MAX_FLAGS, "Value": "eA=="}
-        assert await http.does("GET kv/f") == [pair | {"CreateIndex": 2, "ModifyIndex": 2}]
+        assert await http.does("GET kv/f") == [
+            pair | dict.fromkeys(("CreateIndex", "ModifyIndex"), 2**50 + 2)
+        ]
         for value, shown in [
             ("é", "é"),
             (None, "null"),
@@ -56,7 +58,7 @@ async def test_a_cas_needs_the_current_index_and_none_returns_after_a_delete() -
     async with open_site(3) as site:
         http = site.http
         missing = await http("GET kv/a")
-        assert (missing.status, missing.index) == (404, 1)
+        assert (missing.status, missing.index) == (404, 2**50 + 1)
         assert [await http.does(f"PUT kv/a?cas={cas}") for cas in (1, 0, 0)] == [False, True, False]
         first = (await http("GET kv/a")).index
         await site.kv.put("a", b"")  # the gateway's cache is now outdated
@@ -217,9 +219,8 @@ async def test_a_bad_request_is_refused_and_writes_nothing(
 
 def test_what_export_keeps_of_a_locked_value() -> None:
     locked = gateway_keys.Content(b"x", 0, 2, "id", True).to_value()
-    assert (gateway_keys.holder(locked), gateway_keys.without_holder(locked)) == ("id", b"x")
+    assert gateway_keys.without_holder(locked) == b"x"
     flagged = gateway_keys.Content(b"x", 7, former="id").to_value()
-    assert gateway_keys.holder(flagged) is None
     assert gateway_keys.without_holder(flagged) == gateway_keys.with_flags(b"x", 7)
     assert gateway_keys.is_hidden(gateway_keys.Content(former="id").to_value())
     assert not gateway_keys.is_hidden(None)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 import trio
 
+from paxoskv._base.gateway_keys import Content
 from paxoskv.tools.gateway._misspelled import cleaned
 
 from .site import open_site, read_reply
@@ -18,7 +19,6 @@ MISSES = [
     "GET kv//?recurse",
     "GET kv//app/?keys&separator=/",
     "GET kv/app//?recurse",
-    "PUT kv//app/port?cas=2",
     "DELETE kv//app/port",
     "DELETE kv//app/port?cas=2",
     "DELETE kv//app/?recurse",
@@ -51,8 +51,9 @@ async def test_a_key_that_begins_with_a_slash_is_a_key_of_its_own() -> None:
         http = site.http
         await http.does("PUT kv/x", b"plain")
         for delete in ("DELETE kv//x", "DELETE kv//?recurse"):
-            assert await http.does("PUT kv//x?cas=0", b"slash")
-            assert not await http.does("PUT kv//x?cas=0")
+            create = [{"KV": {"Verb": "cas", "Key": "/x", "Index": 0}}]
+            assert [(await http("PUT txn", create)).status for _ in range(2)] == [200, 409]
+            assert await http.does("PUT kv//x", b"slash")
             for line in ("GET kv//x", "GET kv//?recurse"):
                 assert (await http(line)).values == {"/x": b"slash"}
             assert await http.does(delete)
@@ -77,27 +78,28 @@ async def test_the_refusal_reveals_no_key_that_the_token_may_not_read() -> None:
         assert (await owner("GET kv//app/?recurse")).status == 400
 
 
-async def test_a_misspelled_lock_gets_no_second_holder() -> None:
-    async with open_site() as site:
-        http = site.http
-        first, second = await http.session(), await http.session()
-        assert await http.does(f"PUT kv/app/lock?acquire={first}")
-        claims = [f"{key}?acquire={second}" for key in ("app//lock", "/app/lock", "app/./lock")]
-        for claim in (*claims, "app//lock?cas=0", "//app/lock?cas=0"):
-            reply = await http(f"PUT kv/{claim}")
-            assert (reply.status, b"doubled slash" in reply.body) == (400, True), claim
-        assert [*(await http("GET kv/?recurse")).values] == ["app/lock"]
-        assert await http.does(f"PUT kv/app//other?acquire={second}")
-
-
-async def test_the_first_misspelled_lock_is_logged(caplog) -> None:
+@pytest.mark.parametrize("existing", ["neither", "clean", "misspelled"])
+async def test_a_misspelled_lock_never_gets_a_holder(existing: str) -> None:
     async with open_site() as site:
         session = await site.http.session()
-        assert await site.http.does("PUT kv/app//value")
-        for key in ("app/right", "app//first", "app//second"):
-            assert await site.http.does(f"PUT kv/{key}?acquire={session}")
-    [warning] = [each for each in caplog.messages if "two locks" in each]
-    assert "locks 'app//first', which Consul would redirect to 'app/first'" in warning
+        for key in "a//lock", "/a/lock", "//a/lock", "a/./lock", "a/x/../lock", "a%2F/lock":
+            if existing != "neither":
+                await site.http.does(f"PUT kv/{'a/lock' if existing == 'clean' else key}")
+            before = [each async for each in site.kv.scan()]
+            for query in f"acquire={session}", "cas=0", f"cas={2**50 + 2}":
+                reply = await site.http(f"PUT kv/{key}?{query}")
+                assert (reply.status, b"use the key 'a/lock'" in reply.body) == (400, True), key
+            assert [each async for each in site.kv.scan()] == before
+        assert await site.http.does(f"PUT kv/a/lock?acquire={session}")
+
+
+async def test_a_misspelled_lock_that_is_stored_can_be_released() -> None:
+    async with open_site() as site:
+        session = await site.http.session()
+        await site.kv.put("a//lock", Content(b"", locks=1, session=session).to_value())
+        assert await site.http.holder("a//lock") == session
+        assert await site.http.does(f"PUT kv/a//lock?release={session}")
+        assert await site.http.holder("a//lock") is None
 
 
 @pytest.mark.parametrize("path", ["//v1/kv/a", "/v1//kv/a", "//v1/status/leader", "/./v1/txn"])

@@ -55,7 +55,7 @@ async def test_a_query_fails_if_its_watch_does() -> None:
 
     async with open_site() as site:
         site.own.watch = lambda *_: type("Watch", (), {"__anext__": fail})()
-        assert (await site.http("GET kv/a?index=1")).status == 500
+        assert (await site.http(f"GET kv/a?index={2**50 + 1}")).status == 500
         assert site.gateway.watches == 0
 
 

@@ -110,7 +110,7 @@ async def test_whoever_finds_a_key_of_an_ended_session_frees_it(behavior: str) -
             await http.does(f"PUT kv/{key}?acquire={session}", b"x")
         await site.expire(session)
         read, listed = await http("GET kv/a"), await http("GET kv/b?recurse")
-        assert read.index == 3
+        assert read.index == 2**50 + 3
         assert read.status == listed.status == (200 if behavior == "release" else 404)
         assert session.encode() not in read.body + listed.body
         assert not await http.does("PUT kv/c?cas=2")

@@ -137,8 +137,6 @@ async def test_a_revocation_stops_requests_that_still_send_their_body_or_queue()
 
 def test_a_suspicious_prefix_is_granted_with_a_warning(paxoskv_cluster: sync.LocalCluster) -> None:
     for option, prefix, words in [
-        ("--write", "", "every key"),
-        ("--read", "", "every key"),
         ("--write", "apps/*", "no wildcard"),
         ("--write", "/apps/", "begins with a slash"),
         ("--write", "apps//", "doubled slash"),
@@ -155,7 +153,7 @@ def test_the_command_adds_lists_and_revokes(paxoskv_cluster: sync.LocalCluster) 
 
     added = token("add app --write a/ --read b/ --read c/")
     assert (added.code, len(added.output), added.error) == (0, 37, "")
-    assert token("add app").code == token("add other --read=").code == 0
+    assert token("add app").code == token("add other --read-all").code == 0
     first, second, other = token("list").json
     assert first["id"] == sha256(added.output.strip()).hexdigest()[:12]
     assert (second["name"], second["read"], second["write"]) == ("app", ["b/", "c/"], ["a/"])
@@ -167,3 +165,12 @@ def test_the_command_adds_lists_and_revokes(paxoskv_cluster: sync.LocalCluster) 
     assert token("list").json == [second, other]
     assert [token("revoke app").code for _ in range(2)] == [0, 1]
     assert token("list").json == [other]
+
+
+async def test_a_token_with_a_carriage_return_is_called_malformed_and_is_not_shown() -> None:
+    async with open_site(anonymous=False) as site:
+        secret = (await site.token("web", "a")).token
+        for header in {"X_Consul_Token": f"{secret}\r"}, {"Authorization": f"Bearer {secret}\r"}:
+            reply = await site.http("GET kv/a", **header)
+            assert (reply.status, b"a header is malformed" in reply.body) == (400, True)
+            assert secret.encode() not in reply.body

@@ -131,10 +131,15 @@ def test_files_as_other_programs_save_them(monkeypatch, size, encoding, newline)
         (b'{"key":5,"val":1}', "a key is a str"),
         (b'{"key":"b","val":1,"ttl":0}', "a ttl"),
         (b'{"key":"b","val":NaN}', r"\$float"),
-        (b'{"key":"b","val":1e999}', "too large"),
+        (b'{"key":"b","val":1e999}', "cannot hold"),
+        (b'{"key":"b","val":[1e-400]}', "cannot hold"),
+        (b'{"key":"b","val":1e-99999999999999999999}', "cannot hold"),
+        (b'{"key":"b","val":{"a":[0.12345678901234567891]}}', "put it in double quotes"),
+        (b'[{"key":"b","value":"/w=="},{"key":"c","value":"8080"}]', "looks like plain text"),
         (b'{"key":"b","val":"\xe9"}', "not UTF-8"),
         (b'{"key":"b","val":"\\ud800"}', "not valid Unicode"),
-        (b'{"key":"b","val":{"$bytes":"A A="}}', "not base64"),
+        (b'{"key":"b","val":{"$bytes":"A A="}}', r"valid \$bytes"),
+        (b'[{"key":"b","flags":0,"value":"A A="}]', "not base64"),
         (b'{"key":"b","val":{"$int":"10"}}', r"valid \$int"),
         (b'{"key":"b","val":{"$datetime":"2020-01-02"}}', "time zone"),
         (b'{"key":"b","val":{"$map":[[1,0],[1.0,0]]}}', "twice"),
@@ -162,9 +167,23 @@ def test_an_error_names_its_line(line, said):
         read(GOOD + b"\n" + line + b"\n" + GOOD)
 
 
-def test_binary_values_need_no_flags_beside_a_padded_one():
-    data = b'[{"key":"a","value":"AAEC"},{"key":"b","value":"/w=="}]'
-    assert [entry.val for entry in read(data)] == [b"\0\1\2", b"\xff"]
+@pytest.mark.parametrize(
+    "line",
+    [
+        b"password=52817",
+        b'{"key":"b","val":52817.00000000000000001}',
+        b'{"key":"b","val":{"$bytes":"52817"}}',
+        b'{"key":"b","val":{"$datetime":"52817"}}',
+        b'{"key":"b","val":{"$int":"52817"}}',
+        b'[{"key":"b","value":"52817"}]',
+        b'[{"key":"b","flags":0,"value":"52817"}]',
+        b'[{"key":"b","flags":0,"value":52817}]',
+    ],
+)
+def test_no_error_quotes_a_value(line):
+    with pytest.raises(InputError) as caught:
+        read(GOOD + line)
+    assert "52817" not in str(caught.value)
 
 
 @pytest.mark.parametrize(
@@ -173,21 +192,18 @@ def test_binary_values_need_no_flags_beside_a_padded_one():
         ('"flags":0,"value":"YWJj\\r\\nZGVm\\n"', b"abcdef", ""),
         ('"flags":0,"value":"8080","namespace":"default"', b"\xf3O4", ""),
         ('"flags":0,"value":"","namespace":"shop"', b"", "'shop' is not part of the keys"),
-        ('"value":"YWJj"', b"abc", "decoded from base64"),
-        ('"value":"aMOpbGxv"', "héllo".encode(), "decoded from base64"),
-        ('"value":"/w=="', b"\xff", "decoded from base64"),
+        ('"value":"YWJj"', b"abc", ""),
+        ('"value":"aMOpbGxv"', "héllo".encode(), ""),
+        ('"value":"/w=="', b"\xff", ""),
         ('"val":[1.50,1E2,0.10000000000000001,0e0]', [1.5, 100.0, 0.1, 0.0], ""),
-        ('"val":[1e-400]', [0.0], "rounded to 0.0"),
-        ('"val":1e-99999999999999999999', 0.0, "rounded to 0.0"),
-        ('"val":0.12345678901234567891', 0.12345678901234568, "rounded"),
     ],
 )
-def test_what_may_not_be_meant_as_it_is_stored_has_one_warning(fields, val, warning):
+def test_what_is_accepted_has_a_warning_only_for_a_dropped_namespace(fields, val, warning):
     data = f'[{{"key":"a",{fields}}},\n{{"key":"b",{fields}}}]'.encode()
     with open_table() as table:
         warnings = read_input(io.BytesIO(data), "FILE", table, print)
     assert [entry.val for entry in read(data)] == [val, val]
-    assert [warning in each and "line 1" in each for each in warnings] == [True] * bool(warning)
+    assert [warning in each for each in warnings] == [True] * bool(warning)
 
 
 def test_a_file_that_ends_within_an_object_or_an_array_is_refused():

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from paxoskv.client.admin import compaction
-from paxoskv.client.features.deletion import Deletion
+from paxoskv.client.features import deletion
+from paxoskv.locks import _protection
 from paxoskv.paxos import scanner
 from paxoskv.paxos.acceptor import Register
 from paxoskv.paxos.keyspace import Key
@@ -58,12 +59,12 @@ def a_compaction_drops_without_commits(right):
     return broken
 
 
-@bug(Deletion, "should_delete", TENANTS, "delete_prefix has left")
+@bug(deletion, "lease_of", TENANTS, "and not just the value with a TTL")
 def delete_prefix_ignores_a_ttl(_):
-    return lambda *_: True
+    return lambda _: None
 
 
-@bug(Deletion, "_is_protected", TENANTS, "include_ttl has left")
+@bug(_protection, "is_lock", TENANTS, "and not just the lock")
 def delete_prefix_ignores_a_lock(_):
     return lambda *_: False
 

@@ -1,1 +1,0 @@
-"""The benchmarks whose results no page publishes. `duel` and `figures` import nothing from here."""

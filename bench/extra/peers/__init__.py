@@ -1,1 +1,0 @@
-"""The client and member processes of the further systems."""

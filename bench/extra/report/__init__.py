@@ -1,1 +1,0 @@
-"""The results of the workloads: as files, tables, comparisons and pictures."""

@@ -1,1 +1,0 @@
-"""The further systems that the workloads measure."""

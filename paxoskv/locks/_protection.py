@@ -1,0 +1,49 @@
+"""Recognizes the values that a running program holds, so that no call frees them by accident.
+
+A holder notices a write of its key only at its next renewal, and a session of the gateway never.
+Until then, whoever takes the key next is a second holder.
+
+These functions take a full key and its encoded value. They decode no ordinary value.
+"""
+
+from __future__ import annotations
+
+from paxoskv._base.gateway_keys import is_held, is_hidden, is_reserved, may_be_marked
+from paxoskv._base.naming import Message
+from paxoskv.entry import Put
+from paxoskv.errors import PaxosKVError
+from paxoskv.leases import bare, is_kept
+from paxoskv.values import decode_or_none
+
+from ._queue import is_lock
+
+
+class KeyHeldError(PaxosKVError, TypeError):
+    """A write was refused. As a ``PaxosKVError``, the command does not report it as a bug."""
+
+
+class ForcedPut(Put):
+    """A write that ``modify`` lets pass over a held key. The gateway checks the holder itself."""
+
+
+def is_protected(key: str, value: bytes) -> bool:
+    """Return whether a value is a lock or is kept, or the gateway needs it.
+
+    The deletion of a prefix spares such a value, and it is no job of a queue.
+    """
+    if is_kept(value) or is_lock(value) or is_reserved(key):
+        return True
+    return may_be_marked(value) and (
+        is_held(key, bare(value)) or is_hidden(decode_or_none(bare(value)))
+    )
+
+
+def check_not_held(key: str, value: bytes | None) -> None:
+    """Raise ``TypeError`` if writing over a value would take a lock from its holder."""
+    if value is None:
+        return
+    if is_lock(value):
+        raise KeyHeldError(Message("{key!r} is a lock that is in use: write another key", key=key))
+    if is_held(key, bare(value)):
+        template = "a session of the gateway holds {key!r}: write it over HTTP, or delete it first"
+        raise KeyHeldError(Message(template, key=key))

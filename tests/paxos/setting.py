@@ -1,0 +1,233 @@
+"""A client that also makes exclusive sets, repeats them, and settles writes (rule R11)."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+from paxoskv.paxos.appender import Appender
+from paxoskv.paxos.inquirer import Inquirer
+from paxoskv.paxos.messages import NOBODY, AcceptorId, Compacted, Instance, Promise, Proposal, Reply
+from paxoskv.paxos.operation import Done, Indeterminate, Latest, next_version, to_known, to_latest
+from paxoskv.paxos.proposer import Decision, Proposer
+from paxoskv.paxos.requests import ACCEPT, ACCEPT_AFTER, ACCEPT_VALUE, BALLOT, FIND, Array
+from paxoskv.paxos.round import BatchedCall
+
+from .calls import (
+    Client,
+    Denied,
+    Exclusive,
+    Put,
+    Repeat,
+    Result,
+    Set,
+    SettleLast,
+    Unheard,
+    User,
+    Writer,
+)
+from .frames import KEY
+from .rules import Chosen, Violation, known_before
+from .telling import Ended, Failure, Teller, outcome_of_set
+
+DISTRUSTFUL: Final = 5, 7
+"""With so many acceptors, a minority at ballot 0 can get an append chosen below a later version."""
+
+
+def may_win_below(accept: Array, acceptors: int) -> bool:
+    """Return whether the votes of those who have missed a later version may oblige everybody."""
+    return accept[BALLOT] == 0 and (bool(accept[ACCEPT_AFTER:]) or acceptors in DISTRUSTFUL)
+
+
+class SettingClient(Client):
+    """A client with all kinds of calls.
+
+    Attributes:
+        finds_votes: whether a write may still be chosen after its version was found to be skipped,
+            because a reader finishes a lone vote. It has then never been the latest.
+    """
+
+    def __init__(self, *arguments: Any) -> None:
+        super().__init__(*arguments)
+        self.finds_votes = False
+        self._teller = Teller()
+        # What its program remembers.
+        self._last_set: tuple[int, bytes] | None = None  # the version and the tag
+        self._failure: Failure | None = None
+        # What only the checks use.
+        self._lowest: dict[int, int] = {}  # the lowest version that each set may win, by serial
+        self._heard: set[bytes] = set()  # the tags whose win a caller has heard of
+        self._skipped: set[int] = set()  # the versions that a call has found to be skipped
+
+    def ready(self) -> list[User]:
+        """Return the calls that may begin. A repeat or a settle follows all that precedes it."""
+        for at, user in enumerate(self.new):
+            if isinstance(user.wish, Repeat | SettleLast):
+                return self.new[: at or not self.users]
+        return [*self.new]
+
+    def start(self, user: User, found: Chosen) -> None:
+        """Begin a call, now that this is chosen. Without anything to follow, it is left out."""
+        at, wish, tag = self.new.index(user), user.wish, user.tag
+        if isinstance(wish, Repeat) and self._last_set:
+            wish, tag = Exclusive(self._last_set[0]), self._last_set[1]
+        if isinstance(wish, Exclusive):
+            self._last_set = wish.ver, tag
+            user = Writer(wish, tag, to_latest(self._write(wish.ver, tag, append=True).known))
+            self._lowest[user.write.proposal.id.serial] = known_before(wish, found)
+        elif isinstance(wish, SettleLast) and self._failure:
+            user = Writer(wish, self._failure.write.proposal.value, self._failure.write)
+            user.is_repeat = self._failure.is_repeat
+        elif isinstance(wish, Repeat | SettleLast):
+            del self.new[at]
+            return
+        if isinstance(user, Writer):
+            self.new[at], user.was_chosen = user, user.write.ver in found
+            user.last_serial = max([user.write.proposal.id.serial, *self._lowest])
+        self.begin(user, known_before(wish, found))
+
+    def _ask(self, user: User) -> None:
+        if not isinstance(user, Writer):
+            return super()._ask(user)
+        ver, own = user.write
+        if isinstance(user.wish, SettleLast):
+            if self.known is not None and self.known[0] == ver:
+                return self._settled(user, to_latest(self.known).proposal)
+            return self._wait_for(user, self._look_up())
+        request = ACCEPT, KEY, ver, 0, None, own.id.serial, own.value, True
+        call = BatchedCall(request, to_known(ver, own))
+        user.is_repeat = self._teller.is_repeat(user.write)
+        if user.is_repeat or ver < next_version(self.known):
+            self._operate(call, Appender(Instance(KEY, ver), own, self.quorums, self._ballots))
+            call.may_accept_early = self._plan.accepts_early
+        return self._wait_for(user, call)
+
+    # --- what is sent and heard --------------------------------------------------------------
+
+    def begin_round(self) -> tuple[int, list[Array]]:
+        """Begin a round, and check what sets and settles propose in it."""
+        number, requests = super().begin_round()
+        for call, request in zip(self.rounds[number].calls, requests, strict=True):
+            user = self._user_of(call)
+            is_accept = isinstance(user, Writer) and request[0] == ACCEPT
+            if is_accept and request[ACCEPT_VALUE] == user.write.proposal.value:
+                user.has_proposed = True
+                if may_win_below(request, self.quorums.n):
+                    self._lowest[user.write.proposal.id.serial] = 0
+                if request[BALLOT] and user.is_late and not user.has_seen_a_vote:
+                    raise Violation("R11: a write is proposed freely below what was chosen before")
+        return number, requests
+
+    def on_response(
+        self, number: int, acceptor: AcceptorId, replies: Mapping[int, Reply], *, again: bool
+    ) -> None:
+        """Take the answer of an acceptor to a round."""
+        calls = self.rounds[number].calls
+        for user in [user for user in self.users if isinstance(user, Writer) and user.is_late]:
+            reply = replies.get(calls.index(user.call)) if user.call in calls else None
+            if isinstance(reply, Promise) and reply.voted:
+                user.has_seen_a_vote |= reply.voted.proposal.value == user.write.proposal.value
+        super().on_response(number, acceptor, replies, again=again)
+
+    # --- how calls end -----------------------------------------------------------------------
+
+    def _found(self, call: BatchedCall, found: Any) -> None:
+        user = self._user_of(call)
+        if not isinstance(user, Writer):
+            return super()._found(call, found)
+        call.request = None
+        if isinstance(user.wish, SettleLast):
+            is_look_up = call.first[:1] == (FIND,)
+            return self._looked_up(user, found) if is_look_up else self._settled(user, found)
+        inquired = Done(found) if user.ended else None
+        if user.ended is None:
+            appender = call.operation  # it has none if all replies were implicit
+            is_open = appender is not None and appender.maybe is not None
+            user.ended = Ended(found, appender and appender.decision, is_open)
+        outcome = outcome_of_set(user.write, user.ended, inquired, is_repeat=user.is_repeat)
+        if isinstance(outcome, Proposal | Compacted):
+            return self._decided(user, outcome)
+        inquiry = BatchedCall(outcome.first)
+        if outcome.begin is not None:
+            self._operate(inquiry, outcome.begin(self.quorums, self._ballots))
+        return self._wait_for(user, inquiry)
+
+    def _decided(self, user: Writer, decision: Proposal | Compacted) -> None:
+        """End a set."""
+        if isinstance(decision, Compacted) and decision.winner is None and user.ended.is_open:
+            return self._fail(user, is_open=True)
+        is_heard = not isinstance(user.wish, Unheard)
+        user.has_won = self._teller.has_won(user.write, decision, is_heard=is_heard)
+        return self._tell(user, decision)
+
+    def _looked_up(self, user: Writer, latest: Latest | None) -> None:
+        """Let a settle go on, as ``Client.settle`` does."""
+        ver, own = user.write
+        if latest is not None and latest.ver == ver:
+            return self._settled(user, latest.proposal)
+        kind = Inquirer if latest is not None and latest.ver > ver else Proposer
+        if user.is_repeat and kind is Proposer:
+            self._teller.before_settling(user.write)
+        call = BatchedCall(())
+        self._operate(call, kind(Instance(KEY, ver), own, self.quorums, self._ballots))
+        return self._wait_for(user, call)
+
+    def _settled(self, user: Writer, decision: Decision) -> None:
+        user.has_won = self._teller.settle(Failure(user.write, user.is_repeat), decision)
+        self._failure = None
+        self._tell(user, decision)
+
+    def _tell(self, user: Writer, decision: Decision) -> None:
+        """End a set or a settle with what has become of its version."""
+        ver, own = user.write
+        if user.has_won is None:
+            return self._end(user, Indeterminate(None))
+        if isinstance(decision, Compacted) and user.has_won:
+            decision = own._replace(id=decision.winner)
+        user.is_skipped = decision is None or getattr(decision, "winner", None) == NOBODY
+        if user.is_skipped:
+            self._skipped.add(ver)
+        if not isinstance(decision, Proposal):
+            return self._end(user, decision or Denied())
+        user.lowest = self._lowest.get(decision.id.serial, 0)
+        self.known = max(known := to_known(ver, decision), self.known or known)
+        return self._end(user, Latest(ver, decision))
+
+    def give_up(self, user: User) -> None:
+        """End a call whose time is up. It says whether something may have been written."""
+        if not isinstance(user, Writer):
+            return super().give_up(user)
+        if isinstance(user.wish, SettleLast):
+            return self._end(user, Indeterminate(None))
+        for round_ in self.rounds.values():
+            round_.part(user.call)
+        return self._fail(user, is_open=_is_open(user))
+
+    def _fail(self, user: Writer, *, is_open: bool) -> None:
+        failure = self._teller.fail(user.write, is_open=is_open)
+        self._failure = failure or self._failure
+        self._end(user, Indeterminate(None) if failure else Denied())
+
+    def cancel(self, user: User) -> None:
+        """Let a call leave at once, because its task was cancelled."""
+        if isinstance(user, Writer) and not isinstance(user.wish, SettleLast):
+            self._teller.cancel(user.write, is_open=_is_open(user))
+        super().cancel(user)
+
+    def _end(self, user: User, result: Result) -> None:
+        if isinstance(user, Writer):
+            user.was_heard = user.tag in self._heard
+            user.is_written_off = self.finds_votes and user.write.ver in self._skipped
+            if user.has_won and not isinstance(user.wish, Unheard):
+                self._heard.add(user.tag)
+        elif self.new and isinstance(result, Indeterminate) and type(user.wish) in (Set, Put):
+            self._failure = Failure(to_latest(user.call.known))
+        super()._end(user, result)
+
+
+def _is_open(user: Writer) -> bool:
+    """Return whether the proposal of a set may be chosen, as ``Call.may_have_written`` does."""
+    if user.ended is not None:
+        return user.ended.is_open
+    operation = user.call.operation
+    return user.has_proposed if operation is None else operation.maybe is not None
