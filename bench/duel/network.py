@@ -26,7 +26,7 @@ from bench.harness.simulated import Clock, replaced, scheduled, simulated_clocks
 from paxoskv import leases
 from paxoskv._base import identity
 from paxoskv._base.tasks import background_nursery, leaves
-from paxoskv.client.links import _dial
+from paxoskv.client.links import _dial, randomness
 from paxoskv.client.links._names import Endpoint, Resolved
 from paxoskv.member.acceptor.host import Host
 from paxoskv.member.jobs.background import Background
@@ -121,6 +121,7 @@ class Network:
         ids = SimpleNamespace(token_bytes=self.rng("ids").randbytes)
         with (
             replaced(identity, "secrets", ids),
+            replaced(randomness, "os", SimpleNamespace(urandom=self.rng("kernel").randbytes)),
             replaced(leases, "now", self.clock.current_time),
             replaced(Stream, "over", lambda accepted: accepted),
             replaced(logging.getLogger("paxoskv"), "propagate", False),

@@ -5,8 +5,8 @@ Only the other members can expose an old copy, and they may be starting too. So 
 
 1. Creating the attestation closes the host's *gate*: the requests of clients now wait.
 2. The server starts, so that members can question each other.
-3. The attestation asks the other members, and opens the gate.
-4. The background jobs start.
+3. The attestation asks the other members, and opens the gate once a quorum has answered.
+4. The background jobs start, at the latest after a second. They decide nothing without a quorum.
 
 ``paxoskv serve``, ``paxoskv start`` and the simulation all call :func:`start_member`.
 """
@@ -61,7 +61,7 @@ async def start_member(
     path: Path | None = None,
     rng: Random | None = None,
 ) -> RunningMember:
-    """Start the tasks of a member in a nursery, and return once the member answers clients.
+    """Start the tasks of a member in a nursery, and return once it has asked the other members.
 
     The tasks run until the nursery is cancelled. If the member must not go on, for example because
     it was removed while it was down, a task raises ``DirectoryError``.
@@ -107,7 +107,7 @@ async def refuse_if_old(
 ) -> NoReturn:
     """Keep checking with the other members that the directory is not an old copy, until cancelled.
 
-    The task counts as started once the acceptor answers clients.
+    The task counts as started once the acceptor answers clients, or lacks a quorum for that.
 
     Args:
         refuse: marks the directory as an old copy, given the address of the member that has proved

@@ -9,6 +9,8 @@ Read the modules in this order:
 - :mod:`._names`, :mod:`._dial`, :mod:`._handshake`: the steps of connecting
 - :mod:`._connection`: one connection: receives the responses, and detects silence
 - :mod:`._sending`: writes frames without blocking, and limits how many are unanswered
+- :mod:`.randomness`: keeps the copies of a snapshot of a client apart (R5)
+- :mod:`.points`: notices a rollback of the members (R10)
 - :mod:`.outages`: logs when a member is lost, and when it answers again
 - :mod:`.idle`: a timeout that spares a transfer that is advancing
 - :mod:`.subscriptions`: the watches at one acceptor, and their flow control

@@ -22,7 +22,7 @@ from paxoskv._base.identity import Address, Epoch
 from paxoskv.errors import PaxosKVError, WrongCluster
 from paxoskv.limits import LINGER
 from paxoskv.paxos.messages import AcceptorId
-from paxoskv.paxos.quorums import Joint, Quorums
+from paxoskv.wire.epochs import quorums_of
 from paxoskv.wire.greeting import Greeting
 
 from .link import Link
@@ -54,9 +54,7 @@ class Candidate:
         self.epoch = epoch
         self.members = epoch.all_members
         self.greeted &= self.members.keys()
-        self.quorums = Quorums(len(self.members), epoch.number)
-        if epoch.coming:
-            self.quorums = Joint(dict(epoch.members), dict(epoch.coming), epoch.number)
+        self.quorums = quorums_of(epoch)
 
     def has(self, link: Link) -> bool:
         """Return whether a link belongs to one of the members."""

@@ -142,7 +142,7 @@ class Health:
         if self._host.is_refusing:
             return "its disk is full, too slow or failing; its log says which"
         if self._cluster is None or not self._host.gate.is_open:
-            return "it is starting"
+            return self._host.gate.problem or "it is starting"
         # The probes' client may learn of this acceptor's removal before the acceptor does. It would
         # then find a quorum among the remaining members, and report the acceptor as ready.
         epoch, me = self._cluster.epoch, self._host.identity.acceptor

@@ -17,11 +17,15 @@ class Sender:
     """Sends data on one connection for several tasks, one at a time.
 
     After a partial send, the stream is in the middle of a frame, so every later send fails.
+
+    Attributes:
+        prefix: returns what must precede the next data; None: nothing does.
     """
 
-    __slots__ = ("_busy", "_is_truncated", "_stream", "_waiting")
+    __slots__ = ("_busy", "_is_truncated", "_stream", "_waiting", "prefix")
 
     def __init__(self, stream: Stream) -> None:
+        self.prefix: Callable[[], bytes] | None = None
         self._stream = stream
         self._busy = False  # whether a task is sending
         self._waiting = trio.lowlevel.ParkingLot()  # the queued senders; a trio.Lock is slower
@@ -46,6 +50,8 @@ class Sender:
         self._busy = True
         try:
             data = make()
+            if self.prefix is not None and (prefix := self.prefix()):
+                data = prefix + data
             if self._is_truncated:
                 raise trio.BrokenResourceError("earlier data was sent only in part")
             for start in range(0, len(data), PROGRESS_BYTES):

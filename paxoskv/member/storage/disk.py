@@ -32,14 +32,21 @@ from .files import free_bytes, sync_all
 from .journal import Journal
 from .keys import Keys
 from .membership import membership_row
-from .records import COUNT, JOURNAL, MEMBERSHIP, OWNER, PURGING_FORMAT, REGISTER, owner_row
+from .records import (
+    COUNT,
+    FORMAT,
+    JOURNAL,
+    MEMBERSHIP,
+    OWNER,
+    PURGING_FORMAT,
+    REGISTER,
+    RUNNING_FORMAT,
+    owner_row,
+)
 from .rows import Rows
 from .scrub_record import DAMAGED
 
 logger: Final = logging.getLogger("paxoskv.storage.disk")
-
-FORMAT: Final = 6
-"""The version of the layout on disk."""
 
 STORE: Final = "store"
 """The name of the store in a data directory."""
@@ -187,7 +194,9 @@ class Disk:
                 raise FilesDeletedError(f"{self._deleted}")
 
     def _owner_rows(self) -> list[bytes]:
-        return [owner_row(self._identity, each) for each in (FORMAT, PURGING_FORMAT)]
+        return [
+            owner_row(self._identity, each) for each in (FORMAT, PURGING_FORMAT, RUNNING_FORMAT)
+        ]
 
     def _check_owner(self, owner: bytes | None) -> None:
         """Check that the store belongs to this acceptor."""

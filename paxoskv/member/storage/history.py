@@ -13,6 +13,10 @@ For example, a directory is copied in start 7, at record 100, and the acceptor g
 record 150 of that start. If the copy is served later, its start 8 begins at record 100. So its
 start 7 ended before record 150, and it is refused, however many records it writes in start 8.
 
+A snapshot with the machine's memory goes on in the same start, and may reach the same position with
+other records. But it has not told that position to the same *witness*, a member or a client. So the
+acceptor also remembers the last position that it has told each one in this start.
+
 These details, here and in :mod:`paxoskv.member.acceptor.witness`, keep the evidence sound:
 
 - An attestation with a wrong checksum is ignored, so a member with damaged memory stops nobody.
@@ -26,6 +30,7 @@ These details, here and in :mod:`paxoskv.member.acceptor.witness`, keep the evid
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from hashlib import blake2b
 from struct import Struct
 from typing import Final, NamedTuple
@@ -35,7 +40,12 @@ from paxoskv._base.identity import ID_BYTES, Identity
 MAX_STARTS: Final = 256
 """How many starts a history keeps. Of an earlier start, only the journal position is checked."""
 
+MAX_WITNESSES: Final = 16_384
+"""For how many witnesses a history remembers what it has told them. The least recent ones go."""
+
+_NAME_BYTES: Final = 8  # so much of its id identifies a witness
 _POINT: Final = Struct(f">Q{ID_BYTES}sQ")
+_TOLD: Final = Struct(f"{_POINT.format}{_NAME_BYTES}s")
 _CHECKSUM_BYTES: Final = 16
 
 
@@ -74,28 +84,59 @@ class History:
         self._owner = identity.cluster + identity.acceptor
         self.row = b"".join(_POINT.pack(*each) for each in self._starts)
         self.synced = position
+        self._told: OrderedDict[bytes, int] = OrderedDict()  # the last position for each witness
+        self._told_others = position  # the highest one that is no longer listed there
 
-    def attest(self) -> bytes:
-        """Return an attestation of the present point. Only this acceptor interprets it."""
-        point = _POINT.pack(*self._starts[-1]._replace(position=self.synced))
+    def tell(self, witness: bytes) -> bytes:
+        """Return the present point for the witness with this id. Later points sort after it.
+
+        The result names the witness, because a client with several ids may show it under another.
+        """
+        name, (start, id_, _) = witness[:_NAME_BYTES], self._starts[-1]
+        self._told[name] = self.synced
+        self._told.move_to_end(name)
+        if len(self._told) > MAX_WITNESSES:
+            _, self._told_others = self._told.popitem(last=False)
+        return _TOLD.pack(start, id_, self.synced, name)
+
+    def has_told(self, told: bytes) -> bool:
+        """Return whether this directory may have given these untrusted bytes to a client."""
+        if len(told) != _TOLD.size:
+            return False
+        *point, name = _TOLD.unpack(told)
+        return self._has(Point(*point), name)
+
+    def beyond(self, told: bytes) -> bytes:
+        """Return a point that is never reached, if a missing one is of this start; otherwise b"".
+
+        A client that keeps it stays refused, even after the next start has forgotten the witnesses.
+        """
+        start, id_, _ = self._starts[-1]
+        return _TOLD.pack(start, id_, 2**64 - 1, b"") if id_ in told else b""
+
+    def attest(self, member: bytes = b"") -> bytes:
+        """Return an attestation of the present point for a member. Only this acceptor reads it."""
+        point = self.tell(member)[: _POINT.size]
         return point + self._checksum(point)
 
-    def lacks(self, attestation: bytes) -> bool:
-        """Return whether this acceptor issued an attestation, but its directory lacks that point.
+    def lacks(self, attestation: bytes, member: bytes = b"") -> bool:
+        """Return whether this acceptor gave a member an attestation, but now lacks that point.
 
-        Damaged bytes, or an attestation of another acceptor, prove nothing and yield False.
+        Damaged bytes, or an attestation of another acceptor, prove nothing and yield False. The
+        member matters only for an attestation of the present start.
         """
         data, checksum = attestation[: _POINT.size], attestation[_POINT.size :]
-        return checksum == self._checksum(data) and not self._has(Point(*_POINT.unpack(data)))
+        is_own = checksum == self._checksum(data)
+        return is_own and not self._has(Point(*_POINT.unpack(data)), member[:_NAME_BYTES])
 
-    def _has(self, point: Point) -> bool:
+    def _has(self, point: Point, name: bytes) -> bool:
         if point.start > self._starts[-1].start:
             return False
         if any(each.start == point.start and each.id != point.id for each in self._starts):
             return False
         # A start has ended where the next one began. Records of later starts do not count.
         ends = (each.position for each in self._starts if each.start > point.start)
-        return point.position <= next(ends, self.synced)
+        return point.position <= next(ends, self._told.get(name, self._told_others))
 
     def _checksum(self, data: bytes) -> bytes:
         return blake2b(self._owner + data, digest_size=_CHECKSUM_BYTES).digest()

@@ -107,7 +107,7 @@ def purge(keys: Keys, request: Purge) -> list[str]:
 
 def _write(keys: Keys, batch: dict[str, Key]) -> None:
     """Write some keys and the state of purging, atomically."""
-    keys.enable_purging()
+    keys.has_purging = True
     if keys.rows is not None:
         state = [*keys.ranges.versions.items()], keys.decided_step, keys.frozen
         row: Row = PURGING, cbor2.dumps(state)
