@@ -7,12 +7,26 @@ from contextlib import contextmanager
 from functools import partial
 from typing import Any
 
-from paxoskv._base.naming import Message
+import trio
+
+from paxoskv import leases
+from paxoskv._base.naming import Message, call_name
 from paxoskv.errors import Denied, ProtocolError, Unavailable
+from paxoskv.intents import PAUSE, is_intent
+from paxoskv.leases import INTENT
 from paxoskv.paxos.appender import Appender
 from paxoskv.paxos.inquirer import Inquirer
 from paxoskv.paxos.messages import END, NO_TOP, NOBODY, Compacted, Proposal
-from paxoskv.paxos.operation import VERSION, Done, Indeterminate, Known, Latest, to_known, to_latest
+from paxoskv.paxos.operation import (
+    VALUE,
+    VERSION,
+    Done,
+    Indeterminate,
+    Known,
+    Latest,
+    to_known,
+    to_latest,
+)
 from paxoskv.paxos.requests import ACCEPT, FIND, READ, Array
 
 from .rounds.call import UNFINISHED, Call, CallStatus, Deadline
@@ -26,9 +40,20 @@ def fast_accept(key: str, own: Known, *, append: bool) -> Array:
 
 
 async def look_up(
-    shared: Contention, name: str, key: str, deadline: Deadline, *, writes: bool = False
+    shared: Contention,
+    name: str,
+    key: str,
+    deadline: Deadline,
+    *,
+    writes: bool = False,
+    waits: bool = True,
 ) -> Known | None:
-    """Ask a quorum for the latest version of a key. ``writes``: the caller has the key's lock."""
+    """Ask a quorum for the latest version of a key.
+
+    Args:
+        writes: whether the caller has the key's lock.
+        waits: whether to wait for the version after an intent.
+    """
     known = shared.cache.known(key)
     request = FIND, key, END, NO_TOP if known is None else known[VERSION]
     call = Call(name, request, known, deadline, writes=writes)
@@ -37,12 +62,31 @@ async def look_up(
         done = await finish(shared, call)
     if not isinstance(done, Done):  # CONFIRMED: there is nothing newer
         shared.cache.confirm(key, known, call.sent)
-        return known
-    if done.result is None:  # the key has no version
+    elif done.result is None:  # the key has no version
         return None
-    found = to_known(*done.result)
-    shared.cache.keep(key, found, call.sent)
-    return found
+    else:
+        known = to_known(*done.result)
+        shared.cache.keep(key, known, call.sent)
+    if waits and known and (value := known[VALUE]) and value[0] == INTENT:  # this saves a call
+        return await past_intents(shared, name, key, known, deadline)
+    return known
+
+
+async def past_intents(
+    shared: Contention, name: str, key: str, latest: Known, deadline: Deadline
+) -> Known:
+    """Return the latest version of a key, or if that is an intent, the first later one that is not.
+
+    No call may return an intent's version before the next one is chosen (rule R14). A
+    compare-and-set could otherwise take that version, and overwrite a write that it has not seen.
+    """
+    with trio.move_on_at(deadline):
+        while shared.newer is not None and is_intent(latest[VALUE]):
+            latest = await shared.newer(key, latest[VERSION])
+            shared.cache.keep(key, latest, leases.now())
+        return latest
+    awaited = "a backup, which has paused transactions" if key == PAUSE else "a transaction"
+    raise shared.rounds.timeouts.too_late(call_name(name, key), deadline, awaited)
 
 
 async def finish(shared: Contention, call: Call) -> Done[Any] | CallStatus:

@@ -49,6 +49,7 @@ class Counters:
         requests: how many requests it has received.
         usage: the requests and written bytes of each client.
         conflicts: how many Prepares and Accepts it has refused.
+        abandoned_writes: how many writes of transactions it has finished or undone for a client.
         refusals: how many connections it has refused or closed, for each reason.
         syncs, turn_waits: how long the syncs of the journal took, and the waits for write turns.
         failures: how often each background job has failed.
@@ -57,7 +58,7 @@ class Counters:
     def __init__(self) -> None:
         self.requests = 0
         self.usage = Usage()
-        self.conflicts = 0
+        self.conflicts = self.abandoned_writes = 0
         self.refusals = dict.fromkeys(Reason, 0)
         self.syncs, self.turn_waits = Histogram(), Histogram()
         self.failures: dict[str, int] = {}

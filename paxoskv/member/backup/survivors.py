@@ -25,6 +25,9 @@ These do not suffice:
 - the directory of a removed member;
 - that of a later member that is not filled, or is too damaged to tell whether it is;
 - that of a member that has never stored a key, if the directories suggest that there were keys.
+
+An open transaction is finished if the directories have its record, and undone otherwise. That is
+right only if they are an intact quorum. Any fewer may have one of its writes, and lack another.
 """
 
 from __future__ import annotations
@@ -45,8 +48,10 @@ from operator import attrgetter
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
+from paxoskv._base.identity import Epoch
 from paxoskv._primitives.advice import CHECK_RESCUE
 from paxoskv.errors import DirectoryError, StoreDamaged, StoreError
+from paxoskv.intents import RECORD, Intent, intent_of
 from paxoskv.limits import KIB
 from paxoskv.member.acceptor.host import Host
 from paxoskv.member.storage.binding import OpenDirectory, with_user_paths
@@ -60,6 +65,7 @@ from paxoskv.paxos.eras import zero_of
 from paxoskv.paxos.keyspace import Key
 from paxoskv.paxos.messages import NO_TOP, PURGES, AcceptorId
 from paxoskv.paxos.purging import PURGED, Ranges
+from paxoskv.wire.epochs import quorums_of
 
 from ._damage import ALL_KEYS, Damage, report_gaps
 from ._progress import Progress
@@ -111,6 +117,8 @@ class _Survivor(NamedTuple):
         is_complete: whether it is known to be filled, and not known to be removed.
         is_empty: whether it shows no trace of any key.
         damage: what was unreadable.
+        acceptor, epoch: the id of its acceptor, and the epoch in which that has stopped.
+        has_transactions: whether it shows a trace of any.
     """
 
     tops: Generator[_Top, None, None]
@@ -121,6 +129,9 @@ class _Survivor(NamedTuple):
     is_complete: bool
     is_empty: bool
     damage: Damage
+    acceptor: AcceptorId
+    epoch: Epoch
+    has_transactions: bool
 
 
 class _DamagedError(BackupError):
@@ -175,7 +186,16 @@ def back_up_directories(
         filled = [each for each in survivors.values() if each.is_complete]
         complete = [each.damage for each in filled if not (each.is_empty and had_keys)]
         writer.lacks_keys |= report_gaps(damages, complete)
+        if any(each.has_transactions for each in survivors.values()):
+            writer.may_have_halves = has_old_copy or not _is_intact_quorum([*survivors.values()])
     return writer.finish(Guarantee.SURVIVORS)
+
+
+def _is_intact_quorum(survivors: list[_Survivor]) -> bool:
+    """Return whether the directories together have a vote for every version that was chosen."""
+    epoch = max([each.epoch for each in survivors], key=attrgetter("number"))
+    intact = {each.acceptor for each in survivors if each.is_complete and each.damage == Damage()}
+    return quorums_of(epoch).reached(intact & epoch.all_members.keys())
 
 
 def _unpurged(
@@ -221,10 +241,16 @@ def _merge(keys: Iterator[list[_Top]], writer: BackupWriter, *, has_old_copy: bo
     """Write the likeliest top of each key, and name the keys for which that may be wrong."""
     progress = Progress("writing the backup")
     unconfirmed = disputed = 0
+    intents: dict[str, tuple[_Top, Intent]] = {}  # a record may come before or after its keys
     for tops in keys:
         best = _likeliest(tops)
         key = best.key
-        writer.add(key, best.ver, best.value)
+        if intent := intent_of(best.value):
+            intents[key] = best, intent
+        if key.endswith(RECORD) and (intent or best.value is None):
+            continue
+        if intent is None:
+            writer.add(key, best.ver, best.value)
         if _is_disputed(tops, best, has_old_copy=has_old_copy):
             writer.add_uncertain(key)
             disputed += 1
@@ -239,6 +265,12 @@ def _merge(keys: Iterator[list[_Top]], writer: BackupWriter, *, has_old_copy: bo
             if unconfirmed <= MAX_NAMED_KEYS:
                 logger.info("version %d of %r rests on votes alone", best.ver, key)
         progress.advance(1)
+    for key, (top, intent) in intents.items():
+        records = [intents[each][0].value for each in intent.links if each in intents]
+        if any(intent.is_partner(key, top.ver, each) for each in records if intent.ver is None):
+            writer.add(key, top.ver + 1, intent.after)
+        elif not key.endswith(RECORD):
+            writer.add(key, top.ver, intent.before)
     if disputed:
         logger.warning(
             "the backup may lack acknowledged writes to the keys on which the directories disagree "
@@ -324,8 +356,10 @@ def _extract(
             host = Host(directory.identity, disk)
             _warn_if_behind(host, directory.path, damage)
             is_empty = not host.ranges
+            has_transactions = host.has_intents
             for batch in _batches(host, damage):
                 is_empty = is_empty and all(ver == NO_TOP for _, ver, *_ in batch)
+                has_transactions |= any(name.endswith(RECORD) for name, *_ in batch)
                 pickle.dump(batch, file)
                 progress.advance(len(batch))
     except (DirectoryError, StoreError, OSError) as error:
@@ -345,15 +379,16 @@ def _extract(
         ) from None
     finally:
         shutil.rmtree(copy, ignore_errors=True)
-    evidence = host.witness.history, [*map(host.witness.kept, acceptors)], is_refused
+    history, attestations = host.witness.history, [*map(host.witness.kept, acceptors)]
     if is_refused:
         logger.warning("%s is an old copy, and lacks what was written since", directory.path)
     # The first members are always filled. Only they have other members in their identity.
     is_first = host.membership.is_first and MEMBERSHIP not in damage.rows
     is_known = is_first or len(directory.identity.members) > 1 or FILLING not in damage.rows
     is_complete = is_known and host.is_filled and not host.membership.is_removed
-    state = is_complete, is_empty
-    return _Survivor(_load(tops, directory.path), *evidence, host.ranges, *state, damage)
+    member = directory.identity.acceptor, host.membership.epoch
+    state = is_refused, host.ranges, is_complete, is_empty, damage, *member, has_transactions
+    return _Survivor(_load(tops, directory.path), history, attestations, *state)
 
 
 def _warn_if_behind(host: Host, path: Path, damage: Damage) -> None:

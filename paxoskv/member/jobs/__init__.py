@@ -9,7 +9,8 @@ Read the modules in this order:
 - :mod:`.settling`: finishes the writes of clients that have failed
 - :mod:`.abandoned`: finishes the reconfigurations of clients that have failed
 - :mod:`.thawing`: ends the steps of purges whose clients have failed
-- :mod:`.expiry`: deletes the values that nobody has renewed
+- :mod:`.expiry`: deletes the values that nobody has renewed; :mod:`._intents` ends the
+  transactions of clients that have failed
 - :mod:`.peers`: tracks the members that cannot be reached
 - :mod:`.scrubbing`: looks for damage on disk
 - :mod:`.directory_watch`: notices a mount over the directory, and deleted files

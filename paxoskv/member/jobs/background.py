@@ -101,6 +101,7 @@ class Background:
             # During a reconfiguration, let application clients connect first.
             client.cluster.connect_delay = CATCH_UP_CHECK_INTERVAL
             client.cluster.advice = ""  # no option sets a member's timeout
+            client.show_intents()
             client.cluster.points.is_witness = False
             for job in (*self._jobs, thaw):
                 nursery.start_soon(job, host, client, rng)

@@ -3,6 +3,8 @@
 Each acceptor runs its own timers, so clocks need not agree. When a timer runs out, the acceptor
 proposes a tombstone for exactly the next version, as any client could. If the owner renews the
 value at that moment, Paxos chooses one of the two proposals.
+
+An intent expires in the same way, but its transaction's outcome follows it: see :mod:`._intents`.
 """
 
 from __future__ import annotations
@@ -16,11 +18,13 @@ import trio
 
 from paxoskv._base.logs import BackgroundLogger
 from paxoskv.client.client import Client
+from paxoskv.intents import PAUSED, RECORD, intent_of
 from paxoskv.limits import EXPIRY_BATCH, EXPIRY_INTERVAL, EXPIRY_SCAN_REST
 from paxoskv.member.acceptor.host import Host
 from paxoskv.paxos.messages import Commit, Compacted, Instance
 from paxoskv.paxos.operation import to_latest
 
+from ._intents import resolve
 from ._retry import repeat, skip_if_corrupt, try_each
 
 logger: Final = BackgroundLogger("paxoskv.acceptor.expiry")
@@ -96,8 +100,15 @@ async def _delete(host: Host, client: Client, name: str) -> None:
         return
     ver = host.known(name) + 1
     with skip_if_corrupt(client, logger, "expire", name):
-        chosen = await client.decide("delete", name, ver, None)
-        if isinstance(chosen, Compacted):
+        if (intent := intent_of(host.latest_value(name))) or name.endswith(RECORD):
+            # Other data under a reserved key, which `decide` refuses, gets a tombstone too.
+            later, was_abandoned = await resolve(client, name, ver - 1, intent or PAUSED)
+            host.counters.abandoned_writes += was_abandoned
+            if later is None:
+                host.expiring.postpone(name, EXPIRY_INTERVAL)
+                return
+            ver, proposal = later
+        elif isinstance(chosen := await client.decide("delete", name, ver, None), Compacted):
             ver, proposal = chosen.latest, chosen.proposal
         else:
             ver, proposal = to_latest(chosen)

@@ -101,6 +101,11 @@ class Metrics(Collector):
         yield CounterMetricFamily(
             "paxoskv_conflicts", "Prepare and Accept requests that it refused.", counters.conflicts
         )
+        yield CounterMetricFamily(
+            "paxoskv_abandoned_writes",
+            "Writes of transactions that it has finished or undone, because their client was late.",
+            counters.abandoned_writes,
+        )
         yield labelled_counter(
             "refusals",
             "Connections that were refused or closed.",

@@ -104,7 +104,8 @@ def backup(
 
     If the majority of the members is lost for good, stop the others and give each of their data
     directories with --from. They are only read, so they may be read-only. Unless one is known to
-    have had all keys, the backup is incomplete, and the exit code is 6.
+    have had all keys, the backup is incomplete, and the exit code is 6. So it is if the cluster has
+    transactions, because a minority may hold half of one.
     """
     check_one_source(client, "DIRECTORY", has_from=bool(directories))
     if directories:
@@ -146,6 +147,12 @@ def backup(
             "the rescue lacks what no directory can read, and has replaced no backup; the rest "
             f"was written to {where}. Keep the directories, and look for the missing keys in an "
             "earlier backup"
+        )
+    if writer.may_have_halves:
+        raise BackupError(
+            "the rescue was written, but may hold half of a transaction, because these directories "
+            "are no intact majority. If you have further ones, give them too. Otherwise restore "
+            "it, and check the keys that your last transactions have written"
         )
 
 

@@ -1,0 +1,101 @@
+"""Intents: the versions with which a transaction holds its keys; see :mod:`paxoskv.transactions`.
+
+An intent is a short lease, so the members time it as they do any value with a ttl. Whoever meets
+one waits. Only its transaction writes the next version, or else a member, once it has expired.
+
+Its first byte is not that of other leases. A member of the previous release therefore never expires
+it, which would delete the key, and a client of that release cannot decode it.
+"""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+import cbor2
+
+from ._base.strictcbor import NO_TAGS, decode_one
+from .errors import ProtocolError
+from .leases import INTENT, leased
+from .limits import LEASE_BYTES, MAX_KEY_BYTES, MAX_TRANSACTION_KEYS, MAX_VERSION
+
+RECORD: Final = "#paxoskv-record"
+"""What follows one of the keys that a transaction writes, in the key of its *record*. No program
+may write a key that ends with this."""
+
+PAUSE: Final = RECORD
+"""No transaction of several keys commits while this key has an intent, which a backup writes. The
+cluster's first transaction gives it a tombstone, so a backup can tell whether it needs a pause."""
+
+MAX_INTENT_TTL: Final = 2.0
+"""For how many seconds at most a dead client holds its keys, and a dead backup its pause. Others
+must be able to outwait that within the default timeout."""
+
+MARK: Final = b"\xfcintent\xfe"
+"""Replaces the seal in the lease id, so that a search of a frame's bytes finds an intent."""
+
+_FIRST_BYTE: Final = bytes([INTENT])
+
+
+class Intent(NamedTuple):
+    """A parsed intent: a *staged* value of a written key, the record of a commit, or a pause.
+
+    Attributes:
+        before: the encoded value that follows unless the transaction has committed.
+        after: the encoded value that follows otherwise. Only a staged value has either.
+        links: a staged value names the version for its record, if it needs one. A record names the
+            versions of all staged values.
+        ver: a record's own version, which ``settle`` needs; None for any other intent.
+    """
+
+    before: bytes | None
+    after: bytes | None
+    links: dict[str, int]
+    ver: int | None = None
+
+    def encoded(self, ttl: float) -> bytes:
+        """Return the value to store, which expires after ``ttl`` seconds."""
+        return _FIRST_BYTE + leased(b"", ttl)[1 : -len(MARK)] + MARK + cbor2.dumps([*self])
+
+    def is_partner(self, name: str, ver: int, value: bytes | None) -> bool:
+        """Return whether the value of a linked key links back to this intent at ``name, ver``."""
+        other = intent_of(value)
+        if other is None or (other.ver is None) == (self.ver is None):
+            return False
+        return other.links.get(name) == ver
+
+
+PAUSED: Final = Intent(None, None, {})
+"""The intent of a pause."""
+
+
+def is_intent(value: bytes | None) -> bool:
+    """Return whether a stored value is an intent."""
+    return value is not None and value[:1] == _FIRST_BYTE
+
+
+def intent_of(value: bytes | None) -> Intent | None:
+    """Return the intent in a stored value; None if it is none, or is malformed."""
+    if value is None or value[:1] != _FIRST_BYTE:
+        return None
+    most = 2 * MAX_TRANSACTION_KEYS + len(Intent._fields) + 1
+    try:
+        fields = decode_one(value[LEASE_BYTES:], NO_TAGS, 2, most, 0)
+    except ProtocolError:
+        return None
+    match fields:
+        case [bytes() | None as before, bytes() | None as after, dict(links), int() | None as ver]:
+            is_nested = is_intent(before) or is_intent(after)
+            if not is_nested and all(_is_link(*each) for each in links.items()):
+                return Intent(before, after, links, ver)
+    return None
+
+
+def outside_transaction(value: bytes | None) -> bytes | None:
+    """Return a stored value; for an intent, the value that its key had before."""
+    intent = intent_of(value)
+    return value if intent is None else intent.before
+
+
+def _is_link(key: object, ver: object) -> bool:
+    is_version = type(ver) is int and 0 <= ver <= MAX_VERSION
+    return is_version and isinstance(key, str) and 0 < len(key.encode()) <= MAX_KEY_BYTES
