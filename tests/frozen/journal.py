@@ -5,7 +5,7 @@ with the rest of its frame, and a client puts all kinds of requests into the fra
 So no kind or length of a request may ever become invalid, even if no client sends it any more.
 
 Each line has ``about``; the ``records`` of a new member's journal, in hexadecimal; and the
-``state`` that the member had when it answered their frames. After you add a kind or a length:
+``state`` that the member had when it answered their frames. After you add a kind or a form:
 
     python -m tests.frozen.journal
 
@@ -33,7 +33,7 @@ from paxoskv.member.storage.keys import Keys, Memory
 from paxoskv.member.storage.records import COUNT, JOURNAL
 from paxoskv.paxos.acceptor import BLANK
 from paxoskv.paxos.messages import MEMBERS
-from paxoskv.paxos.requests import ACCEPT
+from paxoskv.paxos.requests import ACCEPT, BALLOT, PHASES
 from paxoskv.wire.frames import requests_payload
 from tests.member.storage.disks import Disk
 from tests.wire.examples import ME, OTHER, REQUESTS
@@ -92,8 +92,13 @@ def state_of(host: Host) -> Any:
     return json.loads(json.dumps(state, default=bytes.hex))
 
 
-def covered() -> set[tuple[int, int]]:
-    """Return the kinds and lengths that an Accept follows, in their frame if that is allowed."""
+def form_of(request: Sequence[Any]) -> tuple[int, int, bool]:
+    """Return the kind and the length of a request, and whether it has a ballot with a tail."""
+    return request[0], len(request), request[0] in PHASES and type(request[BALLOT]) is list
+
+
+def covered() -> set[tuple[int, int, bool]]:
+    """Return the forms that an Accept follows, in their frame if that is allowed."""
     forms = set()
     for journal in journals():
         for record in journal["records"]:
@@ -101,9 +106,9 @@ def covered() -> set[tuple[int, int]]:
             frames = [cbor2.loads(payload) for sender, payload in items if sender == ME]
             match [frame[2] for frame in frames if len(frame) == 4]:
                 case [[request, vote]] if (*vote,) == VOTE:
-                    forms.add((request[0], len(request)))
+                    forms.add(form_of(request))
                 case [[request], [vote]] if (*vote,) == VOTE and is_refused([request, VOTE]):
-                    forms.add((request[0], len(request)))
+                    forms.add(form_of(request))
     return forms
 
 
@@ -131,8 +136,9 @@ def append(about: str, frames: Sequence[Sequence[Any]]) -> None:
 async def main() -> None:
     for message, data in REQUESTS:
         request = cbor2.loads(bytes.fromhex(data))
-        if (request[0], len(request)) not in covered() and not is_refused([request]):
-            about = f"{type(message).__name__} of {len(request)} items"
+        _, length, has_tail = form = form_of(request)
+        if form not in covered() and not is_refused([request]):
+            about = f"{type(message).__name__} of {length} items{', with a tail' * has_tail}"
             append(about, [[request], [VOTE]] if is_refused([request, VOTE]) else [[request, VOTE]])
             print("appended:", about)
 

@@ -8,12 +8,12 @@ from typing import Any
 import pytest
 
 from paxoskv.member.acceptor.host import Host
-from paxoskv.paxos.requests import SETTLE
+from paxoskv.paxos.requests import PHASES, SETTLE
 from paxoskv.wire.messages import REQUESTS
 
 from .journal import FILE, IDENTITY, Crashed, covered, is_refused, journals, state_of
 
-LINES, DIGEST = 91, "c1178cc4f9351f1f1d1c3677ea48b8ef9ff9932f98528684ec6d76a558f9e6c0"
+LINES, DIGEST = 94, "7a1c70f719bad47f21ea547c14a860bbe69ff8712a73ce22d9e147d89af97966"
 """The number of frozen lines, and their SHA-256. Update both only after you have appended some."""
 
 
@@ -28,10 +28,11 @@ async def test_every_request_is_frozen_at_every_length() -> None:
     forms = set()
     for kind, row in REQUESTS.items():
         required = sum(not item.is_trailing for item in row.record.items)
-        forms |= {(kind, 1 + count) for count in range(required, len(row.record.items) + 1)}
+        forms |= {(kind, 1 + count, False) for count in range(required, len(row.record.items) + 1)}
+        forms.add((kind, 1 + required, kind in PHASES))
     # A connection turns a Settle into a Read, and one of the journals has the result.
     assert is_refused([(SETTLE, "foo", 0)])
-    assert not forms - covered() - {(SETTLE, 3)}, (
+    assert not forms - covered() - {(SETTLE, 3, False)}, (
         "give each of these kinds and lengths an example in tests/wire/examples.py, and run "
         "`python -m tests.frozen.journal`"
     )

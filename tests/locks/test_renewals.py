@@ -46,7 +46,7 @@ async def test_r5_both_connections_draw_from_the_same_counters(autojump_clock: M
         assert len({each.client for each in frames}) == 1
         assert len({each.number for each in frames}) == len(frames)
         accepts = [each for each in members[0].requests if each[KIND] == ACCEPT]
-        assert len({ballot for _, _, _, ballot, *_ in accepts}) == len(accepts) > 10
+        assert len({n for _, _, _, (n, _), *_ in accepts}) == len(accepts) > 10
 
 
 @pytest.mark.heavy

@@ -204,7 +204,7 @@ async def test_r5_the_last_ballot_on_one_key_leaves_ballots_for_the_others(autoj
             await members[0].ask(Prepare(Instance(key, 0), Ballot(n, STRANGER)))
             await admin.put(key, 1)
         await admin.put("other/k", 1)
-        (n,) = [each[3] for each in members[0].requests if each[:2] == [PREPARE, "other/k"]]
+        ((n, _),) = [each[3] for each in members[0].requests if each[:2] == [PREPARE, "other/k"]]
         assert n < 3 * MAX_STEP
 
 

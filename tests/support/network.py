@@ -11,6 +11,7 @@ import math
 import os
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
+from contextvars import ContextVar
 from typing import Any, Final, NamedTuple, TypeAlias
 
 import pytest
@@ -35,6 +36,9 @@ from paxoskv.wire.stream import Stream
 
 ROUND_TRIP: Final = 0.001
 STRANGER: Final = b"stranger" * 2
+
+SITE: Final = ContextVar("site", default="")
+"""Where the current task runs. This tells apart the clients that share an id, or hide theirs."""
 
 _PIECE: Final = 10_000  # bytes that are carried at a time
 _Pipe: TypeAlias = trio.StapledStream[Any, Any]
@@ -64,7 +68,8 @@ class Member:
         identity, storage: the arguments.
         address: where clients look for it, by its identity.
         delay: how much later its answers arrive, in seconds.
-        distances: for the ids of distant clients, how many more seconds data takes each way.
+        distances: for the id or the ``SITE`` of each distant client, how many more seconds data
+            takes each way.
         uplink: how many bytes a second it takes from a client that connects from now on.
         downlink: how many bytes a second it sends to each client.
         buffered: whether a tunnel takes all at once that then passes the slow ``uplink``.
@@ -82,7 +87,7 @@ class Member:
         self.storage = storage
         self.address = str(identity.address)
         self.delay = ROUND_TRIP
-        self.distances: dict[bytes, float] = {}
+        self.distances: dict[bytes | str, float] = {}
         self.uplink = math.inf
         self.downlink = math.inf
         self.buffered = False
@@ -220,7 +225,8 @@ class Member:
                 while data := bytes(await source.receive_some(_PIECE)):
                     if self.cut_off:
                         continue
-                    due = trio.current_time() + sum([self.distances.get(me, 0) for me in client])
+                    names = [*client, SITE.get()]
+                    due = trio.current_time() + sum([self.distances.get(me, 0) for me in names])
                     if note is None:
                         self.answered += len(data)
                         coming.send_nowait((due + self.delay, data))
@@ -233,7 +239,10 @@ class Member:
                         coming.send_nowait((due, data))
                         if self.uplink < math.inf:
                             await trio.sleep(len(data) / self.uplink)
-                nursery.cancel_scope.cancel()
+                if note is None:
+                    coming.close()  # a member's farewell arrives before the end of its connection
+                else:
+                    nursery.cancel_scope.cancel()
         connection.cancel()
 
     def _noter(self, client: list[bytes]) -> Callable[[bytes], None]:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from copy import deepcopy
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -61,3 +63,39 @@ def test_r10_only_an_intact_attestation_of_its_own_is_evidence() -> None:
         assert not wiped.lacks(evidence[:index] + bytes([byte ^ 1]) + evidence[index + 1 :])
     for stranger in (OTHER, ME._replace(cluster=new_id())):
         assert not wiped.lacks(History(stranger, None, new_id(), 9).attest())
+
+
+ONE, TWO, THREE = (each * 16 for each in (b"1", b"2", b"3"))
+
+
+def test_r10_a_snapshot_with_memory_lacks_what_it_has_not_told_that_witness() -> None:
+    original = start(None, 5)
+    early = original.tell(ONE)
+    snapshot = deepcopy(original)
+    original.synced = snapshot.synced = 9
+    late, attested = original.tell(ONE), original.attest(TWO)
+    snapshot.tell(THREE)
+    assert early < late
+    assert [each.has_told(early) for each in (original, snapshot)] == [True, True]
+    assert [each.has_told(late) for each in (original, snapshot)] == [True, False]
+    assert [each.lacks(attested, TWO) for each in (original, snapshot)] == [False, True]
+
+
+@given(st.lists(st.tuples(st.sampled_from([ONE, TWO, THREE, ME.acceptor]), st.integers(0, 2))))
+def test_r12_a_witness_that_has_left_the_table_is_not_refused(
+    steps: list[tuple[bytes, int]],
+) -> None:
+    current, told = start(None, 0), list[bytes]()
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(history, "MAX_WITNESSES", 2)
+        for witness, synced in steps:
+            current.synced += synced
+            told.append(current.tell(witness))
+            assert all(map(current.has_told, told))
+            assert len(current._told) <= 2
+
+
+def test_a_point_of_another_length_was_not_told() -> None:
+    current = start(None, 0)
+    told = current.tell(ONE)
+    assert not any(map(current.has_told, [b"", told[:-1], told + b"x"]))

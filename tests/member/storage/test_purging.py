@@ -158,16 +158,26 @@ async def test_freeing_space_after_a_purge_trims_the_change_log():
     assert b"a\xff0\xff" not in dict(host.acceptor.keys.rows.rows(b"")).values()
 
 
-async def test_the_format_is_on_disk_before_the_first_promise_for_a_decision():
+@pytest.mark.parametrize("crashes", [False, True])
+@pytest.mark.parametrize("takes_part", [False, True])
+async def test_a_store_keeps_the_format_of_purging_from_the_first_promise_for_a_decision(
+    takes_part, crashes
+):
     disk = Disk(Random(0), 0.0, None)
     rows = disk.open_rows()
     rows.write([(OWNER, owner_row(IDENTITY, 6))])
     rows.flush()
     host = Host(IDENTITY, disk)
     await host.ask([Find(PURGES, END), ListRange("", PURGES)], 0)
-    assert disk.image().rows[OWNER] == owner_row(IDENTITY, 6)
-    await host.ask([Prepare(Instance(PURGES, 0), Ballot(1, IDENTITY.acceptor))], 0)
-    assert disk.image().rows[OWNER] == owner_row(IDENTITY, 7)
+    if takes_part:
+        await host.ask([Prepare(Instance(PURGES, 0), Ballot(1, IDENTITY.acceptor))], 0)
+    for _ in range(2):  # the second start finds the promise in the store, not in the journal
+        assert disk.image().rows[OWNER] == owner_row(IDENTITY, 8)
+        if crashes:
+            host = Host(IDENTITY, disk)
+        host.stop()
+        assert disk.image().rows[OWNER] == owner_row(IDENTITY, 7 if takes_part else 6)
+        host = Host(IDENTITY, disk)
 
 
 async def test_no_row_of_a_purged_key_stays(tmp_path, engine):
@@ -179,8 +189,12 @@ async def test_no_row_of_a_purged_key_stays(tmp_path, engine):
             host = Host(held.identity, disk)
             reply = await host.ask(requests, 0)
             rows = dict(host.acceptor.keys.rows.rows(b""))
+            if requests == [Find("j", END)]:
+                store = host.acceptor.keys.rows
+                host.stop()
+                (owner,) = store.get([OWNER])
     assert [name for name in rows if b"j/" in name] == []
-    assert (reply.ver, cbor2.loads(rows[OWNER])[0]) == (1000, 7)
+    assert (reply.ver, cbor2.loads(owner)[0]) == (1000, 7)
 
 
 async def test_freezes_add_up_and_bad_ones_are_refused():
