@@ -9,7 +9,7 @@ from functools import partial
 import pytest
 import trio
 
-from paxoskv import Delete, Denied, LockTimeout, Unavailable, VersionTaken, leases, open_kv
+from paxoskv import Delete, Denied, LockTimeout, Put, Unavailable, VersionTaken, leases, open_kv
 from paxoskv._base.rights import Rights
 from paxoskv.member.acceptor.counters import Reason
 from paxoskv.member.backup.file import Guarantee
@@ -47,6 +47,10 @@ USES = calls_except("members", "token_base") | {  # those need no rights
     "set far ahead": partial(CALLS["set"], ver=7),
     "propose": partial(CALLS["propose"], ver=2),
     "modify": partial(CALLS["modify"], function=lambda _: Delete()),
+    "transact": lambda kv, key: kv.transact(
+        [], lambda _: dict.fromkeys([key, "billing/t"], Put(1))
+    ),
+    "get_many as a snapshot": CALLS["transact"],
     "delete": lambda kv, key: kv.delete(f"{key}.new"),
     "add": lambda kv, key: kv.add(f"{key}.new"),
     "keep": lambda kv, key: enter(kv.keep(f"{key}.new", 1)),

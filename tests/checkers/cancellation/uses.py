@@ -114,6 +114,9 @@ WRITES = {
     "put": lambda c: c.kv.put("k", MINE),
     "update": lambda c: c.kv.update("k", lambda old: old + MINE),
     "modify": lambda c: c.kv.modify("k", lambda old: Put(old.val + MINE)),
+    "transact": lambda c: c.kv.transact(
+        ["k", "p/a"], lambda seen: {"k": Put(seen["k"].val + MINE), "p/a": Put(seen["p/a"].val)}
+    ),
     "add": lambda c: c.kv.add("k", MINE),
     "delete": lambda c: c.kv.delete("k"),
 }
@@ -151,6 +154,7 @@ OTHERS = {
     "get of a version": lambda c: c.kv.get("k", 1),
     "latest": lambda c: c.kv.latest("k"),
     "get_many": lambda c: c.kv.get_many(DATA),
+    "transact as a snapshot": lambda c: c.kv.transact(DATA, lambda _: None),
     "history": lambda c: c.kv.history("k"),
     "contenders": lambda c: c.kv.contenders("lock"),
     "scan": lambda c: c.read(c.kv.scan("jobs/"), JOBS),
