@@ -118,12 +118,14 @@ async def test_mapped_ports_are_enough(lan: Lan, security: Security) -> None:
 async def test_members_that_are_cut_off_from_each_other_say_so(
     lan: Lan, security: Security
 ) -> None:
-    lan.firewall("iif lo accept", f"ip saddr != {CLIENT} drop")
+    rules = "iif lo accept", f"ip saddr != {CLIENT} drop"
+    lan.firewall(*rules)
     await lan.start()
     others = [[each for each in lan.addresses if each != own] for own in lan.addresses]
 
-    def all_log(words: str) -> bool:
-        return all(f"{words} {each}" in lan.log(n) for n in range(3) for each in others[n])
+    def all_log(words: str, times: int = 1) -> bool:
+        pairs = [(n, each) for n in range(3) for each in others[n]]
+        return all(lan.log(n).count(f"{words} {each}") >= times for n, each in pairs)
 
     async def unreachable() -> list[list[str]]:
         status = await cluster_status(lan.addresses, 20, security.context())
@@ -131,10 +133,16 @@ async def test_members_that_are_cut_off_from_each_other_say_so(
         return [[*each.unreachable] for each in status.acceptors]
 
     await eventually(lambda: all_log("cannot reach the member at"), 0.1)
-    assert await unreachable() == others
+    status = await cluster_status(lan.addresses, 20, security.context())
+    for member, missing in zip(status.acceptors, others, strict=True):  # none has served yet
+        assert all(words in member.problem for words in ("waits for a quorum", *missing))
     lan.open_firewall()
     await eventually(lambda: all_log("reaches the member at"), 0.1)
+    await eventually(lambda: all("a quorum has confirmed" in lan.log(n) for n in range(3)), 0.1)
     assert await unreachable() == [[], [], []]
+    lan.firewall(*rules)
+    await eventually(lambda: all_log("cannot reach the member at", times=2), 0.1)
+    assert await unreachable() == others
 
 
 @pytest.mark.parametrize("security", ["tls"], indirect=True)
