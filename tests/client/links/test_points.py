@@ -93,6 +93,7 @@ async def test_r10_an_idle_client_is_refused_although_the_journals_have_grown(
         if restarts:  # the members then no longer know what they have told to whom
             cluster.crash("abc")
             cluster.start("abc")
+            await trio.sleep(ATTESTED)
         assert await is_refused(partial(kv.get, "mode"))
 
 

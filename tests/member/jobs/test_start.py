@@ -37,13 +37,16 @@ async def vote_without_b(cluster: Machines) -> dict[str, Snapshot]:
     return snapshot
 
 
-@pytest.mark.parametrize("witness", ["starts later", "is far from the copy"])
+@pytest.mark.parametrize("witness", ["starts later", "runs"])
 async def test_r10_an_old_copy_makes_no_quorum_with_its_witness(
     autojump_clock: MockClock, witness: str
 ) -> None:
+    """The copy needs over a second to ask the witness, but the client is near both."""
+
     async def start_witness() -> None:
         await trio.sleep(2.3)
         cluster.start("b")
+        cluster.members["b"].distances["c"] = 0.8
 
     async with machines() as cluster:
         snapshot = await vote_without_b(cluster)
@@ -121,8 +124,9 @@ async def test_a_member_that_has_started_needs_no_other_member_to_go_on(
 
 
 @pytest.mark.parametrize("waited", [0, 10])
+@pytest.mark.parametrize("known", [3, 5], ids=["told by a client", "told by a member"])
 async def test_a_member_that_has_missed_a_change_is_confirmed_by_the_new_members(
-    autojump_clock: MockClock, waited: float
+    autojump_clock: MockClock, known: int, waited: float
 ) -> None:
     """Too few of the members that it knows are left, so it must hear of the new epoch."""
     async with machines("abcde") as cluster:
@@ -134,7 +138,8 @@ async def test_a_member_that_has_missed_a_change_is_confirmed_by_the_new_members
             cluster.members[name].host.enter(epoch)
         await trio.sleep(ATTESTED)
         cluster.crash("e")
-        cluster.start("a")  # in its own epoch, d alone makes no quorum with it
+        cluster.identities["a"] = staying[0]._replace(members=staying[0].members[:known])
+        cluster.start("a")  # in its own epoch, d makes no quorum with it
         await trio.sleep(waited)
         async with cluster.client() as kv:
             assert await kv.add("tickets") == 1
