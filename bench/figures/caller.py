@@ -10,7 +10,7 @@ import asyncio
 import json
 import sys
 import time
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack
 from statistics import median
 from typing import Final
@@ -18,15 +18,17 @@ from typing import Final
 import trio
 
 from bench.harness.load import wait_for_go
-from paxoskv import open_kv
+from paxoskv import Entry, Put, open_kv
 from paxoskv._base.tasks import map_concurrently
 
-CALLS: Final = "write", "read", "read-modify-write", "take a free lock"
+CALLS: Final = "write", "read", "read-modify-write", "transaction on two keys", "take a free lock"
 
 WARM_UP: Final = 4
 """How many calls of each kind are not counted, because a client is still learning the distances."""
 
 VALUE: Final = b"v" * 100
+
+_STORED: Final = "read", "modify", "first", "second"
 
 
 async def _time(keys: Sequence[str], *calls: Callable[[str], Awaitable[object]]) -> None:
@@ -40,9 +42,13 @@ async def _time(keys: Sequence[str], *calls: Callable[[str], Awaitable[object]])
     print(json.dumps([median(times[WARM_UP:]) for times in took[:-1]]), flush=True)
 
 
+def _modify_all(seen: Mapping[str, Entry]) -> dict[str, Put]:
+    return {key: Put(entry.val.upper()) for key, entry in seen.items()}
+
+
 async def _paxoskv(addresses: Sequence[str], keys: Sequence[str]) -> None:
     async with open_kv(addresses) as other:
-        stored = [f"{key}/{kind}" for key in keys for kind in ("read", "modify")]
+        stored = [f"{key}/{kind}" for key in keys for kind in _STORED]
         await map_concurrently(lambda key: other.set(key, 0, VALUE), stored)
     async with open_kv(addresses) as kv, AsyncExitStack() as held:
         await kv.members()
@@ -52,6 +58,7 @@ async def _paxoskv(addresses: Sequence[str], keys: Sequence[str]) -> None:
             lambda key: kv.set(f"{key}/write", 0, VALUE),
             lambda key: kv.get(f"{key}/read"),
             lambda key: kv.update(f"{key}/modify", lambda old: old.upper()),
+            lambda key: kv.transact([f"{key}/first", f"{key}/second"], _modify_all),
             lambda key: held.enter_async_context(kv.lock(f"{key}/lock")),
             lambda _: held.aclose(),
         )
@@ -61,21 +68,24 @@ async def _etcd(addresses: Sequence[str], keys: Sequence[str]) -> None:
     from bench.peers.aetcd_load import connect  # aetcd is optional
 
     async with connect(*addresses) as client:
-        stored = [f"{key}/{kind}".encode() for key in keys for kind in ("read", "modify")]
+        stored = [f"{key}/{kind}".encode() for key in keys for kind in _STORED]
         await asyncio.gather(*(client.put(key, VALUE) for key in stored))
         txn, session = client.transactions, await client.lease(600)
 
-        async def put_if(condition: object, put: object) -> None:
-            succeeded, _ = await client.transaction([condition], [put], [])
+        async def put_if(conditions: list[object], puts: list[object]) -> None:
+            succeeded, _ = await client.transaction(conditions, puts, [])
             assert succeeded
 
-        async def modify(key: bytes) -> None:
-            # The Txn verifies this read, so the local member may answer it, as in `update`.
-            old = await client.get(key, serializable=True)
-            await put_if(txn.mod(key) == old.mod_revision, txn.put(key, old.value.upper()))
+        async def modify(*keys: bytes) -> None:
+            # The Txn verifies these reads, so the local member may answer them, as in `update`.
+            found = await asyncio.gather(*(client.get(key, serializable=True) for key in keys))
+            await put_if(
+                [txn.mod(old.key) == old.mod_revision for old in found],
+                [txn.put(old.key, old.value.upper()) for old in found],
+            )
 
         async def lock(key: bytes) -> None:  # as Go's Mutex does, in a session that is open
-            await put_if(txn.create(key) == 0, txn.put(key, b"", lease=session))
+            await put_if([txn.create(key) == 0], [txn.put(key, b"", lease=session)])
 
         await asyncio.to_thread(wait_for_go)
         await _time(
@@ -83,6 +93,7 @@ async def _etcd(addresses: Sequence[str], keys: Sequence[str]) -> None:
             lambda key: client.put(f"{key}/write".encode(), VALUE),
             lambda key: client.get(f"{key}/read".encode()),
             lambda key: modify(f"{key}/modify".encode()),
+            lambda key: modify(f"{key}/first".encode(), f"{key}/second".encode()),
             lambda key: lock(f"{key}/lock".encode()),
             lambda key: client.delete(f"{key}/lock".encode()),
         )
