@@ -345,7 +345,7 @@ def test_a_run_fails_and_leaves_no_process(
 ) -> None:
     monkeypatch.setattr(measure, "PROPOSER", (sys.executable, "-c", code))
     monkeypatch.setenv("DUEL_TEST", str(tmp_path))
-    done = duel("--proposers 2 --strategy fast --acceptors 1 --seconds 1")
+    done = duel("--proposers 2 --strategy fast --acceptors 1 --seconds 3")
     assert (done.exit_code, done.stdout) == (1, "")
     assert error in done.stderr
     assert not processes_with(f"DUEL_TEST={tmp_path}")
