@@ -10,7 +10,12 @@ import pytest
 import trio
 
 from paxoskv import Delete, LockTimeout, Put, Unavailable, VersionTaken, open_kv
+from paxoskv.client.client import Client
+from paxoskv.intents import is_intent
+from paxoskv.paxos.operation import VALUE
 from tests.client.steps import addresses, warm
+from tests.client.together import together
+from tests.support.network import ROUND_TRIP
 
 from .clusters import COMMITTED, FINISHED, STAGED, TRIP, VALIDATED, cluster, move, vals, write
 
@@ -152,6 +157,36 @@ async def test_a_caller_that_gives_up_blocks_no_reader(step, how):
                     await by_get(scene.kv)
         with trio.fail_after(TRIP):
             assert await by_get(scene.kv) == (NEW if step >= COMMITTED else OLD)
+
+
+@pytest.mark.parametrize("step", STEPS)
+async def test_r14_a_client_that_is_slower_than_its_intents_moves_once(step):
+    async def stall():
+        await trio.sleep((step - 1.25) * TRIP)
+        for seconds in 3, (TRIP - ROUND_TRIP) / 2:  # the step's requests take 3 s
+            for member in scene.members:
+                member.set_distance(far, seconds)
+            await trio.sleep(TRIP / 2)
+
+    async with cluster() as scene:
+        far = await scene.client(timeout=30)
+        after, _ = await together(lambda: move(far), stall)
+        await trio.sleep(4)
+        assert vals(after) == await by_get(scene.kv) == {"a": 9, "b": 1}
+
+
+async def test_r14_the_record_outlasts_a_write_that_could_not_be_finished(monkeypatch):
+    decide = Client.decide_at_once
+
+    async def fail_for_c(self, key, own, deadline):
+        if key == "c" and not is_intent(own[VALUE]):
+            raise Unavailable("lost")
+        return await decide(self, key, own, deadline)
+
+    async with cluster() as scene:
+        monkeypatch.setattr(Client, "decide_at_once", fail_for_c)
+        assert vals(await scene.kv.transact(WRITES, lambda _: WRITES)) == NEW
+        assert await by_get(scene.kv) == NEW
 
 
 async def abort_once(scene, far, writes):
