@@ -50,7 +50,7 @@ USES = calls_except("members", "token_base") | {  # those need no rights
     "transact": lambda kv, key: kv.transact(
         [], lambda _: dict.fromkeys([key, "billing/t"], Put(1))
     ),
-    "get_many as a snapshot": CALLS["transact"],
+    "transact as a snapshot": CALLS["transact"],
     "delete": lambda kv, key: kv.delete(f"{key}.new"),
     "add": lambda kv, key: kv.add(f"{key}.new"),
     "keep": lambda kv, key: enter(kv.keep(f"{key}.new", 1)),
@@ -65,7 +65,7 @@ KEYS = "billing/k", "config/k", "other/k"
 @pytest.mark.parametrize("name", USES)
 async def test_a_call_works_or_is_denied_at_once(autojump_clock, name):
     call = name.split()[0]
-    allowed = KEYS[: 2 if call in READS else 0 if call in MANAGING else 1]
+    allowed = KEYS[: 2 if call in READS or "snapshot" in name else 0 if call in MANAGING else 1]
     async with guarded(1) as (members, admin):
         for key in KEYS:
             await admin.put(key, "first")
