@@ -29,7 +29,8 @@ class Plan(NamedTuple):
 
     Attributes:
         used: the keys that it has looked up or written.
-        writes: what to write; None: it has used a key that was not read, so its result is void.
+        writes: what to write, if none of those that were not read has a value. None: the function
+            has raised an error, perhaps only because such a key seemed to be missing.
     """
 
     used: list[str]
@@ -43,7 +44,7 @@ Compute: TypeAlias = Callable[[Seen], Plan | Coroutine[Any, Any, Plan]]
 class _Entries(Mapping[str, Entry]):
     """What the function gets: the entries that have a value. It notes the keys that are looked up.
 
-    A key that was not read seems to be missing, so the function must then run again.
+    A key that was not read seems to be missing. If it is not, the function must run again.
     """
 
     def __init__(self, seen: Seen) -> None:
@@ -81,19 +82,16 @@ def planning(function: Function, namespace: str) -> Callable[[Seen], Plan]:
         except Exception:
             if entries.used.keys() <= seen.keys():
                 raise
-            wanted = {}
-        used = entries.used | wanted
-        if not used.keys() <= seen.keys():
-            return Plan([*used], None)
+            return Plan([*entries.used], None)
         writes: Writes = {}
         for key, write in wanted.items():
-            old = value_of(seen[key])
+            old = value_of(seen.get(key))
             if isinstance(write, Put):
                 check_not_held(namespace + key, old)
                 writes[key] = leased(encode_value(write.val), check_ttl(write.ttl))
             elif old is not None:
                 writes[key] = None
-        return Plan([*used], writes)
+        return Plan([*entries.used | wanted], writes)
 
     return compute
 

@@ -73,6 +73,7 @@ class _Transaction:
         raised: what the function has raised in its last run, if anything.
         queued: the keys for which the call takes turns: those that it writes, or keeps losing.
         lost: how many attempts have failed.
+        took: how many seconds steps 2 to 5 have taken in the last one.
     """
 
     client: Client
@@ -84,6 +85,7 @@ class _Transaction:
     raised: Exception | None = None
     queued: set[str] = field(default_factory=set)
     lost: int = 0
+    took: float = 0.0
 
     async def run(self) -> Versions:
         """Make attempts until one succeeds, and return what the keys then hold."""
@@ -103,7 +105,9 @@ class _Transaction:
                     if await self._is_unchanged(seen, {}, self.deadline):
                         raise
                 else:
-                    if writes is None or not await self._may_begin(turns, writes, found):
+                    if writes is None or not await self._read_further(seen):
+                        continue
+                    if not await self._may_begin(turns, writes, found):
                         continue
                     if (after := await self._attempt(seen, writes, found)) is not None:
                         return after
@@ -137,6 +141,17 @@ class _Transaction:
         for key in keys:
             cluster.demand(NAME, key, write=False)
         return found
+
+    async def _read_further(self, seen: Seen) -> bool:
+        """Add the keys that the function has found by itself. Return whether none has a value.
+
+        The function has assumed that, so it need not run again. It could otherwise never write a
+        key with a random name.
+        """
+        further = [full for key in self.keys if (full := self.namespace + key) not in seen]
+        found = await self._read_first(further) if further else {}
+        seen |= {key: found[key] for key in further}
+        return all(value_of(seen[key]) is None for key in further)
 
     def _may_have_record(self, key: str) -> bool:
         rights = self.client.cluster.rights
@@ -174,7 +189,7 @@ class _Transaction:
             raise ProtocolError(about(NAME, f"{text} (see docs/upgrade.md)"))
 
     async def _plan(self, seen: Seen) -> Writes | None:
-        """Run the function. Return its writes; None: it needs further keys."""
+        """Run the function. Return its writes; None: it must run again with further keys."""
         namespace = self.namespace
         try:
             plan = self.compute({key: seen[namespace + key] for key in self.keys})
@@ -232,11 +247,13 @@ class _Transaction:
         record = await self._unused_record(new, found) if len(new) > 1 else {}
         if not self._is_current(seen, {key: client.newest_known(key) or seen[key] for key in seen}):
             return None  # it would only abort
-        # A slow client must get through in the end, so the ttl grows with each failed attempt.
-        ttl = max(_TTL_ROUND_TRIPS * client.latency.write_round_trip, MIN_INTENT_TTL)
-        ttl = min(ttl * (1 + self.lost) + size / MAX_TRANSACTION_BYTES, MAX_INTENT_TTL)
+        # A slow client must get through in the end, so the ttl allows for its earlier attempts.
+        ttl = MIN_INTENT_TTL * (1 + size / MAX_TRANSACTION_BYTES)
+        ttl = max(ttl, _TTL_ROUND_TRIPS * client.latency.write_round_trip, 2 * self.took)
+        ttl, began = min(ttl, MAX_INTENT_TTL), trio.current_time()
         attempt = Attempt(client, seen, new, record, ttl, partial(self._is_unchanged, seen, new))
         written = await attempt.outcome(self.deadline)
+        self.took = trio.current_time() - began
         return None if written is None else after | written
 
     async def _admit(self, seen: Seen, new: Writes) -> int:

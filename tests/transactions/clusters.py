@@ -14,8 +14,9 @@ from paxoskv._base.tasks import unwrapped
 from paxoskv.member.jobs.background import Background
 from paxoskv.member.jobs.expiry import expire
 from paxoskv.member.jobs.settling import settle
+from paxoskv.paxos.messages import Commit, Instance, Proposal, ProposalId
 from tests.client.steps import addresses, warm
-from tests.support.network import network
+from tests.support.network import STRANGER, network
 
 TRIP = 0.02
 """The round trip of a distant client, in seconds, which dwarfs that of a near one."""
@@ -94,6 +95,11 @@ async def keep_moving(kv, source="a", target="b"):
     while True:
         with suppress(Unavailable):
             await move(kv, source, target)
+
+
+def chosen(key, ver, value):
+    proposal = Proposal(ProposalId(STRANGER, ver + 1), value)
+    return Commit(Instance(key, ver), proposal.id, proposal)
 
 
 def vals(entries):

@@ -10,18 +10,17 @@ from paxoskv._base.rights import Rights
 from paxoskv.intents import PAUSE, PAUSED, RECORD, Intent
 from paxoskv.member.backup import _pause, online
 from paxoskv.member.backup.file import Guarantee
-from paxoskv.paxos.messages import Commit, Instance, Proposal, ProposalId
 from paxoskv.paxos.requests import ACCEPT, FIND, PREPARE, SCAN
 from paxoskv.values import decode_value, encode_value
 from paxoskv.wire.access import allows
 from tests.client.steps import addresses
 from tests.client.together import together
 from tests.member.backup.files import Recording, read
-from tests.member.backup.survivors import ME, deliver, new_directories
+from tests.member.backup.survivors import deliver, new_directories
 from tests.support.network import network
 from tests.tools.cli.shell import command
 
-from .clusters import COMMITTED, STAGED, TRIP, cluster, keep_moving, move, write
+from .clusters import COMMITTED, STAGED, TRIP, chosen, cluster, keep_moving, move, write
 
 pytestmark = pytest.mark.no_lag
 
@@ -114,6 +113,21 @@ async def test_a_paused_call_names_the_backup_and_others_go_on():
         assert await _pause.while_paused((await scene.client())._client, work)
 
 
+async def test_r14_a_pause_aborts_a_transaction_that_has_not_staged_its_values():
+    async def stay_unchanged():
+        await trio.sleep(10 * TRIP)
+        assert (await scene.kv.get("a")).val == 10
+
+    async def pause():
+        await trio.sleep(0.75 * TRIP)  # step 1 has found no pause
+        assert await _pause.while_paused(scene.kv._client, stay_unchanged)
+
+    async with cluster() as scene:
+        far = await scene.client()
+        after, _ = await together(lambda: move(far), pause)
+        assert after["a"].val == 9
+
+
 READER, TENANT = Rights(read=("",)), Rights(write=("billing/",))
 
 
@@ -135,11 +149,6 @@ def test_only_a_backup_may_pause_and_only_briefly(ver, value, allowed):
     assert allows(TENANT, (PREPARE, PAUSE, ver, 1)) == (ver == 0)
     assert allows(TENANT, (FIND, PAUSE, 1, -1))
     assert not allows(TENANT, (SCAN, PAUSE, ""))
-
-
-def chosen(key, ver, value):
-    proposal = Proposal(ProposalId(ME, ver + 1), value)
-    return Commit(Instance(key, ver), proposal.id, proposal)
 
 
 @pytest.mark.parametrize(("count", "code"), [(2, 0), (1, 6)])

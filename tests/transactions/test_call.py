@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from functools import partial
+from uuid import uuid4
 
 import pytest
 import trio
@@ -57,6 +58,15 @@ async def test_keys_that_the_function_no_longer_uses_do_not_count():
         await scene.kv.put("switch", 1)
         after = await scene.kv.transact([], plan)
         assert {key.partition("/")[0] for key in after} == {"switch", "on"}
+
+
+async def test_a_key_may_have_a_random_name():
+    def log(_):
+        return {"a": Put(0), f"log/{uuid4()}": Put("reset")}
+
+    async with cluster() as scene:
+        after = await scene.kv.transact(["a"], log)
+        assert [each async for each in scene.kv.scan("log/")] == [*after.values()][1:] != []
 
 
 async def test_an_error_counts_only_for_entries_of_one_moment():

@@ -11,13 +11,25 @@ import trio
 
 from paxoskv import Delete, LockTimeout, Put, Unavailable, VersionTaken, open_kv
 from paxoskv.client.client import Client
-from paxoskv.intents import is_intent
+from paxoskv.intents import RECORD, Intent, is_intent
 from paxoskv.paxos.operation import VALUE
+from paxoskv.values import encode_value
 from tests.client.steps import addresses, warm
 from tests.client.together import together
 from tests.support.network import ROUND_TRIP
 
-from .clusters import COMMITTED, FINISHED, STAGED, TRIP, VALIDATED, cluster, move, vals, write
+from .clusters import (
+    COMMITTED,
+    FINISHED,
+    STAGED,
+    TRIP,
+    VALIDATED,
+    chosen,
+    cluster,
+    move,
+    vals,
+    write,
+)
 
 pytestmark = pytest.mark.no_lag
 
@@ -187,6 +199,32 @@ async def test_r14_the_record_outlasts_a_write_that_could_not_be_finished(monkey
         monkeypatch.setattr(Client, "decide_at_once", fail_for_c)
         assert vals(await scene.kv.transact(WRITES, lambda _: WRITES)) == NEW
         assert await by_get(scene.kv) == NEW
+
+
+async def test_r14_the_members_keep_a_record_for_as_long_as_an_intent_is_open():
+    settle = Client.settle
+
+    async def fail_for_c(self, key, *more):
+        if key == "c":
+            raise Unavailable("lost")
+        return await settle(self, key, *more)
+
+    async with cluster() as scene:
+        with mock.patch.object(Client, "settle", fail_for_c):
+            await abandon(scene, COMMITTED)
+            await trio.sleep(6)
+        assert await by_get(scene.kv.with_timeout(30)) == NEW
+
+
+async def test_r14_the_record_of_a_rival_commits_only_its_own_intents():
+    old, new, record = encode_value("old"), encode_value("new"), "w" + RECORD
+    staged = Intent(old, new, {record: 0}).encoded(1)  # the writer of "y" has lost "w"
+    commits = [chosen(key, 0, staged) for key in "wxy"]
+    commits.append(chosen(record, 0, Intent(None, None, {"w": 0, "x": 0}, 0).encoded(2)))
+    async with cluster() as scene:
+        for member in scene.members:
+            await member.host.learn(commits)
+        assert vals(await scene.kv.get_many([*"wxy"])) == {"w": "new", "x": "new", "y": "old"}
 
 
 async def abort_once(scene, far, writes):

@@ -3,33 +3,38 @@
 from __future__ import annotations
 
 from contextlib import closing
+from functools import partial
 
 import cbor2
 import pytest
 import trio
 
 from paxoskv import ProtocolError, open_kv
+from paxoskv.client.admin.vote_logs import START_LOG
 from paxoskv.errors import StoreError
-from paxoskv.intents import PAUSE, PAUSED
+from paxoskv.intents import PAUSE, PAUSED, is_intent
 from paxoskv.member.acceptor.host import Host
 from paxoskv.member.storage.directory import hold_directory
 from paxoskv.member.storage.records import OWNER
 from paxoskv.paxos.messages import (
+    END,
     FAST,
     Accept,
     Ballot,
+    Find,
     Instance,
     Prepare,
     Proposal,
     ProposalId,
     Scan,
 )
+from paxoskv.wire.messages import Follow
 from tests.client.links.test_tails import previous  # noqa: F401 - a fixture
 from tests.client.steps import addresses
 from tests.member.backup.survivors import ME, deliver, new_directories
 from tests.support.network import STRANGER, network
 
-from .clusters import STAGED, TRIP, cluster, move, vals, write
+from .clusters import COMMITTED, STAGED, TRIP, cluster, move, vals, write
 
 pytestmark = pytest.mark.no_lag
 
@@ -61,11 +66,14 @@ def tombstone(key, ver):
         (tombstone("a", 3), False, True),
         (Prepare(Instance("a", 3), Ballot(1, STRANGER)), False, True),
         (tombstone("other", 0), True, True),
+        (Find("a", END), False, True),
+        (Find("other", END), True, True),
+        (START_LOG, False, False),
         (Scan("a", "", live=True), False, True),
         (Scan("other", ""), True, True),
         (Scan("", ""), False, False),
     ],
-    ids=["delete", "prepare", "another key", "scan", "another prefix", "backup"],
+    ids=repr,
 )
 async def test_r14_an_old_client_is_kept_from_intents(
     autojump_clock, monkeypatch, request_, while_open, afterwards
@@ -88,6 +96,18 @@ async def test_r14_an_old_client_is_kept_from_intents(
         assert await is_served() == while_open
         await trio.sleep(4)
         assert await is_served() == afterwards
+
+
+async def test_r14_a_feed_has_no_intent():
+    async with cluster() as scene:
+        member, far = scene.members[0], await scene.client(timeout=4 * TRIP)
+        follow = partial(member.host.watches.changes, keys=member.host.acceptor.keys)
+        start = follow(Follow("", b"", 0))
+        await scene.kv.put("other", 0)
+        await scene.cut_off(far, COMMITTED, move(far))
+        assert is_intent(member.host.latest_value("a"))
+        changes = follow(Follow("", start.incarnation, start.offset))
+        assert [key for key, *_ in changes.items] == ["other"]
 
 
 @pytest.mark.parametrize(

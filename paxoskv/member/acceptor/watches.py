@@ -14,6 +14,7 @@ from typing import TypeAlias
 
 import trio
 
+from paxoskv.intents import is_intent
 from paxoskv.limits import MAX_PAGE_BYTES, MAX_PAGE_KEYS, MAX_WATCHES
 from paxoskv.member.storage.keys import Keys
 from paxoskv.paxos.messages import MEMBERS, PURGES, Proposal
@@ -82,7 +83,9 @@ class AcceptorWatches(dict[str, dict[_WatchId, int]]):
                 break
             reached = offset
             ver, proposal = keys.get(name).latest_chosen()
-            if proposal is not None:  # None: a commit has named a proposal that is unknown here
+            # None: a commit has named a proposal that is unknown here. After an intent, the next
+            # version is reported.
+            if proposal is not None and not is_intent(proposal.value):
                 items.append((name, ver, proposal))
                 size += len(proposal.value or b"")
         else:

@@ -1,9 +1,10 @@
 """Keeps transactions safe from the clients of the previous release, which know no intents.
 
-Such a client cannot decode an intent, so a read raises an error. But it would list a key that has
-only an intent, delete a record that is still needed, and back up half a transaction. So the member
-closes the connection instead, with the reason. The client sends its frame again, and succeeds once
-the intent is gone, which usually takes milliseconds. Only its backup never succeeds.
+Such a client cannot decode an intent. It would drop that key from a mirror, list a key that has
+only an intent, delete a record that is still needed, and back up half a transaction. So its frame
+waits until the intent is gone, which usually takes milliseconds. If that does not help, the member
+closes the connection with the reason, and the client sends the frame again. Only what passes over
+all keys, such as a backup, never succeeds.
 """
 
 from __future__ import annotations
@@ -11,35 +12,59 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Any, Final
 
+import trio
+
 from paxoskv.errors import ProtocolError
 from paxoskv.intents import MARK
 from paxoskv.member.acceptor.host import Host
-from paxoskv.paxos.requests import KIND, PHASES, SCAN
+from paxoskv.paxos.requests import FIND, KIND, PHASES, SCAN
 from paxoskv.wire.frames import open_requests
+from paxoskv.wire.messages import TRACE
 
 _REASON: Final = "this client has met a transaction, which 0.15.0 does not know; upgrade paxoskv"
 
+_PATIENCE: Final = 0.25  # seconds; the client's other calls wait too
+_POLL_INTERVAL: Final = 0.002  # seconds
 
-def check_frame(host: Host, payload: bytes) -> bool:
-    """Check a frame of requests. Return whether its answer must pass :func:`check_page`.
 
-    Raises:
-        ProtocolError: it writes directly above an open intent, or lists all keys for a backup.
-    """
-    requests: list[Any] = []
+def requests_in(payload: bytes) -> list[Any]:
+    """Return the unchecked requests of a frame."""
     with suppress(ProtocolError):  # which the answer reports
-        _, _, requests, _ = open_requests(payload)
-    has_scan = False
+        return open_requests(payload)[2]
+    return []
+
+
+def meets_intent(host: Host, requests: list[Any]) -> bool:
+    """Return whether a request reads a key with an open intent, or writes directly above one."""
     for request in requests:
         match request:
-            case [int(kind), str(key), int(ver), *_] if kind in PHASES:
-                if host.has_open_intent(key, ver - 1):
-                    raise ProtocolError(_REASON)
-            case [_, str(prefix), _, *options] if request[KIND] == SCAN:
-                if not prefix and options[:1] != [True]:  # even the deleted keys
-                    raise ProtocolError(_REASON)
-                has_scan = True
-    return has_scan
+            case [int(kind), str(key), int(ver), *_] if kind in PHASES or kind == FIND:
+                if host.has_open_intent(key, host.top(key) if kind == FIND else ver - 1):
+                    return True
+    return False
+
+
+async def outwait_intents(host: Host, requests: list[Any]) -> None:
+    """Wait briefly until the requests meet no intent."""
+    with trio.move_on_after(_PATIENCE):
+        while meets_intent(host, requests):  # noqa: ASYNC110 - any of many keys may change
+            await trio.sleep(_POLL_INTERVAL)
+
+
+def check_requests(host: Host, requests: list[Any]) -> bool:
+    """Return whether the answer to some requests must pass :func:`check_page`.
+
+    Raises:
+        ProtocolError: one of them meets an intent, or belongs to a backup.
+    """
+    kinds = [each[KIND] for each in requests if isinstance(each, list | tuple) and each]
+    if TRACE in kinds or meets_intent(host, requests):
+        raise ProtocolError(_REASON)
+    for request in requests:
+        match request:
+            case [kind, "", _, *options] if kind == SCAN and options[:1] != [True]:
+                raise ProtocolError(_REASON)  # it lists all keys, even the deleted ones
+    return SCAN in kinds
 
 
 def check_page(data: bytes) -> None:

@@ -19,6 +19,7 @@ import trio
 from paxoskv._base.arguments import check_key, check_prefix
 from paxoskv._base.gateway_keys import RESERVED, is_reserved
 from paxoskv._http import Response
+from paxoskv.intents import RECORD
 from paxoskv.kv import KV
 from paxoskv.limits import MAX_PAGE_KEYS
 
@@ -291,6 +292,8 @@ def _check_access(token: Token, key: str, *, write: bool) -> None:
         raise denied(f"the keys that begin with {RESERVED} are the gateway's own")
     if not (token.may_write(key) if write else token.may_read(key)):
         raise denied(f"the token may not {'write' if write else 'read'} this key")
+    if write and key.endswith(RECORD):
+        raise bad_request(f"the keys that end with {RECORD} belong to transactions")
     check_key(key)
 
 
