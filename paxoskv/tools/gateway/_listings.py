@@ -37,10 +37,13 @@ from typing import Final, NamedTuple, TypeAlias, TypeVar
 
 import trio
 
-from paxoskv._base.gateway_keys import is_reserved
+from paxoskv._base.gateway_keys import Content, is_reserved, may_be_marked
 from paxoskv._base.tasks import map_concurrently
+from paxoskv.client.features.iterators import Scan
+from paxoskv.client.features.pacing import paced_entry
 from paxoskv.kv import KV
 from paxoskv.limits import MAX_PAGE_BYTES, MAX_PAGE_KEYS
+from paxoskv.paxos.operation import VALUE, VERSION, Known
 
 from ._keys import KeyOperations, Version, to_version
 from ._refusals import contended, too_large
@@ -53,6 +56,7 @@ _T = TypeVar("_T")
 Listing: TypeAlias = dict[str, Version]
 """The keys in order, including those with a hidden value (see :class:`.Content`)."""
 
+_EMPTY: Final = Content(b"")
 _STRICT_SCANS: Final = 3
 _BATCH: Final = 32  # concurrent calls of one request
 
@@ -99,10 +103,10 @@ class Listings:
 
     async def _read(self, selection: Selection, *, is_bulk: bool) -> Listing:
         deadline = trio.current_time() + LISTING_TIMEOUT
-        first = await self._scan(selection, is_bulk)
+        first = await self._scan(selection, is_bulk, {})
         for scans in count(2):
             orphans = await self._free_orphans(first)
-            second = await self._scan(selection, is_bulk)
+            second = await self._scan(selection, is_bulk, first)
             if scans <= _STRICT_SCANS:
                 agree = not orphans and first == second
             else:
@@ -114,25 +118,28 @@ class Listings:
             first = second
         raise contended(", or list fewer keys, or add ?stale if the listing need not be a snapshot")
 
-    async def _scan(self, selection: Selection, is_bulk: bool) -> Listing:
+    async def _scan(self, selection: Selection, is_bulk: bool, earlier: Listing) -> Listing:
+        """Scan once. A version that is in the ``earlier`` listing is not decoded again."""
         listing: Listing = {}
         kept = scanned = scanned_bytes = 0
         for prefix in selection.prefixes:
-            async for entry in self._kv.scan(prefix):
-                version = to_version(entry)
-                size = len(version.content.value or b"")
-                scanned, scanned_bytes = scanned + 1, scanned_bytes + size
+            scan = Scan(self._kv._client, prefix, "", None)
+            while page := await scan.next_versions():
+                scanned += len(page)
+                scanned_bytes += sum([len(known[VALUE] or b"") for _, known in page])
                 if not is_bulk and (scanned > MAX_PAGE_KEYS or scanned_bytes > MAX_PAGE_BYTES):
                     raise _BulkyError
-                if is_reserved(entry.key):
-                    continue
-                if size and not selection.values:
-                    version, size = version._replace(content=replace(version.content, value=b"")), 0
-                listing[entry.key] = version
-                kept += len(entry.key) + size
-                if len(listing) > MAX_LISTING_KEYS or kept > MAX_LISTING_BYTES:
-                    limit = f"{MAX_LISTING_KEYS} keys and {MAX_LISTING_BYTES} bytes"
-                    raise too_large("the listing", f"{limit}; ask for a longer prefix")
+                for key, known in page:
+                    if is_reserved(key):
+                        continue
+                    version = earlier.get(key)
+                    if version is None or version.ver != known[VERSION]:
+                        version = await _to_version(key, known, needs_value=selection.values)
+                    listing[key] = version
+                    kept += len(key) + len(version.content.value or b"")
+                    if len(listing) > MAX_LISTING_KEYS or kept > MAX_LISTING_BYTES:
+                        limit = f"{MAX_LISTING_KEYS} keys and {MAX_LISTING_BYTES} bytes"
+                        raise too_large("the listing", f"{limit}; ask for a longer prefix")
         return listing
 
     async def _free_orphans(self, listing: Listing) -> bool:
@@ -156,6 +163,16 @@ class Listings:
         async for entry in self._kv.watch_prefix(prefix, known):
             if not is_reserved(entry.key):
                 return
+
+
+async def _to_version(key: str, known: Known, *, needs_value: bool) -> Version:
+    """Convert a version. Unless its value is needed, only one with flags or a lock is decoded."""
+    if not (needs_value or may_be_marked(known[VALUE] or b"")):
+        return Version(known[VERSION], _EMPTY)
+    version = to_version(await paced_entry(key, known))
+    if needs_value or not version.content.value:
+        return version
+    return version._replace(content=replace(version.content, value=b""))
 
 
 def holders_of(listing: Listing) -> list[str]:

@@ -1,0 +1,58 @@
+"""``get_many``: reads the keys that the client has not cached in pages of just those keys.
+
+A page takes several times less CPU time than the look-ups of its keys. But it waits for the
+members' disks, and has even the values that the client has cached. So the other keys are looked up.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from os.path import commonprefix
+from typing import Final
+
+from paxoskv._base.tasks import map_concurrently
+from paxoskv.client.namespace import ClientView
+from paxoskv.errors import Denied, ProtocolError
+from paxoskv.paxos.operation import Known
+
+MIN_PAGE_KEYS: Final = 32
+"""Fewer keys are looked up."""
+
+
+async def read_many(client: ClientView, keys: list[str]) -> dict[str, Known | None]:
+    """Read up to ``MAX_COLUMN_KEYS`` distinct keys. One that has no value may be left out.
+
+    The errors are those of :meth:`.Client.get`.
+    """
+    found: dict[str, Known | None] = {}
+
+    async def look_up(some: list[str]) -> None:
+        found.update(zip(some, await map_concurrently(client.get, some), strict=True))
+
+    async def read(some: list[str]) -> None:
+        if len(some) < MIN_PAGE_KEYS or some is cached:
+            return await look_up(some)
+        try:
+            page, end = await client.page(commonprefix(some), "", live=True, keys=some)  # noqa: RUF071
+        except (Denied, ProtocolError):
+            # The client may not read all of that prefix, or a member runs the previous release.
+            return await look_up(some)
+        for key, latest in page.items():
+            if isinstance(latest, ProtocolError):
+                raise latest
+            found[key] = latest
+        if end is not None:
+            # The page is full. Reading further ones in turn would take a round trip for each.
+            done = bisect_right(some, end)
+            size = max(done * 7 // 8, 1)
+            await map_concurrently(
+                read, [some[at : at + size] for at in range(done, len(some), size)]
+            )
+        return None
+
+    new = {key for key in keys if client.newest_known(key) is None}
+    cached = [key for key in keys if key not in new]
+    await (
+        look_up(keys) if len(new) < MIN_PAGE_KEYS else map_concurrently(read, [sorted(new), cached])
+    )
+    return found
