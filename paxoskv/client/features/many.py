@@ -45,14 +45,14 @@ async def read_many(client: ClientView, keys: list[str]) -> dict[str, Known | No
             # The page is full. Reading further ones in turn would take a round trip for each.
             done = bisect_right(some, end)
             size = max(done * 7 // 8, 1)
-            await map_concurrently(
-                read, [some[at : at + size] for at in range(done, len(some), size)]
-            )
+            rest = [some[at : at + size] for at in range(done, len(some), size)]
+            await map_concurrently(read, rest)
         return None
 
     new = {key for key in keys if client.newest_known(key) is None}
     cached = [key for key in keys if key not in new]
-    await (
-        look_up(keys) if len(new) < MIN_PAGE_KEYS else map_concurrently(read, [sorted(new), cached])
-    )
+    if len(new) < MIN_PAGE_KEYS:
+        await look_up(keys)
+    else:
+        await map_concurrently(read, [sorted(new), cached])
     return found

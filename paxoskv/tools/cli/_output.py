@@ -7,7 +7,7 @@ import logging
 import os
 import re
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import asdict
 from typing import Any, Final, NamedTuple, TextIO
@@ -46,12 +46,15 @@ def show_entry(entry: Entry, as_json: bool) -> None:
         click.echo(f"{key} version {entry.ver} {shown}")
 
 
-def show_key(key: str, as_json: bool) -> None:
-    """Print a key on a line of its own. One that could be misread is printed as a JSON string."""
-    if as_json:
-        click.echo(_dump({"key": key}))
-    else:
-        click.echo(_dump(key) if _needs_quotes(key) or key.startswith('"') else key)
+def show_keys(keys: Iterable[str], as_json: bool) -> None:
+    """Print each key on a line of its own. One that could be misread is printed as a JSON string."""
+
+    def line(key: str) -> str:
+        if as_json:
+            return _dump({"key": key})
+        return _dump(key) if _needs_quotes(key) or key.startswith('"') else key
+
+    click.echo("\n".join(map(line, keys)))
 
 
 def show_deleted(prefix: str, deleted: int, as_json: bool, *, dry_run: bool) -> None:
