@@ -1,13 +1,15 @@
 """Copies of data directories: those that are harmless, and those that must be refused (R10).
 
-In every run, it is a violation if a member is refused although its disk is not an old copy.
+In every run, it is a violation if a member is refused although its disk is not an old copy, or if
+it refuses a client although it has forgotten nothing.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager, suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, suppress
+from copy import deepcopy
 from dataclasses import replace
 from itertools import count
 from random import Random
@@ -15,6 +17,7 @@ from random import Random
 import trio
 
 from paxoskv import PaxosKVError
+from paxoskv.member.storage.history import History
 
 from .absences import WRITER
 from .clients import PATIENCE
@@ -24,6 +27,7 @@ from .machines import Machine
 from .network import Network
 from .observer import Observer
 from .processes import HERE
+from .survivors import REVERTED, ROLLED_BACK, Survivor
 
 STORED = 2.0
 """Within how many seconds the members have stored a start, or have refused a member."""
@@ -31,8 +35,18 @@ STORED = 2.0
 _CLIENTS = 6
 """Of a block, with ten keys each. More keys could outrun the small pages of a reconfiguration."""
 
-OLD_COPIES = "initial directory", "stopped copy", "stopped copy without later writes", "snapshot"
+WITH_MEMORY = "snapshot with memory"
+
+OLD_COPIES = (
+    "initial directory", "stopped copy", "stopped copy without later writes", "snapshot",
+    WITH_MEMORY,
+)  # fmt: skip
 """What may be put in the place of a member's directory."""
+
+EARLY, LATE, SLOW = "early evidence", "late evidence", "slow evidence"
+"""An old copy finds its witnesses at once, or starts before them, or cannot reach them at first."""
+
+_MOMENT = 1e-6  # seconds in which a member does all that takes no simulated time
 
 
 class Copies:
@@ -92,80 +106,141 @@ class Copies:
     async def roll_back_all(self, fail: Callable[[], Awaitable[None]]) -> None:
         """Copy all directories while all are stopped, and return to those copies later."""
         machines = [*self._cluster.machines.values()]
-        self._stop(*machines)
-        images = [machine.disk.image() for machine in machines]
-        await self._start(*machines)
-        async with self.writing():
-            await fail()
-        self._stop(*machines)
-        for machine, image in zip(machines, images, strict=True):
-            machine.disk.restore(image)
-        for machine in self._rng.sample(machines, len(machines)):
-            await self._start(machine)
-            await trio.sleep(self._rng.choice((0.0, 1.5)))
+        async with self._survivor(ROLLED_BACK) as survivor:
+            self._stop(*machines)
+            images = [machine.disk.image() for machine in machines]
+            survivor.on_snapshot()
+            await self._start(*machines)
+            async with self.writing():
+                await fail()
+            await survivor.write()
+            self._stop(*machines)
+            survivor.on_rollback()
+            for machine, image in zip(machines, images, strict=True):
+                machine.disk.restore(image)
+            for machine in self._rng.sample(machines, len(machines)):
+                await self._start(machine)
+                await trio.sleep(self._rng.choice((0.0, 1.5)))
         self.seen["all rolled back"] += 1
 
+    async def revert_all(self) -> None:
+        """Return to snapshots of all running members, with their memory.
+
+        A client that has outlived this returns only when they have written more than they forgot.
+        """
+        machines = [*self._cluster.machines.values()]
+        paths = [(REVERTED, machine.name) for machine in machines]
+        async with self._survivor(REVERTED) as survivor:
+            snapshots = [(each.disk.image(), _memory_of(each)) for each in machines]
+            survivor.on_snapshot()
+            await survivor.write()
+            positions = {machine: machine.position for machine in self._cluster.members}
+            self._stop(*machines)
+            survivor.on_rollback()
+            with self._blocked(paths):
+                for machine, (image, memory) in zip(machines, snapshots, strict=True):
+                    machine.disk.restore(image)
+                    await self._resume(machine, memory)
+                await self._write_beyond(positions)
+        self.seen["all reverted"] += 1
+
+    def _survivor(self, host: str) -> AbstractAsyncContextManager[Survivor]:
+        return Survivor(host, Random(self._rng.random()), self._observer).running(self._cluster)
+
     async def roll_back_one(self) -> None:
-        """Give a member an old copy. It must be refused twice, and its right directory accepted."""
+        """Give a member an old copy. It must be refused, and its right directory accepted."""
         rng, network = self._rng, self._network
         network.weather = replace(network.fair, latency=0.005, jitter=0.005, spikes=0.0)
         victim, *others = rng.sample(self._cluster.members, len(self._cluster.members))
         kind = rng.choice(OLD_COPIES)
         self._stop(victim, *others)  # this ends the connections that were dropped silently
         await self._start(victim, *others)
-        old = await self._outdate(victim, kind)
+        old, memory = await self._outdate(victim, kind)
         self._stop(victim, *others)
         right = victim.disk.image()
         self._put_back(victim, old)
-        is_late = rng.random() < 0.5
-        if is_late:
-            await self._start(victim)
-            async with self.writing(victim):
-                await trio.sleep(4.0)
-        await self._start(*others)
-        await trio.sleep(0.5)
-        # With no other member of its old epoch to ask, it is late too.
-        is_late = is_late or (kind == "initial directory" and others[0].host.acceptor.epoch > 0)
-        if not is_late:
-            for other in others[1:]:
-                other.damage_attestations(rng)
-        for _ in range(2):
-            await self._expect_refusal(victim, kind, is_late=is_late)
+        if kind == WITH_MEMORY:
+            await self._revert(victim, memory, others)
+        else:
+            await self._start_old_copy(victim, kind, others)
         victim.disk.restore(right)
         victim.is_old_copy = False
         await self._start(victim)
         await trio.sleep(STORED)
         self.seen[kind] += 1
-        self.seen["late evidence" if is_late else "early evidence"] += 1
 
-    async def _outdate(self, machine: Machine, kind: str) -> Image:
-        """Return a copy of a disk, once the other members know that it is outdated."""
+    async def _start_old_copy(self, victim: Machine, kind: str, others: list[Machine]) -> None:
+        """Start an old copy at least twice. It must be refused each time, before it has voted."""
+        how = self._rng.choice((EARLY, EARLY, LATE, SLOW))
+        # The members of its old epoch may all be gone, or it may have been the only one.
+        is_misled = kind == "initial directory" and others[0].host.acceptor.epoch > 0
+        if how != EARLY:
+            with self._blocked([(victim.name, each.name) for each in others if how == SLOW]):
+                await self._start(victim, *others * (how == SLOW))
+                async with self.writing(victim):
+                    await trio.sleep(4.0)
+            if not is_misled:
+                self._check_no_vote(victim, kind)
+        await self._start(*others)
+        await trio.sleep(0.5)
+        is_late = how != EARLY or is_misled
+        if not is_late:
+            for other in others[1:]:
+                other.damage_attestations(self._rng)
+        for _ in range(2):
+            refusals = victim.refusals
+            async with self.writing(victim):
+                await self._start(victim)
+                await trio.sleep(2 * STORED if is_late else STORED)
+            if self._is_refused(victim, kind, refusals) and not is_misled:
+                self._check_no_vote(victim, kind)
+        self.seen[how] += 1
+
+    async def _revert(self, victim: Machine, memory: History | None, others: list[Machine]) -> None:
+        """Let a snapshot go on, and write more than it forgot before it reaches the others."""
+        position, refusals = victim.position, victim.refusals
+        assert memory is not None, f"{victim} did not serve at its snapshot"
+        with self._blocked([(victim.name, each.name) for each in others]):
+            await self._start(*others)
+            await self._resume(victim, memory)
+            await self._write_beyond({victim: position})
+        await trio.sleep(2 * STORED)
+        self._is_refused(victim, WITH_MEMORY, refusals)
+        # The copy has served, so the others' own clients may know what the right directory lacks.
+        self._stop(victim, *others)
+        await self._start(*others)
+
+    async def _outdate(self, machine: Machine, kind: str) -> tuple[Image, History | None]:
+        """Return a copy of a disk and of the memory, once the others know that it is outdated."""
         await trio.sleep(STORED)
         if kind.startswith("stopped"):
             self._stop(machine)
         image = machine.disk.initial if kind == "initial directory" else machine.disk.image()
+        memory = _memory_of(machine)
         await self._start(machine)
         # The stop may have swallowed a reply. The witness would then wait for its connection to
         # time out, and learn of this start too late.
         self._network.keep_alive()
         if "without" not in kind:
             await trio.sleep(0.5)
-            position = machine.position
-            with trio.fail_after(60):
-                async with self.writing():
-                    while machine.position == position:  # noqa: ASYNC110 - nothing announces it
-                        await trio.sleep(0.05)
+            await self._write_beyond({machine: machine.position})
         await trio.sleep(STORED)
-        return image
+        return image, memory
 
-    async def _expect_refusal(self, machine: Machine, kind: str, *, is_late: bool) -> None:
-        refusals = machine.refusals
-        async with self.writing(machine):
-            await self._start(machine)
-            await trio.sleep(2 * STORED if is_late else STORED)
-        if machine.refusals == refusals:
+    async def _write_beyond(self, positions: dict[Machine, int]) -> None:
+        """Write until the journals of these members have passed these positions."""
+        with trio.fail_after(60):
+            async with self.writing():
+                while any(each.position <= at for each, at in positions.items()):  # noqa: ASYNC110
+                    await trio.sleep(0.05)
+
+    def _is_refused(self, machine: Machine, kind: str, before: int) -> bool:
+        if machine.refusals == before:
             self._observer.violated(f"{machine} is not refused with its {kind}")
-        elif not is_late and machine.position > machine.began_at:
+        return machine.refusals > before
+
+    def _check_no_vote(self, machine: Machine, kind: str) -> None:
+        if machine.position > machine.began_at:
             self._observer.violated(f"{machine} has voted with its {kind}")
 
     async def wipe_unnoticed(self) -> None:
@@ -198,3 +273,28 @@ class Copies:
     async def _start(self, *machines: Machine) -> None:
         for machine in machines:
             await machine.start(self._nursery)
+
+    async def _resume(self, machine: Machine, memory: History | None) -> None:
+        """Start a member. With its ``memory``, it knows of no start, and serves at once."""
+        machine.memory = memory
+        await self._start(machine)
+        if memory is not None:
+            while machine.memory is not None:  # noqa: ASYNC110 - until it has opened its disk
+                await trio.sleep(_MOMENT)
+            await trio.sleep(_MOMENT)
+            machine.host.gate.open()
+
+    @contextmanager
+    def _blocked(self, paths: list[tuple[str, str]]) -> Iterator[None]:
+        """Let no connection be made on these paths during a block, in either direction."""
+        for path in paths:
+            self._network.block(*path)
+        yield
+        for path in paths:
+            self._network.unblock(*path)
+
+
+def _memory_of(machine: Machine) -> History | None:
+    """Return what a snapshot keeps of the memory of a member, if that serves."""
+    serves = machine.is_started and machine.host.gate.is_open
+    return deepcopy(machine.host.witness.history) if serves else None

@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import nullcontext
 from random import Random
 
 import trio
 
+from bench.harness.simulated import replaced
 from paxoskv._base.identity import Address, Identity
 from paxoskv.errors import DirectoryError, StoreDamaged, StoreError
-from paxoskv.member.acceptor import _commits
+from paxoskv.member.acceptor import _commits, _recovery
 from paxoskv.member.acceptor.host import Host
+from paxoskv.member.storage.history import History
 from paxoskv.member.tasks import RunningMember, start_member
 
 from .disk import Disk, Killed
@@ -43,11 +46,13 @@ class Machine:
         is_old_copy: whether its disk was replaced with an old copy, so that it may be refused.
         refusals: how often it was refused. Unlike ``paxoskv serve``, it may be started again.
         began_at: its ``position`` at its last start.
+        memory: if set, its next start is none: it goes on with this history, as a snapshot does.
     """
 
     host: Host
     running: RunningMember | None = None
     joins = False
+    memory: History | None = None
 
     def __init__(
         self,
@@ -196,8 +201,10 @@ class Machine:
 
     def open(self) -> bool:
         """Open the acceptor, and return whether its disk allowed that."""
+        memory, self.memory = self.memory, None
         try:
-            self.host = Host(self.identity, self.disk, self._rng.choice(self._keep))
+            with replaced(_recovery, "History", lambda *_: memory) if memory else nullcontext():
+                self.host = Host(self.identity, self.disk, self._rng.choice(self._keep))
         except StoreDamaged:
             raise
         except StoreError as error:

@@ -1,6 +1,8 @@
 """What makes the tasks of a host a process: a clock and a secret of its own, and it can be stopped.
 
 Only the clock of leases differs between hosts. trio has one clock for all.
+
+The hosts ``s+1``, ``s+2`` and so on run copies of one process, so they share its clock and secret.
 """
 
 from __future__ import annotations
@@ -23,6 +25,11 @@ SLOW, FAST = 0.95, 1.05
 """The speeds of clocks between which leases are promised to be safe."""
 
 
+def is_copy(host: str) -> bool:
+    """Return whether a host runs one of several copies of a process."""
+    return "+" in host
+
+
 class Processes(trio.abc.Instrument):
     """The processes of all hosts.
 
@@ -35,7 +42,7 @@ class Processes(trio.abc.Instrument):
     """
 
     def __init__(self, clock: Clock, skew: Callable[[str], Skew]) -> None:
-        self.skew = cache(skew)
+        self.skew = cache(lambda host: skew(host.partition("+")[0]))
         self.killed: dict[str, float] = {}
         self._clock = clock
         self._stopped: dict[str, list[trio.lowlevel.Task]] = {}  # with the tasks that could run
@@ -43,11 +50,14 @@ class Processes(trio.abc.Instrument):
 
     def now(self) -> float:
         """Return what the clock of this host shows."""
-        return self.skew(HERE.get()).shown(self._clock.now)
+        shown = self.skew(host := HERE.get()).shown(self._clock.now)
+        # Simulated timers have no jitter. Copies would renew a lease in the same nanosecond, which
+        # gives their leases the same id.
+        return round(shown, 8) + int(host[-1]) * 1e-9 if is_copy(host) else shown
 
     def seal(self, made: bytes) -> bytes:
         """Return what marks lease bytes as those of this host."""
-        return blake2b(made + HERE.get().encode(), digest_size=8).digest()
+        return blake2b(made + HERE.get().partition("+")[0].encode(), digest_size=8).digest()
 
     def stop(self, host: str) -> None:
         """Let no task of a host go on from its next await, not even if it is cancelled."""

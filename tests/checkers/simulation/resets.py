@@ -88,20 +88,28 @@ class Resets:
             call.ended, call.outcome = next(order), Outcome.OK
 
     def check(self) -> Iterator[str]:
-        """Yield what is wrong. An addition's entry is the version that has reached its total."""
-        chosen = self._observer.chosen
-        values = {each.ver: decode_value(chosen[each].proposal.value) for each in chosen}
-        versions = {
-            total: Entry(KEY, ver, value)
-            for ver, value in values.items()
-            for total in range(max(values.get(ver - 1, 0), value - value % STEP) + 1, value + 1)
-        }
-        additions = [each for each in self._calls if each.call == "add"]
-        if len(versions) > len(additions):
-            yield f"{len(additions)} additions have counted {len(versions)} times"
-        for call in additions:
-            if call.outcome is Outcome.OK and call.val in versions:
-                call.entries = [versions.pop(call.val)]
-            elif call.outcome is Outcome.OK:
-                yield f"the total {call.val} is in no version, or was told twice: {call}"
-        yield from check_calls(self._calls, self._observer)
+        """Yield what is wrong."""
+        return check_counter(self._calls, self._observer)
+
+
+def check_counter(calls: list[Operation], observer: Observer) -> Iterator[str]:
+    """Yield what is wrong with the calls of ``KEY``.
+
+    An addition's entry is the version that has reached its total.
+    """
+    chosen = {ver: each for (key, ver), each in observer.chosen.items() if key == KEY}
+    values = {ver: decode_value(each.proposal.value) for ver, each in chosen.items()}
+    versions = {
+        total: Entry(KEY, ver, value)
+        for ver, value in values.items()
+        for total in range(max(values.get(ver - 1, 0), value - value % STEP) + 1, value + 1)
+    }
+    additions = [each for each in calls if each.call == "add"]
+    if len(versions) > len(additions):
+        yield f"{len(additions)} additions have counted {len(versions)} times"
+    for call in additions:
+        if call.outcome is Outcome.OK and call.val in versions:
+            call.entries = [versions.pop(call.val)]
+        elif call.outcome is Outcome.OK:
+            yield f"the total {call.val} is in no version, or was told twice: {call}"
+    yield from check_calls(calls, observer)

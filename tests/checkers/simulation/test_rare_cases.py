@@ -11,8 +11,9 @@ import pytest
 from tests.checkers.conftest import Search
 
 from . import holders, run
+from .clones import HOLDERS_COPIED, RENEWED, YIELDED
 from .conftest import Reach
-from .copies import OLD_COPIES
+from .copies import EARLY, LATE, OLD_COPIES, SLOW
 from .guesses import WRONG
 from .network import Weather
 from .observer import EARLY_REFUSALS, EARLY_VOTES
@@ -53,7 +54,12 @@ CASES = {
     "r10 old copies are refused and nothing else is": (
         100,
         runs(4.0, "copies", "copies+changes"),
-        [*OLD_COPIES, "all rolled back", "early evidence", "late evidence", "late first start"],
+        [*OLD_COPIES, "all rolled back", "all reverted", EARLY, LATE, SLOW, "late first start"],
+    ),
+    "r5 copies of a client call, and hold its lock": (
+        20,
+        runs(4.0, "clones"),
+        dict.fromkeys(("ok", "taken", "created", "added", HOLDERS_COPIED, RENEWED, YIELDED), 5),
     ),
     "r10 volumes are wiped at every stage": (
         400,
