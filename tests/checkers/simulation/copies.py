@@ -246,7 +246,8 @@ class Copies:
     async def wipe_unnoticed(self) -> None:
         """Give a member its initial directory while nobody has evidence. It must learn all keys."""
         victim, *others = self._rng.sample(self._cluster.members, len(self._cluster.members))
-        self._stop(victim)
+        self._stop(victim, *others)  # the points that their own clients have are evidence too
+        await self._start(*others)
         await trio.sleep(0.5)
         for other in others:
             other.damage_attestations(self._rng)

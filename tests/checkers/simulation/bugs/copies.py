@@ -115,9 +115,12 @@ def ids_are_not_compared(right):
 
 @bug(History, "_has", PUT_BACK, MISSED)
 def later_records_make_up_for_lost_ones(right):
-    return lambda self, point, name: (
-        point.position <= self.synced and right(self, point._replace(position=0), name)
-    )
+    def broken(self: History, point: Point, name: bytes) -> Any:
+        if point.start < self._starts[-1].start and point.position <= self.synced:
+            point = point._replace(position=0)
+        return right(self, point, name)
+
+    return broken
 
 
 @bug(Witness, "reply", PUT_BACK, MISSED)
