@@ -6,7 +6,7 @@ import math
 import struct
 from datetime import UTC, datetime
 from io import BytesIO
-from typing import Any, NoReturn
+from typing import Any
 
 import cbor2
 import pytest
@@ -44,15 +44,24 @@ def mapping(*keys: bytes) -> bytes:
 
 @pytest.fixture
 def no_decoding(monkeypatch: pytest.MonkeyPatch) -> None:
-    def decoder(*_: object, **__: object) -> NoReturn:
-        pytest.fail("cbor2 saw the bytes")
+    monkeypatch.setattr(cbor2, "load", lambda *_, **__: pytest.fail("cbor2 saw the bytes"))
 
-    monkeypatch.setattr(cbor2, "CBORDecoder", decoder)
+
+@pytest.fixture
+def no_hashing(monkeypatch: pytest.MonkeyPatch) -> None:
+    load = cbor2.load
+
+    def strictly(file: BytesIO, **options: Any) -> Any:
+        assert options["strict_hashable_types"], "cbor2 may hash any key"
+        return load(file, **options)
+
+    monkeypatch.setattr(cbor2, "load", strictly)
 
 
 @pytest.fixture
 def no_scan(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(strictcbor, "_scan", lambda *_: pytest.fail("the bytes were scanned"))
+    for name in "_scan", "_cached_scan":
+        monkeypatch.setattr(strictcbor, name, lambda *_: pytest.fail("the bytes were scanned"))
 
 
 # --- One item, whole and plain ----------------------------------------------------------
@@ -178,7 +187,6 @@ def test_a_frame_of_tiny_items_is_refused_before_it_is_decoded(data: bytes) -> N
         envelope(data)
 
 
-@pytest.mark.usefixtures("no_decoding")
 def test_a_value_has_no_more_items_than_the_largest_has_bytes() -> None:
     with pytest.raises(ProtocolError, match=f"more than {MAX_ENCODED_VALUE_BYTES} items"):
         decode_value(head(4, MAX_ENCODED_VALUE_BYTES))
@@ -193,7 +201,14 @@ def test_a_scan_remembers_no_more_than_the_depth() -> None:
 @pytest.mark.usefixtures("no_scan")
 def test_what_is_common_is_not_scanned() -> None:
     envelope(cbor2.dumps([7, [[2, "key", 0, 1, bytes(16), bytes(16), 1, bytes(100)]] * 128]))
-    for value in (0, -1, 2**64 - 1, "text", b"x" * 100_000):
+    for value in (
+        0,
+        -1,
+        2**64 - 1,
+        "text",
+        b"x" * 100_000,
+        {"items": [{"id": 2**70, "price": 0.5}, None]},
+    ):
         assert decode_value(encode_value(value)) == value
 
 
@@ -214,7 +229,7 @@ WEAK_KEYS = [b"\x00", b"\x20", head(0, 2**64 - 1), head(1, 2**64 - 1), b"\xf4", 
 STRONG_KEYS = [b"\x40", b"\x60", b"\x58\x01a", b"\x78\x01a"]
 
 
-@pytest.mark.usefixtures("no_decoding")
+@pytest.mark.usefixtures("no_hashing")
 @pytest.mark.parametrize("key", NOT_KEYS)
 def test_what_is_no_key_of_a_value_is_refused_before_it_is_hashed(key: bytes) -> None:
     for data in (
@@ -252,7 +267,7 @@ def test_in_an_envelope_only_text_and_bytes_are_keys(key: bytes) -> None:
             envelope(data.ljust(2001, b"\x00"), 2000)
 
 
-@pytest.mark.usefixtures("no_decoding")
+@pytest.mark.usefixtures("no_hashing")
 @pytest.mark.parametrize("key", WEAK_KEYS)
 def test_a_large_dict_has_no_keys_whose_hashes_are_known(key: bytes) -> None:
     # Such keys can all be made to collide: 80 000 of 32 bits each took 7 s to become a dict.

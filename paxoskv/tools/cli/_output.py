@@ -47,7 +47,7 @@ def show_entry(entry: Entry, as_json: bool) -> None:
 
 
 def show_keys(keys: Iterable[str], as_json: bool) -> None:
-    """Print each key on a line of its own. One that could be misread is printed as a JSON string."""
+    """Print one key per line. One that could be misread is printed as a JSON string."""
 
     def line(key: str) -> str:
         if as_json:

@@ -92,6 +92,7 @@ class Workload:
         exclusive: how many of the sets are exclusive.
         gaps: the keys that also get sets beyond their next version.
         after: where scans begin, if there are keys before it that are in no history.
+        padding: how many absent keys a ``get_many`` adds, so that it reads a page.
     """
 
     kv: KV
@@ -100,6 +101,7 @@ class Workload:
     exclusive = 0.7
     gaps: Sequence[str] = ("g.gaps",)
     after = ""
+    padding = 0
 
     def __init__(
         self,
@@ -262,7 +264,9 @@ class Workload:
         """Record a ``get`` of each key, which lasts as long as the whole call."""
         gets = {key: self._recorder.invoke("get", key) for key in dict.fromkeys(keys)}
         try:
-            found = await self.kv.get_many(keys)
+            found = await self.kv.get_many(
+                [*keys, *(f"{keys[0]}~{n}" for n in range(self.padding))]
+            )
         except (Unavailable, *self.tolerated, *self.denials):
             for operation in gets.values():
                 self._recorder.complete(operation, Outcome.FAILED)

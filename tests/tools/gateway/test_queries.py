@@ -10,6 +10,8 @@ import trio
 from trio.testing import wait_all_tasks_blocked
 
 from paxoskv._base.tasks import map_concurrently
+from paxoskv.client.features.iterators import Scan
+from paxoskv.tools.gateway import _listings
 from paxoskv.tools.gateway._shared_read import SharedRead
 from tests.support.waiting import eventually
 
@@ -78,11 +80,13 @@ async def test_a_query_blocks_only_for_the_current_index_and_any_gateway_knows_t
             assert (await other(f"GET {path}index={index}")).index > index
 
 
-async def test_equal_queries_share_one_watch_and_one_listing() -> None:
+async def test_equal_queries_share_one_watch_and_one_listing(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     async with open_site() as site:
         await site.kv.put("p/a", b"old")
-        scan, scans = site.own.scan, []
-        site.own.scan = lambda prefix: scans.append(prefix) or scan(prefix)
+        scans = []
+        monkeypatch.setattr(_listings, "Scan", lambda *args: scans.append(args) or Scan(*args))
         index = (await site.http("GET kv/p/?recurse")).index
         streams = [await site.http.send(f"GET kv/p/?recurse&index={index}") for _ in range(20)]
         await eventually(lambda: site.gateway.shares.queries.used == 20)

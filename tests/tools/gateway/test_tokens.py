@@ -68,6 +68,12 @@ def test_the_readable_parts_of_a_prefix_do_not_overlap(prefix: str, parts: tuple
     assert Token("t", ("b", "a/x/"), ("a/", "b")).readable(prefix) == parts
 
 
+async def test_no_request_writes_the_record_of_a_transaction() -> None:
+    async with open_site() as site:
+        lines = "PUT kv/a%23paxoskv-record", "DELETE kv/a%23paxoskv-record"
+        assert await statuses(site.http, *lines) == {400}
+
+
 async def test_no_request_reaches_the_keys_of_the_gateway() -> None:
     async with open_site(anonymous=False) as site:
         http = await site.token("root", "")

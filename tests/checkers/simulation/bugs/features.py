@@ -12,6 +12,7 @@ from paxoskv.client.links.link import Link
 from paxoskv.client.rounds.driver import Rounds
 from paxoskv.member.backup.online import _SnapshotAttempt
 from paxoskv.member.jobs import settling
+from paxoskv.member.storage.keys import Keys
 from paxoskv.paxos.requests import ACCEPT, KIND
 from paxoskv.paxos.tops import Tops
 from paxoskv.tools.transfer.importing import Importer
@@ -46,6 +47,11 @@ def get_many_is_stale(right):
         return {key: cached[key] for key in keys if key in cached}
 
     return broken
+
+
+@bug(Keys, "scan_some", APPLICATIONS, STALE)
+def a_page_lacks_a_listed_key(right):
+    return lambda self, names: right(self, names[1:])
 
 
 @bug(namespace, "full_key", APPLICATIONS, NOT_CHOSEN)
