@@ -52,6 +52,8 @@ async def transact(
         name_call(error, NAME)
         maybe = error.maybe if isinstance(error, Unavailable) else None
         if maybe is None:
+            for key in sorted(call.keys, key=len):  # in this order, no key is renamed twice
+                rename_key(error, namespace + key, key)
             raise
         with in_namespace(namespace, maybe.key.removeprefix(namespace)):
             raise
