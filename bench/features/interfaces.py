@@ -19,6 +19,9 @@ from paxoskv.tools.cli import cli
 
 _ResultT = TypeVar("_ResultT")
 
+ROOT: Final = "bench/"
+"""The prefix of all keys."""
+
 TIMEOUT: Final = 60
 """Seconds that a request may take. On a busy machine, the default would end a long run."""
 
@@ -69,7 +72,7 @@ class Command:
         """Return what it prints. It runs in this process, since a start costs thousands of keys."""
         done = CliRunner().invoke(cli, self.words(name, *words), stdin, catch_exceptions=False)
         assert done.exit_code == 0, done.output
-        return done.output
+        return done.stdout  # a long command also reports its progress, on standard error
 
     def spawn(self, name: str, *words: str) -> str:
         """Return what it prints as a process of its own."""
@@ -84,7 +87,7 @@ class Command:
 
 @dataclass
 class Gateway:
-    """The gateway's process, a connection to it, and a token with all rights."""
+    """The gateway's process, a connection to it, and a token for the keys under ``ROOT``."""
 
     pid: int
     connection: HTTPConnection
@@ -102,7 +105,7 @@ class Gateway:
 @asynccontextmanager
 async def open_gateway(command: Command) -> AsyncIterator[Gateway]:
     """Run a gateway for an ``async with`` block."""
-    token = await trio.to_thread.run_sync(command.run, "token add", "bench", "--write-all")
+    token = await trio.to_thread.run_sync(command.run, "token add", "bench", f"--write={ROOT}")
     (address,) = free_addresses(1)
     words = [*PAXOSKV, *command.words("gateway", f"--listen={address}", "--log-level=error")]
     process = await trio.lowlevel.open_process(words, stderr=subprocess.PIPE)

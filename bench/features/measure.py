@@ -21,7 +21,7 @@ from bench.harness.progress import say
 from bench.report import significant
 from paxoskv import aio, open_kv, sync
 
-from .interfaces import TIMEOUT, Blocking, Command, Gateway, open_gateway, without_loop
+from .interfaces import ROOT, TIMEOUT, Blocking, Command, Gateway, open_gateway, without_loop
 from .work import COMMAND, FEATURES, GATEWAY, Data, Feature
 
 INTERFACES: Final = "trio", "threads", "asyncio", "command", "gateway"
@@ -90,8 +90,8 @@ class _Survey:
         """Return keys whose values all differ. Equal ones would hit a cache in the decoder."""
         items = [{"id": n, "name": f"item {n}", "price": n / 4} for n in range(ITEMS[self.size])]
         rest = {"port": 8080, "tags": ["a", "b"], "note": "x" * 40, "items": items}
-        keys = (f"{prefix}{number:07}" for number in range(count))
-        return Data(prefix, {key: {"host": key, **rest} for key in keys}, self.writer)
+        keys = (f"{ROOT}{prefix}{number:07}" for number in range(count))
+        return Data(ROOT + prefix, {key: {"host": key, **rest} for key in keys}, self.writer)
 
     async def _fill(self, *datas: Data) -> None:
         async def write() -> None:
