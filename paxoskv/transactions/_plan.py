@@ -29,12 +29,12 @@ class Plan(NamedTuple):
 
     Attributes:
         used: the keys that it has looked up or written.
-        writes: what to write, if none of those that were not read has a value. None: the function
-            has raised an error, perhaps only because such a key seemed to be missing.
+        outcome: what to write, or the error to raise. It counts only if the used keys that were not
+            read have no value.
     """
 
     used: list[str]
-    writes: Writes | None
+    outcome: Writes | Exception
 
 
 Compute: TypeAlias = Callable[[Seen], Plan | Coroutine[Any, Any, Plan]]
@@ -72,26 +72,23 @@ class _Entries(Mapping[str, Entry]):
 def planning(function: Function, namespace: str) -> Callable[[Seen], Plan]:
     """Wrap the function of a transaction, so that it maps versions to encoded values.
 
-    The result raises what the function raises, and what a ``put`` would raise for its writes.
+    The error in a plan is what the function has raised, or what a ``put`` would for its writes.
     """
 
     def compute(seen: Seen) -> Plan:
-        entries = _Entries(seen)
+        entries, writes = _Entries(seen), Writes()
         try:
-            wanted = _checked(_apply(function, entries))
-        except Exception:
-            if entries.used.keys() <= seen.keys():
-                raise
-            return Plan([*entries.used], None)
-        writes: Writes = {}
-        for key, write in wanted.items():
-            old = value_of(seen.get(key))
-            if isinstance(write, Put):
-                check_not_held(namespace + key, old)
-                writes[key] = leased(encode_value(write.val), check_ttl(write.ttl))
-            elif old is not None:
-                writes[key] = None
-        return Plan([*entries.used | wanted], writes)
+            for key, write in _checked(_apply(function, entries)).items():
+                entries.used[key] = None
+                old = value_of(seen.get(key))
+                if isinstance(write, Put):
+                    check_not_held(namespace + key, old)
+                    writes[key] = leased(encode_value(write.val), check_ttl(write.ttl))
+                elif old is not None:
+                    writes[key] = None
+        except Exception as error:  # noqa: BLE001 - the call raises it, if it counts
+            return Plan([*entries.used], error)
+        return Plan([*entries.used], writes)
 
     return compute
 

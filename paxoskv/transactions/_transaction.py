@@ -52,8 +52,7 @@ async def transact(
         name_call(error, NAME)
         maybe = error.maybe if isinstance(error, Unavailable) else None
         if maybe is None:
-            for key in sorted(call.keys, key=len):  # in this order, no key is renamed twice
-                rename_key(error, namespace + key, key)
+            call.rename_keys(error)
             raise
         with in_namespace(namespace, maybe.key.removeprefix(namespace)):
             raise
@@ -99,20 +98,18 @@ class _Transaction:
                 keys = [self.namespace + key for key in self.keys]
                 found = await self._read_first(keys)
                 seen = {key: found[key] for key in keys}
-                try:
-                    writes = await self._plan(seen)
-                except Exception as error:
-                    self.raised = error
+                outcome = await self._plan(seen)
+                if not await self._read_further(seen):
+                    continue
+                if isinstance(outcome, Exception):
                     # Otherwise the function may have seen half of another transaction.
                     if await self._is_unchanged(seen, {}, self.deadline):
-                        raise
-                else:
-                    if writes is None or not await self._read_further(seen):
-                        continue
-                    if not await self._may_begin(turns, writes, found):
-                        continue
-                    if (after := await self._attempt(seen, writes, found)) is not None:
-                        return after
+                        self.raised = outcome
+                        raise outcome
+                elif not await self._may_begin(turns, outcome, found):
+                    continue
+                elif (after := await self._attempt(seen, outcome, found)) is not None:
+                    return after
             self.lost += 1
             trips = client.rng.uniform(0, 2 ** min(self.lost, _MAX_DOUBLINGS))
             pause = client.latency.backoff(trips, self.deadline.timeout, writes=True)
@@ -190,18 +187,25 @@ class _Transaction:
             text = f"all members must be upgraded first, and these run 0.15.0: {old}"
             raise ProtocolError(about(NAME, f"{text} (see docs/upgrade.md)"))
 
-    async def _plan(self, seen: Seen) -> Writes | None:
-        """Run the function. Return its writes; None: it must run again with further keys."""
+    async def _plan(self, seen: Seen) -> Writes | Exception:
+        """Run the function, note the keys that it has used, and return its writes or its error."""
         namespace = self.namespace
+        plan = self.compute({key: seen[namespace + key] for key in self.keys})
+        used, outcome = await plan if isinstance(plan, Coroutine) else plan
         try:
-            plan = self.compute({key: seen[namespace + key] for key in self.keys})
-            used, writes = await plan if isinstance(plan, Coroutine) else plan
-        except PaxosKVError as error:
-            for key in self.keys:
-                rename_key(error, namespace + key, key)
-            raise
-        self._use(used)
-        return None if writes is None else {namespace + key: value for key, value in writes.items()}
+            self._use(used)
+        except TooLarge as error:
+            return error
+        if isinstance(outcome, PaxosKVError):
+            self.rename_keys(outcome)
+        if isinstance(outcome, Exception):
+            return outcome
+        return {namespace + key: value for key, value in outcome.items()}
+
+    def rename_keys(self, error: PaxosKVError) -> None:
+        """Let an error name the call's keys without the namespace."""
+        for key in sorted(self.keys, key=len):  # in this order, no key is renamed twice
+            rename_key(error, self.namespace + key, key)
 
     # --- waiting for others ----------------------------------------------------------------
 

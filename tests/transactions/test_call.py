@@ -69,6 +69,19 @@ async def test_a_key_may_have_a_random_name():
         assert [each async for each in scene.kv.scan("log/")] == [*after.values()][1:] != []
 
 
+async def test_an_error_counts_only_if_the_unlisted_keys_are_missing():
+    def refuse(seen):
+        raise LookupError(seen.get(f"orders/{uuid4()}"))
+
+    def expire(seen):
+        return {"b": Put(1, ttl=seen["a"].val if "a" in seen else 0)}
+
+    async with cluster() as scene:
+        with pytest.raises(LookupError, match="None"):
+            await scene.kv.transact([], refuse)
+        assert (await scene.kv.transact([], expire))["b"].ttl == 10
+
+
 async def test_an_error_counts_only_for_entries_of_one_moment():
     async with cluster() as scene, trio.open_nursery() as nursery:
         far, runs = await scene.client(), []

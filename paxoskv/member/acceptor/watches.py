@@ -82,10 +82,11 @@ class AcceptorWatches(dict[str, dict[_WatchId, int]]):
             if len(items) == MAX_PAGE_KEYS or size >= MAX_PAGE_BYTES:
                 break
             reached = offset
-            ver, proposal = keys.get(name).latest_chosen()
-            # None: a commit has named a proposal that is unknown here. After an intent, the next
-            # version is reported.
-            if proposal is not None and not is_intent(proposal.value):
+            ver, proposal = (key := keys.get(name)).latest_chosen()
+            if proposal is not None and is_intent(proposal.value):
+                ver -= 1  # a feed has no intents, and the follower may lack the version before
+                proposal = key.register(ver).chosen if ver >= key.floor else None
+            if proposal is not None:  # None: a commit has named a proposal that is unknown here
                 items.append((name, ver, proposal))
                 size += len(proposal.value or b"")
         else:
