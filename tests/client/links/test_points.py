@@ -202,7 +202,7 @@ async def test_r10_a_rollback_of_processes_refuses_a_writer_and_a_direct_reader(
     for name, value in {**EAGER, "IDLE_TIMEOUT": 600, "OVERLAP_PAUSE": 0}.items():
         monkeypatch.setattr(direct, name, value)
     files = certify(make_ca(tmp_path, "ca"), "member")
-    options = {"timeout": 60, "ssl_context": reloading_context(*map(str, files))}
+    options = {"timeout": 60, "ssl_context": reloading_context(*files)}
     async with acceptor_processes(3, *files.options) as acceptors:
         addresses = [each.address for each in acceptors]
         async with open_kv(addresses, **options) as writer:

@@ -174,7 +174,7 @@ async def test_r10_a_lone_process_says_what_it_waits_for_and_serves_with_a_secon
     tmp_path: Path,
 ) -> None:
     files = certify(make_ca(tmp_path, "ca"), "member")
-    context = reloading_context(*map(str, files))
+    context = reloading_context(*files)
     async with acceptor_processes(3, "--metrics=127.0.0.1:0", *files.options) as acceptors:
         addresses = [each.address for each in acceptors]
         async with open_kv(addresses, timeout=60, ssl_context=context) as kv:
