@@ -12,6 +12,7 @@ from typing import Final, NamedTuple, TypeAlias
 from paxoskv.paxos import messages
 from paxoskv.paxos.messages import FAST, NO_TOP, Ballot, Proposal, Vote
 from paxoskv.paxos.quorums import Quorums
+from paxoskv.paxos.requests import CLIENT_PART
 from paxoskv.wire.messages import AnyRequest, Turn
 
 from . import table
@@ -179,7 +180,10 @@ class _Diagram:
     # --- in words ------------------------------------------------------------------------
 
     def _ballot(self, ballot: Ballot) -> str:
-        return "0" if ballot == FAST else f"{ballot.n}{_name(self._trace.clients[ballot.proposer])}"
+        if ballot == FAST:
+            return "0"
+        clients = {id_[:CLIENT_PART]: number for id_, number in self._trace.clients.items()}
+        return f"{ballot.n}{_name(clients[ballot.proposer[:CLIENT_PART]])}"
 
     def _value(self, proposal: Proposal) -> str:
         return f"“{_name(self._trace.clients[proposal.id.proposer]).lower()}”"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import re
 import shlex
 import shutil
@@ -481,9 +482,15 @@ async def test_all_strategies_run_under_a_purged_prefix_and_spare_other_keys(
 
 @pytest.mark.processes
 async def test_a_member_that_returns_with_an_old_disk_is_caught(
-    hosts: Machines, tmp_path: Path
+    hosts: Machines, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The member that has been down cannot notice it, and later versions cover the lost ones."""
+    """The member that has been down cannot notice it, and later versions cover the lost ones.
+
+    The old copy would refuse the duel's clients, unless it ignores their points as 0.15.0 does.
+    """
+    (tmp_path / "sitecustomize.py").write_text(
+        "from paxoskv.member.storage.history import History\nHistory.has_told = lambda *_: True\n"
+    )
     async with acceptor_processes(3) as members:
         await map_concurrently(Acceptor.kill, members[::2])
         shutil.copytree(members[0].directory, tmp_path / "old")
@@ -497,6 +504,7 @@ async def test_a_member_that_returns_with_an_old_disk_is_caught(
         await map_concurrently(Acceptor.kill, members[:2])
         shutil.rmtree(members[0].directory)
         shutil.copytree(tmp_path / "old", members[0].directory)
+        monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)
         members[0], members[2] = await map_concurrently(Acceptor.start_again, members[::2])
         assert "is missing" in await run.ends(1)
         assert run.out == ""
