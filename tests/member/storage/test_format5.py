@@ -70,9 +70,9 @@ def test_killed_at_any_point_it_is_whole_and_marked_before_any_other_change(
     for files in left:
         rows = rows_of(put_back(files, directory))
         formats.add(format_in(rows))
-        assert format_in(rows) == 6 or rows == before
+        assert format_in(rows) in {6, 8} or rows == before
         assert remembered(put_back(files, directory)) == expected["acceptors"]["2"]
-    assert formats == {5, 6}
+    assert formats == {5, 6, 8}
 
 
 @pytest.mark.usefixtures("expected")
