@@ -17,6 +17,7 @@ from tests.checkers.linearizability.history import Operation, token_of
 from tests.checkers.linearizability.versions import SHOWN
 from tests.member.backup.files import Contents, read
 
+from .bank import check_backup
 from .checks import MAX_EXAMPLES
 from .cluster import Cluster
 from .machines import PATIENCE, Command
@@ -79,11 +80,12 @@ class Backups:
         """Return what is wrong with the files."""
         if self._has_failed:
             return ["no backup succeeds, although all is healed"]
-        return [
-            f"{file.name} {problem}"
-            for file, began in self.made.items()
-            for problem in [*missing(read(file.read_bytes()), began, history)][:MAX_EXAMPLES]
-        ]
+        problems = []
+        for file, began in self.made.items():
+            backup = read(file.read_bytes())
+            found = [*check_backup(backup), *missing(backup, began, history)]
+            problems += [f"{file.name} {problem}" for problem in found[:MAX_EXAMPLES]]
+        return problems
 
 
 def _cluster_of(file: Path) -> str:

@@ -37,6 +37,7 @@ class Feature(StrEnum):
     CLAIMS = "claims"  # the clients put jobs, and claim them
     GEOGRAPHY = "geography"  # members and clients stand in regions; other delays add to that
     LATE_WRITES = "late-writes"  # writes time out, and are settled once their version is dropped
+    BANK = "bank"  # transactions move money between accounts, which plain calls use too
 
 
 Features = frozenset[Feature]

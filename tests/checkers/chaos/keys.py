@@ -19,6 +19,9 @@ PERMANENT = "~permanent."
 QUEUE = "~queue/"
 """The namespace of the jobs that workers claim, and of their locks."""
 
+BANK = "~bank/"
+"""The prefix of the keys that transactions write."""
+
 HTTP = "~http/"
 """The prefix of the keys that clients of the gateways use."""
 

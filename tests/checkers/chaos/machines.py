@@ -35,9 +35,10 @@ JSON_LOG = "--log-format=json"
 UNAVAILABLE, REFUSED = 4, 6
 """Exit codes."""
 
+TOOL_COMMAND = ["paxoskv"]
 CLIENT_COMMAND = ["tests.checkers.chaos.client"]
 COMMAND = ["tests.checkers.chaos.acceptor"]
-"""What runs an acceptor. A test may replace it with one that has a planted bug."""
+"""What runs a command, a client and an acceptor. A test may plant a bug by replacing them."""
 
 LISTENING = re.compile(rb'(?:^|"message":")listening on .*:(\d+)(?:"})?\n', re.MULTILINE)
 METRICS = re.compile(rb'(?:^|"message":")metrics at http://.*:(\d+)/metrics(?:"})?\n', re.MULTILINE)
@@ -364,7 +365,7 @@ class Command(Machine):
         Raises:
             RuntimeError: it failed otherwise; the message is what it said.
         """
-        await self._open(["paxoskv", *args], stdout)
+        await self._open([*TOOL_COMMAND, *args], stdout)
         await self._ended.wait()
         code = self.process.returncode
         if code not in {0, UNAVAILABLE, REFUSED, -signal.SIGKILL}:

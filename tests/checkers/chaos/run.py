@@ -25,7 +25,7 @@ from tests.checkers.linearizability.history import (
 from tests.checkers.linearizability.holds import Hold, check_holds, check_permits, holds
 from tests.checkers.linearizability.versions import check
 
-from . import checks
+from . import bank, checks
 from .backups import Backups
 from .claims import check_claims
 from .client import Spec
@@ -192,6 +192,8 @@ async def run(
     steps["awaited"] = len({(each["key"], each["ver"]) for each in awaited})
     jobs = [*read_events(sorted(scratch.glob("*.jobs")))]
     steps.update(f"jobs {each['event']}" for each in jobs)
+    steps.update(bank.counts(read_events(scratch.glob("*.bank"))))
+    steps["backups"] = len(backups.made)
     if not interrupted.is_set():
         problems += checks.tracebacks(sorted(scratch.glob("*.log")))
         problems += checks.malformed_logs(cluster.made)
@@ -270,6 +272,8 @@ async def _last_reader(scratch: Path, cluster: Cluster) -> list[str]:
                 problems += await checks.unexpired(kv)
                 problems += await checks.lost_values(kv, read_events(scratch.glob("*.permanent")))
                 problems += await checks.foreign_values(kv, history)
+                books = await kv.get_many(bank.KEYS)
+                problems += bank.check_bank(read_events(sorted(scratch.glob("*.bank"))), books)
         except* PaxosKVError as errors:
             problems.append(f"the last reader: {errors.exceptions[0]!r}")
     return problems

@@ -32,6 +32,9 @@ def summary(result: Result) -> Iterator[str]:
         told, won = (result.steps[f"{calls} told of {of}"] for of in ("a winner", "their own win"))
         yield f"{told} {calls} were told who has won a dropped version; {won} had won it"
     yield f"{result.steps['jobs succeeded']} of {result.steps['jobs began']} claimed jobs were done"
+    yield f"{result.steps['backups']} backups were checked"
+    if bank := [f"{n} {step[5:]}" for step, n in sorted(result.steps.items()) if "bank " in step]:
+        yield "in the bank: " + ", ".join(bank)
     if result.http:
         yield "over HTTP: " + ", ".join(f"{n} {step}" for step, n in sorted(result.http.items()))
     yield "faults: " + ", ".join(f"{count} {name}" for name, count in sorted(faults.items()))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import re
 import sys
 from pathlib import Path
 
@@ -10,7 +11,7 @@ import pytest
 
 from tests.conftest import needs_openssl
 
-from . import broken_client, broken_gateway, broken_member, gateways, machines
+from . import broken_bank, broken_client, broken_gateway, broken_member, gateways, machines
 from .features import APIS, Feature, draw
 from .keys import SEMAPHORE
 from .run import run
@@ -37,6 +38,7 @@ async def test_a_short_run(tmp_path: Path) -> None:
     assert result.steps["settles told of a winner"], report
     assert result.steps["jobs succeeded"], report
     assert result.steps["jobs skipped"], report
+    assert result.steps["bank transfer"], report
 
 
 @needs_openssl
@@ -106,6 +108,7 @@ async def test_all_features_together_survive_every_fault(tmp_path: Path) -> None
     assert result.steps["settles told of a winner"], report
     assert result.steps["jobs succeeded"], report
     assert result.steps["jobs skipped"], report
+    assert result.steps["bank transfer"], report
 
 
 @pytest.mark.slow
@@ -150,6 +153,23 @@ async def test_a_broken_client_is_found(
     print(len(result.problems), *result.problems[:10], sep="\n")
     _, wrong = broken_client.BUGS[name]
     assert any(wrong in each for each in result.problems)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", broken_bank.BUGS)
+async def test_a_broken_transaction_is_found(
+    name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for command in "COMMAND", "CLIENT_COMMAND", "TOOL_COMMAND":
+        broken = [broken_bank.__name__, name, *getattr(machines, command)]
+        monkeypatch.setattr(machines, command, broken)
+    features = frozenset({Feature.TRIO, Feature.BANK, Feature.BACKUPS})
+    result = await run(
+        tmp_path, acceptors=3, clients=2, seconds=30, seed=3, features=features, say=print
+    )
+    print(len(result.problems), *result.problems[:10], *summary(result), sep="\n")
+    _, wrong = broken_bank.BUGS[name]
+    assert any(re.search(wrong, each) for each in result.problems)
 
 
 def test_seeds_draw_each_feature_on_and_off() -> None:

@@ -58,12 +58,15 @@ class Watcher:
         except self._expected:
             await trio.sleep(RETRY_PAUSE)
             return
-        self._recorder.complete(self._recorder.invoke("watch", entry.key), Outcome.OK, entry)
+        self._record(entry)
         is_watched = entry.key.startswith(self.key) if self._is_prefix else entry.key == self.key
         assert is_watched, f"the watch of {self.key!r} yields {entry}"
         before = self._seen.get(entry.key)
         assert before is None or before.ver < entry.ver, f"a watch yields {before}, then {entry}"
         self._seen[entry.key] = entry
+
+    def _record(self, entry: Entry) -> None:
+        self._recorder.complete(self._recorder.invoke("watch", entry.key), Outcome.OK, entry)
 
     async def lag(self) -> list[str]:
         """Read the keys, and return those of which the watch has not yielded the latest entry."""

@@ -4,5 +4,5 @@ The checkers know nothing of the store under test. :mod:`.history` records what 
 were told, and when. :mod:`.versions` checks that in about O(n log n), with one window of time for
 each version, and asks :mod:`.wins` who may have written it. :mod:`.search` checks small histories
 against the sequential specification, by trying all orders. :mod:`.holds` checks that a lock has one
-holder at a time.
+holder at a time. :mod:`.transactions` checks calls on several keys.
 """

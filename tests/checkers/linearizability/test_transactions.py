@@ -1,0 +1,49 @@
+"""The check of transactions accepts a right history, and names what is wrong with others."""
+
+from __future__ import annotations
+
+import pytest
+
+from .history import Event
+from .transactions import DIRTY, FIRST, HALF, LOST, NO_ORDER, UNWANTED, check_transactions
+
+NEW = {"a": FIRST, "b": FIRST}
+
+
+def call(
+    name: str, reads: dict[str, str], writes: str = "", *, is_done: bool | None = True, at: int = 0
+) -> list[Event]:
+    """Return the events of a call that takes one second, unless its outcome is unknown."""
+    events = [
+        {"event": "began", "call": name, "at": at},
+        {"event": "ran", "call": name, "run": name, "reads": reads, "writes": [*writes]},
+        {"event": "ended", "call": name, "at": at + 1, "is_done": is_done},
+    ]
+    return events[:2] if is_done is None else events
+
+
+BOTH, UNKNOWN = call("T", NEW, "ab"), call("T", NEW, "ab", is_done=None)
+REFUSED = call("T", NEW, "ab", is_done=False)
+AGAIN = {**BOTH[1], "run": "U", "reads": {"a": "T", "b": "T"}}
+
+HISTORIES = {
+    "a concurrent read": (BOTH + call("R", NEW), "TT", None),
+    "an unknown write takes effect late": (UNKNOWN + call("R", NEW, at=5), "TT", None),
+    "an unknown write takes no effect": (UNKNOWN, ("", ""), None),
+    "half": (UNKNOWN, ("T", ""), HALF),
+    "overwritten unseen": (BOTH + call("U", NEW, "ab"), "UU", LOST),
+    "refused, but written": (REFUSED, "TT", UNWANTED),
+    "written twice": ([*BOTH, AGAIN], "UU", UNWANTED),
+    "a dirty read": (REFUSED + call("R", {"a": "T"}), ("", ""), DIRTY),
+    "a stale read": (BOTH + call("R", {"a": FIRST}, at=5), "TT", NO_ORDER),
+    "a torn snapshot": (BOTH + call("R", {"a": "T", "b": FIRST}), "TT", NO_ORDER),
+    "write skew": (call("T", NEW, "a") + call("U", NEW, "b"), "TU", NO_ORDER),
+}
+"""The events, the last writers of "a" and "b", and what is wrong."""
+
+
+@pytest.mark.parametrize("name", HISTORIES)
+def test_r14_a_history_gets_its_verdict(name: str) -> None:
+    events, last, wrong = HISTORIES[name]
+    problems = check_transactions(events, dict(zip("ab", last, strict=True)))
+    assert [each.partition(":")[0] for each in problems][:1] == ([wrong] if wrong else [])
