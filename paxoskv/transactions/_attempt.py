@@ -119,8 +119,9 @@ class Attempt:
         is_ready = len(held) == len(staged) and self._is_wanted
         if is_ready and await self.is_unchanged(deadline) and self._is_wanted:
             self._is_committed = None
-            chosen = await client.decide_at_once(self._decider, self._decision, deadline)
-            self._is_committed = chosen == self._decision
+            key, own = self._decider, self._decision
+            chosen = await client.decide_at_once(key, own, deadline, is_decision=True)
+            self._is_committed = chosen == own
         if not self._is_committed:
             await self._decide({key: self._own(*old[key]) for key in held}, deadline)
         elif self.record:

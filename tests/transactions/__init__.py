@@ -1,0 +1,1 @@
+"""Transactions: several keys change together, or none does (rule R14)."""
