@@ -121,6 +121,8 @@ class Attempt:
             self._is_committed = None
             key, own = self._decider, self._decision
             chosen = await client.decide_at_once(key, own, deadline, is_decision=True)
+            if chosen is None and not self._is_wanted:
+                return  # `settle` may have made it win before it was dropped, so undo nothing
             self._is_committed = chosen == own
         if not self._is_committed:
             await self._decide({key: self._own(*old[key]) for key in held}, deadline)
