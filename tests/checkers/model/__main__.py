@@ -12,6 +12,7 @@ from .configs import LARGE, SMALL
 from .explore import explore
 from .locks import SCENES, explore_locks
 from .purging import LARGE_SCENARIOS, SCENARIOS, explore_purging
+from .transactions import LARGE_TRANSACTIONS, TRANSACTIONS, explore_transactions
 
 
 @click.command()
@@ -68,6 +69,11 @@ def main(only: str | None, states: int, faults: int, schedules: int, small: bool
         if only is None or only in f"purging: {name}":
             seen, violation = explore_purging(scenario)
             click.echo(f"purging: {name}: {violation or f'all {len(seen)} states'}")
+            wrong |= violation is not None
+    for name, calls in (TRANSACTIONS if small else TRANSACTIONS | LARGE_TRANSACTIONS).items():
+        if only is None or only in f"transactions: {name}":
+            count, violation = explore_transactions(calls)
+            click.echo(f"transactions: {name}: {violation or f'all {count} states'}")
             wrong |= violation is not None
     if only is None or only in "random schedules":
         run(schedules, changes=True)
