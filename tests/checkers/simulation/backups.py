@@ -9,14 +9,16 @@ from random import Random
 import trio
 
 from paxoskv import Unavailable
+from paxoskv.intents import outside_transaction
 from paxoskv.member.backup.file import Guarantee
 from paxoskv.paxos.messages import NO_TOP, Instance
 from paxoskv.paxos.purging import PURGED
+from tests.checkers.chaos.bank import check_backup
 from tests.member.backup.files import Contents, Recording
 
 from .cluster import Cluster
 from .network import Network
-from .observer import RESERVED, Observer
+from .observer import Observer, is_hidden
 from .processes import HERE
 
 HOST = "b1"
@@ -49,10 +51,11 @@ def _check(
     """Yield what is wrong with a backup. ``began`` is a number from the counter of all events."""
     if contents.summary.lacks_keys:
         yield f"leaves out {sorted(uncertain)}"
+    yield from check_backup(contents)
     moment = began  # the earliest of which it can be a snapshot
     for key, (ver, value) in contents.latest.items():
         chosen = observer.chosen.get(Instance(key, ver))
-        if chosen is None or chosen.proposal.value != value:
+        if chosen is None or outside_transaction(chosen.proposal.value) != value:
             yield f"has version {ver} of {key!r} with a value that is not chosen"
         elif key not in uncertain:
             moment = max(moment, chosen.order)
@@ -60,7 +63,7 @@ def _check(
     is_snapshot = contents.summary.guarantee is Guarantee.SNAPSHOT
     for (key, ver), chosen in observer.chosen.items():
         has, _ = contents.latest.get(key, (purged.get(key, NO_TOP), None))
-        if key in RESERVED or ver <= has or chosen.proposal == PURGED:
+        if is_hidden(key) or ver <= has or chosen.proposal == PURGED:
             continue
         if chosen.order < began:
             yield f"lacks {chosen}, which was chosen before it began"

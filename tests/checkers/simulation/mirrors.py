@@ -8,11 +8,12 @@ from contextlib import suppress
 from contextvars import copy_context
 
 from paxoskv import KV, Mirror, Unavailable
+from paxoskv.intents import is_intent
 from paxoskv.paxos.messages import Instance
 from paxoskv.values import to_entry
 from tests.checkers.chaos.mirror import Progress, entries
 
-from .observer import RESERVED
+from .observer import is_hidden
 from .watchers import Watcher
 
 MAX_AGE = 10.0
@@ -44,7 +45,8 @@ class MirrorWatcher(Watcher):
             for entry in progress.look(mirror):
                 self._network.trace.note(self._host, "mirrors", entry)
                 chosen = self._observer.chosen[Instance(entry.key, entry.ver)].proposal
-                if chosen.value is None or to_entry("", 0, chosen.value).val != entry.val:
+                is_no_value = chosen.value is None or is_intent(chosen.value)
+                if is_no_value or to_entry("", 0, chosen.value).val != entry.val:
                     self.violations.append(f"{self._host} mirrors {entry}, but chosen is {chosen}")
             await mirror.wait(self._rng.choice((0.01, 1.0, None)))
 
@@ -52,7 +54,7 @@ class MirrorWatcher(Watcher):
         """Yield each key that the mirror holds in an older state than it had at a moment."""
         held, due, deleted = entries(mirror), {}, {}
         for (key, ver), chosen in sorted(self._observer.chosen.items()):
-            if key not in RESERVED and chosen.order < before:
+            if not is_hidden(key) and chosen.order < before:
                 due[key] = ver
             if chosen.proposal.value is None:
                 deleted[key] = ver

@@ -25,7 +25,7 @@ def test_a_planted_bug_is_found(name: str, search: Search) -> None:
 
 def test_each_rule_has_two_bugs_at_least() -> None:
     rules = Counter(name.partition("_")[0] for name in BUGS)
-    assert [number for number in range(1, 14) if rules[f"r{number}"] < 2] == []
+    assert [number for number in range(1, 15) if rules[f"r{number}"] < 2] == []
 
 
 @pytest.mark.parametrize("vague", [IDLE, "Traceback (most recent call last):\nAssertionError"])

@@ -9,13 +9,14 @@ from random import Random
 import trio
 
 from paxoskv import KV, Entry, Unavailable
+from paxoskv.intents import is_intent
 from paxoskv.limits import SILENCE_TIMEOUT, WATCH_POLL_INTERVAL
 from paxoskv.paxos.messages import Instance
 from paxoskv.values import to_entry
 
 from .cluster import Cluster
 from .network import Network
-from .observer import RESERVED, Observer
+from .observer import Observer, is_hidden
 from .processes import HERE
 
 SETTLED = WATCH_POLL_INTERVAL + SILENCE_TIMEOUT + 3.0
@@ -115,14 +116,14 @@ class Watcher:
             self.violations.append(f"{self._host} sees {entry} after {before}")
         self._seen[entry.key] = entry
         chosen = self._observer.chosen[Instance(entry.key, entry.ver)].proposal
-        if to_entry(entry.key, entry.ver, chosen.value) != entry:
+        if is_intent(chosen.value) or to_entry(entry.key, entry.ver, chosen.value) != entry:
             self.violations.append(f"{self._host} sees {entry}, but chosen is {chosen}")
 
     def check(self) -> list[str]:
         """Return what is wrong, also that a newest version was not seen."""
         for key, ver in dict(sorted(self._observer.chosen)).items():
             seen = self._seen.get(key)
-            is_watched = key not in RESERVED and self._key in {key, None}
+            is_watched = not is_hidden(key) and self._key in {key, None}
             if not is_watched or (seen is not None and seen.ver == ver):
                 continue
             deleted = self._observer.chosen[Instance(key, ver)].proposal.value is None
