@@ -25,7 +25,7 @@ from paxoskv.intents import is_intent
 from paxoskv.values import to_entry
 from tests.checkers.linearizability.history import Event
 from tests.checkers.linearizability.transactions import FIRST, check_transactions
-from tests.member.backup.files import Contents
+from tests.member.backup.files import Contents, Recording
 
 from .keys import BANK
 from .watcher import RETRY_PAUSE, Watcher
@@ -43,13 +43,12 @@ STEPS: Final = {
 CANCELLED: Final = 0.1
 """How many of the steps are cancelled early. As many have a timeout that is as short."""
 
-STALLED: Final = 0.01
-"""How many of a transaction's proposals are held up."""
+DELAYED, STALLED = 0.1, 0.01
+"""How many of a transaction's proposals are held up for a few round trips, and for long."""
 
 MAX_STALL: Final = 2.0
-"""For how many seconds at most. Most such transactions outlast their intents."""
+"""For how many seconds at most. Most stalled transactions outlast their intents."""
 
-WRONG_SUM: Final = "the balances add up to"
 INTENT: Final = "shows an intent"
 
 
@@ -74,7 +73,7 @@ def check_books(seen: Mapping[str, Entry]) -> Iterator[str]:
     """Yield what is wrong with the entries of all keys, if those contain no half of a transfer."""
     accounts = {key: account_of(seen.get(key)) for key in ACCOUNTS}
     if total := sum(each.balance for each in accounts.values()):
-        yield f"{WRONG_SUM} {total}: {accounts}"
+        yield f"the balances add up to {total}: {accounts}"
     for key, account in accounts.items():
         if account.has_note != (key + NOTE in seen):
             yield f"{key} is {account}, but its note is {seen.get(key + NOTE)}"
@@ -96,7 +95,9 @@ def check_bank(events: Iterable[Event], last: Mapping[str, Entry]) -> Iterator[s
     yield from check_transactions(events, runs_in(last, ACCOUNTS))
 
 
-def stalls(rng: Random, on_stall: Callable[[], object]) -> AbstractContextManager[object]:
+def stalls(
+    rng: Random, round_trip: float, on_stall: Callable[[], object] = lambda: None
+) -> AbstractContextManager[object]:
     """Hold up single proposals of transactions during a block.
 
     A step has one frame for all keys, and is over in a round trip. Without this, a fault would
@@ -108,6 +109,8 @@ def stalls(rng: Random, on_stall: Callable[[], object]) -> AbstractContextManage
         if rng.random() < STALLED:
             on_stall()
             await trio.sleep(rng.uniform(0, MAX_STALL))
+        elif rng.random() < DELAYED:
+            await trio.sleep(rng.uniform(0, 8 * round_trip))
         return await decide(client, *args, **options)
 
     return patch.object(Client, "decide_at_once", stalled)
@@ -166,6 +169,13 @@ class Teller:
         for kind in "transfer", "audit":
             while not await self.make(kind, self.kv):  # noqa: ASYNC110
                 await trio.sleep(RETRY_PAUSE)
+
+    async def back_up(self) -> None:
+        """Make a backup in memory. The command takes so long to start that a run has only a few."""
+        call = self._begin()
+        for problem in check_backup(await Recording().back_up(self.kv)):
+            self._wrong(f"a backup {problem}")
+        self._end(call, "backup", is_done=True)
 
     def saw(self, entry: Entry) -> None:
         """Record an entry that may be old, as that of a watch."""

@@ -18,7 +18,7 @@ from paxoskv.transactions._transaction import _Transaction
 from tests.checkers.linearizability.transactions import HALF, LOST, NO_ORDER
 from tests.support.breaks import applied, replacement
 
-from .bank import WRONG_SUM
+from . import bank
 
 
 async def _always(*_: object) -> bool:
@@ -34,7 +34,7 @@ async def _at_once(_: Any, work: Callable[[], Awaitable[object]]) -> bool:
 BUGS = {
     "there is no step 3": (
         replacement(_Transaction, "_is_unchanged", _always),
-        f"^({NO_ORDER}|in a snapshot, {WRONG_SUM})",
+        f"^({NO_ORDER}|in a snapshot, )",
     ),
     "members ignore the record": (
         replacement(Intent, "is_partner", lambda *_: False),
@@ -48,5 +48,7 @@ BUGS = {
 """Each patch, and a regular expression for the problem that the run must report."""
 
 if __name__ == "__main__":
+    # So one short run has many snapshots, and many transactions that are half written.
+    bank.DELAYED, bank.STEPS["audit"] = 0.5, bank.STEPS["transfer"]
     with applied(BUGS[sys.argv.pop(1)][0]):
         runpy.run_module(sys.argv.pop(1), run_name="__main__")

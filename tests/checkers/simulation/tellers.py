@@ -46,6 +46,7 @@ class Tellers(Holders):
         super().__init__(rng, cluster, network, processes)
         self._observer = observer
         self._pause = 0.0
+        self._round_trip = 2 * network.fair.latency + network.fair.jitter + network.farthest
 
     async def run(self, nursery: trio.Nursery, until: float) -> None:
         """Kill and replace processes until a time, some in mid-commit, and then kill all."""
@@ -55,7 +56,7 @@ class Tellers(Holders):
             if HERE.get() in self.hosts[1:] and self._rng.random() < 0.3:
                 self._kill(HERE.get())
 
-        with stalls(self._rng, on_stall):
+        with stalls(self._rng, self._round_trip, on_stall):
             await super().run(nursery, until)
 
     async def _live(self, host: str) -> None:
@@ -80,11 +81,9 @@ class Tellers(Holders):
                     nursery.start_soon(work, self._teller(kv, rng))
 
     def _teller(self, kv: KV, rng: Random) -> Teller:
-        network, order = self._network, self._observer.order
-        round_trip = 2 * network.fair.latency + network.fair.jitter + network.farthest
-        return Teller(
-            kv, f"{HERE.get()}.{next(order)}", order.__next__, self._write, rng, round_trip
-        )
+        order = self._observer.order
+        name = f"{HERE.get()}.{next(order)}"
+        return Teller(kv, name, order.__next__, self._write, rng, self._round_trip)
 
     def _write(self, event: Event) -> None:
         self.events.append(event)
