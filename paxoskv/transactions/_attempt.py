@@ -121,7 +121,8 @@ class Attempt:
             self._is_committed = None
             key, own = self._decider, self._decision
             chosen = await client.decide_at_once(key, own, deadline, is_decision=True)
-            if chosen is None and not self._is_wanted:
+            may_be_settled = chosen is None and not self._is_wanted
+            if may_be_settled:
                 return  # `settle` may have made it win before it was dropped, so undo nothing
             self._is_committed = chosen == own
         if not self._is_committed:
