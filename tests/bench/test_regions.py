@@ -206,4 +206,5 @@ def test_etcd_reads_locally_only_where_its_transaction_verifies_the_read(
     monkeypatch.setattr(caller, "wait_for_go", lambda: None)
     asyncio.run(caller._etcd(["unused"], ["key"] * (caller.WARM_UP + 1)))
     reads = {(*call.args, call.kwargs.get("serializable")) for call in client.get.call_args_list}
-    assert reads == {(b"key/read", None), (b"key/modify", True)}
+    verified = {(b"key/" + name, True) for name in (b"modify", b"first", b"second")}
+    assert reads == {(b"key/read", None), *verified}

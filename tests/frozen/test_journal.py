@@ -13,7 +13,7 @@ from paxoskv.wire.messages import REQUESTS
 
 from .journal import FILE, IDENTITY, Crashed, covered, is_refused, journals, state_of
 
-LINES, DIGEST = 94, "7a1c70f719bad47f21ea547c14a860bbe69ff8712a73ce22d9e147d89af97966"
+LINES, DIGEST = 95, "60458654e04acdadcb9ebc36f4cc6033b943d3d7e7b1428edd9ff6e7039074e5"
 """The number of frozen lines, and their SHA-256. Update both only after you have appended some."""
 
 

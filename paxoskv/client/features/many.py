@@ -1,7 +1,8 @@
-"""``get_many``: reads the keys that the client has not cached in pages of just those keys.
+"""``get_many``: reads many keys in pages of just those keys.
 
 A page takes several times less CPU time than the look-ups of its keys. But it waits for the
-members' disks, and has even the values that the client has cached. So the other keys are looked up.
+members' disks, and has even the values that the client has cached. So it is used only if many of
+the keys are not cached.
 """
 
 from __future__ import annotations
@@ -13,10 +14,13 @@ from typing import Final
 from paxoskv._base.tasks import map_concurrently
 from paxoskv.client.namespace import ClientView
 from paxoskv.errors import Denied, ProtocolError
-from paxoskv.paxos.operation import Known
+from paxoskv.limits import KIB
+from paxoskv.paxos.operation import VALUE, Known
 
 MIN_PAGE_KEYS: Final = 32
 """Fewer keys are looked up."""
+
+_BYTES_PER_LOOK_UP: Final = 4 * KIB  # receiving these takes less time than a page saves on one key
 
 
 async def read_many(client: ClientView, keys: list[str]) -> dict[str, Known | None]:
@@ -30,7 +34,7 @@ async def read_many(client: ClientView, keys: list[str]) -> dict[str, Known | No
         found.update(zip(some, await map_concurrently(client.get, some), strict=True))
 
     async def read(some: list[str]) -> None:
-        if len(some) < MIN_PAGE_KEYS or some is cached:
+        if len(some) < MIN_PAGE_KEYS:
             return await look_up(some)
         try:
             page, end = await client.page(commonprefix(some), "", live=True, keys=some)  # noqa: RUF071
@@ -49,10 +53,10 @@ async def read_many(client: ClientView, keys: list[str]) -> dict[str, Known | No
             await map_concurrently(read, rest)
         return None
 
-    new = {key for key in keys if client.newest_known(key) is None}
-    cached = [key for key in keys if key not in new]
-    if len(new) < MIN_PAGE_KEYS:
-        await look_up(keys)
+    cached = [known[VALUE] or b"" for known in map(client.newest_known, keys) if known]
+    new = len(keys) - len(cached)
+    if new >= MIN_PAGE_KEYS and sum(map(len, cached)) <= new * _BYTES_PER_LOOK_UP:
+        await read(sorted(keys))
     else:
-        await map_concurrently(read, [sorted(new), cached])
+        await look_up(keys)
     return found
