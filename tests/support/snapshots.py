@@ -49,6 +49,7 @@ class Machines:
         addresses: those of all members.
         members: the latest process of each member that has run.
         disks: the disk of each member.
+        places: for a member that is to start at another one's address, the name of that one.
         refused: the members that have stopped because they are old copies.
     """
 
@@ -58,6 +59,7 @@ class Machines:
         self.addresses = [str(each.address) for each in identities]
         self.members: dict[str, Member] = {}
         self.disks = {name: SlowDisk() for name in names}
+        self.places: dict[str, str] = {}
         self.refused: set[str] = set()
         self._network, self._nursery = network, nursery
         self._scopes: dict[str, trio.CancelScope] = {}
@@ -73,7 +75,8 @@ class Machines:
                 if memory is not None:
                     made = "paxoskv.member.acceptor._recovery.History"
                     stack.enter_context(patch(made, return_value=memory))
-                member = self._network.run(self.identities[name], storage=self.disks[name])
+                at = Address(self.places.get(name, name), 1)
+                member = self._network.run(self.identities[name], at=at, storage=self.disks[name])
                 attestation = Attestation(member.host, Random(name))
                 if memory is not None:
                     member.host.gate.open()

@@ -14,7 +14,7 @@ from trio.testing import MockClock
 from bench.harness.certificates import certify, make_ca
 from bench.harness.cluster import acceptor_processes
 from paxoskv import Unavailable, VersionTaken, open_kv
-from paxoskv._base.identity import Epoch, Member
+from paxoskv._base.identity import Address, Epoch, Member, new_id
 from paxoskv.wire.tls import reloading_context
 from tests.client.together import together
 from tests.conftest import needs_openssl
@@ -143,6 +143,25 @@ async def test_a_member_that_has_missed_a_change_is_confirmed_by_the_new_members
         await trio.sleep(waited)
         async with cluster.client() as kv:
             assert await kv.add("tickets") == 1
+
+
+async def test_members_at_each_others_addresses_serve(autojump_clock: MockClock) -> None:
+    async with machines() as cluster:
+        cluster.crash("abc")
+        cluster.places = {"a": "b", "b": "c", "c": "a"}
+        cluster.start("abc")
+        async with cluster.client() as kv:
+            assert await kv.add("tickets") == 1
+
+
+async def test_a_lone_member_goes_on_although_it_cannot_reach_a_newcomer(
+    autojump_clock: MockClock,
+) -> None:
+    async with machines("a") as cluster:
+        host, (lone,) = cluster.members["a"].host, cluster.identities["a"].members
+        host.enter(Epoch(2, (lone, Member(new_id(), Address("unreachable", 1)))))
+        await trio.sleep(10)
+        assert host.gate.is_open
 
 
 async def test_the_log_and_the_errors_of_clients_say_what_a_member_waits_for(
