@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import os
 import shutil
+import signal
 import sys
 from contextlib import suppress
 from functools import partial
@@ -193,11 +195,15 @@ async def test_r10_a_rollback_of_processes_refuses_a_writer_and_a_direct_reader(
         with without_trio(reader):
             assert reader.get("mode").val == "discarded"
 
-    async def stop_all() -> None:
-        assert await together(*[each.end for each in acceptors]) == [0] * 3
-
-    async def start_all() -> None:
-        acceptors[:] = await together(*[each.start_again for each in acceptors])
+    def take_snapshots() -> None:
+        """Copy all at one moment, within a start: the reader's links will know of that start."""
+        for each in acceptors:
+            each.signal(signal.SIGSTOP)
+            os.waitid(os.P_PID, each.process.pid, os.WSTOPPED)
+        for each in acceptors:
+            shutil.copytree(each.directory, tmp_path / each.directory.name)
+        for each in acceptors:
+            each.signal(signal.SIGCONT)
 
     for name, value in {**EAGER, "IDLE_TIMEOUT": 600, "OVERLAP_PAUSE": 0}.items():
         monkeypatch.setattr(direct, name, value)
@@ -207,20 +213,18 @@ async def test_r10_a_rollback_of_processes_refuses_a_writer_and_a_direct_reader(
         addresses = [each.address for each in acceptors]
         async with open_kv(addresses, **options) as writer:
             await writer.put("mode", "kept")
-            await stop_all()
-            for each in acceptors:
-                shutil.copytree(each.directory, tmp_path / each.directory.name)
-            await start_all()
+            await trio.sleep(ATTESTED)  # the members then write nothing more by themselves
+            take_snapshots()
             reader = sync.connect(addresses, **options)
             try:
                 await trio.to_thread.run_sync(settle, reader)
                 await writer.put("mode", "discarded")
                 await trio.to_thread.run_sync(read_directly)
-                await stop_all()
+                await together(*[each.kill for each in acceptors])
                 for each in acceptors:
                     shutil.rmtree(each.directory)
                     (tmp_path / each.directory.name).rename(each.directory)
-                await start_all()
+                acceptors[:] = await together(*[each.start_again for each in acceptors])
                 assert await is_refused(partial(writer.get, "mode"))
                 assert await is_refused(partial(trio.to_thread.run_sync, reader.get, "mode"))
             finally:
