@@ -317,7 +317,7 @@ def test_two_callers_of_one_process_must_not_get_the_same_total() -> None:
         summarize(PLAN, [job], [Tally(0, 2, 1, [1, 1], [(2, 0), (2, 0)])], 0)
 
 
-EQUAL_VALUES = """
+SWAPPED_VALUES = """
 import trio
 from bench.duel import proposer
 
@@ -325,7 +325,7 @@ async def first_version_only(self):  # or it may be dropped before the other pro
     return await (self.set() if not self.winners else trio.sleep(0.01))
 
 proposer.STRATEGIES["fast"] = proposer.STRATEGIES["fast"]._replace(call=first_version_only)
-proposer.Proposer._value = lambda self: "0 0"
+proposer.Proposer._value = lambda self: f"{1 - self._number} 0"  # so the loser seems to have won
 trio.run(proposer.serve)
 """
 
@@ -334,7 +334,7 @@ trio.run(proposer.serve)
 @pytest.mark.parametrize(
     ("code", "error"),
     [
-        (EQUAL_VALUES, "Error: version 1 of 'fast-2-0' had two winners: proposers 0 and 1"),
+        (SWAPPED_VALUES, "Error: version 1 of 'fast-2-0' had two winners: proposers 0 and 1"),
         ("raise SystemExit(5)", "ended with code 5"),
     ],
     ids=["two winners", "crash"],
@@ -345,7 +345,7 @@ def test_a_run_fails_and_leaves_no_process(
 ) -> None:
     monkeypatch.setattr(measure, "PROPOSER", (sys.executable, "-c", code))
     monkeypatch.setenv("DUEL_TEST", str(tmp_path))
-    done = duel("--proposers 2 --strategy fast --acceptors 1 --seconds 3")
+    done = duel("--proposers 2 --strategy fast --acceptors 1 --seconds 1")
     assert (done.exit_code, done.stdout) == (1, "")
     assert error in done.stderr
     assert not processes_with(f"DUEL_TEST={tmp_path}")

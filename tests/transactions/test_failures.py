@@ -190,10 +190,10 @@ async def test_r14_a_client_that_is_slower_than_its_intents_moves_once(step):
 async def test_r14_the_record_outlasts_a_write_that_could_not_be_finished(monkeypatch):
     decide = Client.decide_at_once
 
-    async def fail_for_c(self, key, own, deadline):
+    async def fail_for_c(self, key, own, deadline, **options):
         if key == "c" and not is_intent(own[VALUE]):
             raise Unavailable("lost")
-        return await decide(self, key, own, deadline)
+        return await decide(self, key, own, deadline, **options)
 
     async with cluster() as scene:
         monkeypatch.setattr(Client, "decide_at_once", fail_for_c)
