@@ -26,7 +26,7 @@ _option = partial(click.option, multiple=True, show_default=True)
 @_option("--values", type=click.Choice([*ITEMS]), default=[*ITEMS], help="The size of the values.")
 @_option("--keys", type=click.IntRange(min=1), default=KEYS, help="The number of keys.")
 def features(only: tuple[str, ...], values: tuple[str, ...], keys: tuple[int, ...]) -> None:
-    """Measure the CPU time of each feature through each interface, in about 5 minutes.
+    """Measure the CPU time of each feature through each interface, in 5 to 7 minutes.
 
     Each option may be given several times.
     """
