@@ -19,10 +19,10 @@ from paxoskv.client.rounds.call import deadline_after
 from paxoskv.errors import PaxosKVError, Unavailable
 from paxoskv.intents import RECORD, Intent
 from paxoskv.limits import DEFAULT_TIMEOUT
-from paxoskv.paxos.operation import VALUE, VERSION, Known, next_version, to_latest
+from paxoskv.paxos.operation import VALUE, VERSION, Known, next_version, to_latest, value_of
 from paxoskv.values import to_entry
 
-from ._plan import Seen, Writes, value_of
+from ._plan import Seen, Writes
 
 Versions: TypeAlias = dict[str, tuple[int, bytes | None]]
 """A version and its encoded value for each key."""

@@ -5,13 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine, Iterator, Mapping
 from typing import Any, NamedTuple, TypeAlias
 
-import trio
-
 from paxoskv._base.arguments import check_key, check_ttl, type_name
+from paxoskv._base.tasks import call_unprotected
 from paxoskv.entry import Delete, Entry, Put
 from paxoskv.leases import leased
 from paxoskv.locks import check_not_held
-from paxoskv.paxos.operation import VALUE, VERSION, Known
+from paxoskv.paxos.operation import VALUE, VERSION, Known, value_of
 from paxoskv.values import encode_value, to_entry
 
 Seen: TypeAlias = dict[str, Known | None]
@@ -78,7 +77,7 @@ def planning(function: Function, namespace: str) -> Callable[[Seen], Plan]:
     def compute(seen: Seen) -> Plan:
         entries, writes = _Entries(seen), Writes()
         try:
-            for key, write in _checked(_apply(function, entries)).items():
+            for key, write in _checked(call_unprotected(function, entries)).items():
                 entries.used[key] = None
                 old = value_of(seen.get(key))
                 if isinstance(write, Put):
@@ -91,17 +90,6 @@ def planning(function: Function, namespace: str) -> Callable[[Seen], Plan]:
         return Plan([*entries.used], writes)
 
     return compute
-
-
-def value_of(known: Known | None) -> bytes | None:
-    """Return the encoded value of a version; None for a tombstone, or if there is no version."""
-    return None if known is None else known[VALUE]
-
-
-@trio.lowlevel.disable_ki_protection
-def _apply(function: Function, entries: _Entries) -> object:
-    """Call the user's function, which Ctrl-C interrupts at once."""
-    return function(entries)
 
 
 def _checked(result: object) -> dict[str, Put | Delete]:

@@ -21,10 +21,10 @@ from paxoskv.intents import MAX_INTENT_TTL, PAUSE, RECORD, is_intent
 from paxoskv.leases import lease_of
 from paxoskv.limits import MAX_KEY_BYTES, MAX_TRANSACTION_BYTES, MAX_TRANSACTION_KEYS, MAX_VERSION
 from paxoskv.paxos.messages import MEMBERS, Instance, Read
-from paxoskv.paxos.operation import Known, next_version
+from paxoskv.paxos.operation import Known, next_version, value_of
 
 from ._attempt import Attempt, Versions
-from ._plan import Compute, Seen, Writes, value_of
+from ._plan import Compute, Seen, Writes
 
 NAME: Final = "transact"
 
