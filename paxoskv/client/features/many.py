@@ -8,7 +8,6 @@ the keys are not cached.
 from __future__ import annotations
 
 from bisect import bisect_right
-from os.path import commonprefix
 from typing import Final
 
 from paxoskv._base.tasks import map_concurrently
@@ -37,7 +36,7 @@ async def read_many(client: ClientView, keys: list[str]) -> dict[str, Known | No
         if len(some) < MIN_PAGE_KEYS:
             return await look_up(some)
         try:
-            page, end = await client.page(commonprefix(some), "", live=True, keys=some)  # noqa: RUF071
+            page, end = await client.page(_prefix_of(some), "", live=True, keys=some)
         except (Denied, ProtocolError):
             # The client may not read all of that prefix, or a member runs the previous release.
             return await look_up(some)
@@ -60,3 +59,11 @@ async def read_many(client: ClientView, keys: list[str]) -> dict[str, Known | No
     else:
         await look_up(keys)
     return found
+
+
+def _prefix_of(keys: list[str]) -> str:
+    """Return the longest prefix of sorted keys. Python 3.15 deprecates ``os.path.commonprefix``."""
+    prefix = keys[0]
+    while not keys[-1].startswith(prefix):
+        prefix = prefix[:-1]
+    return prefix
