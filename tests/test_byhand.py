@@ -10,8 +10,8 @@ import trio
 from trio.testing import wait_all_tasks_blocked
 
 from paxoskv import Unavailable, open_kv, open_local_cluster
-from paxoskv.byhand import ManualProposer, Phases, open_proposer
-from paxoskv.limits import MAX_BALLOT_BY_HAND, MAX_VERSION
+from paxoskv.byhand import MAX_BALLOT_BY_HAND, ManualProposer, Phases, open_proposer
+from paxoskv.limits import MAX_VERSION
 from paxoskv.member.storage.keys import Keys
 from paxoskv.paxos.keyspace import Acceptor
 from paxoskv.paxos.messages import Ballot, Commit, Instance, Proposal, ProposalId

@@ -23,8 +23,8 @@ from bench.harness.progress import say
 from bench.report.provenance import MIN_RUNS
 from bench.systems.etcd import Etcd
 from paxoskv.limits import MAX_ACCEPTORS
+from paxoskv.net.tls import reloading_context
 from paxoskv.tools.cli import _params
-from paxoskv.wire.tls import reloading_context
 
 from . import sites_file, table
 from .custom import path_of

@@ -26,13 +26,14 @@ from bench.harness.simulated import Clock, replaced, scheduled, simulated_clocks
 from paxoskv import leases
 from paxoskv._base import identity
 from paxoskv._base.tasks import background_nursery, leaves
-from paxoskv.client.links import _dial, randomness
-from paxoskv.client.links._names import Endpoint, Resolved
+from paxoskv.client.links import randomness
 from paxoskv.member.acceptor.host import Host
 from paxoskv.member.jobs.background import Background
 from paxoskv.member.server.server import Server
 from paxoskv.member.storage.keys import Memory
-from paxoskv.wire.stream import Stream
+from paxoskv.net import dial
+from paxoskv.net.names import Endpoint, Resolved
+from paxoskv.net.stream import Stream
 
 from . import turn_messages
 from .results import MIN_DELAY_MS, DuelError
@@ -169,8 +170,8 @@ class Network:
             return ours, endpoints[0]
 
         with ExitStack() as stack:
-            stack.enter_context(replaced(_dial, "look_up", look_up))
-            stack.enter_context(replaced(_dial, "_connect", connect))
+            stack.enter_context(replaced(dial, "look_up", look_up))
+            stack.enter_context(replaced(dial, "_connect", connect))
             async with background_nursery() as nursery:
                 for index, (_, connections) in enumerate(accepted):
                     nursery.start_soon(self._serve, index + 1, members[index], connections)

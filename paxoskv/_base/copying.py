@@ -32,6 +32,12 @@ class UncopyableIterator(Unpicklable):
         raise TypeError(self._advice)
 
 
+class UnpicklableCluster(Unpicklable):
+    """The base of the local clusters of all three APIs."""
+
+    _advice = "a local cluster of paxoskv cannot be pickled: pass its `addresses` instead"
+
+
 class SingleUse(Unpicklable):
     """The base of the context managers that ``open_kv`` and ``open_local_cluster`` return.
 

@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import logging
 import math
+from typing import Final
 
 import trio
 
-from paxoskv.limits import COMPLAINT_INTERVAL
-
 from .logs import BackgroundLogger
+
+COMPLAINT_INTERVAL: Final = 1.0
+"""The shortest time between two log lines about misbehaving clients. The next line reports how many
+were suppressed."""
 
 
 class ThrottledLog:

@@ -65,7 +65,7 @@ async def admit_set(shared: Contention, call: Call, ver: int) -> None:
     them stays silent, the error says that it is no verdict on an earlier set.
     """
     cluster = shared.cluster
-    with trio.move_on_at(call.deadline):  # a new client has not been greeted yet
+    with trio.move_on_at(call.deadline.at):  # a new client has not been greeted yet
         await cluster.known_unless(lambda: shared.lifetime.refusal is not None)
     if not may_lack_space(cluster):
         return
@@ -75,7 +75,7 @@ async def admit_set(shared: Contention, call: Call, ver: int) -> None:
         return
     read = Read(Instance(call.key, ver))
     patience = _VOTE_WAIT + shared.latency.grace_period(writes=True)
-    timeout = max(min(patience, call.deadline - trio.current_time()), 0)
+    timeout = max(min(patience, call.deadline.at - trio.current_time()), 0)
     responses = await map_concurrently(
         lambda link: cluster.ask(link, [read], cluster.epoch.number, timeout=timeout),
         [link for link in cluster.links.values() if link.may_connect],

@@ -80,7 +80,7 @@ async def past_intents(
     No call may return an intent's version before the next one is chosen (rule R14). A
     compare-and-set could otherwise take that version, and overwrite a write that it has not seen.
     """
-    with trio.move_on_at(deadline):
+    with trio.move_on_at(deadline.at):
         while shared.newer is not None and is_intent(latest[VALUE]):
             latest = await shared.newer(key, latest[VERSION])
             shared.cache.keep(key, latest, leases.now())

@@ -4,7 +4,10 @@ from __future__ import annotations
 
 from typing import Final
 
-from paxoskv.limits import LATE, LATE_ROUND_TRIPS, MAX_BACKOFF
+from paxoskv.limits import LATE, LATE_ROUND_TRIPS
+
+MAX_BACKOFF: Final = 1.0
+"""The longest backoff between two steps of an operation, regardless of the round-trip time."""
 
 _FIRST: Final = 0.001
 """The assumed latency of a quorum before the first measurement, in seconds."""

@@ -23,7 +23,8 @@ import trio
 from paxoskv._base.identity import Address
 from paxoskv.errors import DirectoryError
 from paxoskv.limits import MAX_CONNECTIONS
-from paxoskv.wire.tls import Certificates
+from paxoskv.net.tls import Certificates
+from paxoskv.wire.messages import Trusted
 
 from .acceptor.host import Host
 from .founding.replacement import Replacement
@@ -84,7 +85,7 @@ async def start_member(
     health = Health(host, path, tls, replacement)
     host.hooks.readiness = health.readiness
     if tls:
-        host.hooks.trusted = tls.trusted
+        host.hooks.trusted = lambda: Trusted.of(*tls.trusted())
     address: str = await nursery.start(server.serve, listeners)
     jobs = [*JOBS, health.probe, replacement.run] if replacement else [*JOBS, health.probe]
     if http_listeners:

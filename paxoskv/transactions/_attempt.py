@@ -15,7 +15,6 @@ import trio
 
 from paxoskv._base.tasks import map_concurrently
 from paxoskv.client.client import Client, Deadline
-from paxoskv.client.rounds.call import deadline_after
 from paxoskv.errors import PaxosKVError, Unavailable
 from paxoskv.intents import RECORD, Intent
 from paxoskv.limits import DEFAULT_TIMEOUT
@@ -75,7 +74,7 @@ class Attempt:
         client.watching.start(lambda: self._run(over))
         client.finishing[self._decider] = over
         try:
-            with trio.move_on_at(deadline):
+            with trio.move_on_at(deadline.at):
                 await self._done.wait()
         finally:
             self._is_wanted = False
@@ -105,7 +104,7 @@ class Attempt:
     async def _take_steps(self) -> None:
         client, finals = self.client, self._finals
         # The caller's timeout may be too short for the clean-up.
-        deadline = deadline_after(trio.current_time(), max(client.timeout, DEFAULT_TIMEOUT))
+        deadline = Deadline(trio.current_time(), max(client.timeout, DEFAULT_TIMEOUT))
         old = {key: (ver, value_of(self.seen[key])) for key, (ver, _) in finals.items()}
         staged = {
             key: self._own(ver - 1, Intent(value, self.new[key], self.record).encoded(self.ttl))

@@ -113,8 +113,8 @@ class _Transaction:
             self.lost += 1
             trips = client.rng.uniform(0, 2 ** min(self.lost, _MAX_DOUBLINGS))
             pause = client.latency.backoff(trips, self.deadline.timeout, writes=True)
-            await trio.sleep_until(min(trio.current_time() + pause, self.deadline))
-            if trio.current_time() >= self.deadline:
+            await trio.sleep_until(min(trio.current_time() + pause, self.deadline.at))
+            if trio.current_time() >= self.deadline.at:
                 raise client.rounds.timeouts.too_late(
                     NAME, self.deadline, "other writers of its keys"
                 )
@@ -165,7 +165,7 @@ class _Transaction:
             # This client's previous transaction may still be deleting its record. A read would see
             # that record, and then need another round trip.
             if key.endswith(RECORD) and (over := client.finishing.get(key)) is not None:
-                with trio.move_on_at(deadline):
+                with trio.move_on_at(deadline.at):
                     await over.wait()
                 if (known := client.newest_known(key)) and value_of(known) is None:
                     return known
@@ -287,7 +287,7 @@ class _Transaction:
         before the last member has greeted, so all get the chance to show their release.
         """
         cluster, probe = self.client.cluster, Read(Instance(MEMBERS, MAX_VERSION))
-        timeout = max(min(_GREETING_WAIT, (self.deadline - trio.current_time()) / 2), 0)
+        timeout = max(min(_GREETING_WAIT, (self.deadline.at - trio.current_time()) / 2), 0)
         silent = [link for link in cluster.links.values() if link.may_connect and not link.greeting]
         await map_concurrently(
             lambda link: cluster.ask(

@@ -1,6 +1,8 @@
 """What travels between clients and acceptors, as ``docs/protocol.md`` specifies it.
 
-All input is untrusted. Read the modules in this order:
+Nothing here does I/O, which is in :mod:`paxoskv.net`. All input is untrusted.
+
+Read the modules in this order:
 
 - :mod:`.messages`: the table of all requests and replies
 - :mod:`.fields`, :mod:`.codec`: the field types in that table, and the code that interprets it
@@ -10,8 +12,4 @@ All input is untrusted. Read the modules in this order:
 - :mod:`.greeting`, :mod:`.epochs`: the handshake, and notices of a new epoch
 - :mod:`.changelog`: the entries of a change log
 - :mod:`.founding`: the messages between ``bootstrap`` and a member that has no cluster yet
-- :mod:`.stream`, :mod:`.accepting`: byte streams, and the accept loop of every server
-- :mod:`._tls_stream`, :mod:`._tls_handshake`: mutual TLS
-- :mod:`.pem`, :mod:`._x509`, :mod:`.certificates`: what certificate files hold
-- :mod:`.tls`, :mod:`._tls_renewal`: reloading those files, and the rights of connections
 """

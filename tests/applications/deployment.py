@@ -19,7 +19,7 @@ import trio
 import paxoskv
 from bench.harness.certificates import Files
 from bench.harness.cluster import Acceptor, acceptor_processes, free_addresses, run_command
-from paxoskv.wire.certificates import client_context
+from paxoskv.net.certificates import client_context
 from tests.programs import running
 
 from . import work

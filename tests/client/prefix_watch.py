@@ -9,7 +9,7 @@ from typing import TypeAlias
 import trio
 
 from paxoskv import KV, Entry, open_kv
-from paxoskv.limits import COMMIT_DELAY
+from paxoskv.client.rounds._commits import COMMIT_DELAY
 from paxoskv.paxos.messages import Commit, Instance, Proposal, ProposalId
 from paxoskv.values import encode_value
 from tests.support.network import ROUND_TRIP, STRANGER, Member, network

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from paxoskv.client.latency import Latency
-from paxoskv.limits import MAX_BACKOFF
+from paxoskv.client.latency import MAX_BACKOFF, Latency
 
 NEAR = "r1 w1 " * 50
 

@@ -25,10 +25,10 @@ import trio
 
 from paxoskv._base.identity import Address, Identity, Member
 from paxoskv.errors import ProtocolError
-from paxoskv.limits import DEFAULT_KEEP, MAX_RECORD_BYTES
+from paxoskv.limits import DEFAULT_KEEP
 from paxoskv.member.acceptor.host import Host
 from paxoskv.member.storage.changelog import NEW_LOG
-from paxoskv.member.storage.journal import Journal
+from paxoskv.member.storage.journal import MAX_RECORD_BYTES, Journal
 from paxoskv.member.storage.keys import Keys, Memory
 from paxoskv.member.storage.records import COUNT, JOURNAL
 from paxoskv.paxos.acceptor import BLANK

@@ -8,8 +8,8 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager
 import trio
 
 from paxoskv import KV, open_kv
-from paxoskv.limits import EXPIRY_INTERVAL
 from paxoskv.locks import Block, Held
+from paxoskv.member.jobs.expiry import EXPIRY_INTERVAL
 from tests.support.network import Member
 
 SOON = 2 * EXPIRY_INTERVAL

@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from paxoskv import LockTimeout
-from paxoskv.locks.jobs.selection import FEW_RETRIES, RETRIES_LISTED_PER_SECOND
+from paxoskv.locks.claims.selection import FEW_RETRIES, RETRIES_LISTED_PER_SECOND
 from tests.support.expiring import expiring
 from tests.tiers import sizes
 

@@ -56,7 +56,7 @@ def outcome_of_set(
         return inquired or Done(None)
 
     own = to_known(*write)
-    call = Call("set", _steps.fast_accept(KEY, own, append=True), own, Deadline(0))
+    call = Call("set", _steps.fast_accept(KEY, own, append=True), own, Deadline(0, 0))
     instance = Instance(KEY, write.ver)
     call.operation = appender = Appender(
         instance, write.proposal, Quorums(1), Ballots(own[PROPOSER])

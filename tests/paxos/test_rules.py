@@ -8,8 +8,9 @@ from typing import Any
 
 import pytest
 
+from paxoskv.byhand import MAX_BALLOT_BY_HAND
 from paxoskv.errors import ProtocolError
-from paxoskv.limits import MAX_BACKOFF_ROUND_TRIPS, MAX_BALLOT, MAX_BALLOT_BY_HAND
+from paxoskv.limits import MAX_BALLOT
 from paxoskv.member.storage.keys import Keys
 from paxoskv.paxos.acceptor import BLANK, Register, answer
 from paxoskv.paxos.ballots import Ballots
@@ -33,7 +34,7 @@ from paxoskv.paxos.messages import (
     answers,
 )
 from paxoskv.paxos.operation import Backoff, Done, Operation
-from paxoskv.paxos.proposer import Proposer
+from paxoskv.paxos.proposer import MAX_BACKOFF_ROUND_TRIPS, Proposer
 from paxoskv.paxos.quorums import Quorums
 from paxoskv.paxos.reader import Reader
 

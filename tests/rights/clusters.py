@@ -23,8 +23,8 @@ from paxoskv.member.jobs.settling import settle
 from paxoskv.member.server.server import Server
 from paxoskv.member.storage.keys import Memory
 from paxoskv.member.tasks import start_member
-from paxoskv.wire.stream import Stream
-from paxoskv.wire.tls import Certificates, client_context
+from paxoskv.net.stream import Stream
+from paxoskv.net.tls import Certificates, client_context
 from tests.support.network import Member, network
 
 BILLING = Rights(read=("config/",), write=("billing/",))

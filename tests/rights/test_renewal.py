@@ -50,8 +50,8 @@ def issue(tmp_path):
 @pytest.fixture
 async def member(tmp_path, issue, monkeypatch):
     """A member, and the variables that lead to it."""
-    monkeypatch.setattr("paxoskv.wire.tls._FILE_CHECK_INTERVAL", 0.02)
-    monkeypatch.setattr("paxoskv.wire.tls._FILES_SETTLED", 0.04)
+    monkeypatch.setattr("paxoskv.net.tls._FILE_CHECK_INTERVAL", 0.02)
+    monkeypatch.setattr("paxoskv.net.tls._FILES_SETTLED", 0.04)
     monkeypatch.chdir(tmp_path)
     for name, file in zip(TLS_VARIABLES, issue("first", days=DUE), strict=True):
         monkeypatch.setenv(name, str(file.relative_to(tmp_path)))
@@ -137,7 +137,7 @@ async def test_changed_rights_reach_open_connections(member, issue, caplog):
 async def test_a_new_connection_does_not_wait_for_the_files_to_be_polled(
     member, issue, monkeypatch
 ):
-    monkeypatch.setattr("paxoskv.wire.tls._FILE_CHECK_INTERVAL", DAY)
+    monkeypatch.setattr("paxoskv.net.tls._FILE_CHECK_INTERVAL", DAY)
     issue("expired", days=(-2, -1))
     kv = sync.connect(timeout=60)
     issue("new")

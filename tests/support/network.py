@@ -21,18 +21,18 @@ from trio.testing import lockstep_stream_pair, memory_stream_pair
 from paxoskv import KV
 from paxoskv._base.identity import Address, Identity, new_cluster
 from paxoskv._base.tasks import unwrapped
-from paxoskv.client.links._names import Endpoint, Resolved
 from paxoskv.limits import DEFAULT_KEEP
 from paxoskv.member.acceptor.host import Host
 from paxoskv.member.server.server import Server
 from paxoskv.member.storage.keys import Memory
+from paxoskv.net.names import Endpoint, Resolved
+from paxoskv.net.stream import Stream
 from paxoskv.paxos.messages import Chosen, Instance, Read, Reply, Request
 from paxoskv.paxos.requests import implicit_reply
 from paxoskv.wire.codec import to_array
 from paxoskv.wire.epochs import NOTICE
 from paxoskv.wire.frames import FrameBuffer, encode_requests, open_replies, open_requests
 from paxoskv.wire.greeting import decode_hello, encode_hello
-from paxoskv.wire.stream import Stream
 
 ROUND_TRIP: Final = 0.001
 STRANGER: Final = b"stranger" * 2
@@ -313,8 +313,8 @@ async def in_memory() -> AsyncIterator[Network]:
     async with trio.open_nursery() as nursery:
         network = Network(nursery)
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr("paxoskv.client.links._dial.look_up", _itself)
-            patch.setattr("paxoskv.client.links._dial._connect", network.connect)
+            patch.setattr("paxoskv.net.dial.look_up", _itself)
+            patch.setattr("paxoskv.net.dial._connect", network.connect)
             yield network
             nursery.cancel_scope.cancel()
 

@@ -4,7 +4,8 @@ Read the modules in this order, or only those of one feature:
 
 - :mod:`.counters`: ``add``
 - :mod:`.iterators`: what ``watch``, ``watch_prefix`` and ``scan`` return
-- :mod:`.following`: follows all keys with a prefix; :mod:`.local_copy` has the data of a mirror
+- :mod:`.following`: follows all keys with a prefix
+- :mod:`.mirror`: what ``mirror`` yields; :mod:`.local_copy` has its data
 - :mod:`.many`: ``get_many``
 - :mod:`.children`: lists one level of keys
 - :mod:`.deletion`: ``delete_prefix``; :mod:`.room` stops it before it fills a disk

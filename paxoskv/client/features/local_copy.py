@@ -21,12 +21,15 @@ from paxoskv._base.logs import BackgroundLogger
 from paxoskv.client.namespace import ClientView, log_suffix
 from paxoskv.client.watches.waits import probe_key
 from paxoskv.errors import PaxosKVError, ProtocolError, TooLarge
-from paxoskv.limits import MAX_MIRROR_BYTES, MAX_MIRROR_KEYS, MIB, MIRROR_CHECK_INTERVAL
+from paxoskv.limits import MAX_MIRROR_BYTES, MAX_MIRROR_KEYS, MIB
 from paxoskv.paxos.operation import Known
 from paxoskv.values import to_entry
 
 from .following import ClientPrefixWatch
 from .pacing import pace
+
+MIRROR_CHECK_INTERVAL: Final = 1.0
+"""How often a mirror checks that a quorum responds, in order to know its age."""
 
 logger: Final = BackgroundLogger("paxoskv.mirror")
 

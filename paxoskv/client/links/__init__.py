@@ -6,7 +6,7 @@ Read the modules in this order:
 - :mod:`.pending`: a frame, and one acceptor's response to it
 - :mod:`.link`: carries frames to one acceptor, over one connection after another
 - :mod:`._connector`: opens those connections, backs off, and records the failures
-- :mod:`._names`, :mod:`._dial`, :mod:`._handshake`: the steps of connecting
+- :mod:`._handshake`: TLS and the greeting, once :mod:`paxoskv.net.dial` has connected
 - :mod:`._connection`: one connection: receives the responses, and detects silence
 - :mod:`._sending`: writes frames without blocking, and limits how many are unanswered
 - :mod:`.randomness`: keeps the copies of a snapshot of a client apart (R5)

@@ -20,12 +20,14 @@ from typing import Final
 
 from paxoskv._base.identity import Address, Epoch
 from paxoskv.errors import PaxosKVError, WrongCluster
-from paxoskv.limits import LINGER
 from paxoskv.paxos.messages import AcceptorId
 from paxoskv.wire.epochs import quorums_of
 from paxoskv.wire.greeting import Greeting
 
 from .link import Link
+
+LINGER: Final = 10.0
+"""How long a client keeps its link to a removed member, to receive the responses in flight."""
 
 _UNKNOWN: Final = b""
 """The cluster id of a seed at which no acceptor has been accepted yet."""

@@ -9,11 +9,11 @@ import trio
 from paxoskv._base.identity import Address
 from paxoskv.errors import ProtocolError
 from paxoskv.limits import MAX_GREETING_BYTES
+from paxoskv.net.stream import Stream
+from paxoskv.net.tls import refusal
 from paxoskv.wire.founding import BLANK_NOTICE
 from paxoskv.wire.frames import FrameBuffer
 from paxoskv.wire.greeting import PREAMBLES, Greeting, decode_greeting
-from paxoskv.wire.stream import Stream
-from paxoskv.wire.tls import refusal
 
 
 class Greeted(NamedTuple):

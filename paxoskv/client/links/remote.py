@@ -13,15 +13,15 @@ import trio
 
 from paxoskv._base.identity import Address, new_id
 from paxoskv.limits import MAX_GREETING_BYTES
+from paxoskv.net.dial import Dialer
+from paxoskv.net.names import why
+from paxoskv.net.stream import Stream
+from paxoskv.net.tls import ClientHandshake
 from paxoskv.wire.founding import FoundingRequest, Standing, decode_standing, encode_request
 from paxoskv.wire.frames import FrameBuffer
 from paxoskv.wire.greeting import Greeting, encode_hello
-from paxoskv.wire.stream import Stream
-from paxoskv.wire.tls import ClientHandshake
 
-from ._dial import Dialer
 from ._handshake import BlankMember, receive_greeting
-from ._names import why
 
 
 class Remote:

@@ -7,10 +7,16 @@ writers keep overtaking. Only the second depends on the distance. So a step may 
 
 from __future__ import annotations
 
+from typing import Final
+
 import trio
 
 from paxoskv.client.links.cluster import Cluster
-from paxoskv.limits import LOCK_ATTEMPT_ROUND_TRIPS, LOCK_ATTEMPT_TIMEOUT
+from paxoskv.limits import LOCK_ATTEMPT_TIMEOUT
+
+LOCK_ATTEMPT_ROUND_TRIPS: Final = 40
+"""While a quorum answers, an attempt to take a lock may take this many round trips, if that is
+longer than ``LOCK_ATTEMPT_TIMEOUT``."""
 
 
 def attempt_time(cluster: Cluster) -> float:

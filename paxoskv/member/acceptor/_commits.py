@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from paxoskv import leases
 from paxoskv.leases import INTENT
-from paxoskv.limits import MAX_GROUP_COMMIT_BYTES, MAX_TRACKED_VOTES, MAX_UNCOMMITTED_BYTES
+from paxoskv.limits import MAX_GROUP_COMMIT_BYTES, MIB
 from paxoskv.member.storage.keys import Keys
 from paxoskv.paxos.acceptor import Register
 from paxoskv.paxos.keyspace import Acceptor, FlatVote
@@ -35,6 +35,14 @@ from paxoskv.wire.frames import requests_payload
 from ._expiring import Expiring
 from ._records import RecordBuffer
 from .watches import AcceptorWatches
+
+MAX_UNCOMMITTED_BYTES: Final = 32 * MIB
+"""The approximate memory limit for the requests that an acceptor retains, without their values,
+until it learns which of them are chosen."""
+
+MAX_TRACKED_VOTES: Final = 65_536
+"""The most frames with votes and single votes, together, that an acceptor tracks between two checks
+for versions without a commit."""
 
 _REQUEST_BYTES: Final = 256  # the approximate size of a request in memory, without its value
 _UNKNOWN: Final = -1  # the rotation of a frame that is not tracked

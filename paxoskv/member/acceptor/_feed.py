@@ -9,12 +9,17 @@ such request until ``FEED_TIME`` has passed without a follower.
 from __future__ import annotations
 
 from collections import OrderedDict
+from typing import Final
 
 import trio
 
 from paxoskv._base.identity import new_id
-from paxoskv.limits import FEED_TIME, MAX_FEED_KEYS
+from paxoskv.limits import FEED_TIME
 from paxoskv.wire.messages import Follow
+
+MAX_FEED_KEYS: Final = 16_384
+"""The most changed keys in an acceptor's feed. A follower that is further behind must read all keys
+again."""
 
 
 class Feed:

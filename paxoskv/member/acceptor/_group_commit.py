@@ -13,7 +13,6 @@ import trio
 
 from paxoskv._base.tasks import process_ready_io, run_in_thread
 from paxoskv.errors import StoreError
-from paxoskv.limits import QUICK_FLUSH
 from paxoskv.member.storage.history import History
 from paxoskv.member.storage.journal import Journal
 
@@ -21,6 +20,10 @@ from ._checkpointer import Checkpointer
 from ._records import RecordBuffer
 from .counters import Counters
 from .failures import Lifetime
+
+QUICK_FLUSH: Final = 0.005
+"""A flush that is expected to take less than this runs inline instead of in a thread: it blocks
+other work no longer than a full frame does."""
 
 _SMOOTHING: Final = 0.1  # the weight of the latest sync in the moving average of sync latency
 

@@ -27,7 +27,9 @@ from paxoskv.limits import (
     STALLED_FRAME_TIMEOUT,
     WARNING_INTERVAL,
 )
-from paxoskv.wire.accepting import accept_forever
+from paxoskv.net.accepting import accept_forever
+from paxoskv.net.stream import Stream
+from paxoskv.net.tls import ClientHandshake, ServerHandshake, begins_tls
 from paxoskv.wire.founding import (
     BLANK_NOTICE,
     MAX_UPLOAD_BYTES,
@@ -42,8 +44,6 @@ from paxoskv.wire.founding import (
 )
 from paxoskv.wire.frames import FrameBuffer, encode_farewell, frame
 from paxoskv.wire.greeting import Greeting, decode_hello
-from paxoskv.wire.stream import Stream
-from paxoskv.wire.tls import ClientHandshake, ServerHandshake, begins_tls
 
 from .volume import Volume, VolumeNotEmptyError
 

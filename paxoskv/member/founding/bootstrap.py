@@ -23,6 +23,7 @@ from paxoskv.client.client import open_client
 from paxoskv.client.links.remote import Remote
 from paxoskv.errors import PaxosKVError, ProtocolError, Unavailable, WrongCluster
 from paxoskv.member.backup.file import BackupError, BackupReader, BackupSummary, Header
+from paxoskv.net.tls import ClientHandshake
 from paxoskv.wire.founding import (
     MAX_UPLOAD_BYTES,
     Founding,
@@ -34,7 +35,6 @@ from paxoskv.wire.founding import (
     Upload,
 )
 from paxoskv.wire.greeting import Greeting
-from paxoskv.wire.tls import ClientHandshake
 
 logger: Final = logging.getLogger("paxoskv.founding.bootstrap")
 

@@ -27,8 +27,8 @@ from paxoskv.errors import DirectoryError, ProtocolError
 from paxoskv.limits import WARNING_INTERVAL
 from paxoskv.member.acceptor.host import Host
 from paxoskv.member.storage.directory import Directory
+from paxoskv.net.tls import ClientHandshake
 from paxoskv.wire.greeting import Greeting
-from paxoskv.wire.tls import ClientHandshake
 
 logger: Final = logging.getLogger("paxoskv.founding.settings")
 

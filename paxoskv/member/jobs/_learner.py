@@ -19,19 +19,25 @@ import trio
 from paxoskv._base.tasks import map_concurrently
 from paxoskv.client.client import Client
 from paxoskv.errors import ProtocolError
-from paxoskv.limits import (
-    CATCH_UP_BATCH,
-    CATCH_UP_BYTES,
-    CATCH_UP_KEYS,
-    CATCH_UP_SPEED,
-    MAX_BATCH_BYTES,
-    MAX_PAGE_KEYS,
-)
+from paxoskv.limits import MAX_BATCH_BYTES, MAX_PAGE_KEYS, MIB
 from paxoskv.member.acceptor.host import Host
 from paxoskv.paxos.messages import NO_TOP, Commit, Fetch, Fetched, Instance
 from paxoskv.paxos.operation import Latest
 
 from ._retry import skip_if_corrupt
+
+CATCH_UP_SPEED: Final = 8 * MIB
+"""The rate at which catch-up reads from the other members, in bytes per second."""
+
+CATCH_UP_BATCH: Final = 64
+"""The most versions that catch-up learns in one step, so that the acceptor serves clients in
+between. A step also ends at ``MAX_BATCH_BYTES``."""
+
+CATCH_UP_BYTES: Final = 8 * MIB
+"""Approximately how much catch-up reads of one key, from the newest version down."""
+
+CATCH_UP_KEYS: Final = 8
+"""How many keys catch-up reads at a time; four times as many while the values are small."""
 
 logger: Final = logging.getLogger("paxoskv.acceptor.catchup")
 

@@ -16,8 +16,11 @@ from paxoskv._base.logs import BackgroundLogger
 from paxoskv._base.tasks import leaves
 from paxoskv.client.client import Client
 from paxoskv.errors import PaxosKVError, ProtocolError
-from paxoskv.limits import MAX_BACKGROUND_BACKOFF, MAX_ROUND_CALLS, WARNING_INTERVAL
+from paxoskv.limits import MAX_ROUND_CALLS, WARNING_INTERVAL
 from paxoskv.member.acceptor.failures import FATAL
+
+MAX_BACKGROUND_BACKOFF: Final = 2.0
+"""The longest backoff before an acceptor retries expiry, settling or catch-up after a failure."""
 
 _ItemT = TypeVar("_ItemT")
 

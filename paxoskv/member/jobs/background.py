@@ -21,7 +21,7 @@ from paxoskv.client.client import Client, open_client
 from paxoskv.client.links.idle import IdleTimeout
 from paxoskv.limits import CATCH_UP_CHECK_INTERVAL, DEFAULT_TIMEOUT
 from paxoskv.member.acceptor.host import Host
-from paxoskv.wire.tls import ClientHandshake
+from paxoskv.net.tls import ClientHandshake
 
 from ._retry import FAILURES, repeat
 from .abandoned import finish_abandoned

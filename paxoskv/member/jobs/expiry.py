@@ -19,13 +19,23 @@ import trio
 from paxoskv._base.logs import BackgroundLogger
 from paxoskv.client.client import Client
 from paxoskv.intents import PAUSED, RECORD, intent_of
-from paxoskv.limits import EXPIRY_BATCH, EXPIRY_INTERVAL, EXPIRY_SCAN_REST
 from paxoskv.member.acceptor.host import Host
 from paxoskv.paxos.messages import Commit, Compacted, Instance
 from paxoskv.paxos.operation import to_latest
 
 from ._intents import resolve
 from ._retry import repeat, skip_if_corrupt, try_each
+
+EXPIRY_INTERVAL: Final = 0.2
+"""The longest time between two checks for expired values."""
+
+EXPIRY_BATCH: Final = 512
+"""How many of the oldest expired values an acceptor deletes before it checks again. If there are
+more, it adds the same number of the newest ones, and the same number of watched ones."""
+
+EXPIRY_SCAN_REST: Final = 3.0
+"""The pause between two scans of the disk for the timers beyond ``MAX_EXPIRING``, as a multiple of
+the duration of a scan."""
 
 logger: Final = BackgroundLogger("paxoskv.acceptor.expiry")
 

@@ -22,11 +22,15 @@ import trio
 from paxoskv._base.logs import BackgroundLogger
 from paxoskv.client.client import Client
 from paxoskv.errors import ProtocolError, Unavailable, WrongCluster
-from paxoskv.limits import MAX_MISSED_KEYS, SETTLE_INTERVAL
+from paxoskv.limits import MAX_MISSED_KEYS
 from paxoskv.member.acceptor.host import Host
 from paxoskv.paxos.messages import Commit, Compacted, Instance, Proposal
 
 from ._retry import repeat, skip_if_corrupt, try_each
+
+SETTLE_INTERVAL: Final = 1.0
+"""The longest time between two checks for versions that an acceptor has voted on but received no
+commit for. It waits for two checks before it settles them itself."""
 
 logger: Final = BackgroundLogger("paxoskv.acceptor.settling")
 

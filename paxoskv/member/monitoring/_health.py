@@ -22,10 +22,10 @@ from paxoskv.client.links.cluster import Cluster
 from paxoskv.errors import StoreError
 from paxoskv.limits import MAX_VERSION, MIN_FREE_BYTES
 from paxoskv.member.acceptor.host import NOT_FILLED, Host
+from paxoskv.net.tls import Certificates
 from paxoskv.paxos.messages import AcceptorId
 from paxoskv.paxos.requests import READ
 from paxoskv.wire.messages import Readiness
-from paxoskv.wire.tls import Certificates
 
 PROBE_INTERVAL: Final = 1.0
 """Seconds between two probes of each member, and of the acceptor's own disk."""

@@ -13,7 +13,7 @@ from typing import Final, NoReturn, TypeAlias
 
 import trio
 
-from paxoskv._http import HttpError, HttpServer, Limits, Request, Response
+from paxoskv.net.http import HttpError, HttpServer, Limits, Request, Response
 
 logger: Final = logging.getLogger("paxoskv.monitoring._http")
 

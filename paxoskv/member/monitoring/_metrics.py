@@ -20,8 +20,8 @@ from paxoskv.errors import StoreError
 from paxoskv.member.acceptor.counters import BUCKETS, Histogram
 from paxoskv.member.acceptor.usage import MAX_NAMES, label_for
 from paxoskv.member.server.server import Server
-from paxoskv.wire.certificates import is_due
-from paxoskv.wire.tls import Certificates
+from paxoskv.net.certificates import is_due
+from paxoskv.net.tls import Certificates
 
 from ._health import Health
 from .exposition import gauge, labelled_counter, labelled_gauge

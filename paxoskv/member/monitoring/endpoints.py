@@ -12,9 +12,9 @@ from typing import NoReturn
 
 import trio
 
-from paxoskv._http import Response
 from paxoskv.member.server.server import Server
-from paxoskv.wire.tls import Certificates
+from paxoskv.net.http import Response
+from paxoskv.net.tls import Certificates
 
 from ._health import Health
 from ._http import serve_pages as serve_pages

@@ -12,7 +12,7 @@ from prometheus_client import CollectorRegistry, ProcessCollector, generate_late
 from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
-from paxoskv._http import Response
+from paxoskv.net.http import Response
 
 MAX_PAGE_AGE: Final = 0.5
 """How many seconds a page is reused. Rendering one holds up clients for milliseconds."""

@@ -10,7 +10,7 @@ from paxoskv.limits import (
     PROGRESS_BYTES,
     STALLED_FRAME_TIMEOUT,
 )
-from paxoskv.wire.stream import Stream
+from paxoskv.net.stream import Stream
 
 
 class Sender:

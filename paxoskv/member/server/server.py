@@ -16,15 +16,19 @@ import trio
 from paxoskv._base.identity import Address
 from paxoskv._base.logs import BackgroundLogger
 from paxoskv._base.throttled_log import ThrottledLog
-from paxoskv.limits import MAX_CONNECTIONS, MAX_HELD_BYTES, MIN_IDLE_TIME
+from paxoskv.limits import MAX_CONNECTIONS, MAX_HELD_BYTES
 from paxoskv.member.acceptor.counters import Reason
 from paxoskv.member.acceptor.failures import FATAL
 from paxoskv.member.acceptor.host import Host
-from paxoskv.wire.accepting import MAX_TLS_BATCH, accept_forever
-from paxoskv.wire.stream import Stream
-from paxoskv.wire.tls import ServerHandshake
+from paxoskv.net.accepting import MAX_TLS_BATCH, accept_forever
+from paxoskv.net.stream import Stream
+from paxoskv.net.tls import ServerHandshake
 
 from ._connection import Connection
+
+MIN_IDLE_TIME: Final = 0.2
+"""How long a connection must be idle before it can be evicted for a new one. This keeps busy
+clients from evicting each other."""
 
 logger: Final = BackgroundLogger("paxoskv.acceptor.server")
 

@@ -43,9 +43,19 @@ from zlib import crc32
 
 from paxoskv._primitives.advice import REPLACE_MEMBER
 from paxoskv.errors import DirectoryError, StoreDamaged, StoreError
-from paxoskv.limits import JOURNAL_FILE_BYTES, MAX_RECORD_BYTES, MIN_JOURNAL_FILL
+from paxoskv.limits import JOURNAL_FILE_BYTES, MAX_FRAME_BYTES, MAX_GROUP_COMMIT_BYTES, MIB
 
 from .files import File, exists, sync_directory
+
+MAX_RECORD_BYTES: Final = 8 * MIB
+"""The largest journal record. A file is full when another record might not fit."""
+assert MAX_RECORD_BYTES <= JOURNAL_FILE_BYTES // 4
+assert MAX_GROUP_COMMIT_BYTES + MAX_FRAME_BYTES + MIB < MAX_RECORD_BYTES
+
+MIN_JOURNAL_FILL: Final = 0.6
+"""The journal rotates at a random fraction, between this and 1, of its capacity or of
+``MAX_DIRTY_KEYS``. All acceptors get the same requests, and would otherwise checkpoint at the same
+moment."""
 
 BLOCK: Final = 4096
 """Each record begins at a multiple of this."""

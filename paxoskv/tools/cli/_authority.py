@@ -26,7 +26,7 @@ from paxoskv._base.rights import NO_RIGHTS, Rights, to_rights
 from paxoskv._system import fcntl
 from paxoskv.errors import DirectoryError
 from paxoskv.member.storage.files import sync_directory
-from paxoskv.wire.pem import parse_pem
+from paxoskv.net.pem import parse_pem
 
 CA: Final = "ca"
 CLIENT_CA: Final = "client-ca"

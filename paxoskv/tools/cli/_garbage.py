@@ -19,7 +19,11 @@ from typing import Final, NoReturn
 
 import trio
 
-from paxoskv.limits import MAX_OBJECTS
+MAX_OBJECTS: Final = 3_000_000
+"""With more objects in its process, an acceptor runs a full garbage collection. The keys in memory
+need fewer than this, so the excess is likely to be garbage. If more than half of this number are
+live, the threshold is twice the number of live objects."""
+
 
 _YOUNG_THRESHOLD: Final = 2_000  # allocations between young collections
 _FULL_THRESHOLD: Final = 100_000  # finite, because some builds cannot count their objects

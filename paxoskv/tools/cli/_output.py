@@ -17,9 +17,9 @@ import click
 from paxoskv._base.identity import Epoch
 from paxoskv._system import WINDOWS
 from paxoskv.entry import Entry
+from paxoskv.net.certificates import describe_end, due_in_chain
 from paxoskv.status import ClusterReport, MemberReport
 from paxoskv.tools.jsonvalues import jsonable
-from paxoskv.wire.certificates import describe_end, due_in_chain
 from paxoskv.wire.messages import Trusted
 
 from ._log import ServerLog

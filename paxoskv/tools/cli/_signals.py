@@ -4,9 +4,9 @@ A supervisor knows only the process id of ``lock``, so ``lock`` must forward its
 terminal signals the whole process group, and systemd signals each process of a unit. The command
 then has the signal already, and many servers abandon their work at a second SIGTERM.
 
-The system does not tell a process who else has got a signal. So the guard starts a *witness*: an
+The system does not tell a process who else has got a signal. So the guard starts a *lookout*: an
 idle process beside the command, with the same parent, process group and control group. A signal
-that reaches the witness too has reached the command, and is not forwarded.
+that reaches the lookout too has reached the command, and is not forwarded.
 """
 
 from __future__ import annotations
@@ -38,15 +38,15 @@ ENDING: Final = _named("HUP INT QUIT TERM")  # these ask a command to exit
 _OF_TERMINAL: Final = _named("INFO INT QUIT WINCH") | STOPPING
 
 _FORWARD_DELAY: Final = 0.2
-"""Seconds that a signal waits for its copy at the witness. systemd signals ``lock`` first."""
+"""Seconds that a signal waits for its copy at the lookout. systemd signals ``lock`` first."""
 
 _COPY_LIFETIME: Final = 1.0
 """Seconds that a copy waits for the same signal from ``lock``. Without this limit, a signal that
 was sent to the descendants alone would cancel an unrelated one, days later."""
 
-_GROUP_POLL_INTERVAL: Final = 0.5  # seconds between the witness's looks at the command's group
+_GROUP_POLL_INTERVAL: Final = 0.5  # seconds between the lookout's looks at the command's group
 _MAX_COPIES: Final = 4096
-_WITNESS_NAME: Final = b"witness"
+_LOOKOUT_NAME: Final = b"lookout"
 _PR_SET_NAME: Final = 15
 _ARGUMENTS_FIELD: Final = 45  # arg_start in /proc/PID/stat, counted from the field after the name
 
@@ -73,23 +73,23 @@ def stop_by(number: int) -> None:
 class Relay:
     """Decides, in the guard, which signals of ``lock`` the command has not got by itself.
 
-    This starts the witness, so ``CATCHABLE`` must be blocked.
+    This starts the lookout, so ``CATCHABLE`` must be blocked.
 
     Args:
         command: the process id of the command.
-        private: the descriptors that the witness must close, once it is ready.
+        private: the descriptors that the lookout must close, once it is ready.
 
     Attributes:
         socket: becomes readable when :meth:`due` has copies of signals to read.
     """
 
     def __init__(self, command: int, private: list[int]) -> None:
-        # The guard keeps both ends, so a witness that was killed is merely silent.
+        # The guard keeps both ends, so a lookout that was killed is merely silent.
         self.socket, self._other_end = socket.socketpair()
-        self._witness = os.fork()
-        if not self._witness:
-            _witness(self._other_end, command, [self.socket.fileno(), *private])
-        # The time and the number of each signal that has arrived at `lock`, and at the witness.
+        self._lookout = os.fork()
+        if not self._lookout:
+            _lookout(self._other_end, command, [self.socket.fileno(), *private])
+        # The time and the number of each signal that has arrived at `lock`, and at the lookout.
         self._waiting: list[tuple[float, int]] = []  # none stays for longer than the delay
         self._copies = deque[tuple[float, int]](maxlen=_MAX_COPIES)
 
@@ -120,20 +120,20 @@ class Relay:
                 yield number
 
     def close(self) -> None:
-        """End the witness."""
+        """End the lookout."""
         with suppress(OSError):  # it was reaped, and its id may be that of another process by now
-            if os.waitpid(self._witness, os.WNOHANG) == (0, 0):
-                os.kill(self._witness, signal.SIGKILL)
-                os.waitpid(self._witness, 0)
+            if os.waitpid(self._lookout, os.WNOHANG) == (0, 0):
+                os.kill(self._lookout, signal.SIGKILL)
+                os.waitpid(self._lookout, 0)
 
 
-def _witness(guard: socket.socket, command: int, private: list[int]) -> NoReturn:
+def _lookout(guard: socket.socket, command: int, private: list[int]) -> NoReturn:
     """Send the guard the number of each signal that the command has got too, while it runs."""
     try:
         if addresses := _arguments():  # as setproctitle does
             ctypes.memset(addresses.start, 0, len(addresses))
-            ctypes.memmove(addresses.start, _WITNESS_NAME, len(_WITNESS_NAME))
-            ctypes.CDLL(None).prctl(_PR_SET_NAME, _WITNESS_NAME, 0, 0, 0)
+            ctypes.memmove(addresses.start, _LOOKOUT_NAME, len(_LOOKOUT_NAME))
+            ctypes.CDLL(None).prctl(_PR_SET_NAME, _LOOKOUT_NAME, 0, 0, 0)
         reader, writer = os.pipe()
         os.set_blocking(writer, False)
         signal.set_wakeup_fd(writer, warn_on_full_buffer=False)
@@ -147,12 +147,12 @@ def _witness(guard: socket.socket, command: int, private: list[int]) -> NoReturn
         while guard not in (ready := select.select(sources, [], [], _GROUP_POLL_INTERVAL)[0]):
             numbers = os.read(reader, _MAX_COPIES) if ready else b""
             # A command such as `timeout` leaves the process group, and then misses its signals.
-            # So the witness leaves too, and what it may still have got there does not count.
+            # So the lookout leaves too, and what it may still have got there does not count.
             if os.getpgid(command) != group == os.getpgrp():
                 left_at = monotonic()
                 os.setpgid(0, 0)
             for number in numbers if monotonic() > left_at + _COPY_LIFETIME else ():
-                # `pkill paxoskv` misses the command, but hits a witness with the name of `lock`.
+                # `pkill paxoskv` misses the command, but hits a lookout with the name of `lock`.
                 if addresses or (number in _OF_TERMINAL and _in_foreground()):
                     guard.send(bytes([number]))
     finally:
@@ -164,7 +164,7 @@ def _arguments() -> range:
     with suppress(OSError, ValueError):  # only Linux tells them
         fields = Path("/proc/self/stat").read_bytes().rpartition(b")")[2].split()
         start, end = map(int, fields[_ARGUMENTS_FIELD : _ARGUMENTS_FIELD + 2])
-        if end - start > len(_WITNESS_NAME):
+        if end - start > len(_LOOKOUT_NAME):
             return range(start, end)
     return range(0)
 

@@ -10,7 +10,7 @@ from http import HTTPStatus
 from typing import Any, Final, NamedTuple
 
 from paxoskv._base.gateway_keys import MAX_FLAGS
-from paxoskv._http import Request, Response
+from paxoskv.net.http import Request, Response
 
 from ._refusals import bad_request
 from ._shares import Share

@@ -18,10 +18,10 @@ import trio
 
 from paxoskv._base.arguments import check_key, check_prefix
 from paxoskv._base.gateway_keys import RESERVED, is_reserved
-from paxoskv._http import Response
 from paxoskv.intents import RECORD
 from paxoskv.kv import KV
 from paxoskv.limits import MAX_PAGE_KEYS
+from paxoskv.net.http import Response
 
 from ._deletion import RecursiveDelete
 from ._formats import JSON, ApiCall, as_json, encode, to_fields, to_number, with_index

@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-from paxoskv._http import Response
+from paxoskv.net.http import Response
 
 from ._formats import NODE, as_json
 from ._queries import Snapshot

@@ -31,10 +31,10 @@ import trio
 
 from paxoskv._base.gateway_keys import is_reserved, may_be_marked, to_content
 from paxoskv._base.tasks import map_concurrently
-from paxoskv._http import HttpError
 from paxoskv.client.features.room import DeletionRoom
 from paxoskv.errors import NoSpace, PaxosKVError, ProtocolError, Unavailable, WrongCluster
 from paxoskv.kv import KV
+from paxoskv.net.http import HttpError
 from paxoskv.paxos.operation import VALUE, Known
 from paxoskv.values import decode_or_none
 

@@ -32,7 +32,7 @@ from typing import Final, Protocol
 import trio
 
 from paxoskv._base.tasks import map_concurrently
-from paxoskv._http import Response
+from paxoskv.net.http import Response
 
 from ._pacing import Pacing
 from ._shared_read import SharedRead

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from http import HTTPStatus
 
-from paxoskv._http import HttpError
+from paxoskv.net.http import HttpError
 
 
 def bad_request(why: str) -> HttpError:

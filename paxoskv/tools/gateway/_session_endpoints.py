@@ -11,7 +11,7 @@ from typing import Any, Final
 
 import trio
 
-from paxoskv._http import HttpError, Response
+from paxoskv.net.http import HttpError, Response
 
 from ._formats import NODE, ApiCall, as_json, to_fields, to_seconds
 from ._queries import Snapshot, digest_index

@@ -14,11 +14,11 @@ import trio
 from prometheus_client.metrics_core import CounterMetricFamily, HistogramMetricFamily, Metric
 from prometheus_client.registry import Collector
 
-from paxoskv._http import Response
 from paxoskv._version import __version__
 from paxoskv.member.monitoring.endpoints import serve_pages
 from paxoskv.member.monitoring.exposition import Exposition, gauge, labelled_gauge
-from paxoskv.wire.tls import Certificates
+from paxoskv.net.http import Response
+from paxoskv.net.tls import Certificates
 
 from .server import DURATION_BUCKETS, Gateway
 

@@ -8,7 +8,7 @@ from http import HTTPStatus
 from importlib.resources import files
 from typing import Final
 
-from paxoskv._http import HttpError, HttpServer, Limits, Request, Response, is_loopback_name
+from paxoskv.net.http import HttpError, HttpServer, Limits, Request, Response, is_loopback_name
 
 from .view import MAX_MOVES, SituationError, view
 

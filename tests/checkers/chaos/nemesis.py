@@ -14,7 +14,7 @@ from random import Random
 
 import trio
 
-from paxoskv.limits import HINT_FLUSH_INTERVAL
+from paxoskv.member.acceptor.host import HINT_FLUSH_INTERVAL
 
 from .cluster import Cluster
 from .features import Feature, Features

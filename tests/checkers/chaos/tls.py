@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, load_pem_priv
 
 from bench.harness.certificates import Files, certify, make_ca
 from paxoskv._base.rights import Rights
-from paxoskv.wire.tls import reloading_context
+from paxoskv.net.tls import reloading_context
 
 from .keys import HTTP, UNRECORDED
 

@@ -43,7 +43,7 @@ def _fill_the_cache_of_scans():
 
 @pytest.fixture
 def members(monkeypatch):
-    monkeypatch.setattr("paxoskv.locks.jobs.selection.FIRST_BACKOFF", 0.001)  # after a failed job
+    monkeypatch.setattr("paxoskv.locks.claims.selection.FIRST_BACKOFF", 0.001)  # after a failed job
     with open_members(f"lock that is taken/{TAKEN}") as members:
         yield members
 

@@ -11,7 +11,8 @@ from random import Random
 import trio
 
 from paxoskv import Denied
-from paxoskv.limits import SETTLE_INTERVAL, TURN_TIME
+from paxoskv.limits import TURN_TIME
+from paxoskv.member.jobs.settling import SETTLE_INTERVAL
 from tests.checkers.chaos.backoffs import draw_backoff
 from tests.checkers.chaos.namespaces import through_namespace
 from tests.checkers.chaos.workload import CALLS, CALLS_WITH_CREATE, HOT, WRITES, Workload

@@ -14,7 +14,7 @@ from random import Random
 
 import trio
 
-from paxoskv.limits import COMMIT_DELAY
+from paxoskv.client.rounds._commits import COMMIT_DELAY
 from tests.checkers.linearizability.history import Event, Recorder
 
 from .cluster import Cluster

@@ -9,8 +9,9 @@ from random import Random
 import trio
 
 from paxoskv import KV, Entry, Unavailable
+from paxoskv.client.watches.watching import WATCH_POLL_INTERVAL
 from paxoskv.intents import is_intent
-from paxoskv.limits import SILENCE_TIMEOUT, WATCH_POLL_INTERVAL
+from paxoskv.limits import SILENCE_TIMEOUT
 from paxoskv.paxos.messages import Instance
 from paxoskv.values import to_entry
 

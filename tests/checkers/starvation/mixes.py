@@ -6,7 +6,8 @@ import math
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from paxoskv.limits import MAX_TURN_SLICE, TURN_TIME
+from paxoskv.client.turns.state import MAX_TURN_SLICE
+from paxoskv.limits import TURN_TIME
 from tests.checkers.geography import Geography
 
 from . import advice

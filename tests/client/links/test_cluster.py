@@ -14,7 +14,8 @@ from trio.testing import MockClock
 import paxoskv
 from paxoskv import Entry, open_kv, open_local_cluster
 from paxoskv._base.identity import Address, Identity, Member, new_cluster
-from paxoskv.limits import MAX_LINK_ADDRESSES, RECONNECT_MAX
+from paxoskv.client.links._connector import MAX_LINK_ADDRESSES
+from paxoskv.limits import RECONNECT_MAX
 from paxoskv.status import cluster_status
 from paxoskv.wire.frames import frame
 from paxoskv.wire.greeting import PROTOCOL, encode_greeting

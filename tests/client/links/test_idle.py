@@ -6,8 +6,9 @@ import pytest
 import trio
 
 from paxoskv import Unavailable, open_kv
+from paxoskv.client.links._connection import SLOWEST_LINK
 from paxoskv.client.links.idle import IdleTimeout
-from paxoskv.limits import KIB, SLOWEST_LINK
+from paxoskv.limits import KIB
 from paxoskv.paxos.messages import END, FAST, Accept, Find, Instance
 from paxoskv.values import encode_value
 from tests.support.network import network

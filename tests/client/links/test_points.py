@@ -19,8 +19,8 @@ from bench.harness.cluster import acceptor_processes
 from paxoskv import KV, WrongCluster, leases, open_kv, sync
 from paxoskv._bridge import direct
 from paxoskv.client.client import Client
-from paxoskv.wire.stream import Stream
-from paxoskv.wire.tls import reloading_context
+from paxoskv.net.stream import Stream
+from paxoskv.net.tls import reloading_context
 from tests.bridge.direct_reads import EAGER, settle, without_trio
 from tests.client.together import together
 from tests.conftest import needs_openssl

@@ -12,16 +12,10 @@ import trio
 from trio.testing import MockClock
 
 from paxoskv import Entry, Unavailable, open_kv
-from paxoskv.limits import (
-    COMMIT_DELAY,
-    DEFAULT_KEEP,
-    MAX_BACKOFF,
-    MAX_FRAME_REQUESTS,
-    MAX_OPEN_ROUNDS,
-    MAX_PENDING_COMMITS,
-    MAX_ROUND_CALLS,
-    MAX_VERSION_CACHE_BYTES,
-)
+from paxoskv.client._version_cache import MAX_VERSION_CACHE_BYTES
+from paxoskv.client.latency import MAX_BACKOFF
+from paxoskv.client.rounds._commits import COMMIT_DELAY, MAX_PENDING_COMMITS
+from paxoskv.limits import DEFAULT_KEEP, MAX_FRAME_REQUESTS, MAX_OPEN_ROUNDS, MAX_ROUND_CALLS
 from paxoskv.paxos.messages import (
     FAST,
     Accept,

@@ -9,7 +9,8 @@ import trio
 
 from paxoskv import Unavailable, open_kv
 from paxoskv._base.identity import Address, new_cluster
-from paxoskv.limits import COMMIT_DELAY, TURN_ROUND_TRIPS
+from paxoskv.client.rounds._commits import COMMIT_DELAY
+from paxoskv.client.turns.state import TURN_ROUND_TRIPS
 from paxoskv.paxos.messages import FAST, Accept, Instance, Proposal, ProposalId
 from paxoskv.values import encode_value
 from paxoskv.wire.messages import TURN

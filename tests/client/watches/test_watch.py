@@ -17,7 +17,8 @@ from trio.testing import MockClock
 
 from paxoskv import KV, Entry, ProtocolError, TooLarge, Unavailable, open_kv
 from paxoskv._base.tasks import unwrapped
-from paxoskv.limits import COMMIT_DELAY, MAX_WATCHES
+from paxoskv.client.rounds._commits import COMMIT_DELAY
+from paxoskv.limits import MAX_WATCHES
 from paxoskv.paxos.messages import FAST, Accept, Commit, Instance, Proposal, ProposalId
 from paxoskv.paxos.requests import FIND
 from paxoskv.values import encode_value

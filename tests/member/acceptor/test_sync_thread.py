@@ -10,8 +10,8 @@ import trio
 from trio.testing import MockClock
 
 from paxoskv.errors import StoreError
-from paxoskv.limits import QUICK_FLUSH
 from paxoskv.member.acceptor import _group_commit
+from paxoskv.member.acceptor._group_commit import QUICK_FLUSH
 from paxoskv.member.acceptor.host import Host
 from paxoskv.member.storage.journal import Journal
 

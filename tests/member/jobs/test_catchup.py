@@ -10,18 +10,18 @@ from trio.testing import MockClock
 
 from paxoskv import ProtocolError, StoreError, Unavailable
 from paxoskv._base.identity import Address, new_cluster
-from paxoskv.limits import (
-    ABSENCE_THRESHOLD,
-    CATCH_UP_BYTES,
-    CATCH_UP_INTERVAL,
-    CATCH_UP_SPEED,
-    MIB,
-    MIN_CATCH_UP_INTERVAL,
-)
+from paxoskv.limits import MIB
 from paxoskv.member.acceptor.host import Host
 from paxoskv.member.jobs import _learner, catchup
+from paxoskv.member.jobs._learner import CATCH_UP_BYTES, CATCH_UP_SPEED
 from paxoskv.member.jobs.background import Background
-from paxoskv.member.jobs.catchup import CatchUp, catch_up
+from paxoskv.member.jobs.catchup import (
+    ABSENCE_THRESHOLD,
+    CATCH_UP_INTERVAL,
+    MIN_CATCH_UP_INTERVAL,
+    CatchUp,
+    catch_up,
+)
 from paxoskv.member.storage.keys import Memory
 from paxoskv.paxos.messages import Commit, Instance, Proposal, ProposalId
 from paxoskv.paxos.operation import Known, Latest, to_known

@@ -8,8 +8,8 @@ import pytest
 import trio
 
 from paxoskv import Unavailable, open_kv
-from paxoskv.limits import CATCH_UP_BYTES, CATCH_UP_KEYS, CATCH_UP_SPEED, KIB, MAX_PAGE_KEYS, MIB
-from paxoskv.member.jobs._learner import Learner
+from paxoskv.limits import KIB, MAX_PAGE_KEYS, MIB
+from paxoskv.member.jobs._learner import CATCH_UP_BYTES, CATCH_UP_KEYS, CATCH_UP_SPEED, Learner
 from paxoskv.member.jobs.background import Background
 from paxoskv.paxos.messages import FAST, Accept, Commit, Drop, Instance, Proposal, ProposalId
 from paxoskv.paxos.purging import Purge

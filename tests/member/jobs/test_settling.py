@@ -11,9 +11,8 @@ from trio.testing import MockClock
 
 from paxoskv import KV, Entry, open_kv
 from paxoskv.leases import leased
-from paxoskv.limits import SETTLE_INTERVAL
 from paxoskv.member.jobs.background import Background
-from paxoskv.member.jobs.settling import settle
+from paxoskv.member.jobs.settling import SETTLE_INTERVAL, settle
 from paxoskv.paxos.messages import (
     FAST,
     Accept,

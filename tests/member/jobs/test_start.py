@@ -15,7 +15,7 @@ from bench.harness.certificates import certify, make_ca
 from bench.harness.cluster import acceptor_processes
 from paxoskv import Unavailable, VersionTaken, open_kv
 from paxoskv._base.identity import Address, Epoch, Member, new_id
-from paxoskv.wire.tls import reloading_context
+from paxoskv.net.tls import reloading_context
 from tests.client.together import together
 from tests.conftest import needs_openssl
 from tests.member.monitoring.scraping import endpoint, until

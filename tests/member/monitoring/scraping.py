@@ -16,7 +16,7 @@ from paxoskv.member.monitoring._health import Health
 from paxoskv.member.monitoring._metrics import Metrics
 from paxoskv.member.monitoring.exposition import Exposition
 from paxoskv.member.server.server import Server
-from paxoskv.wire.tls import Certificates
+from paxoskv.net.tls import Certificates
 
 
 class Page(NamedTuple):

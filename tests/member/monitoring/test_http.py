@@ -12,10 +12,10 @@ import pytest
 import trio
 
 from paxoskv._base.identity import Address
-from paxoskv._http import MAX_HEAD_BYTES, Response
 from paxoskv.member.monitoring import _http
 from paxoskv.member.monitoring._http import MAX_HTTP_CONNECTIONS, serve_pages
 from paxoskv.member.server.listening import closed_at_the_end, listen
+from paxoskv.net.http import MAX_HEAD_BYTES, Response
 
 from .scraping import exchange, get
 

@@ -14,15 +14,15 @@ from trio.testing import MockClock
 from bench.harness.certificates import certify, make_ca
 from paxoskv import leases, open_kv
 from paxoskv._base.identity import Epoch
-from paxoskv.limits import CATCH_UP_INTERVAL
 from paxoskv.member.jobs._learner import Learner
 from paxoskv.member.jobs.background import Background
+from paxoskv.member.jobs.catchup import CATCH_UP_INTERVAL
 from paxoskv.member.monitoring.exposition import Exposition
 from paxoskv.member.server.server import Server
 from paxoskv.member.storage import journal
+from paxoskv.net.tls import Certificates
 from paxoskv.paxos.messages import FAST, Accept
 from paxoskv.wire.messages import Turn, Watch
-from paxoskv.wire.tls import Certificates
 from tests.conftest import needs_openssl
 from tests.member.acceptor.serving import SlowDisk, accept, serving
 from tests.member.jobs.steps import commit

@@ -21,8 +21,9 @@ import trio
 import paxoskv
 from bench.harness.cluster import Acceptor, acceptor_processes, free_addresses, start_acceptor
 from paxoskv import Entry, open_kv
-from paxoskv.limits import ABSENCE_THRESHOLD, JOURNAL_FILE_BYTES, MIB
+from paxoskv.limits import JOURNAL_FILE_BYTES, MIB
 from paxoskv.member.acceptor.host import Host
+from paxoskv.member.jobs.catchup import ABSENCE_THRESHOLD
 from paxoskv.member.storage.creation import init_cluster
 from paxoskv.member.storage.directory import hold_directory
 from paxoskv.member.storage.disk import STORE

@@ -10,7 +10,7 @@ import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
 from paxoskv.member.server._sender import Sender
-from paxoskv.wire.stream import Stream
+from paxoskv.net.stream import Stream
 
 LARGE = bytes(range(256)) * 16 * 1024  # more than a socket takes at once
 

@@ -17,24 +17,24 @@ import trio
 from trio.testing import MockClock, open_stream_to_socket_listener, wait_all_tasks_blocked
 
 from paxoskv._base.tasks import leaves
+from paxoskv._base.throttled_log import COMPLAINT_INTERVAL
 from paxoskv.errors import ProtocolError, StoreDamaged
 from paxoskv.limits import (
-    COMPLAINT_INTERVAL,
     GREETING_TIMEOUT,
     MAX_BATCH_BYTES,
     MAX_FRAME_BYTES,
     MAX_FRAME_REQUESTS,
-    MAX_SEARCHES,
     MAX_VALUE_BYTES,
     MIB,
-    MIN_IDLE_TIME,
     STALLED_FRAME_TIMEOUT,
 )
 from paxoskv.member.acceptor import _commits, answers
+from paxoskv.member.acceptor.answers import MAX_SEARCHES
 from paxoskv.member.acceptor.host import Host
 from paxoskv.member.server import server
-from paxoskv.member.server.server import Server
+from paxoskv.member.server.server import MIN_IDLE_TIME, Server
 from paxoskv.member.storage.keys import Memory
+from paxoskv.net.stream import Stream
 from paxoskv.paxos.keyspace import Acceptor
 from paxoskv.paxos.messages import (
     Ballot,
@@ -54,7 +54,6 @@ from paxoskv.wire.codec import to_array
 from paxoskv.wire.frames import encode_requests, frame, requests_payload
 from paxoskv.wire.greeting import decode_greeting, encode_hello
 from paxoskv.wire.messages import Pass, Status, Turn, Watch
-from paxoskv.wire.stream import Stream
 from tests.member.acceptor.serving import IDENTITY, ME, Peer, SlowDisk, accept, serving
 from tests.support.waiting import eventually
 

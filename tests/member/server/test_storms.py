@@ -16,7 +16,6 @@ from trio.testing import MockClock
 from paxoskv import open_kv
 from paxoskv._base.identity import Address, new_cluster
 from paxoskv._base.tasks import background_nursery
-from paxoskv._http import Response
 from paxoskv.client.links.remote import Remote
 from paxoskv.limits import CONNECT_TIMEOUT, GREETING_TIMEOUT
 from paxoskv.member.acceptor.host import Host
@@ -24,9 +23,10 @@ from paxoskv.member.monitoring._http import serve_pages
 from paxoskv.member.server.listening import closed_at_the_end, listen
 from paxoskv.member.server.server import Server
 from paxoskv.member.storage.keys import Memory
-from paxoskv.wire.accepting import MAX_TLS_BATCH, MIN_BATCH, accept_forever
-from paxoskv.wire.stream import Stream
-from paxoskv.wire.tls import accept
+from paxoskv.net.accepting import MAX_TLS_BATCH, MIN_BATCH, accept_forever
+from paxoskv.net.http import Response
+from paxoskv.net.stream import Stream
+from paxoskv.net.tls import accept
 from tests.support.network import network
 
 PASS = 0.1  # seconds for each pass of a busy event loop

@@ -17,7 +17,7 @@ import trio
 from bench.harness.certificates import Files, certify, install, make_ca
 from bench.harness.cluster import PAXOSKV, Acceptor, acceptor_processes, free_addresses
 from paxoskv import KV, ProtocolError
-from paxoskv.wire.tls import client_context
+from paxoskv.net.tls import client_context
 from tests.conftest import needs_openssl
 from tests.support.waiting import eventually
 from tests.tools.cli.shell import command

@@ -12,7 +12,7 @@ import pytest
 
 from bench.harness.certificates import certify, install, make_ca
 from bench.harness.cluster import acceptor_processes
-from paxoskv.wire.tls import client_context
+from paxoskv.net.tls import client_context
 from tests.conftest import needs_openssl
 from tests.support.waiting import eventually
 from tests.tiers import sample

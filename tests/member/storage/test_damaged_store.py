@@ -14,9 +14,10 @@ import trio
 
 from paxoskv._base.tasks import unwrapped
 from paxoskv.errors import StoreDamaged
-from paxoskv.limits import COMPACTION_TRIGGER, MIB
+from paxoskv.limits import MIB
 from paxoskv.member.acceptor import _upkeep
 from paxoskv.member.acceptor.host import Host
+from paxoskv.member.storage._rocks import COMPACTION_TRIGGER
 from paxoskv.member.storage.disk import STORE
 from paxoskv.member.storage.engines import Engine, open_store
 from paxoskv.member.storage.scrub_record import ScrubRecord

@@ -8,7 +8,11 @@ Most are full much earlier, because they also count the overhead of an entry.
 from __future__ import annotations
 
 from paxoskv import limits
+from paxoskv.client._version_cache import MAX_VERSION_CACHE_BYTES
+from paxoskv.member.acceptor._feed import MAX_FEED_KEYS
+from paxoskv.member.storage._rocks import MAX_WRITE_BUFFERS
 from paxoskv.member.storage.changelog import MAX_LOG_BYTES, MAX_RECENT_BYTES
+from paxoskv.member.storage.keys import MAX_HOT_BYTES
 from paxoskv.paxos.winners import MAX_WINNER_BYTES
 
 from .load import KEY_BYTES, KINDS, VALUE_BYTES
@@ -25,12 +29,12 @@ def unfilled(created: int, deleted: int) -> dict[str, float]:
     entry = KEY_BYTES + VALUE_BYTES
     logged = (created + deleted) // len(KINDS) * KEY_BYTES  # by the client on the slow path
     shares = {
-        "a client's versions": created // len(KINDS) * entry / limits.MAX_VERSION_CACHE_BYTES,
-        "recent keys": created * entry / (2 * limits.MAX_HOT_BYTES),
+        "a client's versions": created // len(KINDS) * entry / MAX_VERSION_CACHE_BYTES,
+        "recent keys": created * entry / (2 * MAX_HOT_BYTES),
         "dirty keys": created / (2 * limits.MAX_DIRTY_KEYS),
-        "the feed": created / limits.MAX_FEED_KEYS,
+        "the feed": created / MAX_FEED_KEYS,
         "winners": created * KEY_BYTES / MAX_WINNER_BYTES,
-        "write buffers": created * entry / (limits.MAX_WRITE_BUFFERS * limits.WRITE_BUFFER_BYTES),
+        "write buffers": created * entry / (MAX_WRITE_BUFFERS * limits.WRITE_BUFFER_BYTES),
         "the block cache": deleted * entry / limits.MAX_CACHE_BYTES,
         "recently logged keys": logged / (2 * MAX_RECENT_BYTES),
         "the change log": logged / MAX_LOG_BYTES,

@@ -14,7 +14,7 @@ import pytest
 
 from bench.harness.certificates import make_ca
 from bench.harness.cluster import PAXOSKV
-from paxoskv.wire.tls import Certificates
+from paxoskv.net.tls import Certificates
 from tests.conftest import needs_openssl
 
 from .shell import command

@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from bench.harness.certificates import certify, make_ca
-from paxoskv.wire.tls import Certificates
+from paxoskv.net.tls import Certificates
 from tests.rights.clusters import members_with
 
 from .shell import command

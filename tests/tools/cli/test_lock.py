@@ -292,7 +292,7 @@ with open("log", "w", buffering=1) as log:
 
 AS_ON_MACOS = """
 import paxoskv._start, paxoskv.tools.cli._signals as signals
-signals._arguments = lambda: range(0)  # the witness keeps the name of `lock`
+signals._arguments = lambda: range(0)  # the lookout keeps the name of `lock`
 paxoskv._start.main()
 """
 

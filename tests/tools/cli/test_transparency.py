@@ -164,7 +164,7 @@ def test_a_command_that_leaves_the_group_gets_each_signal_once(
     process = start(*lock, sys.executable, "-c", RECORDER, "leave")
     line(process)
     assert received(process, os.killpg, [signal.SIGTERM]) == [signal.SIGTERM]
-    time.sleep(1.1)  # until the witness counts again
+    time.sleep(1.1)  # until the lookout counts again
     for send in os.killpg, one_by_one:
         assert received(process, send, [signal.SIGTERM]) == [signal.SIGTERM]
 

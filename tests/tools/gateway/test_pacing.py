@@ -10,7 +10,7 @@ import trio
 from trio.testing import MockClock
 
 from paxoskv._base.tasks import background_nursery
-from paxoskv._http import Response
+from paxoskv.net.http import Response
 from paxoskv.tools.gateway._pacing import Pacing
 from paxoskv.tools.gateway._queries import Queries, Snapshot, digest_index
 from paxoskv.tools.gateway._shares import Share, Shares

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from paxoskv.locks.jobs import _bookmark, _idle, claim, selection
-from paxoskv.locks.jobs._attempts import JobLock
-from paxoskv.locks.jobs.claim import Claim
-from paxoskv.locks.jobs.selection import Attempt, JobQueue
+from paxoskv.locks.claims import _bookmark, _idle, claim, selection
+from paxoskv.locks.claims._attempts import JobLock
+from paxoskv.locks.claims.claim import Claim
+from paxoskv.locks.claims.selection import Attempt, JobQueue
 
 from .table import Runs, bug
 

@@ -40,7 +40,7 @@ from paxoskv.storage.disk import FORMAT, Database
 
 from paxoskv import KV, Entry, byhand, open_kv
 from paxoskv._base.identity import Address
-from paxoskv.limits import HINT_FLUSH_INTERVAL
+from paxoskv.member.acceptor.host import HINT_FLUSH_INTERVAL
 from paxoskv.status import cluster_status
 from paxoskv.values import encode_value
 

@@ -9,13 +9,13 @@ from typing import Any, Self
 
 import trio
 
-from . import leases
-from ._base.arguments import check_int, check_optional_wait
-from ._base.copying import Unpicklable
-from .client.features.local_copy import LocalCopy, Versions
-from .client.namespace import ClientView
-from .limits import MAX_VERSION
-from .values import decode_valid
+from paxoskv import leases
+from paxoskv._base.arguments import check_int, check_optional_wait
+from paxoskv._base.copying import Unpicklable
+from paxoskv.client.features.local_copy import LocalCopy, Versions
+from paxoskv.client.namespace import ClientView
+from paxoskv.limits import MAX_VERSION
+from paxoskv.values import decode_valid
 
 
 class _Snapshot(Mapping[str, Any]):

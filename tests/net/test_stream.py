@@ -21,8 +21,8 @@ from trio.testing import (
 
 from bench.harness.certificates import Files, certify, make_ca
 from paxoskv import ProtocolError
-from paxoskv.wire.stream import Stream
-from paxoskv.wire.tls import Certificates, client_context, connect
+from paxoskv.net.stream import Stream
+from paxoskv.net.tls import Certificates, client_context, connect
 from tests.conftest import needs_openssl
 from tests.harness.clock import IDLE_WAIT
 

@@ -8,7 +8,7 @@ from textwrap import indent
 import pytest
 
 from bench.harness.certificates import certify, make_ca
-from paxoskv.wire.certificates import Credentials, Files
+from paxoskv.net.certificates import Credentials, Files
 from tests.conftest import needs_openssl
 
 pytestmark = needs_openssl

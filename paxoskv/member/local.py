@@ -7,21 +7,21 @@ from contextlib import AbstractAsyncContextManager, ExitStack, asynccontextmanag
 
 import trio
 
-from ._base.arguments import check_int
-from ._base.copying import Unpicklable
-from ._base.identity import Address, Identity, new_cluster
-from ._base.tasks import Protected, background_nursery
-from .limits import MAX_ACCEPTORS
-from .member.acceptor.host import Host
-from .member.jobs.background import Background
-from .member.jobs.expiry import expire
-from .member.jobs.settling import settle
-from .member.server.listening import closed_at_the_end, listen
-from .member.server.server import Server
-from .member.storage.keys import Memory
+from paxoskv._base.arguments import check_int
+from paxoskv._base.copying import UnpicklableCluster
+from paxoskv._base.identity import Address, Identity, new_cluster
+from paxoskv._base.tasks import Protected, background_nursery
+from paxoskv.limits import MAX_ACCEPTORS
+from paxoskv.member.acceptor.host import Host
+from paxoskv.member.jobs.background import Background
+from paxoskv.member.jobs.expiry import expire
+from paxoskv.member.jobs.settling import settle
+from paxoskv.member.server.listening import closed_at_the_end, listen
+from paxoskv.member.server.server import Server
+from paxoskv.member.storage.keys import Memory
 
 
-class LocalCluster(Unpicklable):
+class LocalCluster(UnpicklableCluster):
     """Acceptors in this process, which listen on loopback TCP and keep their state in memory.
 
     Unlike those of ``paxoskv serve``, they do not catch up on writes that they missed. They connect
@@ -30,8 +30,6 @@ class LocalCluster(Unpicklable):
     Attributes:
         addresses: the addresses of all acceptors, running or not, in the form for ``open_kv``.
     """
-
-    _advice = "a local cluster of paxoskv cannot be pickled: pass its `addresses` instead"
 
     def __init__(self, identities: list[Identity], nursery: trio.Nursery) -> None:
         self.addresses = [str(identity.address) for identity in identities]

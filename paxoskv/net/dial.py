@@ -13,9 +13,8 @@ import trio
 
 from paxoskv._base.identity import Address
 from paxoskv.limits import CONNECT_TIMEOUT, GREETING_TIMEOUT
-from paxoskv.wire.stream import Stream
-
-from ._names import Endpoint, look_up, why
+from paxoskv.net.names import Endpoint, look_up, why
+from paxoskv.net.stream import Stream
 
 _HEAD_START: Final = 0.25
 """Seconds before the next IP address of a host is tried in parallel (Happy Eyeballs)."""
@@ -34,7 +33,7 @@ class Dialer:
     next time, unless :meth:`confirm` has reported that the right acceptor greeted there.
 
     Attributes:
-        allow_stale: whether the last known addresses of a name may be used; see :mod:`._names`.
+        allow_stale: whether the last known addresses of a name may be used; see :mod:`.names`.
         stale: why the latest attempt used such addresses; "" if it did not.
     """
 

@@ -14,10 +14,10 @@ import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
 from paxoskv._base.identity import Address, parse_address
-from paxoskv.client.links._dial import Dialer
-from paxoskv.client.links._names import LOOK_UP_INTERVAL, why
 from paxoskv.limits import CONNECT_TIMEOUT
-from paxoskv.wire.stream import Stream
+from paxoskv.net.dial import Dialer
+from paxoskv.net.names import LOOK_UP_INTERVAL, why
+from paxoskv.net.stream import Stream
 
 from .resolver import Names
 

@@ -25,8 +25,8 @@ from typing import Final, NamedTuple
 import h11
 import trio
 
-from paxoskv.wire.stream import Stream
-from paxoskv.wire.tls import begins_tls, serve_tls
+from paxoskv.net.stream import Stream
+from paxoskv.net.tls import begins_tls, serve_tls
 
 from ._messages import Handler, Head, HttpError, Request, Response
 

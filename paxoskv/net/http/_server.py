@@ -13,7 +13,7 @@ import trio
 
 from paxoskv._base.throttled_log import ThrottledLog
 from paxoskv.errors import ProtocolError
-from paxoskv.wire.accepting import accept_forever
+from paxoskv.net.accepting import accept_forever
 
 from ._connection import HttpConnection, Limits
 from ._messages import Handler, HttpError, Request, Response

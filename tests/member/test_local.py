@@ -7,8 +7,9 @@ import socket
 import pytest
 import trio
 
-from paxoskv import Entry, local, open_kv, open_local_cluster
+from paxoskv import Entry, open_kv, open_local_cluster
 from paxoskv._base.identity import Address
+from paxoskv.member import local
 
 
 async def test_an_acceptor_that_is_started_again_has_what_it_remembered() -> None:

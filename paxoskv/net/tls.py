@@ -47,7 +47,6 @@ from .certificates import (
     is_among,
     is_due,
 )
-from .messages import MAX_CA_NAME_LENGTH, MAX_LISTED_CAS, Trusted
 from .stream import Stream
 
 __all__ = [
@@ -66,7 +65,7 @@ __all__ = [
     "serve_tls",
 ]
 
-logger: Final = BackgroundLogger(__name__)
+logger: Final = BackgroundLogger("paxoskv.wire.tls")
 
 _EXPIRY_CHECK_INTERVAL: Final = 60.0
 _EXPIRY_REMINDER_INTERVAL: Final = 3600.0
@@ -223,14 +222,16 @@ class Certificates:
             stream.abort()
         return True
 
-    def trusted(self) -> Trusted:
-        """Return the CAs that are in force, which a rejected file does not change."""
+    def trusted(self) -> tuple[dict[bytes, str], dict[bytes, str]]:
+        """Return the names of the CAs and the client CAs that are in force, by their fingerprints.
 
-        def listed(cas: frozenset[bytes]) -> tuple[tuple[bytes, str], ...]:
-            named = {fingerprint(ca): read_validity(ca).name[:MAX_CA_NAME_LENGTH] for ca in cas}
-            return tuple(sorted(named.items())[:MAX_LISTED_CAS])
+        A rejected file does not change them.
+        """
 
-        return Trusted(listed(self._credentials.trusted), listed(self._credentials.client_cas))
+        def named(cas: frozenset[bytes]) -> dict[bytes, str]:
+            return {fingerprint(ca): read_validity(ca).name for ca in cas}
+
+        return named(self._credentials.trusted), named(self._credentials.client_cas)
 
     def expired(self) -> str:
         """Return what has expired so that nobody can connect: see :meth:`.Credentials.expired`."""

@@ -18,10 +18,10 @@ from trio.testing import MockClock, memory_stream_pair, wait_all_tasks_blocked
 
 from bench.harness.certificates import DAY, Files, certify, install, make_ca
 from paxoskv import ProtocolError
-from paxoskv.wire import certificates as loading
-from paxoskv.wire._x509 import read_validity
-from paxoskv.wire.stream import Stream
-from paxoskv.wire.tls import Certificates, connecting, reloading_context, serve_tls
+from paxoskv.net import certificates as loading
+from paxoskv.net._x509 import read_validity
+from paxoskv.net.stream import Stream
+from paxoskv.net.tls import Certificates, connecting, reloading_context, serve_tls
 from tests.conftest import needs_openssl
 
 pytestmark = needs_openssl

@@ -19,16 +19,9 @@ from trio.testing import wait_all_tasks_blocked
 
 from bench.harness.certificates import certify, make_ca
 from paxoskv._base.identity import Address
-from paxoskv._http import (
-    MAX_HEAD_BYTES,
-    HttpServer,
-    Limits,
-    Request,
-    Response,
-    is_loopback_name,
-)
 from paxoskv.member.server.listening import closed_at_the_end, listen
-from paxoskv.wire.certificates import https_context
+from paxoskv.net.certificates import https_context
+from paxoskv.net.http import MAX_HEAD_BYTES, HttpServer, Limits, Request, Response, is_loopback_name
 
 LIMITS = Limits(connections=2, body_bytes=10, timeout=1000, idle_timeout=1000)
 LARGE = bytes(range(256)) * 40_000 + b"the end"

@@ -15,9 +15,9 @@ from trio.testing import MockClock
 
 from paxoskv import Entry, Unavailable, open_kv
 from paxoskv._base.identity import Address, new_cluster
-from paxoskv.client.links import _names
-from paxoskv.client.links._names import FALLBACK_DELAY, LOOK_UP_INTERVAL, Endpoint, look_up
 from paxoskv.limits import CONNECT_TIMEOUT, RECONNECT_MAX
+from paxoskv.net import names as _names
+from paxoskv.net.names import FALLBACK_DELAY, LOOK_UP_INTERVAL, Endpoint, look_up
 from paxoskv.status import cluster_status
 from tests.support.network import Member, Network, in_memory
 
@@ -61,7 +61,7 @@ async def named() -> AsyncIterator[Environment]:
         identities = enumerate(new_cluster(NAMES))
         env = Environment(net, [net.run(each, at=Address(f"ip{n}", 1)) for n, each in identities])
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr("paxoskv.client.links._dial.look_up", look_up)
+            patch.setattr("paxoskv.net.dial.look_up", look_up)
             patch.setattr(_names, "_in_thread", env.resolve)
             yield env
 

@@ -24,8 +24,8 @@ import trio
 from trio.testing import wait_all_tasks_blocked
 
 from paxoskv._base.identity import Address
-from paxoskv._http import MAX_HEAD_BYTES, HttpServer, Limits, Request, Response
 from paxoskv.member.server.listening import closed_at_the_end, listen
+from paxoskv.net.http import MAX_HEAD_BYTES, HttpServer, Limits, Request, Response
 from tests.tiers import sizes
 
 LIMITS = Limits(connections=10, body_bytes=100, timeout=1000, idle_timeout=1000)
