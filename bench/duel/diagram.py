@@ -10,10 +10,11 @@ from string import ascii_uppercase
 from typing import Final, NamedTuple, TypeAlias
 
 from paxoskv.paxos import messages
+from paxoskv.paxos.ballots import MAX_RETRY_STEP
 from paxoskv.paxos.messages import FAST, NO_TOP, Ballot, Proposal, Vote
 from paxoskv.paxos.quorums import Quorums
 from paxoskv.paxos.requests import CLIENT_PART
-from paxoskv.wire.messages import AnyRequest, Turn
+from paxoskv.wire.messages import AnyRequest, Forget, Standby, Turn, Watch
 
 from . import table
 from .svg import GREY, GRID, INK, PAPER, Picture, text_width
@@ -96,7 +97,8 @@ class _Diagram:
         for exchanges in frames.values():
             self._add_frame(exchanges)
         self._events += [*self._proposer_events(), *self._choices()]
-        self._events.sort(key=lambda event: event.time)
+        # In a simulation, a round ends at the same moment as the next request is sent.
+        self._events.sort(key=lambda event: (event.time, event.mark == "dot"))
         self._first = (trace.proposers + 1) // 2 * _PROPOSER_WIDTH + _SPACING  # acceptor A
         self._last = self._first + (trace.acceptors - 1) * _SPACING
 
@@ -107,7 +109,9 @@ class _Diagram:
         proposer, request = exchanges[0].proposer, exchanges[0].request
         home, colour = _Lane(True, proposer), _COLOURS[proposer]
         sent = min(each.sent for each in exchanges)
-        in_round = is_round(request)
+        # A `set` that waits for its turn reads only at the coordinator.
+        is_lone_read = isinstance(request, messages.Read) and len(exchanges) < self._trace.acceptors
+        in_round = is_round(request) and not is_lone_read
         asked = self._request(request) + (" + Commit" if in_round and exchanges[0].commits else "")
         start = _Event(sent, home, asked, colour if in_round else GREY, "dot")
         self._events.append(start)
@@ -197,8 +201,16 @@ class _Diagram:
                 return f"Prepare v{instance.ver}, {self._ballot(ballot)}"
             case messages.Accept(instance, ballot, proposal):
                 return f"Accept v{instance.ver}, {self._vote(Vote(ballot, proposal))}"
+            case messages.Read(instance):
+                return f"Read v{instance.ver}"
+            case messages.Find():
+                return "Find the latest version"
             case Turn():
                 return "joins the wait queue"
+            case Watch():
+                return "Watch for a new version"
+            case Forget():
+                return "Forget: cancels the Watch"
             case None:
                 return "Commit"
         return type(request).__name__
@@ -219,12 +231,18 @@ class _Diagram:
                     if voted is None
                     else f"Refusal: voted {self._value(voted.proposal)}"
                 )
+            case _, messages.Report(voted):
+                return f"Report: {'no vote' if voted is None else self._vote(voted)}"
+            case _, messages.Found(ver):
+                return "Found nothing" if ver == NO_TOP else f"Found v{ver}"
             case _, messages.Chosen(proposal):
                 return f"Chosen: {self._value(proposal)}"
             case request, messages.LatestChosen(ver):
                 if isinstance(request, Turn):
                     return "your turn" if ver == NO_TOP else f"your turn, after v{ver}"
-                return "no version yet" if ver == NO_TOP else f"the latest is v{ver}"
+                return "no new version" if ver == NO_TOP else f"the latest is v{ver}"
+            case _, Standby():
+                return "you are next"
             case _, None | messages.Noted():
                 return ""
         return type(exchange.reply).__name__
@@ -262,7 +280,8 @@ class _Diagram:
         bottom = self._lay_out() + _ROW
         width = self._last + _SPACING + max(trace.proposers // 2, 1) * _PROPOSER_WIDTH
         title = f"A recorded duel. Strategy {trace.strategy}: {table.meaning(trace.strategy)}"
-        picture = Picture(title, width, bottom + 190)
+        notes = [*self._notes()]
+        picture = Picture(title, width, bottom + 148 + len(notes) * _ROW)
         size = min(18, width / text_width(title, 1))  # a user's strategy may have a long name
         picture.text(width / 2, 26, title, "middle", font_size=size, font_weight="bold")
         goal = "Each proposer wants to win one version of the same key. Time runs downwards."
@@ -282,7 +301,7 @@ class _Diagram:
             end = "Not every proposer has won yet." if chosen else "Nothing is chosen yet."
             end = f"The recording ends after {len(trace.round_ends)} rounds. {end}"
             picture.text(width / 2, bottom + 14, end, "middle", fill=_RED, font_weight="bold")
-        self._draw_legend(picture, width / 2 - 380, bottom + 44)
+        self._draw_legend(picture, notes, width / 2 - 380, bottom + 44)
         return str(picture)
 
     def _draw_lane(
@@ -328,8 +347,7 @@ class _Diagram:
             picture.add("rect", x=left, y=y - 8, width=width, height=16, fill=PAPER)
             picture.text(x + side * 14, y, event.label, "start" if side > 0 else "end", fill=colour)
 
-    def _draw_legend(self, picture: Picture, left: float, top: float) -> None:
-        trace = self._trace
+    def _draw_legend(self, picture: Picture, notes: list[str], left: float, top: float) -> None:
         arrows = {
             "request; a round sends it to all acceptors": _REQUEST,
             "reply; its box says what it is": _REPLY,
@@ -347,15 +365,29 @@ class _Diagram:
         picture.text(right + 28, top + _ROW, "the proposer's call returns")
         picture.text(right, top + 2 * _ROW, "v1: version 1. “x”: the value of proposer X.")
         picture.text(right, top + 3 * _ROW, f"2X: ballot 2 of X. {self._order()}")
+        for row, note in enumerate(notes):
+            picture.text(left, top + (4.4 + row) * _ROW, note, fill=GREY)
+
+    def _notes(self) -> Iterator[str]:
+        """Yield the lines below the legend. They explain only what this trace shows."""
+        trace = self._trace
+        requests = [each.request for each in trace.exchanges]
+        if any(isinstance(each, messages.Prepare) and each.ballot.n > 1 for each in requests):
+            yield (
+                f"A retry adds a random 1 to {MAX_RETRY_STEP} to the highest known ballot, "
+                "so that rivals seldom pick the same number."
+            )
+        if any(isinstance(each, messages.Accept) and each.ballot == FAST for each in requests):
+            yield "Ballot 0 is the fast path: it needs no Prepare, but more votes."
+        if any(isinstance(each, Watch) for each in requests):
+            yield "While a set queues, Watch and Read ask whether a rival has won its version."
+        if any(isinstance(each.reply, messages.Report) for each in trace.exchanges):
+            yield "An acceptor that knows of no chosen value answers a Read with a Report."
         longest = trace.link_delay_ms(0, trace.acceptors - 1)
         took = (self._events[-1].time - self._events[0].time) * 1e3
         links = f"{DELAY_MS:g} ms to the nearest acceptor, {longest:g} ms to the farthest"
-        notes = (
-            f"One-way delays: {links}. The picture spans {took:,.0f} ms.",
-            "Events are in their recorded order; time is stretched to make room for the labels.",
-        )
-        for row, note in enumerate(notes):
-            picture.text(left, top + (4.4 + row) * _ROW, note, fill=GREY)
+        yield f"One-way delays: {links}. The picture spans {took:,.0f} ms."
+        yield "Events are in their recorded order; time is stretched to make room for the labels."
 
     def _order(self) -> str:
         """Say how ballots of one number compare: by the random ids of their clients."""

@@ -51,10 +51,21 @@ _SHARE: Final = _Panel("share", "The first proposer's share of the wins")
 
 _AXES: Final = {
     "conflicts": "conflicts, in %",
+    "delay_ms": "one-way delay, in ms",
+    "down": "acceptors that are down",
     "rate": "rate: operations offered per second",
     "slow_ms": "delay of the slow member, in ms",
 }
 """The labels of the axes whose headings say too little."""
+
+_VALUES: Final = {
+    "conflicts": "{:g} % conflicts",
+    "delay_ms": "{:g} ms of delay",
+    "down": "{:g} of the acceptors down",
+    "rate": "{:g} operations/s",
+    "slow_ms": "one acceptor {:g} ms slow",
+}
+"""How the legend shows a value of those options."""
 
 _STYLES: Final = {
     "naive": Style("#b91c1c", 3, 0.5),
@@ -167,7 +178,7 @@ def _curves(results: Sequence[Result], others: Sequence[Column]) -> list[_Curve]
     combinations: dict[str, int] = {}
     curves: dict[str, _Curve] = {}
     for result in results:
-        values = ", ".join(f"{each.heading} {getattr(result, each.field):g}" for each in others)
+        values = ", ".join(_value(result, each) for each in others)
         label = f"{result.strategy}: {values or meaning(result.strategy)}"
         if label not in curves:
             style = styles[result.strategy]
@@ -179,6 +190,11 @@ def _curves(results: Sequence[Result], others: Sequence[Column]) -> list[_Curve]
             curves[label] = _Curve(label, style, [])
         curves[label].results.append(result)
     return [*curves.values()]
+
+
+def _value(result: Result, option: Column) -> str:
+    form = _VALUES.get(option.field, f"{option.heading} {{:g}}")
+    return form.format(getattr(result, option.field))
 
 
 def _panel(

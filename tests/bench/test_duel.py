@@ -729,6 +729,21 @@ def test_the_diagram_of_set_shows_only_real_turns_and_versions() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("strategy", ["set", "get-set"])
+def test_the_diagram_explains_its_messages_and_ballots(strategy: str, tmp_path: Path) -> None:
+    file = tmp_path / "trace.svg"
+    done = duel(f"--simulate --proposers 2 --round-trips 2 --strategy {strategy} --trace", file)
+    assert done.exit_code == 0, done.output
+    labels = texts(file.read_text())
+    assert {"Read v2", "Report: no vote", "Forget: cancels the Watch"} <= {*labels}
+    assert not {"Find", "Found", "Watch"} & {*labels}
+    for begin in "A retry adds a random 1 to 16", "Ballot 0 is", "While a set queues":
+        assert any(label.startswith(begin) for label in labels)
+    loss = next(index for index, label in enumerate(labels) if label.startswith("has lost v1"))
+    assert loss < labels.index("joins the wait queue")
+
+
+@pytest.mark.slow
 def test_the_diagram_counts_no_refusal_towards_a_quorum(traced: trace.Trace) -> None:
     refusals = [
         replace(each, reply=Refusal(each.request.ballot, None, NO_TOP))

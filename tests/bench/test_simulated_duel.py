@@ -93,9 +93,14 @@ def test_lists_give_a_row_for_each_combination(tmp_path: Path) -> None:
     with file.open() as lines:
         written = [(row["down"], row["wins"]) for row in csv.DictReader(lines)]
     assert written == [("0", "20"), ("1", "10"), ("0", "20"), ("1", "20")]
-    assert {"acceptors", "queued: down 0", "queued: down 1"} <= {
+    assert {"acceptors", *(f"queued: {n} of the acceptors down" for n in (0, 1))} <= {
         *texts((tmp_path / "duel.svg").read_text())
     }
+
+
+def test_the_axis_says_what_is_down(tmp_path: Path) -> None:
+    rows("--proposers 1 --strategy queued --down 0,1")
+    assert "acceptors that are down" in texts((tmp_path / "duel.svg").read_text())
 
 
 @pytest.mark.heavy

@@ -226,8 +226,8 @@ def test_sites_are_not_joined_and_each_conflict_rate_has_its_marker() -> None:
     markers = [each.attrib["points"] for each in svg.iter(f"{SVG}polygon")]
     assert len({len(points.split()) for points in markers}) == 3
     corners = [len(points.split()) for points in markers[-6:]]  # of the legend
-    labels = [each for each in texts(Path("out.svg").read_text()) if ": conflicts" in each]
-    assert len({(label.split()[-1], n) for label, n in zip(labels, corners, strict=True)}) == 3
+    labels = [each for each in texts(Path("out.svg").read_text()) if "% conflicts" in each]
+    assert len({(label.split()[1], n) for label, n in zip(labels, corners, strict=True)}) == 3
 
 
 def test_a_site_without_operations_is_not_starved() -> None:
