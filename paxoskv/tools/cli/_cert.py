@@ -45,8 +45,8 @@ def cert(directory: Path, names: tuple[str, ...], rights: Rights, full: bool) ->
         from ._authority import CA, CLIENT_CA, locked, subject_alternative_name
     except ImportError as error:
         raise PaxosKVError(
-            f"`paxoskv cert` needs the package cryptography ({error}); install the extra `tls`: "
-            "pip install 'paxoskv[tls]'. With pipx: pipx inject paxoskv cryptography. With uv: "
+            f"`paxoskv cert` needs the package cryptography ({error}); install it: "
+            "pip install cryptography. With pipx: pipx inject paxoskv cryptography. With uv: "
             "repeat `uv tool install`, and add --with cryptography"
         ) from None
     try:

@@ -137,5 +137,5 @@ def test_without_cryptography_it_says_what_to_install(tmp_path: Path) -> None:
         text=True,
         check=False,
     )
-    assert (done.returncode, "pip install 'paxoskv[tls]'" in done.stderr) == (6, True)
+    assert (done.returncode, "pip install cryptography." in done.stderr) == (6, True)
     assert not (tmp_path / "tls").exists()
