@@ -114,6 +114,37 @@ async def election(site: Site) -> None:
     assert {*seen} == {None, *NAMES}
 
 
+async def registry(site: Site) -> None:
+    complete: set[str] = set()
+
+    async def instance(kv: KV, me: str) -> None:
+        async def serve() -> None:
+            while len(complete) < len(NAMES):
+                await trio.sleep(WORK)
+                if await recipe("lookup")(kv, "mail") == [*NAMES]:
+                    complete.add(me)
+
+        await recipe("register")(kv, "mail", me, serve)
+
+    await site.run(instance)
+    while await recipe("lookup")(site.kv, "mail"):  # noqa: ASYNC110
+        await trio.sleep(WORK)  # an instance that ends in an outage leaves its key to expire
+
+
+async def settings(site: Site) -> None:
+    async def change(kv: KV, me: str) -> None:
+        for number in range(2):
+            await recipe("configure")(kv, "pool", f"{me}{number}", me)
+
+    await site.run(change)
+    records = [entry.val async for entry in site.kv.scan("audit/")]
+    values = [each["new"] for each in records]
+    assert sorted(values) == [f"{me}{number}" for me in NAMES for number in range(2)]
+    assert [each["old"] for each in records] == [None, *values[:-1]]
+    assert [each["who"] for each in records] == [each[0] for each in values]
+    assert (await site.kv.get("config/pool")).val == values[-1]
+
+
 async def transfers(site: Site) -> None:
     async def pay(kv: KV, _: str) -> None:
         for _attempt in range(3):
@@ -253,6 +284,8 @@ async def requests(site: Site) -> None:
 
 SCENARIOS: dict[Scenario, list[str]] = {
     election: ["lead", "observe"],
+    registry: ["register", "lookup"],
+    settings: ["configure"],
     transfers: ["transfer"],
     fenced_writes: ["update_fenced"],
     readers_and_a_writer: ["reading", "writing"],
@@ -354,6 +387,7 @@ async def fail_fenced(kv: KV) -> None:
 FAILING: dict[str, Callable[[KV], Awaitable[object]]] = {
     "lead": lambda kv: recipe("lead")(kv, "me", fail),
     "observe": lambda kv: recipe("observe")(kv.namespaced("other/"), fail),
+    "register": lambda kv: recipe("register")(kv, "mail", "me", fail),
     "update_fenced": fail_fenced,
     "reading": lambda kv: recipe("reading")(kv, "rw", "me", fail),
     "writing": lambda kv: recipe("writing")(kv, "rw", fail),

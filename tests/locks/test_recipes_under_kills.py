@@ -177,6 +177,20 @@ async def test_a_killed_leader_has_a_successor_with_its_data(autojump_clock: Moc
         assert (await site.kv.get("leaders")).val["val"] == [*filter(None, seen)]
 
 
+async def test_a_killed_instance_leaves_the_registry(autojump_clock: MockClock) -> None:
+    register, lookup = recipe("register"), recipe("lookup")
+    async with open_site() as site:
+        victim, survivor = (
+            site.start(lambda kv, me: register(kv, "mail", me, trio.sleep_forever))
+            for _ in range(2)
+        )
+        await trio.sleep(EXPIRED)
+        assert await lookup(site.kv, "mail") == [victim, survivor]
+        site.kill(victim)
+        await trio.sleep(EXPIRED)
+        assert await lookup(site.kv, "mail") == [survivor]
+
+
 async def test_a_killed_caller_counts_once_and_transfers_all_or_nothing(
     autojump_clock: MockClock,
 ) -> None:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import logging
+import math
 import re
 from collections.abc import Callable
 from pathlib import Path
@@ -21,6 +23,6 @@ def recipe(name: str) -> Callable[..., Any]:
     )
     assert found is not None
     assert found[2].count("\n") < 20
-    names: dict[str, Any] = {"paxoskv": paxoskv, "trio": trio}
+    names: dict[str, Any] = {"logging": logging, "math": math, "paxoskv": paxoskv, "trio": trio}
     exec(found[1], names)
     return names[name]  # type: ignore[no-any-return]

@@ -60,7 +60,7 @@ with paxoskv.sync.open_kv() as kv:
 
 
 def test_the_printed_worker(windows: Shell) -> None:
-    worker = printed("docs/locks.md", "def on_sigterm") + WORKER
+    worker = printed("docs/applications.md", "def on_sigterm") + WORKER
     assert windows.run("python", "-c", worker).split() == [b"done"]
 
 
