@@ -45,7 +45,8 @@ def test_every_variable_in_the_source_is_listed() -> None:
     used = {*re.findall(r'"(_?PAXOSKV_\w+)"', source)}
     used |= {*re.findall(r'env(?:iron(?:\.\w+)?)?[(\[]\s*"(\w+)"', source)}
     assert {"PAXOSKV_ENGINE", "NOTIFY_SOCKET"} <= used
-    listed = re.findall(r"`(\w+)`", read("commands.md") + read("connecting.md"))
+    pages = "commands.md", "connecting.md", "shell.md"
+    listed = re.findall(r"`(\w+)`", "".join(map(read, pages)))
     assert used - {*listed} == set()
 
 
