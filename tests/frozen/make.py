@@ -11,6 +11,7 @@ An archive has ``expected.json``, and those of these things that its release cou
 - ``backup`` and ``export`` of that cluster, without the key "last";
 - ``joined``: the only member of another cluster, which has replaced the first one;
 - ``volume``: a member that was killed just before ``bootstrap --from backup`` launched it;
+- ``unfinished``: a member that was killed with two open transactions, of which one is decided;
 - ``tls``: CAs and certificates. They have longer lives than usual, so that no test sees them end.
 """
 
@@ -29,6 +30,9 @@ from contextlib import ExitStack, suppress
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
+from unittest import mock
+
+import trio
 
 import paxoskv
 from paxoskv import sync
@@ -140,9 +144,47 @@ def interrupt_bootstrap() -> None:
     assert member.wait(60) == 0
 
 
+def move(kv: sync.KV, name: str) -> None:
+    """Write 9 to the key NAME/a and 1 to NAME/b, in a transaction."""
+    kv.transact([], lambda _: {f"{name}/a": paxoskv.Put(9), f"{name}/b": paxoskv.Put(1)})
+
+
+def interrupt_transactions() -> None:
+    """Kill a member while one transaction has only staged its values, and one has its record."""
+    from paxoskv.transactions._attempt import Attempt
+
+    address, decide, stuck = free_address(), Attempt._decide, threading.Semaphore(0)
+    run(f"init ../bank {address}")
+    Path("../bank/1").rename("unfinished")
+    member = start("serve unfinished")
+
+    async def decide_and_hang(self: Attempt, *arguments: Any) -> Any:
+        if not self._is_committed:
+            staged = await decide(self, *arguments)
+            if "decided/a" in staged:
+                return staged
+        stuck.release()
+        return await trio.sleep_forever()
+
+    def begin(name: str) -> None:
+        with suppress(paxoskv.Unavailable):
+            move(kv, name)
+
+    kv = sync.connect(address)
+    for name in "decided", "staged":
+        kv.transact([], lambda _, key=f"{name}/a": {key: paxoskv.Put(10)})
+    with mock.patch.object(Attempt, "_decide", decide_and_hang):
+        for name in "decided", "staged":
+            threading.Thread(target=begin, args=[name], daemon=True).start()
+        assert all(stuck.acquire(timeout=5) for _ in range(2))
+        stop(member, cleanly=False)
+
+
 def write() -> dict[str, Any]:
     """Make the files of an archive in the current directory, and return what to expect there."""
     expected: dict[str, Any] = {"joined": replace_a_member()}
+    if RELEASE >= (0, 16):
+        interrupt_transactions()
     cluster, *others = (free_address() for _ in range(3))
     run(f"init cluster {cluster} {' '.join(others)}")
     members = [start(f"serve cluster/{number}") for number in "123"]
@@ -155,6 +197,8 @@ def write() -> dict[str, Any]:
             kv.delete(key)
         if RELEASE >= (0, 6):
             run(f"purge purged/ --enable --cluster {cluster}")
+        if RELEASE >= (0, 16):
+            move(kv, "bank")
         time.sleep(5)  # for the timer of "expires"
         stop(*members, cleanly=True)
         members = [start(f"serve cluster/{number}") for number in "123"]

@@ -17,7 +17,8 @@ import pytest
 import trio
 
 from bench.harness.cluster import free_addresses, run_command, start_acceptor
-from paxoskv import KV, Denied, LockTimeout, leases, open_kv, open_local_cluster
+from paxoskv import KV, Denied, LockTimeout, Put, leases, open_kv, open_local_cluster
+from paxoskv.intents import is_intent
 from paxoskv.locks._waiting_list import to_waiters
 from paxoskv.member.acceptor import answers
 from paxoskv.member.acceptor.host import Host
@@ -39,6 +40,8 @@ DIGESTS = {
     "0.8.0-sqlite": "5e74477327e43963",
     "0.15.0-rocksdb": "464d4d03e5351e0d",
     "0.15.0-sqlite": "c60ef1020352660a",
+    "0.16.0-rocksdb": "66b9f628298b5f87",
+    "0.16.0-sqlite": "8577c654262182c3",
 }
 """The start of each archive's SHA-256. A release that changes what is stored adds archives."""
 
@@ -192,6 +195,9 @@ async def test_a_crashed_cluster_serves_all_that_it_had(name: str, expected: Any
             assert (await kv.latest("purged/unused")).deleted
             assert (await kv.create("purged/a", "again")).ver > 1
             await check_limited_certificate(addresses)
+        if release >= (0, 16):
+            await kv.transact([], lambda seen: {"bank/a": Put(seen["bank/b"].val), "c": Put(0)})
+            assert [each.val for each in await kv.history("bank/a")] == [9, 1]
         if release >= (0, 5):
             await check_renewal(addresses, is_limited=release >= (0, 6))
 
@@ -262,6 +268,21 @@ async def check_renewal(addresses: list[str], *, is_limited: bool) -> None:
     else:
         async with open_kv(addresses, timeout=60, ssl_context=tls_context(name)) as kv:
             await kv.put("plain", 0)
+
+
+@archives(0, 16)
+@pytest.mark.processes
+@pytest.mark.usefixtures("expected")
+async def test_r14_a_crashed_member_finishes_or_undoes_its_open_transactions() -> None:
+    keys = "decided/a", "decided/b", "staged/a", "staged/b"
+    with opened("unfinished") as host:
+        for key in keys:
+            register = host.acceptor.keys.get(key).register(host.top(key))
+            assert is_intent((register.chosen or register.voted.proposal).value)
+    async with served([Path("unfinished")]) as addresses, open_kv(addresses, timeout=60) as kv:
+        found = await kv.get_many(keys)
+    values = {key: each.val for key, each in found.items()}
+    assert values == {"decided/a": 9, "decided/b": 1, "staged/a": 10}
 
 
 @archives(0, 5)
