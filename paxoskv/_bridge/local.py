@@ -29,6 +29,35 @@ class ClusterProxy(UnpicklableCluster, Proxy["LocalCluster"]):
         """The addresses of all acceptors, running or not, as ``open_kv`` takes them."""
         return self._inner.addresses
 
+    @staticmethod
+    async def _start(cluster: LocalCluster, index: int) -> None:
+        """Restart a stopped acceptor at the same address.
+
+        Args:
+            index: the position of the acceptor in ``addresses``.
+
+        Raises:
+            TypeError, ValueError: there is no such acceptor.
+            RuntimeError: it is already running.
+            OSError: another process has taken the port in the meantime.
+        """
+        await cluster.start(index)
+
+    @staticmethod
+    async def _stop(cluster: LocalCluster, index: int) -> None:
+        """Stop an acceptor: its connections break, and new ones are refused.
+
+        Its state is preserved for :meth:`start`.
+
+        Args:
+            index: the position of the acceptor in ``addresses``.
+
+        Raises:
+            TypeError, ValueError: there is no such acceptor.
+            RuntimeError: it is not running.
+        """
+        await cluster._stop_and_wait(index)
+
 
 def open_local_cluster(n: int) -> AbstractAsyncContextManager[LocalCluster]:
     """Run a cluster of ``n`` acceptors in this process, for the duration of a block.
@@ -42,32 +71,3 @@ def open_local_cluster(n: int) -> AbstractAsyncContextManager[LocalCluster]:
     from paxoskv.member import local
 
     return local.open_local_cluster(n)
-
-
-async def start(cluster: LocalCluster, index: int) -> None:
-    """Restart a stopped acceptor at the same address.
-
-    Args:
-        index: the position of the acceptor in ``addresses``.
-
-    Raises:
-        TypeError, ValueError: there is no such acceptor.
-        RuntimeError: it is already running.
-        OSError: another process has taken the port in the meantime.
-    """
-    await cluster.start(index)
-
-
-async def stop(cluster: LocalCluster, index: int) -> None:
-    """Stop an acceptor: its connections break, and new ones are refused.
-
-    Its state is preserved for :meth:`start`.
-
-    Args:
-        index: the position of the acceptor in ``addresses``.
-
-    Raises:
-        TypeError, ValueError: there is no such acceptor.
-        RuntimeError: it is not running.
-    """
-    await cluster._stop_and_wait(index)
