@@ -16,6 +16,10 @@ pytestmark = pytest.mark.heavy
 FAR = 0.02
 SHARES = {"latest": 0.8, "entry": 0.8, "get": 0.3}
 
+DISTANT_RATES = {"latest": 7, "entry": 2, "get": 5}
+"""The fewest wins in a second of a distant loop. One that continues from ``error.entry`` must first
+lose each version that the nearby clients have written."""
+
 
 @cache
 def among_equals(loop: str, *, exclusive: bool = True) -> Duel:
@@ -37,4 +41,6 @@ def test_loops_take_turns_and_lose_only_with_version_taken(loop: str, exclusive:
 @pytest.mark.parametrize("loop", sample(SHARES, ["get"], rest="release"))
 def test_a_distant_loop_wins_beside_nearby_updates(loop: str) -> None:
     loops, distances = [loop, "update", "update"], [FAR, 0.001, 0.001]
-    assert run(0, partial(duel, loops=loops, distances=distances, seconds=2)).wins[0] >= 6
+    seconds = 10 if loop == "entry" else 2  # it wins too rarely for a short sample
+    result = run(0, partial(duel, loops=loops, distances=distances, seconds=seconds))
+    assert result.wins[0] >= DISTANT_RATES[loop] * seconds
