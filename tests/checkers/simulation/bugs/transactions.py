@@ -6,6 +6,7 @@ from paxoskv import KV
 from paxoskv.client import _steps
 from paxoskv.client.features import following
 from paxoskv.intents import outside_transaction
+from paxoskv.member.acceptor import watches
 from paxoskv.member.acceptor._expiring import Expiring
 from paxoskv.member.jobs import _intents
 from paxoskv.paxos.operation import VALUE, VERSION
@@ -61,7 +62,10 @@ def r14_a_read_returns_an_intents_version_at_once(right):
     return broken
 
 
-@bug(following, "is_intent", BANK, "^w2 sees .* but chosen is")
+_FEED_WITH_INTENTS = replacement(watches, "is_intent", lambda value: False)  # as with 0.15.0
+
+
+@bug(following, "is_intent", BANK, "^w2 sees .* but chosen is", needs=_FEED_WITH_INTENTS)
 def r14_a_watch_shows_an_intent(right):
     return lambda value: False
 
