@@ -63,7 +63,7 @@ async def _delete_all(self: Orphans, holders: Any) -> int:
 
 
 async def _scan_once(self: Listings, selection: Any, *, is_bulk: bool) -> Any:
-    while await self._free_orphans(listing := await self._scan(selection, is_bulk)):
+    while await self._free_orphans(listing := await self._scan(selection, is_bulk, {})):
         pass
     return listing
 

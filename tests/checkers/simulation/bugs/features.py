@@ -15,8 +15,10 @@ from paxoskv.member.jobs import settling
 from paxoskv.member.storage.keys import Keys
 from paxoskv.paxos.requests import ACCEPT, KIND
 from paxoskv.paxos.tops import Tops
+from paxoskv.tools.gateway import _listings
 from paxoskv.tools.transfer.importing import Importer
 from tests.checkers.chaos import broken_gateway
+from tests.support.breaks import replacement
 
 from .table import DENIED, NOT_CHOSEN, STALE, Runs, add, bug, do_nothing
 
@@ -27,8 +29,12 @@ NO_SPACE = Runs("calls", 3.0, ["short of space"], brief=False, seeds=60)
 GATEWAYS = Runs("gateways", 5.0, ("stop", "one way"), brief=False, seeds=60)
 """With more kinds of faults, the clients get too little done."""
 
+BUSY_LISTINGS = GATEWAYS.but(setup=[replacement(_listings, "_STRICT_SCANS", 1)])
+"""Each listing counts as busy. Otherwise three scans in a row must differ first, which is rare."""
+
 for _name, (_patch, _violation) in broken_gateway.BREAKS.items():
-    add(f"in a gateway {_name}", _patch, GATEWAYS, _violation)
+    _runs = BUSY_LISTINGS if "busy listing" in _name else GATEWAYS
+    add(f"in a gateway {_name}", _patch, _runs, _violation)
 
 
 @bug(KV, "create", APPLICATIONS, "created over")
