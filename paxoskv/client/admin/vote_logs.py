@@ -36,7 +36,8 @@ class VoteLogReader:
     Attributes:
         votes: how many votes have been read, in all logs.
         is_outpaced: whether a log has grown about as fast as it was read, or faster. It then
-            overflowed during a read, or that read took more pages than a log holds.
+            overflowed during a read or for the second time, or a read took more pages than a log
+            holds.
     """
 
     def __init__(
@@ -51,6 +52,7 @@ class VoteLogReader:
         self._on_votes = on_votes
         self._on_gap = on_gap
         self._positions: dict[AcceptorId, Trace] = {}  # the request for each log's next page
+        self._overflowed: set[AcceptorId] = set()
         self._read_at = -math.inf  # when the latest read ended
 
     def continue_after(self, acceptor: AcceptorId, page: Traced) -> None:
@@ -87,7 +89,11 @@ class VoteLogReader:
                 return
             self.continue_after(acceptor, page)
             if page.keys is None:
-                self.is_outpaced |= pages > 0 and page.incarnation == position.incarnation
+                if page.incarnation == position.incarnation:
+                    # One overflow between two reads may be a burst. But each makes a copy begin
+                    # anew, so with one after another, it would never end.
+                    self.is_outpaced |= pages > 0 or acceptor in self._overflowed
+                    self._overflowed.add(acceptor)
                 self._on_gap(acceptor)
                 return
             self._on_votes(page.keys)

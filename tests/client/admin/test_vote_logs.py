@@ -69,6 +69,16 @@ async def test_a_burst_between_two_reads_does_not_outpace_the_reader(
     assert (logs.reader.votes, logs.gaps) == ((0, [b"a"]) if votes > MAX_VOTE_LOG else (votes, []))
 
 
+@pytest.mark.heavy
+async def test_a_log_that_overflows_again_outpaces_the_reader(logs: Logs) -> None:
+    """Otherwise a change of members would begin its copy anew for ever."""
+    for is_outpaced in False, True:
+        for log in logs.of.values():
+            log.add([("key", 0)] * (MAX_VOTE_LOG + 1))
+        await logs.reader.read_unless_outpaced(logs.of)
+        assert logs.reader.is_outpaced == is_outpaced
+
+
 async def test_a_log_that_gives_no_reply_keeps_its_position(logs: Logs) -> None:
     logs.of[b"a"].add([("key", 0)])
     logs.down.add(b"a")
