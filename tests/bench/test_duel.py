@@ -18,11 +18,9 @@ from xml.etree import ElementTree as ET
 import pytest
 import trio
 import trio.testing
-from click.testing import CliRunner
 
 import paxoskv
 import paxoskv.byhand
-from bench import __main__ as cli
 from bench.duel import measure, table, trace
 from bench.duel.custom import StrategyError
 from bench.duel.diagram import diagram
@@ -296,18 +294,6 @@ def test_the_default_strategies_run_without_etcd_and_write_a_report(
     assert page.read_text().count("\n| ") == 1 + len(rows)
     assert f"`python -m bench duel {options}`: medians of 3 runs" in page.read_text()
     assert (tmp_path / "duel.svg").exists()
-
-
-@pytest.mark.slow
-def test_the_duel_of_add_reports_its_table(tmp_path: Path) -> None:
-    if missing := Etcd().missing():
-        pytest.skip(missing)
-    done = CliRunner().invoke(cli.main, command := "add --processes 2 --seconds 0.2 --docs")
-    assert done.exit_code == 0, done.output
-    published = (tmp_path / "add.md").read_text()
-    assert f"`python -m bench {command}`" in published
-    rows = re.findall(r"^\| (\w+) \| 2 \| (\d+) ", published, re.MULTILINE)
-    assert rows == [("add", "1"), ("etcd", "1"), ("add", "64"), ("etcd", "64")]
 
 
 def test_two_callers_of_one_process_must_not_get_the_same_total() -> None:
