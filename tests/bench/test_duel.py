@@ -296,13 +296,6 @@ def test_the_default_strategies_run_without_etcd_and_write_a_report(
     assert (tmp_path / "duel.svg").exists()
 
 
-def test_two_callers_of_one_process_must_not_get_the_same_total() -> None:
-    job = Job([], "add", "key", 0, 2.0, 0.0, callers=2)
-    assert summarize(PLAN, [job], [Tally(0, 2, 1, [1, 1], [(1, 0), (2, 0)])], 0).decisions == 2
-    with pytest.raises(DuelError, match="two callers"):
-        summarize(PLAN, [job], [Tally(0, 2, 1, [1, 1], [(2, 0), (2, 0)])], 0)
-
-
 SWAPPED_VALUES = """
 import trio
 from bench.duel import proposer

@@ -34,7 +34,6 @@ type job struct {
 	Proposer  int64
 	Seconds   float64
 	WarmUp    float64 `json:"warm_up"`
-	Callers   int
 	Work      float64
 	Pause     float64
 	Conflicts float64
@@ -72,28 +71,8 @@ func propose(ctx context.Context, client *clientv3.Client, j job, key string, ve
 	return latest.Version - 1, winner, false, err
 }
 
-// compete runs the callers of a job, and sums up their tallies from the time `began` on.
+// compete proposes until time is up, and returns the tally from the time `began` on.
 func compete(client *clientv3.Client, j job, began time.Time) tally {
-	sum := tally{Ended: j.Seconds, Latencies: []float64{}, Winners: [][2]int64{}, Earlier: [][2]int64{}}
-	sum.OpenWaits = []float64{}
-	tallies := make(chan tally)
-	for i := 0; i < j.Callers; i++ {
-		go func() { tallies <- keepProposing(client, j, began) }()
-	}
-	for i := 0; i < j.Callers; i++ {
-		t := <-tallies
-		sum.Rounds += t.Rounds
-		sum.Timeouts += t.Timeouts
-		sum.Private += t.Private
-		sum.OpenWaits = append(sum.OpenWaits, t.OpenWaits...)
-		sum.Latencies = append(sum.Latencies, t.Latencies...)
-		sum.Winners = append(sum.Winners, t.Winners...)
-		sum.Earlier = append(sum.Earlier, t.Earlier...)
-	}
-	return sum
-}
-
-func keepProposing(client *clientv3.Client, j job, began time.Time) tally {
 	end := began.Add(duration(j.Seconds))
 	ctx, cancel := context.WithDeadline(context.Background(), end)
 	defer cancel()
@@ -106,7 +85,9 @@ func keepProposing(client *clientv3.Client, j job, began time.Time) tally {
 		}
 		return time.Now().Before(end)
 	}
-	var t tally
+	// JSON would have null for a list that is nil.
+	t := tally{Ended: j.Seconds, Latencies: []float64{}, OpenWaits: []float64{}}
+	t.Winners, t.Earlier = [][2]int64{}, [][2]int64{}
 	waiting := []time.Time{}
 	for _, at := range j.Arrivals {
 		waiting = append(waiting, began.Add(duration(at-j.WarmUp)))
