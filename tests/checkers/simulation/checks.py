@@ -7,6 +7,7 @@ R6, R7 and R11 are stricter than those of a history.
 
 from __future__ import annotations
 
+from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
 
 from paxoskv.paxos.messages import Instance
@@ -33,28 +34,43 @@ def check_calls(calls: list[Operation], observer: Observer) -> Iterator[str]:
     by_key: dict[str, list[Decided]] = {}
     for chosen in observer.chosen.values():
         by_key.setdefault(chosen.instance.key, []).append(chosen)
+    rising = _rising(observer)
     for call in calls:
-        for problem in _check(call, observer, by_key.get(call.key, [])):
+        highest = _highest_before(call, rising.get(call.key, []))
+        for problem in _check(call, observer, highest, by_key.get(call.key, [])):
             yield f"{problem}: {call}"
     decisive = [each for each in calls if each.exclusive or each.call == "settle"]
     for call in decisive:
-        if later := _revived_below(call, decisive, observer, by_key.get(call.key, [])):
+        if later := _revived_below(call, decisive, observer, rising.get(call.key, [])):
             yield f"{BELOW} {later}, which was chosen before it began: {call}"
 
 
 def in_order(observer: Observer) -> dict[str, set[int]]:
     """Return, by key, the versions that were chosen before all higher ones."""
-    found: dict[str, set[int]] = {}
-    tops: dict[str, int] = {}
-    for key, ver in sorted(observer.chosen, key=lambda each: observer.chosen[each].order):
-        if ver > tops.get(key, -1):
-            tops[key] = ver
-            found.setdefault(key, set()).add(ver)
+    return {key: {each.instance.ver for each in found} for key, found in _rising(observer).items()}
+
+
+def _rising(observer: Observer) -> dict[str, list[Decided]]:
+    """Return, by key, what was chosen before all higher versions, sorted by time and so by version.
+
+    A key may get tens of thousands of versions in one run. A scan for each call would be too slow.
+    """
+    found: dict[str, list[Decided]] = {}
+    for chosen in sorted(observer.chosen.values(), key=lambda each: each.order):
+        earlier = found.setdefault(chosen.instance.key, [])
+        if not earlier or chosen.instance > earlier[-1].instance:
+            earlier.append(chosen)
     return found
 
 
+def _highest_before(call: Operation, rising: list[Decided]) -> Decided | None:
+    """Return the highest version that was chosen before a call began."""
+    count = bisect_left(rising, call.began, key=lambda each: each.order)
+    return rising[count - 1] if count else None
+
+
 def _revived_below(
-    call: Operation, calls: list[Operation], observer: Observer, chosen: list[Decided]
+    call: Operation, calls: list[Operation], observer: Observer, rising: list[Decided]
 ) -> Decided | None:
     """Return a later version that should have kept an exclusive set or a settle from winning.
 
@@ -63,10 +79,9 @@ def _revived_below(
     won = observer.chosen.get(Instance(call.key, call.ver))
     if won is None or call.outcome is not Outcome.OK or won.order < call.began:
         return None
-    later = [each for each in chosen if each.instance > won.instance and each.order < call.began]
-    if not later:
+    above = bisect_right(rising, won.instance, key=lambda each: each.instance)
+    if above == len(rising) or (first := rising[above]).order >= call.began:
         return None
-    first = min(later, key=lambda each: each.order)
     # It may hear of the win of a concurrent call that has rightly proposed.
     began = min(
         each.began
@@ -78,7 +93,9 @@ def _revived_below(
     return first if is_late else None
 
 
-def _check(call: Operation, observer: Observer, chosen: list[Decided]) -> Iterator[str]:
+def _check(
+    call: Operation, observer: Observer, highest: Decided | None, chosen: list[Decided]
+) -> Iterator[str]:
     if call.outcome in (Outcome.UNKNOWN, Outcome.FAILED):
         return
     for told in call.entries:
@@ -89,11 +106,10 @@ def _check(call: Operation, observer: Observer, chosen: list[Decided]) -> Iterat
             yield f"version {told.ver} holds {found.proposal}"
     if call.outcome not in (Outcome.OK, Outcome.NONE):
         return
-    before = [each for each in chosen if each.order < call.began]
-    highest = max(before, key=lambda each: each.instance.ver, default=None)
     entry = call.entries[0] if call.entries else None
     if call.call == "get" and call.ver is not None:
-        if entry is None and any(each.instance.ver == call.ver for each in before):
+        asked = observer.chosen.get(Instance(call.key, call.ver))
+        if entry is None and asked is not None and asked.order < call.began:
             yield "it did not see what was chosen before it began"
     elif highest is None:
         return
