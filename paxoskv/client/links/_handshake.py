@@ -13,7 +13,7 @@ from paxoskv.net.stream import Stream
 from paxoskv.net.tls import refusal
 from paxoskv.wire.founding import BLANK_NOTICE
 from paxoskv.wire.frames import FrameBuffer
-from paxoskv.wire.greeting import PREAMBLES, Greeting, decode_greeting
+from paxoskv.wire.greeting import Greeting, decode_greeting
 
 
 class Greeted(NamedTuple):
@@ -55,8 +55,6 @@ async def receive_greeting(stream: Stream) -> Greeting:
         except ProtocolError:  # the data does not begin with the length of a greeting
             raise ProtocolError("it does not greet as a paxoskv acceptor") from None
         for payload in payloads:
-            if payload in PREAMBLES:
-                continue
             greeting = decode_greeting(payload)
             if buffer:
                 raise ProtocolError("the acceptor sent data before any request")

@@ -28,21 +28,17 @@ class RandomBallots(Ballots):
     """The ballots and serials of a client whose process may be copied.
 
     Attributes:
-        has_tails: whether each new ballot's id gets a random tail. All members must allow that.
         left_out: the index, among the sorted members, of the one that new serials leave out of the
             next version's pair (:mod:`.pairs`); None: any serial will do.
     """
 
-    __slots__ = ("has_tails", "left_out")
+    __slots__ = ("left_out",)
 
     def __init__(self, proposer: bytes, step: Callable[[], int]) -> None:
         super().__init__(proposer, step)
-        self.has_tails = True
         self.left_out: int | None = None
 
     def _ballot(self, n: int) -> Ballot:
-        if not self.has_tails:
-            return Ballot(n, self.proposer)
         return Ballot(n, self.proposer[:CLIENT_PART] + os.urandom(ID_BYTES - CLIENT_PART))
 
     def serial(self) -> int:

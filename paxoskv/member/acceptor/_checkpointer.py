@@ -170,7 +170,3 @@ class Checkpointer:
             self._current.restart()
             self._current.complete()
         Checkpoint(self._keys, self._journal.number).complete()
-        # Only now may the previous release open the store, because it has nothing to replay.
-        assert self._keys.rows is not None
-        self._keys.write_format(is_running=False)
-        self._keys.rows.flush()

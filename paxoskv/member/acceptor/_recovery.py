@@ -127,7 +127,6 @@ class LoadedState:
 
     def _checkpoint(self, journal: Journal) -> None:
         """Make the replayed changes and the new start durable, and begin a new journal file."""
-        self.keys.write_format(is_running=True)
         Checkpoint(self.keys, journal.number).complete()
         journal.rotate()
         self.record.on_rotation()

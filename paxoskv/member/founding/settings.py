@@ -62,9 +62,8 @@ def check_address(directory: Directory, address: Address, keep: int) -> None:
     # Only the store tells whether an epoch has listed the acceptor.
     if len(identity.members) == 1:
         with closing(directory.disk()) as disk:
-            if _is_unlisted(host := Host(identity, disk, keep)):
+            if _is_unlisted(Host(identity, disk, keep)):
                 advice = f"if --address is right now: {_START_OVER}"
-            host.stop()  # or the previous release could no longer open the directory
     raise DirectoryError(
         f"{directory.path} was made for the member at {identity.address}, not at {address}, and "
         f"nothing was changed; {advice}"

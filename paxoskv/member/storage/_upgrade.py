@@ -1,8 +1,9 @@
-"""The upgrade of a data directory from formats 4 and 5 to format 6.
+"""The upgrade of a data directory from an earlier format.
 
-A format 5 directory is valid in format 6, so only its format mark changes. The mark must be durable
-before any new kind of row is written: release 0.2.0 would ignore such rows and lose votes.
-Afterwards, :mod:`.migration` sets the dead keys apart in the background.
+A directory of format 5, 6 or 7 is valid as it is, so only its format mark changes. The mark must be
+durable before any new kind of row or journal record is written, which the releases of those formats
+would ignore, and so lose votes. Format 6 has added the rows of dead keys, which :mod:`.migration`
+sets apart in the background; format 7 purged ranges; and format 8 intents, and ballots with tails.
 
 Format 4 had no journal; its store used RocksDB's own write-ahead log. Its key rows are the same as
 in format 5, but it may also have *bundles*: rows with votes for many keys, not yet applied to the
@@ -13,19 +14,20 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterator
-from contextlib import closing, suppress
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 import cbor2
 
 from paxoskv._base.identity import Identity
-from paxoskv.errors import DirectoryError, StoreDamaged
+from paxoskv.errors import StoreDamaged
 from paxoskv.paxos.messages import NO_TOP
 
-from .engines import open_store
 from .journal import Journal
 from .records import (
+    FORMAT,
+    OWNER,
     dump_register,
     dump_summary,
     load_summary,
@@ -39,48 +41,39 @@ from .rows import Rows
 
 logger: Final = logging.getLogger("paxoskv.storage._upgrade")
 
-_RELEASES: Final = {4: "0.1.0", 5: "0.2.0"}  # the release that wrote each earlier format
-_CURRENT: Final = max(_RELEASES) + 1
+EARLIER_FORMATS: Final = range(4, FORMAT)
+"""The formats that :func:`upgrade` converts."""
+
 _WITHOUT_JOURNAL: Final = 4
-_IDENTITY: Final = b"identity"
 _COUNT: Final = b"keys"
 _JOURNAL: Final = b"journal"
 _BUNDLE: Final = b"b"  # the first byte of the name of a bundle
 _NO_SUMMARY: Final = dump_summary(NO_TOP, NO_TOP, 0, ())  # of a key that has no rows
 
 
-def upgrade(directory: Path, identity: Identity) -> None:
+def upgrade(directory: Path, database: Rows, identity: Identity) -> None:
     """Upgrade a data directory of an earlier format. Any other directory is left unchanged.
 
-    The identity row changes last. Until then the directory has its old format, so an interrupted
-    upgrade can simply be repeated.
+    So is that of another acceptor. The identity row changes last. Until then the directory has its
+    old format, so an interrupted upgrade can simply be repeated.
 
     Args:
         directory: the data directory. No other process may use it.
+        database: its open store.
         identity: the identity of its acceptor.
 
     Raises:
-        DirectoryError: the store is missing, or belongs to another acceptor.
         StoreDamaged: the data on disk is corrupt.
         StoreError: the disk cannot be read or written at the moment.
     """
-    store = directory / "store"
-    with closing(open_store(store)) as database:
-        (row,) = database.get([_IDENTITY])
-        for earlier, release in _RELEASES.items():
-            expected = owner_row(identity, earlier)
-            if row is None or row[:2] != expected[:2]:  # these bytes hold the format
-                continue
-            if row != expected:
-                raise DirectoryError(
-                    f"{store} is the store of another acceptor, or of other members; put back the "
-                    "one that was here, or its acceptor.toml"
-                )
-            if earlier == _WITHOUT_JOURNAL:
-                _add_journal(directory, database)
-            database.write([(_IDENTITY, owner_row(identity, _CURRENT))])
-            database.flush()
-            logger.info("upgraded %s: release %s refuses it from now on", f"{directory}", release)
+    (row,) = database.get([OWNER])
+    if row not in {owner_row(identity, each) for each in EARLIER_FORMATS}:
+        return
+    if row == owner_row(identity, _WITHOUT_JOURNAL):
+        _add_journal(directory, database)
+    database.write([(OWNER, owner_row(identity, FORMAT))])
+    database.flush()
+    logger.info("upgraded %s: releases before 0.16.0 refuse it from now on", f"{directory}")
 
 
 def _add_journal(directory: Path, database: Rows) -> None:

@@ -24,7 +24,7 @@ from paxoskv._base.identity import Epoch, Identity, new_id
 from paxoskv.errors import DirectoryError, StoreDamaged, StoreError
 from paxoskv.limits import MIB
 
-from ._upgrade import upgrade
+from ._upgrade import EARLIER_FORMATS, upgrade
 from .binding import BoundPath, OpenDirectory
 from .changelog import NEW_LOG
 from .engines import Engine, create_store, engine_of, open_store
@@ -38,9 +38,7 @@ from .records import (
     JOURNAL,
     MEMBERSHIP,
     OWNER,
-    PURGING_FORMAT,
     REGISTER,
-    RUNNING_FORMAT,
     owner_row,
 )
 from .rows import Rows
@@ -152,10 +150,7 @@ class Disk:
         self.check()
         self.close()
         database = self._open_store()
-        if database.get([OWNER])[0] not in self._owner_rows():
-            self.close()
-            upgrade(self._directory, self._identity)
-            database = self._open_store()
+        upgrade(self._directory, database, self._identity)
         owner, seed, token_base = database.get([OWNER, SEED, TOKEN_BASE])
         self._check_owner(owner)
         self._check_token_base(0 if token_base is None else cbor2.loads(token_base))
@@ -193,19 +188,15 @@ class Disk:
             if self._deleted:
                 raise FilesDeletedError(f"{self._deleted}")
 
-    def _owner_rows(self) -> list[bytes]:
-        return [
-            owner_row(self._identity, each) for each in (FORMAT, PURGING_FORMAT, RUNNING_FORMAT)
-        ]
-
     def _check_owner(self, owner: bytes | None) -> None:
         """Check that the store belongs to this acceptor."""
         path = self._directory / STORE
         if owner is None:
             raise StoreDamaged(f"{path} is damaged: it does not say whose it is (no identity row)")
-        if owner in self._owner_rows():
+        if owner == owner_row(self._identity, FORMAT):
             return
-        if any(owner.startswith(each[:_FORMAT_BYTES]) for each in self._owner_rows()):
+        known = *EARLIER_FORMATS, FORMAT
+        if any(owner.startswith(owner_row(self._identity, each)[:_FORMAT_BYTES]) for each in known):
             raise DirectoryError(
                 f"{path} is the store of another acceptor, or of other members; put back the one "
                 "that was here, or its acceptor.toml"

@@ -20,7 +20,9 @@ from paxoskv.limits import MIB
 from paxoskv.member.acceptor.host import Host
 from paxoskv.member.server.server import Server
 from paxoskv.member.storage import journal
+from paxoskv.member.storage._upgrade import upgrade
 from paxoskv.member.storage.disk import Disk
+from paxoskv.member.storage.engines import open_store
 
 Files: TypeAlias = dict[str, bytes]
 """The files of a data directory: their contents by their names."""
@@ -111,3 +113,9 @@ def crash_states(directory: Path) -> Iterator[list[Files]]:
 
     with after_each_call(look):
         yield left
+
+
+def upgrade_directory(directory: Path, identity: Identity) -> None:
+    """Do only the upgrade, without the rest of a member's start."""
+    with closing(open_store(directory / "store")) as database:
+        upgrade(directory, database, identity)

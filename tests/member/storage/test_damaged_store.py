@@ -145,11 +145,11 @@ async def test_deletions_add_no_tables(directory, monkeypatch):
 async def test_it_refuses_to_free_space_until_the_mark_goes(directory):
     damage(directory)
     async with running(directory) as host:
-        reply = await host.ask([Reclaim(explain=True)], host.acceptor.epoch)
+        reply = await host.ask([Reclaim()], host.acceptor.epoch)
         assert (reply.done, reply.problem.partition(";")[0]) == (True, REASON)
         await trio.sleep(60)
         overwrite(directory, BAD, GOOD)
         await scrub_for(host, 60)
         for expected in Reclaimed(done=False), Reclaimed(done=True):
-            assert await host.ask([Reclaim(explain=True)], host.acceptor.epoch) == expected
+            assert await host.ask([Reclaim()], host.acceptor.epoch) == expected
             await trio.sleep(30)

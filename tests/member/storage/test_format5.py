@@ -13,7 +13,7 @@ from paxoskv import open_kv
 from paxoskv.errors import DirectoryError
 from paxoskv.member.storage import journal
 from paxoskv.member.storage._rocks import Database
-from paxoskv.member.storage._upgrade import upgrade
+from paxoskv.member.storage.disk import Disk
 
 from .format5 import unpack
 from .format5.make import SMALL_JOURNAL, remembered
@@ -45,7 +45,9 @@ def test_an_acceptor_remembers_all_that_it_did(
     directory = tmp_path / number
     for _ in range(2):
         assert remembered(directory) == expected["acceptors"][number]
-    assert caplog.messages == [f"upgraded {directory}: release 0.2.0 refuses it from now on"]
+    assert caplog.messages == [
+        f"upgraded {directory}: releases before 0.16.0 refuse it from now on"
+    ]
 
 
 async def test_clients_read_all_that_was_written(tmp_path: Path, expected: Any) -> None:
@@ -70,13 +72,14 @@ def test_killed_at_any_point_it_is_whole_and_marked_before_any_other_change(
     for files in left:
         rows = rows_of(put_back(files, directory))
         formats.add(format_in(rows))
-        assert format_in(rows) in {6, 8} or rows == before
+        assert format_in(rows) == 8 or rows == before
         assert remembered(put_back(files, directory)) == expected["acceptors"]["2"]
-    assert formats == {5, 6, 8}
+    assert formats == {5, 8}
 
 
 @pytest.mark.usefixtures("expected")
 def test_the_store_of_another_acceptor_is_refused_and_left_alone(tmp_path: Path) -> None:
-    with pytest.raises(DirectoryError, match="another acceptor"):
-        upgrade(tmp_path / "1", identity_of(tmp_path / "2"))
+    disk = Disk(tmp_path / "1", identity_of(tmp_path / "2"))
+    with closing(disk), pytest.raises(DirectoryError, match="another acceptor"):
+        disk.open()
     assert format_in(rows_of(tmp_path / "1")) == 5

@@ -8,6 +8,7 @@ import pytest
 
 from paxoskv._base.identity import Address, new_cluster, new_id
 from paxoskv.errors import DirectoryError, StoreDamaged
+from paxoskv.member.acceptor.host import Host
 from paxoskv.member.storage.creation import init_member, init_newcomer
 from paxoskv.member.storage.directory import hold_directory
 from paxoskv.member.storage.disk import STORE, Disk
@@ -46,6 +47,21 @@ def test_r10_a_store_without_a_known_identity_row_is_refused(path):
             rows.write([(b"identity", row)])
         with closing(Disk(path, ME)) as disk, pytest.raises(error, match=message):
             disk.open()
+
+
+@pytest.mark.parametrize("earlier", [6, 7])
+def test_r1_a_store_gets_format_8_before_its_journal_is_used_and_keeps_it(path, earlier):
+    """0.16.0 lowers the format at a clean stop. Releases before it would skip votes in a replay."""
+    with closing(open_store(path / STORE)) as rows:
+        rows.write([(b"identity", owner_row(ME, earlier))])
+    with closing(Disk(path, OTHER)) as disk, pytest.raises(DirectoryError, match="another accep"):
+        disk.open()
+    with closing(Disk(path, ME)) as disk:
+        keys, _ = disk.open()
+        assert keys.rows.get([b"identity"]) == [owner_row(ME, 8)]
+        Host(ME, disk).stop()
+    with closing(open_store(path / STORE)) as rows:
+        assert rows.get([b"identity"]) == [owner_row(ME, 8)]
 
 
 def test_r10_the_ids_in_the_settings_are_checked(path):

@@ -1,11 +1,10 @@
-"""Purges on disk: they survive crashes, free their rows, and change the format only when used."""
+"""Purges on disk: they survive crashes, and free their rows."""
 
 from __future__ import annotations
 
 from contextlib import closing, suppress
 from random import Random
 
-import cbor2
 import pytest
 import trio
 
@@ -16,10 +15,8 @@ from paxoskv.member.storage.checkpoint import Checkpoint
 from paxoskv.member.storage.creation import init_cluster
 from paxoskv.member.storage.directory import hold_directory
 from paxoskv.member.storage.keys import Memory
-from paxoskv.member.storage.records import OWNER, owner_row
 from paxoskv.paxos.messages import (
     END,
-    PURGES,
     Ballot,
     Commit,
     Find,
@@ -158,28 +155,6 @@ async def test_freeing_space_after_a_purge_trims_the_change_log():
     assert b"a\xff0\xff" not in dict(host.acceptor.keys.rows.rows(b"")).values()
 
 
-@pytest.mark.parametrize("crashes", [False, True])
-@pytest.mark.parametrize("takes_part", [False, True])
-async def test_a_store_keeps_the_format_of_purging_from_the_first_promise_for_a_decision(
-    takes_part, crashes
-):
-    disk = Disk(Random(0), 0.0, None)
-    rows = disk.open_rows()
-    rows.write([(OWNER, owner_row(IDENTITY, 6))])
-    rows.flush()
-    host = Host(IDENTITY, disk)
-    await host.ask([Find(PURGES, END), ListRange("", PURGES)], 0)
-    if takes_part:
-        await host.ask([Prepare(Instance(PURGES, 0), Ballot(1, IDENTITY.acceptor))], 0)
-    for _ in range(2):  # the second start finds the promise in the store, not in the journal
-        assert disk.image().rows[OWNER] == owner_row(IDENTITY, 8)
-        if crashes:
-            host = Host(IDENTITY, disk)
-        host.stop()
-        assert disk.image().rows[OWNER] == owner_row(IDENTITY, 7 if takes_part else 6)
-        host = Host(IDENTITY, disk)
-
-
 async def test_no_row_of_a_purged_key_stays(tmp_path, engine):
     (path,) = init_cluster(tmp_path / "cluster", [Address("a", 1)])
     versions = {"j/one": [0], "j/two": [0, 1], "j/gap": [0, 999]}
@@ -189,12 +164,8 @@ async def test_no_row_of_a_purged_key_stays(tmp_path, engine):
             host = Host(held.identity, disk)
             reply = await host.ask(requests, 0)
             rows = dict(host.acceptor.keys.rows.rows(b""))
-            if requests == [Find("j", END)]:
-                store = host.acceptor.keys.rows
-                host.stop()
-                (owner,) = store.get([OWNER])
     assert [name for name in rows if b"j/" in name] == []
-    assert (reply.ver, cbor2.loads(owner)[0]) == (1000, 7)
+    assert reply.ver == 1000
 
 
 async def test_freezes_add_up_and_bad_ones_are_refused():

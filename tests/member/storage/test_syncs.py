@@ -144,8 +144,9 @@ def test_r10_an_identity_row_is_flushed_at_once(path, tmp_path, monkeypatch):
         flush(store)
 
     monkeypatch.setattr(type(rows), "flush", flush_and_record)
-    upgrade(path, held.identity)
-    assert flushed.pop() == owner_row(held.identity, 6)
+    with closing(open_store(path / "store")) as rows:
+        upgrade(path, rows, held.identity)
+    assert flushed.pop() == owner_row(held.identity, 8)
     init_cluster(tmp_path / "restored", [A, B], load=lambda _: None)
     first, second, copy_of_first = flushed
     assert first != second == copy_of_first

@@ -22,7 +22,7 @@ from paxoskv import open_kv
 from paxoskv.errors import DirectoryError, StoreDamaged, StoreError
 from paxoskv.member.storage import journal
 from paxoskv.member.storage._rocks import Database
-from paxoskv.member.storage._upgrade import upgrade
+from paxoskv.member.storage.disk import Disk
 from paxoskv.member.storage.journal import Journal
 from paxoskv.member.storage.records import (
     dump_register,
@@ -49,6 +49,7 @@ from .old_directories import (
     large_journals,
     put_back,
     served,
+    upgrade_directory,
 )
 
 HEAD = struct.Struct("<IHB")  # how a frame in a log of RocksDB begins: checksum, length, kind
@@ -88,7 +89,7 @@ def remembered(directory: Path) -> dict[str, Any]:
     identity = identity_of(directory)
     members = sorted(member.id for member in identity.members)
     assert others == {
-        b"identity": cbor2.dumps([6, identity.cluster, identity.acceptor, members]),
+        b"identity": cbor2.dumps([8, identity.cluster, identity.acceptor, members]),
         b"keys": cbor2.dumps(sum(key["top"] >= 0 for key in keys.values())),
         b"journal": bytes(8),
     }
@@ -103,7 +104,7 @@ def shown(register: bytes) -> Any:
 
 def upgraded(directory: Path) -> dict[str, Any]:
     """Upgrade a data directory, and return what its acceptor remembers."""
-    upgrade(directory, identity_of(directory))
+    upgrade_directory(directory, identity_of(directory))
     return remembered(directory)
 
 
@@ -172,14 +173,14 @@ def test_it_says_once_that_there_is_no_way_back(
 ) -> None:
     caplog.set_level("INFO")
     for _ in range(2):
-        upgrade(bundled, identity_of(bundled))
+        upgrade_directory(bundled, identity_of(bundled))
     (said,) = caplog.messages
-    assert said == f"upgraded {bundled}: release 0.1.0 refuses it from now on"
+    assert said == f"upgraded {bundled}: releases before 0.16.0 refuse it from now on"
 
 
 def test_others_can_read_it_no_more(bundled: Path) -> None:
     bundled.chmod(0o755)
-    upgrade(bundled, identity_of(bundled))
+    upgrade_directory(bundled, identity_of(bundled))
     assert bundled.stat().st_mode & 0o777 == 0o700
 
 
@@ -188,7 +189,7 @@ def test_others_can_read_it_no_more(bundled: Path) -> None:
 
 def test_killed_after_any_call_it_can_be_done_again(bundled: Path, expected: Any) -> None:
     with crash_states(bundled) as left:
-        upgrade(bundled, identity_of(bundled))
+        upgrade_directory(bundled, identity_of(bundled))
     assert len(left) > 8
     for files in left:
         assert upgraded(put_back(files, bundled)) == expected
@@ -241,7 +242,7 @@ def test_after_a_power_cut_in_any_call_it_can_be_done_again(
 
     with monkeypatch.context() as patch, after_each_call(look):
         patch.setattr("paxoskv.member.storage.files._sync", sync)
-        upgrade(bundled, identity_of(bundled))
+        upgrade_directory(bundled, identity_of(bundled))
     assert len(steps) > 8
     rng = Random(1)
     for (before, whole, named), (after, _, _) in [*pairwise([*steps, steps[-1]])] * 6:
@@ -261,7 +262,7 @@ def test_after_a_write_that_failed_it_can_be_done_again(bundled: Path, expected:
     calls: list[str] = []
     files, identity = files_of(bundled), identity_of(bundled)
     with after_each_call(calls.append):
-        upgrade(bundled, identity)
+        upgrade_directory(bundled, identity)
     assert writes <= {*calls}
     for fatal, name in enumerate(calls):
         if name in writes and name != calls[fatal - 1]:
@@ -273,7 +274,7 @@ def test_after_a_write_that_failed_it_can_be_done_again(bundled: Path, expected:
                     raise OSError(errno.ENOSPC, "No space left on device")
 
             with after_each_call(fail), pytest.raises(StoreError, match="No space"):
-                upgrade(bundled, identity)
+                upgrade_directory(bundled, identity)
             assert upgraded(bundled) == expected, (fatal, name)
 
 
@@ -399,7 +400,7 @@ def test_a_damaged_log_is_refused(whole: Path) -> None:
     for data in damaged_logs(log.read_bytes()):
         log.write_bytes(data)
         with pytest.raises(StoreDamaged, match=log.name):
-            upgrade(whole, identity)
+            upgrade_directory(whole, identity)
 
 
 def test_a_damaged_list_of_tables_is_refused(whole: Path) -> None:
@@ -408,7 +409,7 @@ def test_a_damaged_list_of_tables_is_refused(whole: Path) -> None:
     for data in wrong_lengths(manifest.read_bytes()):
         manifest.write_bytes(data)
         with pytest.raises(StoreDamaged, match=manifest.name):
-            upgrade(whole, identity)
+            upgrade_directory(whole, identity)
 
 
 def test_of_several_logs_only_the_last_may_end_early(whole: Path, expected: Any) -> None:
@@ -435,18 +436,18 @@ def test_a_lost_or_shortened_file_is_damage(whole: Path) -> None:
             put_back(lost, whole)
             for _ in range(2):  # the first attempt must not cover it up
                 with pytest.raises(StoreDamaged):
-                    upgrade(whole, identity)
+                    upgrade_directory(whole, identity)
         if name.endswith((".sst", "CURRENT")):
             put_back({**files, name: data[:-2]}, whole)
             with pytest.raises(StoreDamaged):
-                upgrade(whole, identity)
+                upgrade_directory(whole, identity)
 
 
 def test_the_store_of_another_acceptor_and_a_lost_one_are_refused(whole: Path) -> None:
     identity = identity_of(whole)
     other = identity._replace(acceptor=identity.members[1].id)
-    with pytest.raises(DirectoryError, match="another acceptor"):
-        upgrade(whole, other)
+    with closing(Disk(whole, other)) as disk, pytest.raises(DirectoryError, match="another accep"):
+        disk.open()
     shutil.rmtree(whole / "store")
-    with pytest.raises(DirectoryError, match="has no store any more"):
-        upgrade(whole, identity)
+    with closing(Disk(whole, identity)) as disk, pytest.raises(DirectoryError, match="no store"):
+        disk.open()

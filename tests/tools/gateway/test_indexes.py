@@ -44,30 +44,21 @@ async def test_a_watcher_that_skips_keys_with_a_low_index_sees_every_change() ->
         assert index < 5 * 2**32
 
 
-async def test_a_condition_may_have_an_index_that_was_not_raised() -> None:
+async def test_a_condition_needs_the_whole_index() -> None:
     async with open_site() as site:
         http = site.http
-        for key in "abcd" * 2:
+        for key in "abc" * 2:
             await http.does(f"PUT kv/{key}")
         assert (await http("GET kv/a?index=3")).index == HIGH + 3
         assert (await http("GET kv/missing")).index == HIGH + 1
 
-        for outdated in (0, 2, HIGH, HIGH + 2, 2 * HIGH + 3):
+        for outdated in (0, 2, 3, HIGH, HIGH + 2, 2 * HIGH + 3):
             assert not await http.does(f"PUT kv/a?cas={outdated}")
             assert not await http.does(f"DELETE kv/a?cas={outdated}")
-        assert [await http.does("PUT kv/a?cas=3") for _ in range(2)] == [True, False]
-        assert await http.does(f"PUT kv/b?cas={HIGH + 3}")
-        assert await http.does("DELETE kv/c?cas=3")
-        done = await http.does("PUT txn", [{"KV": {"Verb": "cas", "Key": "d", "Index": 3}}])
+        assert [await http.does(f"PUT kv/a?cas={HIGH + 3}") for _ in range(2)] == [True, False]
+        assert await http.does(f"DELETE kv/b?cas={HIGH + 3}")
+        done = await http.does("PUT txn", [{"KV": {"Verb": "cas", "Key": "c", "Index": HIGH + 3}}])
         assert done["Results"][0]["KV"]["ModifyIndex"] == HIGH + 4
-
-
-async def test_a_high_index_is_never_taken_for_one_from_before() -> None:
-    async with open_site() as site:
-        await site.kv.put("a", b"")
-        outdated = (await site.http("GET kv/a")).index
-        await site.kv.set("a", HIGH, b"")  # without the raise, this version has that index
-        assert not await site.http.does(f"PUT kv/a?cas={outdated}")
 
 
 class WithBase:
@@ -90,7 +81,7 @@ async def test_only_the_token_base_0_is_raised(base: int, first: int) -> None:
         await http.does("PUT kv/a")
         assert (await http("GET kv/a?index=1")).index == first
         assert (await http("GET kv/?recurse")).json[0]["ModifyIndex"] == first
-        assert await http.does("PUT kv/a?cas=2") == (not base)
+        assert await http.does(f"PUT kv/a?cas={first}")
 
 
 async def test_an_index_is_not_reused_after_a_purge() -> None:
