@@ -79,6 +79,18 @@ async def fail_job(c):
         await c.hold(c.kv.claim("jobs/", ttl=TTL, retry_delay=0.1), then=lambda _: 1 / 0)
 
 
+async def count_both(c, fence=None):
+    def add_one(seen):
+        return {key: Put(entry.val + 1) for key, entry in seen.items()}
+
+    await c.kv.transact(["p/a", "p/b/c"], add_one, fence=fence)
+
+
+async def read_both(c, **which):
+    found = await c.kv.get_many(**which)
+    assert found["p/a"].val == found["p/b/c"].val, "half a transaction is shown"
+
+
 async def mirror(c, key):
     c.source = c.kv.mirror("p/") if c.source is None else c.source
     async with c.source as copy:
@@ -125,6 +137,9 @@ BLOCKS = {
     "lock with a short wait": lambda c: poll(c, c.kv.lock("lock", ttl=TTL, wait=0.004)),
     "lock that is taken": lambda c: poll(c, c.kv.lock("lock", ttl=TTL, wait=0.1), 0.2),
     "lock that is renewed": lambda c: c.hold(c.kv.lock("lock", ttl=3), 1.1),
+    "transact with a fence": lambda c: c.hold(
+        c.kv.lock("lock", ttl=TTL), then=lambda held: count_both(c, held)
+    ),
     "semaphore": lambda c: c.hold(c.kv.semaphore("permits", 2, ttl=TTL)),
     "semaphore with a short wait": lambda c: poll(c, c.kv.semaphore("one", 1, ttl=TTL, wait=0.004)),
     "claim": lambda c: c.hold(c.kv.claim("jobs/", ttl=TTL)),
@@ -154,6 +169,7 @@ OTHERS = {
     "get of a version": lambda c: c.kv.get("k", 1),
     "latest": lambda c: c.kv.latest("k"),
     "get_many": lambda c: c.kv.get_many(DATA),
+    "get_many of a prefix": lambda c: c.kv.get_many(prefix="p/"),
     "transact as a snapshot": lambda c: c.kv.transact(DATA, lambda _: None),
     "history": lambda c: c.kv.history("k"),
     "contenders": lambda c: c.kv.contenders("lock"),
@@ -172,7 +188,13 @@ OTHERS = {
     "cluster_status": lambda c: cluster_status(at("abc"), 0.5),
     "open_proposer": by_hand,
 }
-USES = WRITES | BLOCKS | KEEPS | NEW_KEY | OTHERS
+BESIDE_TRANSACTIONS = {
+    "get_many beside transactions": lambda c: read_both(c, keys=DATA),
+    "get_many of a prefix beside transactions": lambda c: read_both(c, prefix="p/"),
+}
+"""These take further passes: the cluster has had a transaction, and the rivals make more."""
+
+USES = WRITES | BLOCKS | KEEPS | NEW_KEY | OTHERS | BESIDE_TRANSACTIONS
 WITHOUT_CLIENT = {"open_kv", "cluster_status", "open_proposer"}
 """These calls open their own connections, on trio."""
 
@@ -181,4 +203,4 @@ def rival_of(name):
     """Return the use with which other callers compete."""
     if name in NEW_KEY:
         return lambda c: c.kv.propose("new", 0, "rival")
-    return BLOCKS.get(name, count)
+    return count_both if name in BESIDE_TRANSACTIONS else BLOCKS.get(name, count)

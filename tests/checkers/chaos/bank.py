@@ -310,3 +310,9 @@ class BankWatcher(Watcher):
     def __init__(self, teller: Teller, *args: Any) -> None:
         super().__init__(teller.kv, BANK, *args, is_prefix=True)
         self._record = teller.saw
+
+    async def lag(self) -> list[str]:
+        """Compare the values: an aborted attempt changes the version, and no watch shows that."""
+        latest = {entry.key: entry.val async for entry in self._kv.scan(self.key)}
+        seen = {key: entry.val for key, entry in self._seen.items() if not entry.deleted}
+        return sorted(key for key in latest | seen if latest.get(key) != seen.get(key))

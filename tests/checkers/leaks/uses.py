@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Iterator
 from functools import partial
 
-from paxoskv import PaxosKVError
+from paxoskv import PaxosKVError, Put
 from tests.bridge.apis import result, using
 from tests.support.calls import CALLS, start
 
@@ -52,6 +52,10 @@ async def _fail_job(kv) -> None:
         await result(kv.delete("jobs/1"))
 
 
+async def _write_both(kv, fence=None) -> None:
+    await result(kv.transact([], lambda _: {"k": Put(1), "l": Put(1)}, fence=fence))
+
+
 USES = (
     {name: partial(_call, name) for name in CALLS}
     | {name: partial(_with_value, name) for name in ("watch", "watch_prefix", "claim")}
@@ -60,6 +64,11 @@ USES = (
         "claim that fails": _fail_job,
         "lock that fails": lambda kv: _finish(kv.lock("lock", ttl=TTL), _fail),
         "lock that is taken": lambda kv: _finish(kv.lock(TAKEN, ttl=TTL, wait=0.001)),
+        "get_many without a prefix": lambda kv: _finish(kv.get_many(["k", "l"])),
+        "transact that writes": _write_both,
+        "transact with a fence": lambda kv: _finish(
+            kv.lock("lock", ttl=TTL), lambda held: _write_both(kv, held)
+        ),
         "Held.set": lambda kv: _finish(kv.keep("kept", 1, ttl=TTL), lambda held: held.set(2)),
         "Mirror.wait": lambda kv: _finish(kv.mirror("k"), lambda copy: copy.wait(0.001)),
     }

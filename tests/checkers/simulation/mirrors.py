@@ -55,7 +55,7 @@ class MirrorWatcher(Watcher):
         held, due, deleted = entries(mirror), {}, {}
         for (key, ver), chosen in sorted(self._observer.chosen.items()):
             if not is_hidden(key) and chosen.order < before:
-                due[key] = ver
+                due[key] = self._observer.written_at(key, ver)
             if chosen.proposal.value is None:
                 deleted[key] = ver
         for key, ver in due.items():

@@ -125,7 +125,7 @@ class Watcher:
         for key, ver in dict(sorted(self._observer.chosen)).items():
             seen = self._seen.get(key)
             is_watched = not is_hidden(key) and self._key in {key, None}
-            if not is_watched or (seen is not None and seen.ver == ver):
+            if not is_watched or (seen.ver if seen else -1) >= self._observer.written_at(key, ver):
                 continue
             deleted = self._observer.chosen[Instance(key, ver)].proposal.value is None
             if deleted and self._key is None and (seen is None or seen.deleted):
