@@ -25,7 +25,7 @@ from hashlib import sha256
 from uuid import uuid4
 
 from paxoskv._base.gateway_keys import RESERVED, SESSIONS, session_key
-from paxoskv.entry import Delete, Entry, Put
+from paxoskv.entry import Delete, Entry, Put, Write
 from paxoskv.kv import KV
 
 from ._refusals import too_many
@@ -152,7 +152,7 @@ class Sessions:
         """
         found: Session | None = None
 
-        def end(old: Entry | None) -> Put | Delete | None:
+        def end(old: Entry | None) -> Write | None:
             nonlocal found
             found = self._record(old)
             if found is None or found.id != id_ or found.ended:
@@ -163,7 +163,7 @@ class Sessions:
         if found and found.id == id_ and found.has_shadow:
             await self._replace(_shadow_key(id_), found, Delete())
 
-    async def _replace(self, key: str, session: Session, new: Put | Delete) -> bool:
+    async def _replace(self, key: str, session: Session, new: Write) -> bool:
         """Replace a session's record or shadow, unless the session has ended."""
         id_ = session.id
         return bool(await write(self._kv, key, lambda old: new if self._living(old, id_) else None))

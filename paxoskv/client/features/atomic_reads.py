@@ -1,0 +1,260 @@
+"""``get_many``: reads many keys, and never shows half of a transaction (rule R14).
+
+A *pass* reads each key once; see :mod:`.many`.
+
+All rests on one fact: **a transaction commits only if it has staged all its values before any of
+its intents has a successor.** So if one pass shows a transaction on some key, the next pass finds
+it on all its keys, or at least its intent. That takes up to three passes:
+
+1. The first only marks a version of each key. Any transaction below these marks is whole in the
+   second pass.
+2. The second waits for its intents, and is the *base* of the result. Then the versions since the
+   marks are read. If none is an intent, the base is the result.
+3. Otherwise those intents name the only transactions that the base may show in part. A third pass,
+   with the versions since the base, finds their other intents, and each key moves past these. It
+   may thereby move past an earlier transaction, which is completed in the same way. That one has
+   also ended before the third pass began, so no fourth is needed.
+
+The call begins again if it needs a version that is dropped. To tell plain writes from intents, it
+needs no value, only the winner that a member remembers: see :data:`.STAGED_SERIALS`.
+
+A purge may remove a key that has come and gone between two passes, and has linked two transactions.
+So the call also begins again if its keys are purged while transactions run there.
+
+Cached versions serve as the marks, unless they are too old. One pass is also enough if it is a
+:class:`.Page` of one moment, or if there has been no transaction (:data:`.FIRST_PAUSE`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from functools import partial
+from typing import Final, TypeAlias
+
+import trio
+
+from paxoskv import leases
+from paxoskv._base.tasks import both, map_concurrently
+from paxoskv.client.client import Client
+from paxoskv.intents import FIRST_PAUSE, PAUSE, STAGED_SERIALS, intent_of, is_intent, written_at
+from paxoskv.leases import INTENT
+from paxoskv.limits import DEFAULT_KEEP, MAX_COLUMN_KEYS
+from paxoskv.paxos.messages import Compacted, Proposal
+from paxoskv.paxos.operation import (
+    PROPOSER,
+    SERIAL,
+    VALUE,
+    VERSION,
+    Known,
+    next_version,
+    to_known,
+    value_of,
+)
+from paxoskv.paxos.purging import PURGED
+
+from .many import BYTES_PER_LOOK_UP, Pass, is_worth_a_page, joined, look_up, read_pass
+
+_Steps: TypeAlias = dict[str, list[Known] | None]
+"""The versions of the keys that have changed between two passes; None: some are unknown."""
+
+_MAX_GAP: Final = 1024  # versions between two passes; so many reads take one round trip
+_MAX_SKIPS: Final = 4  # versions in a larger gap; each takes a round trip
+_PURGER: Final = PURGED.id.proposer
+_DROPPED: Final = b""  # stands for the value of a version of which only the winner is known
+_TOO_BUSY: Final = "keys that are purged or compacted before it can check them for transactions"
+
+
+async def has_transactions(client: Client) -> bool:
+    """Return whether any transaction may have written a key so far."""
+    return bool(client.newest_known(PAUSE) or (await look_up(client, [PAUSE]))[PAUSE])
+
+
+async def read_many(client: Client, keys: list[str], prefix: str | None, namespace: str) -> Pass:
+    """Read distinct full keys, and all that have a full prefix, with whole transactions.
+
+    Raises:
+        TooLarge: the prefix exceeds a limit. The other errors are those of :meth:`.Client.get`.
+    """
+    read = partial(read_pass, client, keys, prefix, namespace)
+    if prefix is None and len(keys) < 2:
+        return await _past_intents(client, await read())
+    if client.newest_known(PAUSE):
+        marks = Pass(zip(keys, map(client.newest_known, keys), strict=True))
+        base = await read()
+        is_marked = prefix is None and sum(_cost(marks[k], base[k]) for k in keys) <= _MAX_GAP
+    else:
+        base, may_be_torn = await _read_with_pause(client, keys, prefix, namespace)
+        if not may_be_torn:
+            return base
+        is_marked = False
+    if not (is_marked or base.is_of_one_moment):
+        marks, base = base, await read()
+    deadline = await client.begin()
+    while not base.is_of_one_moment:
+        base = await _past_intents(client, base)
+        earlier, is_purging = await _steps(client, marks, base), _shows_purge(marks, base)
+        if not (earlier or is_purging):
+            break
+        marks = await read()
+        if marks.is_of_one_moment:
+            return marks
+        later = await _steps(client, base, marks)
+        if not (later or earlier):
+            break
+        if not (is_purging or _shows_purge(base, marks)):
+            is_whole = not later or len(earlier | later) == 1  # a half needs two keys
+            if is_whole or await _complete(client, base, earlier, later):
+                break
+        if trio.current_time() >= deadline.at:
+            raise client.rounds.timeouts.too_late("get_many", deadline, _TOO_BUSY)
+        base = await read()
+    return base
+
+
+async def _read_with_pause(
+    client: Client, keys: list[str], prefix: str | None, namespace: str
+) -> tuple[Pass, bool]:
+    """Make a pass, and ask in its last batch whether there is a transaction that it may show."""
+    cut = max(len(keys) - 1, 0) // MAX_COLUMN_KEYS * MAX_COLUMN_KEYS
+    head, keys = [await read_pass(client, keys[:cut], None, namespace)] if cut else [], keys[cut:]
+    valid_until = leases.now() + leases.RELIABLE * FIRST_PAUSE
+    if prefix is None and not is_worth_a_page(client, keys):
+        last = await look_up(client, [*keys, PAUSE])  # in this way, all share one round
+        if PAUSE not in keys:
+            del last[PAUSE]
+    else:
+        read = partial(read_pass, client, keys, prefix, namespace)
+        last, _ = await both(read, partial(has_transactions, client))
+    found = joined([*head, last])
+    values = (each[VALUE] for each in found.values() if each)
+    if client.newest_known(PAUSE) or any(value[0] == INTENT for value in values if value):
+        return found, True
+    is_late = leases.now() > valid_until and not found.is_of_one_moment
+    return found, is_late and await has_transactions(client)
+
+
+def _cost(old: Known | None, new: Known | None) -> int:
+    """Return how many reads the versions between two take. One of a large value counts more."""
+    between = max(next_version(new) - next_version(old) - 1, 0)
+    return between * (1 + len(value_of(new) or b"") // BYTES_PER_LOOK_UP)
+
+
+async def _past_intents(client: Client, found: Pass) -> Pass:
+    """Replace each intent by a later version."""
+    deadline = await client.begin()
+    held = [(key, each) for key, each in found.items() if each and is_intent(each[VALUE])]
+
+    async def replace(item: tuple[str, Known]) -> None:
+        found[item[0]] = await client.past_intents("get", *item, deadline)
+
+    if held:
+        await map_concurrently(replace, held)
+    return found
+
+
+def _shows_purge(old: Pass, new: Pass) -> bool:
+    """Return whether a key may have been purged between two passes.
+
+    A listed key then has the purge's tombstone. One of a prefix is gone, if it was ever seen.
+    """
+    if new.purges - old.purges or old.keys() - new.keys():
+        return True
+    purged = (key for key, each in new.items() if each and each[PROPOSER] == _PURGER)
+    return any(old.get(key) != new[key] for key in purged)
+
+
+async def _steps(client: Client, old: Pass, new: Pass) -> _Steps:
+    """Return the versions of each key that may have had a transaction between two passes."""
+    changed = [key for key in old | new if old.get(key) != new.get(key)]
+    steps = await map_concurrently(partial(_versions, client, old, new), changed)
+    return {
+        key: versions
+        for key, versions in zip(changed, steps, strict=True)
+        if versions is None or _transactions_in(versions)
+    }
+
+
+async def _versions(client: Client, old: Pass, new: Pass, key: str) -> list[Known] | None:
+    """Return a key's versions up to the second pass: those after the first, and an intent there."""
+    first, last = old.get(key), new.get(key)
+    if last is None:  # a purge has taken it out of the prefix
+        return None if value_of(first) else []
+    # A key that is new under a purged prefix begins at an unknown version.
+    start = next_version(first) if key in old else max(last[VERSION] - DEFAULT_KEEP, 0)
+    versions = [last]
+    while versions[-1][VERSION] - start > _MAX_GAP:  # sets may have skipped most of them
+        below = await client.find(key, versions[-1][VERSION])
+        if below is None or len(versions) > _MAX_SKIPS:
+            return None
+        if below.ver < start:
+            start = versions[-1][VERSION]
+        else:
+            versions.append(to_known(*below))
+    between = range(versions[-1][VERSION] - 1, start - 1, -1)
+    read = await map_concurrently(partial(client.read, key, names_latest=False), between)
+    for ver, chosen in zip(between, read, strict=True):
+        if key not in old and versions[-1][PROPOSER] == _PURGER:
+            break
+        if isinstance(chosen, Proposal):
+            versions.append(to_known(ver, chosen))
+        elif isinstance(chosen, Compacted):
+            if chosen.winner is None:
+                return None
+            versions.append((ver, *chosen.winner, _DROPPED))
+    if key not in old and start > 0 and versions[-1][PROPOSER] != _PURGER:
+        return None
+    return [*([first] if first and is_intent(first[VALUE]) else []), *reversed(versions)]
+
+
+def _transaction_of(known: Known) -> object:
+    """Return what names the transaction, if a version is one of its several staged values."""
+    if known[SERIAL] in STAGED_SERIALS:
+        return known[PROPOSER], known[SERIAL]
+    intent = intent_of(known[VALUE])  # 0.16.0 marks no serial, so the record must do
+    return next(iter(intent.links.items()), None) if intent else None
+
+
+def _transactions_in(versions: Iterable[Known]) -> set[object]:
+    return {*map(_transaction_of, versions)} - {None}
+
+
+async def _complete(client: Client, base: Pass, earlier: _Steps, later: _Steps) -> bool:
+    """Move the base past each transaction that it shows. Return False if too little is known."""
+    if None in earlier.values() or None in later.values():
+        return False
+    shown = _transactions_in(each for versions in earlier.values() for each in versions or ())
+    ahead = {key: versions for key, versions in later.items() if versions}
+
+    async def move(key: str) -> bool:
+        versions = ahead[key]
+        at = max(at for at, each in enumerate(versions) if _transaction_of(each) in shown)
+        outcome = await _outcome(client, key, *versions[at : at + 2])
+        intent = intent_of(versions[at][VALUE])
+        if outcome is None:
+            return False
+        is_undone = written_at(outcome) < outcome[VERSION]
+        if is_undone or (intent and outcome[VALUE] == intent.before != intent.after):
+            del versions[at]
+            return True
+        if intent is None or outcome[VALUE] != intent.after:  # dropped, or taken by a blind set
+            return False
+        base[key], ahead[key] = outcome, versions[at + 2 :]
+        shown.update(_transactions_in(versions[:at]))
+        return True
+
+    while behind := [key for key, versions in ahead.items() if _transactions_in(versions) & shown]:
+        if not all(await map_concurrently(move, behind)):
+            return False
+    return True
+
+
+async def _outcome(
+    client: Client, key: str, intent: Known, following: Known | None = None
+) -> Known | None:
+    """Return the version after an intent, given the next one that was read. None: it is unknown."""
+    ver = intent[VERSION] + 1
+    following = following or await client.past_intents("get", key, intent, await client.begin())
+    if following[VERSION] == ver:
+        return following
+    chosen = await client.read(key, ver, names_latest=False)
+    return to_known(ver, chosen) if isinstance(chosen, Proposal) else None
