@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import sysconfig
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 from pathlib import Path
 
@@ -195,31 +195,59 @@ async def test_a_deploy_lets_running_requests_finish(
     assert bool(await site.kv.get("stopped")) == (first == "/use")
 
 
-ENDLESS_REQUEST = """
-import time, paxoskv.sync, paxoskv._bridge.portal, trio
+STUCK_REQUEST = """
+import time, paxoskv.sync
 
-paxoskv._bridge.portal.REQUESTS_TIMEOUT = 0.5
 kv = paxoskv.sync.connect()
 
+def stuck_here():
+    kv.add("requests")
+    time.sleep(60)
+
 def app(environ, start_response):
-    try:
-        while environ["PATH_INFO"] == "/poll":
-            kv.add("polls")
-            time.sleep(0.05)
-    except trio.ClosedResourceError:
-        pass
+    stuck_here()
+"""
+
+
+async def test_a_request_that_times_out_has_its_stack_logged(site: Deployment) -> None:
+    async def request() -> None:
+        with suppress(Exception):  # Apache's error page is no JSON
+            await site.request("GET", "/")
+
+    limits = "processes=1 threads=1 request-timeout=1 interrupt-timeout=0 shutdown-timeout=2"
+    config = DAEMON.replace("processes=2", f"{limits} graceful-timeout=0") + "\nLogLevel info"
+    (script := site.folder / "stuck.py").write_text(in_namespace(STUCK_REQUEST))
+    async with apache(site, script.name, config, "newest"):
+        await request()
+    assert "in stuck_here" in site.log
+
+
+TWO_REQUESTS = """
+import pathlib, threading, mod_wsgi, paxoskv.sync
+
+kv = paxoskv.sync.connect()
+stopping, both = threading.Event(), threading.Barrier(2)
+mod_wsgi.subscribe_shutdown(lambda *_, **__: threading.Timer(0.3, stopping.set).start())
+
+def app(environ, start_response):
+    if environ["PATH_INFO"] == "/wait":
+        kv.add("begun")
+        stopping.wait()
+        kv.add("ended")
+        both.wait()
     start_response("200 OK", [])
     return [b"true"]
 """
 
 
-async def test_the_wait_for_running_requests_is_limited(site: Deployment) -> None:
-    async def poll() -> None:
-        assert await site.request("GET", "/poll") == (200, True)
-
-    (script := site.folder / "poll.py").write_text(in_namespace(ENDLESS_REQUEST))
+async def test_the_clients_close_if_the_last_requests_finish_together(site: Deployment) -> None:
+    (script := site.folder / "two.py").write_text(in_namespace(TWO_REQUESTS))
     async with apache(site, script.name, ONE_DAEMON, "newest"), trio.open_nursery() as nursery:
-        nursery.start_soon(poll)
-        await anext(site.kv.watch("polls"))
+        for _ in range(2):
+            nursery.start_soon(site.request, "GET", "/wait")
+        async for entry in site.kv.watch("begun"):
+            if entry.val == 2:
+                break
         os.utime(script, (0, 0))
         assert await site.request("GET", "/") == (200, True)
+    assert (await site.kv.get("ended")).val == 2
