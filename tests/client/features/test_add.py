@@ -33,10 +33,10 @@ async def test_a_counter_starts_at_zero_and_keeps_its_expiry(autojump_clock: Moc
         assert await kv.add("n") == 1
 
 
-async def test_only_a_new_counter_gets_the_ttl(autojump_clock: MockClock) -> None:
+async def test_only_a_counter_without_a_ttl_gets_one(autojump_clock: MockClock) -> None:
     async with expiring() as (_, kv):
         await kv.add("n")
-        assert (await kv.add("n", ttl=10), (await kv.get("n")).ttl) == (2, None)
+        assert (await kv.add("n", ttl=10), (await kv.get("n")).ttl) == (2, 10)
         await kv.delete("n")
         for key in "n", "n", "missing":  # the first is deleted, and the second has expired
             assert await kv.add(key, ttl=10) == 1
@@ -47,13 +47,14 @@ async def test_only_a_new_counter_gets_the_ttl(autojump_clock: MockClock) -> Non
             await kv.add("n", ttl=0)
 
 
-async def test_in_a_batch_the_call_that_starts_the_counter_gives_the_ttl(autojump_clock) -> None:
+async def test_in_a_batch_the_first_call_with_a_ttl_gives_it(autojump_clock) -> None:
     async def race(key: str) -> None:
         totals = await map_concurrently(lambda ttl: kv.add(key, ttl=ttl), ttls)
-        assert await kv.get(key) == Entry(key, 0, 3, ttl=ttls[totals.index(1)])
+        _, first = min((total, ttl) for total, ttl in zip(totals, ttls, strict=True) if ttl)
+        assert await kv.get(key) == Entry(key, 0, 3, ttl=first)
 
     async with expiring() as (_, kv):
-        for ttls in (None, 10, None), (10, None, 20):
+        for ttls in (None, 10, None), (None, None, 10), (10, None, 20):
             await race(str(ttls))
 
 
@@ -169,8 +170,10 @@ async def test_each_caller_can_settle_an_unknown_outcome(
         assert (await other.get("a/n")).val == 1, "the batch is not sent again"
         if is_overtaken:
             assert await other.add("a/n", 3) == 4
+        assert sorted(error.maybe.val for error in errors) == [2, 3, 4]
         for (client, key), error in zip(calls, errors, strict=True):
-            assert error.maybe == Entry(key, 1, 4)
+            assert error.maybe == Entry(key, 1, error.maybe.val)
+            assert pickle.loads(pickle.dumps(error)).maybe == error.maybe
             assert await client.settle(error) is not is_overtaken
             assert await other.settle(pickle.loads(pickle.dumps(error))) is not is_overtaken
         assert await kv.add("a/n") == 5
