@@ -13,14 +13,13 @@ from typing import Final
 import trio
 
 from paxoskv._base.copying import UncopyableIterator
-from paxoskv._base.gateway_keys import RESERVED, is_hidden, is_reserved, may_be_marked
+from paxoskv._base.gateway_keys import RESERVED, is_reserved, marked_content
 from paxoskv._base.naming import naming
 from paxoskv.client.namespace import ClientView
 from paxoskv.errors import ProtocolError
 from paxoskv.leases import bare
 from paxoskv.limits import MAX_COLUMN_KEYS, MAX_KEY_BYTES
 from paxoskv.paxos.operation import VALUE, Known
-from paxoskv.values import decode_or_none
 
 KEYS_PER_NAME: Final = 32
 """How many keys a page asks for, for each name in the page before. Up to about this many keys below
@@ -87,7 +86,7 @@ class Children(UncopyableIterator, AsyncIterator[str]):
         value = latest[VALUE]
         if value is None or is_reserved(self._namespace + key):
             return False
-        return not (may_be_marked(value) and is_hidden(decode_or_none(bare(value))))
+        return marked_content(bare(value)).value is not None
 
     def _folder_of(self, key: str) -> str:
         """Return a key up to and including its first separator after the prefix; "" if none."""

@@ -29,14 +29,13 @@ from typing import Final, NoReturn
 
 import trio
 
-from paxoskv._base.gateway_keys import is_reserved, may_be_marked, to_content
+from paxoskv._base.gateway_keys import is_reserved, marked_content
 from paxoskv._base.tasks import map_concurrently
 from paxoskv.client.features.room import DeletionRoom
 from paxoskv.errors import NoSpace, PaxosKVError, ProtocolError, Unavailable, WrongCluster
 from paxoskv.kv import KV
 from paxoskv.net.http import HttpError
 from paxoskv.paxos.operation import VALUE, Known
-from paxoskv.values import decode_or_none
 
 from ._keys import KeyOperations, certain_holder
 from ._sessions import Sessions
@@ -161,5 +160,4 @@ class Orphans:
 
 def _holder_in(key: str, latest: Known | ProtocolError) -> str:
     value = None if isinstance(latest, ProtocolError) else latest[VALUE]
-    content = to_content(decode_or_none(value)) if value and may_be_marked(value) else None
-    return certain_holder(key, content)
+    return certain_holder(key, marked_content(value or b""))
