@@ -24,16 +24,15 @@ from ._shares import Share
 
 def cleaned(key: str) -> str:
     """Return the key or prefix that Consul would redirect to: ``a/c`` for ``/a//b/../c``."""
-    *given, name = key.split("/")
     folders: list[str] = []
-    for each in given:
+    for each in key.split("/"):
         if each == "..":
             if not folders:
                 return key  # that path leaves /v1/kv/
             folders.pop()
         elif each not in {"", "."}:
             folders.append(each)
-    return "/".join([*folders, name])
+    return "/".join([*folders, ""] if key.endswith("/") else folders)
 
 
 def check_claim(key: str, query: Mapping[str, str]) -> None:

@@ -28,7 +28,7 @@ MISSES = [
 
 @pytest.mark.parametrize(
     ("key", "clean"),
-    [("/", ""), ("//a///b//", "a/b/"), ("a/./b/../c", "a/c"), ("a/.", "a/."), ("../a//", "../a//")],
+    [("/", ""), ("//a///b//", "a/b/"), ("a/./b/../c", "a/c"), ("a/.", "a"), ("../a//", "../a//")],
 )
 def test_the_cleaned_form(key: str, clean: str) -> None:
     assert cleaned(key) == clean
@@ -44,6 +44,14 @@ async def test_a_miss_is_refused_only_if_the_cleaned_path_has_keys() -> None:
             reply = await site.http(line)
             assert (reply.status, b"doubled slash" in reply.body) == (400, True), line
         assert await site.kv.get("app/port") == entry
+
+
+@pytest.mark.parametrize("path", ["site/.", "site/x/..", "site/%2E"])
+async def test_a_path_that_ends_with_a_dot_segment_wins_nothing(path: str) -> None:
+    async with open_site() as site:
+        for query in ("cas=0", f"acquire={await site.http.session()}"):
+            reply = await site.http(f"PUT kv/{path}?{query}", b"me")
+            assert (reply.status, b"use the key 'site'" in reply.body) == (400, True)
 
 
 async def test_a_key_that_begins_with_a_slash_is_a_key_of_its_own() -> None:
