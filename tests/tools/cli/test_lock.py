@@ -126,7 +126,9 @@ def test_the_shell_runs_a_script_that_names_no_interpreter(
     (script := tmp_path / "bin/report").write_text('echo "$# $1"; exit 7\n')
     assert lock("bin/report").wait(20) == 126
     script.chmod(0o755)
-    monkeypatch.setenv("PATH", str(script.parent), prepend=os.pathsep)
+    (later := tmp_path / "report").write_text("#!/bin/sh\necho a later one in PATH\n")
+    later.chmod(0o755)
+    monkeypatch.setenv("PATH", f"{script.parent}{os.pathsep}{tmp_path}", prepend=os.pathsep)
     for name in "bin/report", "report":
         process = lock(name, "two words")
         assert (process.communicate(timeout=20)[0], process.returncode) == ("1 two words\n", 7)
